@@ -33,21 +33,15 @@ impl AcceptanceMarker {
 impl BackupHistory<'_> {
     /// Returns true if it ran where a cluster runs.
     pub(crate) fn ran_at(&self, cluster_id: ClusterId, origin: &ClusterOrigin) -> bool {
-        if self.cluster_id == cluster_id {
-            self.find_origin().is_same(origin)
-        } else {
-            self.find_origin().is_known_same(origin)
-        }
+        if self.cluster_id == cluster_id { self.origin().is_same(origin) } else { self.origin().is_known_same(origin) }
     }
 }
 
 impl BackupCatalog {
     pub(crate) fn list_given_up(&self) -> BTreeSet<HistoryId> {
         let is_marked = |history: &&BackupHistory<'_>| {
-            self.snapshots
-                .accepted
-                .iter()
-                .any(|it| it.history == history.id && history.find_last_time() <= Some(it.time))
+            let mut markers = self.snapshots.accepted.iter();
+            markers.any(|marker| marker.history == history.id && history.last_time() <= Some(marker.time))
         };
         self.list_histories().iter().filter(is_marked).map(|history| history.id).collect()
     }
@@ -65,14 +59,17 @@ pub async fn plan_acceptance(
 ) -> Result<Vec<AcceptanceMarker>> {
     let planned = BackupMetadata::for_planned_backup(view.cluster_id, chrono::Utc::now());
     let now = planned.timestamp();
+
     let (work, file) = create_work_file(ctx, false)?;
     let (saved, written) =
         save_from_member(ctx, view, NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?, None).await?;
+
     let live = LiveCluster::new(ctx.require_cluster()?, view, reader);
     let finder = HistoryFinder { catalog, live: &live, recorded: None };
     let planned = BackupMetadata { member: saved.member.clone(), ..planned };
     let snapshot = CheckedSnapshot::check(ctx, work.data_path(), Some(written), planned, &finder).await?;
     let own = snapshot.metadata.lineage.ok_or(BackupTargetError::SnapshotCorrupt { member: saved.member })?;
+
     let given_up = catalog.list_given_up();
     let mut markers = Vec::new();
     for history in catalog.list_histories() {
@@ -80,7 +77,7 @@ pub async fn plan_acceptance(
             && history.ran_at(view.cluster_id, &own.origin)
             && !given_up.contains(&history.id)
         {
-            let time = history.find_last_time().map_or(now, |last| last.max(now));
+            let time = history.last_time().map_or(now, |last| last.max(now));
             markers.push(AcceptanceMarker { history: history.id, time });
         }
     }

@@ -20,6 +20,7 @@ pub fn record_attempt(dirs: &CallerDirs, location: &Path, error: Option<&Error>)
     if error.is_some_and(|error| ignored.contains(&error.code())) {
         return;
     }
+
     let file = failure_file(dirs, location);
     let _ = std::fs::remove_file(&file.path);
     if error.is_some() {
@@ -30,8 +31,10 @@ pub fn record_attempt(dirs: &CallerDirs, location: &Path, error: Option<&Error>)
 /// Returns the time of the last attempt, if it failed. On a full disk the file is empty, and has only its modification time.
 pub(crate) fn find_last_failure(dirs: &CallerDirs, location: &Path) -> Option<UtcTimestamp> {
     let file = failure_file(dirs, location);
-    let recorded = file.read_lines(|line| parse_time(&line.into())).pop();
-    let modified =
-        || chrono::DateTime::<chrono::Utc>::from(file.path.metadata().ok()?.modified().ok()?).timestamp_nanos_opt();
-    recorded.or_else(modified).map(UtcTimestamp)
+    if let Some(recorded) = file.read_lines(|line| parse_time(&line.into())).pop() {
+        return Some(UtcTimestamp(recorded));
+    }
+
+    let modified = file.path.metadata().ok()?.modified().ok()?;
+    chrono::DateTime::<chrono::Utc>::from(modified).timestamp_nanos_opt().map(UtcTimestamp)
 }

@@ -35,15 +35,20 @@ pub(crate) async fn read_bucket(repository: &BackupRepository) -> Result<Snapsho
     {
         return Err(BackupDirError::NotADirectory { path: path.to_owned(), problem: "is a file" }.into());
     }
+
     let sizes: &BTreeMap<&str, u64> = &listing.files.iter().map(|file| (&*file.name, file.size)).collect();
     let snapshots = || listing.files.iter().filter(|file| is_snapshot_name(file.name.as_ref()));
     let reads: Vec<_> = snapshots().map(|file| read_metadata_of(files, sizes, file)).collect();
     let all_metadata: Vec<_> = stream::iter(reads).buffered(REQUESTS_AT_ONCE).try_collect().await?;
+
     let mut contents = SnapshotListing::default();
     let mut clock = None;
     for (file, metadata) in snapshots().zip(all_metadata) {
         // Without any metadata, another run has just deleted the backup.
-        let (path, Some(metadata)) = (path.join(&file.name), metadata) else { continue };
+        let Some(metadata) = metadata else { continue };
+        let path = path.join(&file.name);
+
+        // The metadata file is written last, so the upload may still be running.
         if matches!(metadata, Err(MetadataError::Missing))
             && BackupFileName::parse(&file.name).is_some_and(|name| name.is_tagged)
         {
@@ -57,6 +62,7 @@ pub(crate) async fn read_bucket(repository: &BackupRepository) -> Result<Snapsho
                 continue;
             }
         }
+
         match assess_backup(&path, metadata, Ok(file.size)) {
             Ok(Some(backup)) if file.is_archived => {
                 contents.invalid.push(report_archived(&path, Some(backup.metadata.cluster_id)))
@@ -65,6 +71,7 @@ pub(crate) async fn read_bucket(repository: &BackupRepository) -> Result<Snapsho
             Err(invalid) => contents.invalid.push(invalid),
         }
     }
+
     let used: BTreeSet<String> = snapshots().map(|file| metadata_name(file.name.as_ref())).collect();
     let orphans = sizes.keys().filter(|name| name.ends_with(".json") && !used.contains(**name));
     contents.invalid.extend(orphans.filter_map(|name| find_invalid_name(&path.join(name), "the snapshot is missing")));
@@ -79,15 +86,16 @@ async fn read_metadata_of(
     file: &StoredFile,
 ) -> Result<Option<Result<BackupMetadata, MetadataError>>> {
     let name = metadata_name(file.name.as_ref());
-    let invalid = |problem: &str| Some(Err(MetadataError::Invalid(problem.to_owned())));
-    Ok(match sizes.get(&*name) {
-        None => Some(Err(MetadataError::Missing)),
-        Some(size) if *size > MAX_METADATA_SIZE => invalid("the file is too large"),
-        Some(_) => match files.read(&name, MAX_METADATA_SIZE).await {
-            Err(error) if error.code() == codes::OBJECT_ARCHIVED => Some(Err(MetadataError::Archived)),
-            bytes => bytes?.map(|bytes| parse_metadata(&bytes)),
-        },
-    })
+    let Some(&size) = sizes.get(&*name) else { return Ok(Some(Err(MetadataError::Missing))) };
+    if size > MAX_METADATA_SIZE {
+        return Ok(Some(Err(MetadataError::Invalid("the file is too large".to_owned()))));
+    }
+
+    match files.read(&name, MAX_METADATA_SIZE).await {
+        Ok(bytes) => Ok(bytes.map(|bytes| parse_metadata(&bytes))),
+        Err(error) if error.code() == codes::OBJECT_ARCHIVED => Ok(Some(Err(MetadataError::Archived))),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns whether an object lock protects the snapshot or the metadata file of a backup.
@@ -101,6 +109,7 @@ pub(crate) async fn delete_backup(files: &Location, backup: &BackupFile) -> Resu
     let metadata = metadata_name(&backup.path);
     files.delete(&metadata).await?;
     let deleted = files.delete(&name).await;
+
     // After other errors the request may still arrive, and the metadata would describe nothing.
     let is_refused = deleted.as_ref().is_err_and(|error| !error.is_retryable());
     if is_refused && files.find(&name).await?.is_some() {
@@ -115,14 +124,17 @@ pub(crate) async fn delete_incomplete(files: &Location, path: &Path) -> Result<b
     if files.is_locked(&name).await? || files.find(&metadata_name(path)).await?.is_some() {
         return Ok(false);
     }
-    files.delete(&name).await.map(|()| true)
+    files.delete(&name).await?;
+    Ok(true)
 }
 
 pub(crate) async fn clear_uploads(ctx: &CallContext<'_>, files: &Location) {
     let is_ours = |name: &str| BackupFileName::parse(name).is_some_and(|name| name.is_tagged);
     match ctx.run_cancellable(files.clear_stale_uploads(&is_ours)).await {
         Ok(names) => {
-            names.iter().for_each(|name| ctx.warn(format!("removed the upload of {name}, left by a killed run")))
+            for name in names {
+                ctx.warn(format!("removed the upload of {name}, left by a killed run"));
+            }
         }
         // Listing uploads is a permission of its own. A warning from every run would hide the ones that matter.
         Err(error) if error.code() == codes::STORE_DENIED => tracing::debug!("unfinished uploads cannot be listed"),
@@ -134,18 +146,21 @@ pub(crate) async fn clear_uploads(ctx: &CallContext<'_>, files: &Location) {
 pub(crate) async fn find_snapshot_objects(files: &Location) -> Result<Vec<(PathBuf, StoredFile)>> {
     let listing = files.list().await?;
     let mut all: Vec<_> = listing.files.into_iter().map(|file| (files.address().join(&file.name), file)).collect();
-    for directory in listing.directories.iter().filter(|name| *name != crate::log::LOG_DIR).map(|name| files.join(name))
-    {
+    for name in listing.directories.iter().filter(|name| *name != crate::log::LOG_DIR) {
+        let directory = files.join(name);
         all.extend(directory.list().await?.files.into_iter().map(|file| (directory.address().join(&file.name), file)));
     }
-    all.retain(|(_, file)| {
-        let name = file.name.trim_end_matches(".age");
-        let is_wrapped = name != file.name || [".gz", ".zip", ".zst"].iter().any(|end| name.ends_with(end));
-        // Gardener's incremental snapshots are lists of events, like our segments.
-        let is_other_content = name.contains(".tar.") || name.ends_with(".pb.gz") || name.starts_with("Incr-");
-        // A snapshot is whole pages and a SHA-256.
-        (file.size > 4096 && file.size % 4096 == 32) || (is_wrapped && !is_other_content)
-    });
+
+    all.retain(|(_, file)| looks_like_snapshot(file));
     all.sort_by_key(|(path, file)| std::cmp::Reverse((file.modified, path.clone())));
     Ok(all)
+}
+
+fn looks_like_snapshot(file: &StoredFile) -> bool {
+    let name = file.name.trim_end_matches(".age");
+    let is_wrapped = name != file.name || [".gz", ".zip", ".zst"].iter().any(|end| name.ends_with(end));
+    // Gardener's incremental snapshots are lists of events, like our segments.
+    let is_other_content = name.contains(".tar.") || name.ends_with(".pb.gz") || name.starts_with("Incr-");
+    // A snapshot is whole pages and a SHA-256.
+    (file.size > 4096 && file.size % 4096 == 32) || (is_wrapped && !is_other_content)
 }

@@ -45,12 +45,10 @@ impl BackupFile {
 
     /// Returns true if both may be of the same cluster, also from before and after a loss of its data.
     pub fn is_related_to(&self, other: &BackupFile) -> bool {
-        let has_origin = self
-            .metadata
-            .lineage
-            .iter()
-            .zip(&other.metadata.lineage)
-            .all(|(own, other)| own.origin.is_same(&other.origin));
+        let has_origin = match (&self.metadata.lineage, &other.metadata.lineage) {
+            (Some(own), Some(other)) => own.origin.is_same(&other.origin),
+            _ => true,
+        };
         self.metadata.cluster_id == other.metadata.cluster_id && (has_origin || self.history_id() == other.history_id())
     }
 
@@ -65,35 +63,36 @@ impl BackupFile {
 }
 
 impl BackupHistory<'_> {
-    fn find_lineage(&self) -> Option<&BackupLineage> {
+    fn lineage(&self) -> Option<&BackupLineage> {
         self.backups.iter().find_map(|backup| backup.metadata.lineage.as_ref())
     }
 
-    pub(crate) fn find_origin(&self) -> ClusterOrigin {
-        let of_snapshot = self.find_lineage().map(|lineage| &lineage.origin);
+    pub(crate) fn origin(&self) -> ClusterOrigin {
+        let of_snapshot = self.lineage().map(|lineage| &lineage.origin);
+        let Some(log) = self.log else { return of_snapshot.cloned().unwrap_or_default() };
+        let of_log = &log.manifest.origin;
+        let Some(of_snapshot) = of_snapshot else { return of_log.clone() };
+
         // The cluster may have moved since its last snapshot.
-        let has_moved = |log: &ChangeLog, from: &ClusterOrigin| {
-            !log.manifest.origin.shares_urls(from) && log.manifest.find_last_time() == self.find_last_time()
-        };
-        let log = self.log.filter(|log| of_snapshot.is_none_or(|origin| has_moved(log, origin)));
-        log.map(|log| &log.manifest.origin).or(of_snapshot).cloned().unwrap_or_default()
+        let has_moved = !of_log.shares_urls(of_snapshot) && log.manifest.last_time() == self.last_time();
+        if has_moved { of_log.clone() } else { of_snapshot.clone() }
     }
 
     pub(crate) fn list_restore_sources(&self) -> Vec<HistoryId> {
-        self.find_lineage().map(|lineage| lineage.restored_from.clone()).unwrap_or_default()
+        self.lineage().map(|lineage| lineage.restored_from.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn find_first_time(&self) -> UtcTimestamp {
+    pub(crate) fn first_time(&self) -> UtcTimestamp {
         let times = self.backups.iter().map(|backup| backup.metadata.timestamp());
-        times.chain(self.find_lineage().map(|lineage| lineage.since)).min().unwrap_or(UtcTimestamp(0))
+        times.chain(self.lineage().map(|lineage| lineage.since)).min().unwrap_or(UtcTimestamp(0))
     }
 
-    pub(crate) fn find_last_time(&self) -> Option<UtcTimestamp> {
+    pub(crate) fn last_time(&self) -> Option<UtcTimestamp> {
         let of_backups = self.backups.first().map(|backup| backup.metadata.timestamp());
-        of_backups.max(self.log.and_then(|log| log.manifest.find_last_time()))
+        of_backups.max(self.log.and_then(|log| log.manifest.last_time()))
     }
 
-    pub(crate) fn find_highest(&self) -> Option<Revision> {
+    pub(crate) fn highest_revision(&self) -> Option<Revision> {
         let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| chain.revision);
         self.backups.iter().map(|backup| backup.metadata.revision).chain(chains).max()
     }
@@ -101,14 +100,15 @@ impl BackupHistory<'_> {
     /// Returns true if a revision is so far ahead that it comes from a restore with a revision bump, not from writes.
     pub(crate) fn is_bumped_to(&self, (time, revision): (UtcTimestamp, Revision)) -> bool {
         const MAX_REVISIONS_PER_SECOND: i64 = 100_000;
-        self.find_highest().zip(self.find_last_time()).is_some_and(|(highest, last)| {
-            let possible = ((time.0 - last.0) / SECOND).saturating_mul(MAX_REVISIONS_PER_SECOND);
-            revision.0 - highest.0 >= possible.clamp(MIN_REVISION_BUMP, 500 * MIN_REVISION_BUMP)
-        })
+        let Some(highest) = self.highest_revision() else { return false };
+        let Some(last) = self.last_time() else { return false };
+
+        let possible = ((time.0 - last.0) / SECOND).saturating_mul(MAX_REVISIONS_PER_SECOND);
+        revision.0 - highest.0 >= possible.clamp(MIN_REVISION_BUMP, 500 * MIN_REVISION_BUMP)
     }
 
     /// Returns the first time at which the highest revision is known to have existed.
-    fn find_last_write(&self) -> Option<UtcTimestamp> {
+    fn last_write(&self) -> Option<UtcTimestamp> {
         let backups = self.backups.iter().map(|backup| (backup.metadata.revision, backup.metadata.timestamp()));
         let chains = self.log.iter().flat_map(|log| &log.manifest.chains).map(|chain| (chain.revision, chain.time));
         backups.chain(chains).max_by_key(|(revision, time)| (*revision, -time.0)).map(|(_, time)| time)
@@ -116,32 +116,34 @@ impl BackupHistory<'_> {
 
     /// Returns true if it has had no write since another history began, and no sign of life either, or none for a day.
     pub(crate) fn has_ended_before(&self, new: &BackupHistory<'_>) -> bool {
-        let start = Some(new.find_first_time());
-        let last = self.find_last_time();
+        let start = Some(new.first_time());
+        let last = self.last_time();
         let day_later = last.map(|last| UtcTimestamp(last.0.saturating_add(24 * HOUR)));
-        self.find_last_write() < start && (last < start || day_later < new.find_last_time())
+        self.last_write() < start && (last < start || day_later < new.last_time())
     }
 
     /// Lists the candidates for the newest state: one, unless the revision went back between backups that were not compared.
     fn list_newest_routes(&self) -> Vec<RecoveryRoute> {
         let mut routes: Vec<_> = self.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
         routes.extend(self.log.iter().flat_map(|log| log.list_last_routes()));
+
         // For the same revision, the later snapshot has the later users and roles.
         let highest =
             routes.iter().max_by_key(|route| (route.revision, route.base.time, route.segments.len())).cloned();
-        let find_since = |route: &RecoveryRoute| {
-            let base = self.backups.iter().find(|backup| backup.path == route.base_path)?;
-            base.metadata.lineage.as_ref().map(|lineage| lineage.since)
-        };
         let latest = routes.into_iter().max_by_key(|route| route.time);
-        let is_reset = |latest: &RecoveryRoute| Some(latest.revision) < highest.as_ref().map(|it| it.revision);
+        let (Some(highest), Some(latest)) = (highest, latest) else { return Vec::new() };
+
         // A job that may only write to a location compares nothing, and each of its backups is the first one for it.
-        let is_proven = |latest: &RecoveryRoute| {
-            let highest = highest.as_ref().filter(|highest| find_since(highest).is_some());
-            find_since(latest).zip(highest).is_some_and(|(since, highest)| since <= highest.time)
-        };
-        let after_reset = latest.filter(|latest| is_reset(latest) && !is_proven(latest));
-        highest.into_iter().chain(after_reset).collect()
+        let were_compared =
+            self.find_since(&highest).is_some() && self.find_since(&latest).is_some_and(|since| since <= highest.time);
+        let is_reset = latest.revision < highest.revision && !were_compared;
+        if is_reset { vec![highest, latest] } else { vec![highest] }
+    }
+
+    /// Returns the start of the history, as the base snapshot of a route has recorded it.
+    fn find_since(&self, route: &RecoveryRoute) -> Option<UtcTimestamp> {
+        let base = self.backups.iter().find(|backup| backup.path == route.base_path)?;
+        base.metadata.lineage.as_ref().map(|lineage| lineage.since)
     }
 }
 
@@ -161,15 +163,19 @@ pub(crate) fn list_recorded_sources(
     (cluster_id, origin): (ClusterId, &ClusterOrigin),
     revision: Revision,
 ) -> Vec<HistoryId> {
-    let is_certain = |old: &&BackupHistory<'_>| {
-        old.find_origin().is_known_same(origin)
-            || histories.iter().all(|other| other.id == old.id || other.cluster_id != old.cluster_id)
-    };
-    let is_source = |old: &&BackupHistory<'_>| {
-        let first = || find_first_revision(dirs, vec![old.cluster_id.to_string()], cluster_id);
-        old.cluster_id != cluster_id && first().is_some_and(|first| first <= revision)
-    };
-    histories.iter().copied().filter(is_source).filter(is_certain).map(|old| old.id).collect()
+    let mut sources = Vec::new();
+    for old in histories.iter().filter(|old| old.cluster_id != cluster_id) {
+        let first = find_first_revision(dirs, vec![old.cluster_id.to_string()], cluster_id);
+        if first.is_none_or(|first| first > revision) {
+            continue;
+        }
+
+        let has_unique_id = histories.iter().all(|other| other.id == old.id || other.cluster_id != old.cluster_id);
+        if old.origin().is_known_same(origin) || has_unique_id {
+            sources.push(old.id);
+        }
+    }
+    sources
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,6 +197,7 @@ impl BackupCatalog {
             let cluster_id = log.manifest.cluster_id;
             histories.insert(id, BackupHistory { id, cluster_id, backups: Vec::new(), log: Some(log) });
         }
+
         for backup in self.snapshots.backups.iter().filter(|backup| backup.metadata.verified) {
             let id = backup.history_id();
             let cluster_id = backup.metadata.cluster_id;
@@ -209,25 +216,23 @@ impl BackupCatalog {
         for new in histories.iter().filter(|history| !given_up.contains(&history.id)) {
             let mut sources = new.list_restore_sources();
             // A later history with the same cluster ID has lost the restored data.
-            if histories
+            let is_first_with_id = histories
                 .iter()
-                .all(|it| it.cluster_id != new.cluster_id || it.find_first_time() >= new.find_first_time())
-            {
-                let all = histories.iter().collect::<Vec<_>>();
-                let cluster = (new.cluster_id, &new.find_origin());
-                let lowest = new.backups.iter().map(|backup| backup.metadata.revision).min();
-                sources.extend(lowest.into_iter().flat_map(|it| list_recorded_sources(dirs, &all, cluster, it)));
+                .all(|other| other.cluster_id != new.cluster_id || other.first_time() >= new.first_time());
+            if is_first_with_id && let Some(lowest) = new.backups.iter().map(|backup| backup.metadata.revision).min() {
+                let all: Vec<_> = histories.iter().collect();
+                sources.extend(list_recorded_sources(dirs, &all, (new.cluster_id, &new.origin()), lowest));
             }
-            for old in
-                histories.iter().filter(|old| old.id != new.id && !sources.is_empty() && old.has_ended_before(new))
-            {
+            if sources.is_empty() {
+                continue;
+            }
+
+            for old in histories.iter().filter(|old| old.id != new.id && old.has_ended_before(new)) {
                 // Whatever ran at the same URLs before a restored cluster is gone, such as an empty cluster or an earlier attempt.
-                let is_in_place = old.find_origin().is_known_same(&new.find_origin());
-                restores.extend((is_in_place || sources.contains(&old.id)).then_some(HistoryRestore {
-                    old: old.id,
-                    new: new.id,
-                    is_in_place,
-                }));
+                let is_in_place = old.origin().is_known_same(&new.origin());
+                if is_in_place || sources.contains(&old.id) {
+                    restores.push(HistoryRestore { old: old.id, new: new.id, is_in_place });
+                }
             }
         }
         restores
@@ -256,8 +261,8 @@ impl BackupCatalog {
     pub(crate) fn list_superseded(&self, dirs: &CallerDirs) -> BTreeSet<HistoryId> {
         let restores = self.list_restores(dirs).into_iter();
         restores
-            .filter(|it| it.is_in_place && self.find_newest_of(it.new).is_some())
-            .map(|it| it.old)
+            .filter(|restore| restore.is_in_place && self.find_newest_of(restore.new).is_some())
+            .map(|restore| restore.old)
             .chain(self.list_given_up())
             .collect()
     }
@@ -283,6 +288,7 @@ impl BackupCatalog {
                 }
             }
         }
+
         list_ends(&self.logs.logs) != before
     }
 
@@ -292,7 +298,9 @@ impl BackupCatalog {
 
     /// Lists the base snapshots that `backup follow` saved for a history, the newest first.
     pub(crate) fn list_bases(&self, id: HistoryId) -> Vec<BackupFile> {
-        let is_own = |it: &&BackupFile| it.metadata.is_base && it.history_id() == id && has_backup_name(&it.path);
+        let is_own = |backup: &&BackupFile| {
+            backup.metadata.is_base && backup.history_id() == id && has_backup_name(&backup.path)
+        };
         self.snapshots.backups.iter().filter(is_own).cloned().collect()
     }
 
@@ -303,30 +311,40 @@ impl BackupCatalog {
     pub fn find_newest(&self, ctx: &CallContext<'_>) -> Result<Option<RecoveryRoute>> {
         let histories = self.list_histories();
         let restores = self.list_restores(ctx.caller_dirs());
+
         // A cluster that the settings still name was cloned rather than replaced.
         let settings = ctx.require_settings().ok().filter(|profile| !profile.assumed);
-        let is_named =
-            |history: &BackupHistory<'_>| settings.is_some_and(|it| history.find_origin().has_endpoint(&it.endpoints));
+        let is_named = |history: &BackupHistory<'_>| {
+            settings.is_some_and(|profile| history.origin().has_endpoint(&profile.endpoints))
+        };
         let is_replaced = |history: &&BackupHistory<'_>| {
             restores.iter().any(|restore| restore.old == history.id && (restore.is_in_place || !is_named(history)))
         };
-        let mut routes: Vec<_> =
-            histories.iter().filter(|it| !is_replaced(it)).flat_map(BackupHistory::list_newest_routes).collect();
+        let mut routes: Vec<_> = histories
+            .iter()
+            .filter(|history| !is_replaced(history))
+            .flat_map(BackupHistory::list_newest_routes)
+            .collect();
+
         let given_up = self.list_given_up();
         if routes.iter().any(|route| !given_up.contains(&route.history_id)) {
             routes.retain(|route| !given_up.contains(&route.history_id));
         }
+
         if routes.len() > 1 {
             let problem = "has several histories, and none has replaced the others".to_owned();
             return Err(SeveralHistories::new(self, problem, &routes).into());
         }
         let Some(route) = routes.pop() else { return Ok(None) };
-        self.describe_move(route.history_id).into_iter().for_each(|message| ctx.warn(message));
-        let moved = self
-            .list_replaced_by(ctx.caller_dirs(), route.history_id)
-            .into_iter()
-            .filter(|(_, is_in_place)| !is_in_place);
-        for source in moved.filter_map(|(history, _)| self.find_newest_of(history)) {
+
+        if let Some(message) = self.describe_move(route.history_id) {
+            ctx.warn(message);
+        }
+        for (history, is_in_place) in self.list_replaced_by(ctx.caller_dirs(), route.history_id) {
+            if is_in_place {
+                continue;
+            }
+            let Some(source) = self.find_newest_of(history) else { continue };
             ctx.warn(format!(
                 "this is the state of cluster {}, which was restored from a backup of cluster {}. If it is only a clone, pass {} for \
                  the last state of the original",
@@ -346,18 +364,24 @@ impl BackupCatalog {
     /// Describes what is newer than a state and cannot be used.
     pub(crate) fn list_omissions(&self, route: &RecoveryRoute) -> Vec<String> {
         let mut omissions = self.logs.problems.clone();
-        let log = self.find_log(route.history_id);
-        omissions.extend(log.into_iter().flat_map(ChangeLog::list_unused));
-        if let Some(tip) = log.and_then(|log| log.manifest.chains.last()).filter(|tip| tip.revision > route.revision) {
-            omissions.push(format!(
-                "the change log had reached revision {}, but revisions after {} cannot be restored because a segment or base \
-                 snapshot is missing",
-                tip.revision, route.revision
-            ));
+        if let Some(log) = self.find_log(route.history_id) {
+            omissions.extend(log.list_unused());
+            if let Some(tip) = log.manifest.chains.last()
+                && tip.revision > route.revision
+            {
+                omissions.push(format!(
+                    "the change log had reached revision {}, but revisions after {} cannot be restored because a segment or base \
+                     snapshot is missing",
+                    tip.revision, route.revision
+                ));
+            }
         }
+
         let corrupt = self.snapshots.backups.iter().filter(|backup| !backup.metadata.verified);
         let corrupt = corrupt.map(|backup| (&backup.path, "the snapshot was already corrupt when it was saved"));
-        for (path, problem) in self.snapshots.invalid.iter().map(|it| (&it.path, &*it.problem)).chain(corrupt) {
+        for (path, problem) in
+            self.snapshots.invalid.iter().map(|invalid| (&invalid.path, &*invalid.problem)).chain(corrupt)
+        {
             if BackupFileName::from_path(path).is_some_and(|name| to_timestamp(name.time).0 + SECOND > route.time.0) {
                 omissions.push(format!("the newer backup {} is not used: {problem}", path.display()));
             }
@@ -369,7 +393,8 @@ impl BackupCatalog {
     pub fn warn_of_later_history(&self, ctx: &CallContext<'_>, id: HistoryId) {
         let histories = self.list_histories();
         let Some(own) = histories.iter().find(|history| history.id == id) else { return };
-        let later = histories.iter().filter(|it| it.id != id && it.find_last_time() > own.find_last_time());
+
+        let later = histories.iter().filter(|history| history.id != id && history.last_time() > own.last_time());
         for route in later.filter_map(|history| self.find_newest_of(history.id)) {
             ctx.warn(format!(
                 "this is read from an earlier history of cluster {}; for the later one of cluster {}, pass {}",
@@ -385,13 +410,19 @@ impl BackupCatalog {
         let chains = self.logs.logs.iter().flat_map(|log| &log.manifest.chains);
         let mut protected: BTreeSet<_> = chains.flat_map(|chain| &chain.bases).map(|base| base.file.clone()).collect();
         protected.extend(self.logs.markers.iter().map(|marker| marker.base.file.clone()));
+
         for backup in self.snapshots.backups.iter().filter(|backup| backup.metadata.is_base) {
             let log = self.find_log(backup.history_id());
-            let registered =
-                log.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|it| it.time).max();
+            let registered = log
+                .iter()
+                .flat_map(|log| &log.manifest.chains)
+                .flat_map(|chain| &chain.bases)
+                .map(|base| base.time)
+                .max();
             let time = backup.metadata.timestamp();
             let is_unknown = log.is_none() && !self.logs.problems.is_empty();
-            if is_unknown || (Some(time) > registered && now.0 - time.0 < HOUR) {
+            let may_get_registered = Some(time) > registered && now.0 - time.0 < HOUR;
+            if is_unknown || may_get_registered {
                 protected.insert(file_name(&backup.path));
             }
         }
@@ -417,20 +448,23 @@ impl BackupCatalog {
     pub fn check_plaintext(&self, cluster_id: ClusterId) -> Result<()> {
         let histories = self.list_histories();
         let has_own = histories.iter().any(|history| history.cluster_id == cluster_id);
-        let relevant: Vec<_> = histories.iter().filter(|it| it.cluster_id == cluster_id || !has_own).collect();
-        let ends_encrypted = |history: &&BackupHistory<'_>| {
+        let relevant: Vec<_> =
+            histories.iter().filter(|history| history.cluster_id == cluster_id || !has_own).collect();
+
+        for history in &relevant {
             let of_backups = history.backups.iter().find(|backup| backup.metadata.is_encrypted());
-            let of_log =
-                history.log.filter(|log| log.manifest.is_encrypted).and_then(|it| it.manifest.find_last_time());
+            let of_log = history.log.filter(|log| log.manifest.is_encrypted).and_then(|log| log.manifest.last_time());
             let encrypted = of_backups.map(|backup| backup.metadata.timestamp()).max(of_log);
-            let origin = history.find_origin();
-            let successors = relevant.iter().filter(|it| !has_own || it.find_origin().is_same(&origin));
-            let plain = successors.filter_map(|it| it.backups.iter().find(|backup| !backup.metadata.is_encrypted()));
-            encrypted > plain.map(|backup| backup.metadata.timestamp()).max()
-        };
-        if relevant.iter().any(ends_encrypted) {
-            return Err(PlaintextRefused { location: self.location.clone() }.into());
+
+            let origin = history.origin();
+            let successors = relevant.iter().filter(|other| !has_own || other.origin().is_same(&origin));
+            let plain =
+                successors.filter_map(|other| other.backups.iter().find(|backup| !backup.metadata.is_encrypted()));
+            if encrypted > plain.map(|backup| backup.metadata.timestamp()).max() {
+                return Err(PlaintextRefused { location: self.location.clone() }.into());
+            }
         }
+
         Ok(())
     }
 }

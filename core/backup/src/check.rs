@@ -38,9 +38,13 @@ pub(crate) async fn has_stored_sum(ctx: &CallContext<'_>, backup: &BackupFile) -
 pub async fn find_problem(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<Option<Option<String>>> {
     let repository = BackupRepository::open(ctx, &BackupLocation::of_file(&backup.path))?;
     // The unpacked copy is freed before the next backup needs its space.
-    match read_backup(&ctx.for_part(), backup).await {
-        Ok(None) => Ok(Some(None)),
-        _ if ctx.check_cancelled().is_ok() && repository.is_gone(&backup.path).await => Ok(None),
+    let found = read_backup(&ctx.for_part(), backup).await;
+    let is_intact = matches!(found, Ok(None));
+    if !is_intact && ctx.check_cancelled().is_ok() && repository.is_gone(&backup.path).await {
+        return Ok(None);
+    }
+
+    match found {
         Err(error) if error.code() == codes::OBJECT_ARCHIVED => Ok(Some(Some(error.to_single_line()))),
         found => found.map(Some),
     }
@@ -50,14 +54,16 @@ async fn read_backup(ctx: &CallContext<'_>, BackupFile { path, metadata }: &Back
     let fetched = fetch_file(ctx, path).await?;
     if metadata.is_encrypted() || metadata.is_compressed() {
         match hash_file(fetched.data_path()).await {
-            Ok(sum) if sum == metadata.sha256 && metadata.is_encrypted() && ctx.load_identities()?.is_empty() => {
-                return Ok(None);
-            }
             Ok(sum) if sum == metadata.sha256 => {}
             Ok(_) => return Ok(Some("it is corrupt: its SHA-256 does not match its metadata file".to_owned())),
             Err(error) => return Ok(Some(format!("it cannot be read: {error}"))),
         }
+        // Without a key, only the sum can be checked.
+        if metadata.is_encrypted() && ctx.load_identities()?.is_empty() {
+            return Ok(None);
+        }
     }
+
     let checked = match file_source::read_file(ctx, "folder", path, check_file).await {
         Err(error)
             if ctx.cancel_token().is_cancelled()
@@ -73,10 +79,12 @@ async fn read_backup(ctx: &CallContext<'_>, BackupFile { path, metadata }: &Back
         Err(error) => return Ok(Some(error.to_single_line())),
         Ok(checked) => checked,
     };
-    let wrong = match (checked.stats.hash, checked.stats.keys) {
-        _ if !checked.is_valid() => Some("it is corrupt; run `snapshot verify` for details"),
-        found if found == (metadata.hash, metadata.total_keys) => None,
-        _ => Some("it is valid, but does not match its metadata file"),
-    };
-    Ok(wrong.map(str::to_owned))
+
+    if !checked.is_valid() {
+        return Ok(Some("it is corrupt; run `snapshot verify` for details".to_owned()));
+    }
+    if checked.stats.hash != metadata.hash || checked.stats.keys != metadata.total_keys {
+        return Ok(Some("it is valid, but does not match its metadata file".to_owned()));
+    }
+    Ok(None)
 }

@@ -2,6 +2,7 @@
 
 use etcdsh_observe::file_source::fetch::fetch_file;
 use etcdsh_storage::format::encryption::Recipients;
+use itertools::Itertools;
 
 use super::prelude::*;
 use crate::catalog::BackupCatalog;
@@ -26,10 +27,11 @@ impl BackupCatalog {
     /// Lists the valid snapshots that another location lacks, the newest first. Its name selects the history of a base snapshot, so two
     /// histories with a common past each get their own.
     pub fn list_missing_in(&self, other: &BackupCatalog) -> Vec<BackupFile> {
-        let is_missing = |it: &&BackupFile| {
-            let is_base = self.find_log(it.history_id()).is_some_and(|log| log.has_base_named(&file_name(&it.path)));
-            let mut copies = other.snapshots.backups.iter().filter(|copy| copy.is_copy_of(it));
-            it.metadata.verified && !copies.any(|copy| !is_base || copy.history_id() == it.history_id())
+        let is_missing = |backup: &&BackupFile| {
+            let is_base =
+                self.find_log(backup.history_id()).is_some_and(|log| log.has_base_named(&file_name(&backup.path)));
+            let mut copies = other.snapshots.backups.iter().filter(|copy| copy.is_copy_of(backup));
+            backup.metadata.verified && !copies.any(|copy| !is_base || copy.history_id() == backup.history_id())
         };
         self.snapshots.backups.iter().filter(is_missing).cloned().collect()
     }
@@ -38,10 +40,17 @@ impl BackupCatalog {
     pub fn list_unreadable(&self, other: &BackupCatalog) -> Vec<String> {
         let to_name = |path: &Path| file_name(&metadata_path(path));
         let copies: BTreeSet<_> = other.snapshots.backups.iter().map(|backup| to_name(&backup.path)).collect();
-        let invalid =
-            self.snapshots.invalid.iter().filter(|it| it.has_both_files && !copies.contains(&to_name(&it.path)));
-        let manifest = self.logs.lacks_manifest.then(|| "the newest manifest of a change log".to_owned());
-        invalid.map(|it| it.path.display().to_string()).chain(manifest).collect()
+
+        let mut unreadable = Vec::new();
+        for invalid in &self.snapshots.invalid {
+            if invalid.has_both_files && !copies.contains(&to_name(&invalid.path)) {
+                unreadable.push(invalid.path.display().to_string());
+            }
+        }
+        if self.logs.lacks_manifest {
+            unreadable.push("the newest manifest of a change log".to_owned());
+        }
+        unreadable
     }
 
     /// Returns true if a file that a change log names is missing, or cannot be copied.
@@ -72,6 +81,7 @@ impl BackupCopier<'_> {
                 }
                 target.add_snapshot(ctx, &snapshot).await
             };
+
             match copy.await {
                 Ok(copy) => copied.push(copy),
                 Err(error) if ctx.cancel_token().is_cancelled() => return Err(error),
@@ -89,6 +99,7 @@ impl BackupCopier<'_> {
                 }
             }
         }
+
         match failures.into_iter().next() {
             Some((path, source)) => {
                 Err(NotCopied { path, copied: copied.len(), missing: missing.len(), source }.into())
@@ -107,20 +118,27 @@ impl BackupCopier<'_> {
             let from = self.histories.apply_to(self.from.read_catalog().await?);
             let mut to = self.to.read_catalog_if_any().await?;
             let Some(log) = from.find_log(history) else { return Ok(0) };
+
             let mut bases = from.list_missing_in(&to);
             bases.retain(|backup| log.has_base_named(&file_name(&backup.path)));
             let copied = self.copy_snapshots(ctx, &bases).await;
             if !bases.is_empty() {
                 to = self.to.read_catalog_if_any().await?;
             }
+
             let plan = LogCopy::plan(log, &from, &to);
             let problem = ctx.run_cancellable(plan.run(ctx, self.to, self.recipients)).await?.into_iter().next();
-            copied.and(problem.map_or(Ok(()), Err))?;
+            // A failure is reported only after everything else was copied.
+            copied?;
+            if let Some(problem) = problem {
+                return Err(problem);
+            }
+
             if from.has_lost_files_of(log) {
                 let lacking = log.list_lacking_in(self.to.read_catalog_if_any().await?.find_log(history));
                 if !lacking.is_empty() {
-                    let ranges: Vec<_> = lacking.iter().map(|(first, last)| format!("{first} to {last}")).collect();
-                    return Err(LogCopyIncomplete { ranges: ranges.join(", "), from: from.location.clone() }.into());
+                    let ranges = lacking.iter().map(|(first, last)| format!("{first} to {last}")).join(", ");
+                    return Err(LogCopyIncomplete { ranges, from: from.location.clone() }.into());
                 }
             }
             Ok(plan.segments.len())

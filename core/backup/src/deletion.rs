@@ -46,20 +46,21 @@ impl BackupDeleter<'_> {
     /// There is no such backup, or the location cannot be read.
     pub async fn plan_backup(&self, ctx: &CallContext<'_>, name: &str) -> Result<DeletionPlan> {
         let snapshots = &self.catalog.snapshots;
-        if let Some(backup) = snapshots.backups.iter().find(|it| file_name(&it.path) == name) {
+        if let Some(backup) = snapshots.backups.iter().find(|backup| file_name(&backup.path) == name) {
             let refusal = self.refuse_backup(ctx, backup).await?.map(Error::from);
-            return self
-                .check_locks(DeletionPlan { backups: vec![backup.clone()], refusal, ..DeletionPlan::default() })
-                .await;
+            let plan = DeletionPlan { backups: vec![backup.clone()], refusal, ..DeletionPlan::default() };
+            return self.check_locks(plan).await;
         }
-        let invalid = snapshots.invalid.iter().find(|it| file_name(&it.path) == name);
+
+        let invalid = snapshots.invalid.iter().find(|invalid| file_name(&invalid.path) == name);
         let invalid = invalid.ok_or_else(|| self.report_missing(format!("backup {}", quote_argument(name))))?;
         let metadata = metadata_path(&invalid.path);
         let mut names = vec![name.to_owned()];
         // A copy that a user has unpacked shares the metadata file with its original.
-        if metadata != invalid.path && snapshots.backups.iter().all(|it| metadata_path(&it.path) != metadata) {
+        if metadata != invalid.path && snapshots.backups.iter().all(|backup| metadata_path(&backup.path) != metadata) {
             names.insert(0, file_name(&metadata));
         }
+
         let groups = vec![FileGroup { directory: self.repository.files.clone(), names }];
         let refusal = self.refuse_invalid(invalid).map(Error::from);
         self.check_locks(DeletionPlan { invalid: Some(invalid.clone()), groups, refusal, ..DeletionPlan::default() })
@@ -72,14 +73,16 @@ impl BackupDeleter<'_> {
     /// There is no such history, or the location cannot be read.
     pub async fn plan_history(&self, ctx: &CallContext<'_>, id: HistoryId) -> Result<DeletionPlan> {
         let history = self.find_history(id).ok_or_else(|| self.report_missing(format!("history {id}")))?;
+
         let mut plan = DeletionPlan { history: Some(id), ..DeletionPlan::default() };
-        for backup in self.catalog.snapshots.backups.iter().filter(|it| it.history_id() == id) {
+        for backup in self.catalog.snapshots.backups.iter().filter(|backup| backup.history_id() == id) {
             if has_backup_name(&backup.path) {
                 plan.backups.push(backup.clone());
             } else {
                 plan.kept.push(backup.path.clone());
             }
         }
+
         plan.groups = self.repository.list_log_files(&self.catalog.logs, id, &plan.backups).await?;
         plan.log_files = plan.groups.iter().map(|group| group.names.len()).sum();
         plan.refusal = self.refuse_history(ctx, &history).await?.map(Error::from);
@@ -102,9 +105,9 @@ impl BackupDeleter<'_> {
     async fn is_current(&self, ctx: &CallContext<'_>, history: &BackupHistory<'_>) -> Result<bool> {
         let given_up = self.catalog.list_given_up();
         for other in self.catalog.list_histories() {
-            let is_related = history.ran_at(other.cluster_id, &other.find_origin())
-                || other.list_restore_sources().contains(&history.id);
-            let is_later = given_up.contains(&history.id) || other.find_last_time() > history.find_last_time();
+            let is_related =
+                history.ran_at(other.cluster_id, &other.origin()) || other.list_restore_sources().contains(&history.id);
+            let is_later = given_up.contains(&history.id) || other.last_time() > history.last_time();
             if is_related
                 && is_later
                 && !given_up.contains(&other.id)
@@ -124,7 +127,8 @@ impl BackupDeleter<'_> {
     ) -> Result<Option<&'c BackupFile>> {
         let latest = UtcTimestamp(self.repository.now().0 + 60 * SECOND);
         let mut backups = history.backups.clone();
-        backups.sort_by_key(|it| (it.metadata.lacks_revisions, it.metadata.timestamp() > latest));
+        backups.sort_by_key(|backup| (backup.metadata.lacks_revisions, backup.metadata.timestamp() > latest));
+
         for backup in backups {
             if is_intact(ctx, backup).await? {
                 return Ok(Some(backup));
@@ -138,6 +142,7 @@ impl BackupDeleter<'_> {
         if !backup.metadata.verified || !is_intact(ctx, backup).await? {
             return Ok(None);
         }
+
         let path = backup.path.clone();
         if self.is_base_needed(&path) {
             return Ok(Some(DeletionRefusal::BaseNeeded { path }));
@@ -145,11 +150,15 @@ impl BackupDeleter<'_> {
         if !self.is_current(ctx, &history).await? {
             return Ok(self.refuse_lost(ctx, history.id));
         }
+
         let newest = self.find_newest_intact(ctx, &history).await?.unwrap_or(backup);
         if newest.path == path {
             return Ok(Some(DeletionRefusal::NewestBackup { path }));
         }
-        Ok(if backup.metadata.revision > newest.metadata.revision { self.refuse_loss(&path) } else { None })
+        if backup.metadata.revision > newest.metadata.revision {
+            return Ok(self.refuse_loss(&path));
+        }
+        Ok(None)
     }
 
     /// An invalid backup may lack only its metadata, or be archived.
@@ -157,12 +166,9 @@ impl BackupDeleter<'_> {
         if self.is_base_needed(&invalid.path) {
             return Some(DeletionRefusal::BaseNeeded { path: invalid.path.clone() });
         }
-        let has_valid = self
-            .catalog
-            .snapshots
-            .backups
-            .iter()
-            .any(|it| it.metadata.verified && Some(it.metadata.cluster_id) == invalid.cluster_id);
+
+        let mut valid = self.catalog.snapshots.backups.iter().filter(|backup| backup.metadata.verified);
+        let has_valid = valid.any(|backup| Some(backup.metadata.cluster_id) == invalid.cluster_id);
         let lacks_metadata = !invalid.has_both_files && invalid.path.extension().is_none_or(|end| end != "json");
         if has_valid && !invalid.is_archived && !lacks_metadata { None } else { self.refuse_loss(&invalid.path) }
     }
@@ -175,8 +181,9 @@ impl BackupDeleter<'_> {
         if self.is_current(ctx, history).await? {
             return Ok(Some(DeletionRefusal::CurrentHistory { id: history.id }));
         }
+
         for log in self.catalog.logs.logs.iter().filter(|log| log.manifest.history_id != history.id) {
-            if let Some(base) = history.backups.iter().find(|it| log.has_base_named(&file_name(&it.path))) {
+            if let Some(base) = history.backups.iter().find(|backup| log.has_base_named(&file_name(&backup.path))) {
                 return Ok(Some(DeletionRefusal::BaseNeeded { path: base.path.clone() }));
             }
         }
@@ -192,8 +199,10 @@ impl BackupDeleter<'_> {
     }
 
     fn refuse_loss(&self, state: &Path) -> Option<DeletionRefusal> {
-        (!self.allows_loss)
-            .then(|| DeletionRefusal::MayHaveLostWrites { name: quote_argument(&state.to_string_lossy()) })
+        if self.allows_loss {
+            return None;
+        }
+        Some(DeletionRefusal::MayHaveLostWrites { name: quote_argument(&state.to_string_lossy()) })
     }
 
     /// Refuses a plan that an object lock would stop halfway.
@@ -204,6 +213,7 @@ impl BackupDeleter<'_> {
                 is_locked |= group.directory.is_locked(newest).await?;
             }
         }
+
         if is_locked && plan.refusal.is_none() {
             plan.refusal = Some(FilesLocked.into());
         }
@@ -218,16 +228,14 @@ impl BackupDeleter<'_> {
         if let Some(refusal) = plan.refusal {
             return Err(refusal);
         }
-        let open = |it: &BackupFile| {
-            BackupTarget::open(
-                ctx,
-                self.repository,
-                it.metadata.cluster_id,
-                &Recipients::default(),
-                BackupJob::Snapshot,
-            )
+
+        let target = match plan.backups.first() {
+            Some(backup) => {
+                let cluster_id = backup.metadata.cluster_id;
+                Some(BackupTarget::open(ctx, self.repository, cluster_id, &Recipients::default(), BackupJob::Snapshot)?)
+            }
+            None => None,
         };
-        let target = plan.backups.first().map(open).transpose()?;
         for group in &plan.groups {
             ctx.run_cancellable(group.directory.delete_all(&group.names)).await?;
         }
@@ -236,12 +244,14 @@ impl BackupDeleter<'_> {
         {
             return Err(FilesLocked.into());
         }
+
         let Some(history) = plan.history else { return Ok(()) };
         self.repository.remove_log_dirs(history);
-        for marker in self.catalog.snapshots.accepted.iter().filter(|it| it.history == history && plan.kept.is_empty())
-        {
-            // It may be locked for longer than the backups, and does no harm without them.
-            let _ = self.repository.files.delete(&marker.to_name()).await;
+        if plan.kept.is_empty() {
+            for marker in self.catalog.snapshots.accepted.iter().filter(|marker| marker.history == history) {
+                // It may be locked for longer than the backups, and does no harm without them.
+                let _ = self.repository.files.delete(&marker.to_name()).await;
+            }
         }
         Ok(())
     }

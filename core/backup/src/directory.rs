@@ -45,15 +45,22 @@ pub(crate) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
     let mut contents = SnapshotListing::default();
     let failed = |source| BackupDirError::from_io("read", directory, source);
     BackupDirError::check_dir(directory)?;
+
     for file in std::fs::read_dir(directory).map_err(failed)? {
         let path = file.map_err(failed)?.path();
         let end = path.extension().and_then(OsStr::to_str).unwrap_or_default();
-        if end == "json" {
-            contents.invalid.extend(find_orphaned_metadata(&path));
+        if end == "json"
+            && let Some(orphan) = find_orphaned_metadata(&path)
+        {
+            contents.invalid.push(orphan);
         }
-        contents.accepted.extend(path.file_name().and_then(OsStr::to_str).and_then(AcceptanceMarker::parse));
+        if let Some(marker) = path.file_name().and_then(OsStr::to_str).and_then(AcceptanceMarker::parse) {
+            contents.accepted.push(marker);
+        }
+
         // A link such as `latest.db` is a second name, not a second backup.
-        if !is_snapshot_name(&path) || path.is_symlink() && !has_backup_name(&path) {
+        let is_alias = || path.is_symlink() && !has_backup_name(&path);
+        if !is_snapshot_name(&path) || is_alias() {
             continue;
         }
         match path.metadata() {
@@ -72,10 +79,9 @@ pub(crate) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Without a link, another run has just deleted it.
-                let link = path.symlink_metadata().is_ok();
-                contents
-                    .invalid
-                    .extend(find_invalid_name(&path, "the snapshot is a broken symbolic link").filter(|_| link));
+                if path.symlink_metadata().is_ok() {
+                    contents.invalid.extend(find_invalid_name(&path, "the snapshot is a broken symbolic link"));
+                }
             }
             // One unreadable file does not hide the others.
             Err(error) => {
@@ -92,8 +98,11 @@ fn find_orphaned_metadata(metadata: &Path) -> Option<InvalidBackup> {
     let ends: &[&str] = if BackupFileName::from_path(metadata)?.is_tagged { &SNAPSHOT_ENDS } else { &["db"] };
     let exists =
         |path: PathBuf| !is_gone(&unfinished_path(&path)) || !is_gone(&path) || !is_gone(&unfinished_path(&path));
-    let has_one = ends.iter().map(|end| metadata.with_extension(end)).any(exists);
-    find_invalid_name(metadata, "the snapshot is missing").filter(|_| !has_one && !is_gone(metadata))
+    let has_snapshot = ends.iter().map(|end| metadata.with_extension(end)).any(exists);
+    if has_snapshot || is_gone(metadata) {
+        return None;
+    }
+    find_invalid_name(metadata, "the snapshot is missing")
 }
 
 /// Returns true if a path no longer exists. After a read error, it counts as existing.
@@ -104,19 +113,19 @@ pub(crate) fn is_gone(path: &Path) -> bool {
 /// Reserves the path of a new backup. The name starts with the cluster ID, so that clusters can share a directory. Its number is higher than
 /// all others of that second, even if earlier backups were deleted.
 fn reserve_path(directory: &Path, cluster_id: ClusterId, time: DateTime<Utc>, maker: &str) -> io::Result<PathBuf> {
-    let first = format!("{cluster_id}-{}", time.format(NAME_TIME_FORMAT));
+    let prefix = format!("{cluster_id}-{}", time.format(NAME_TIME_FORMAT));
     let mut last = 0;
     for file in std::fs::read_dir(directory)? {
-        let name = file?.file_name();
-        let name = name
-            .to_str()
-            .and_then(BackupFileName::parse)
-            .filter(|name| name.stem.starts_with(&first) && !name.is_tagged);
-        last = last.max(name.map_or(0, |name| name.number));
+        let file_name = file?.file_name();
+        let Some(name) = file_name.to_str().and_then(BackupFileName::parse) else { continue };
+        if name.stem.starts_with(&prefix) && !name.is_tagged {
+            last = last.max(name.number);
+        }
     }
+
     loop {
         let number = if last == 0 { String::new() } else { format!("_{}", u64::from(last) + 1) };
-        let path = directory.join(format!("{first}{number}.db"));
+        let path = directory.join(format!("{prefix}{number}.db"));
         match write_maker(&path, maker) {
             // Another host has just reserved it.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => last = last.saturating_add(1),
@@ -158,8 +167,9 @@ pub enum BackupJob {
 
 /// Returns true if neither a lock file nor an unfinished backup of the cluster was written recently.
 fn is_stalled(directory: &Path, lock: &Path, cluster_id: ClusterId) -> bool {
-    let is_unfinished =
-        |path: &PathBuf| BackupFileName::from_path(path).is_some_and(|it| it.cluster_id == cluster_id && it.is_begun());
+    let is_unfinished = |path: &PathBuf| {
+        BackupFileName::from_path(path).is_some_and(|name| name.cluster_id == cluster_id && name.is_begun())
+    };
     let is_old = |path: PathBuf| {
         let modified = path.metadata().and_then(|meta| meta.modified());
         modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > STALLED_AFTER))
@@ -187,6 +197,7 @@ impl BackupDirLock {
         BackupDirError::check_dir(directory)?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(|source| BackupDirError::from_io("create", directory, source))?;
+
         let suffix = if job == BackupJob::ChangeLog { ".base" } else { "" };
         let path = directory.join(format!(".{cluster_id}{suffix}.lock"));
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -202,6 +213,7 @@ impl BackupDirLock {
             }
             Err(TryLockError::Error(_)) => false,
         };
+
         Ok(BackupDirLock {
             directory: directory.to_owned(),
             cluster_id,
@@ -222,20 +234,24 @@ impl BackupDirLock {
     /// # Errors
     /// The directory cannot be read.
     pub(crate) fn remove_leftovers(&self) -> Result<Vec<(String, Result<()>)>> {
-        let (mut leftovers, mut results) = (BTreeMap::<String, Vec<String>>::new(), Vec::new());
+        let mut leftovers = BTreeMap::<String, Vec<String>>::new();
         let failed = |source| BackupDirError::from_io("read", &self.directory, source);
         for file in std::fs::read_dir(&self.directory).map_err(failed)? {
-            let name = file.map_err(failed)?.file_name();
-            let name = name.to_str().and_then(BackupFileName::parse).filter(|name| name.cluster_id == self.cluster_id);
-            if let Some(name @ BackupFileName { stem, end, .. }) = name.filter(|name| name.is_begun()) {
+            let file_name = file.map_err(failed)?.file_name();
+            let Some(name) = file_name.to_str().and_then(BackupFileName::parse) else { continue };
+            if name.cluster_id == self.cluster_id && name.is_begun() {
+                let BackupFileName { stem, end, .. } = name;
                 leftovers.entry(format!("{stem}.{}", name.snapshot_end())).or_default().push(format!("{stem}.{end}"));
             }
         }
+
+        let mut results = Vec::new();
         for (snapshot, names) in leftovers {
             let path = self.directory.join(snapshot);
             if !self.is_abandoned(&path, &names) {
                 continue;
             }
+
             for name in names.into_iter().filter(|name| !name.ends_with(".maker")) {
                 let is_part = name.ends_with(".part");
                 let removed =
@@ -286,10 +302,8 @@ impl BackupDirLock {
         match std::fs::rename(&backup.path, unfinished_path(&backup.path)) {
             // Another run has already deleted it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            renamed => {
-                renamed.map_err(|source| BackupDirError::from_io("remove", &backup.path, source))?;
-                remove_backup_files(&backup.path)
-            }
+            Err(source) => Err(BackupDirError::from_io("remove", &backup.path, source).into()),
+            Ok(()) => remove_backup_files(&backup.path),
         }
     }
 
@@ -342,6 +356,7 @@ impl PendingBackup {
         write_metadata(&path, &metadata)
             .map_err(|source| BackupDirError::from_io("write", &metadata_path(&path), source))?;
         lock.flush_dir_entries()?;
+
         let renamed = match renameat_with(CWD, &self.unfinished, CWD, &path, RenameFlags::NOREPLACE) {
             // Some file systems do not support NOREPLACE. The name is reserved anyway.
             Err(rustix::io::Errno::INVAL) => std::fs::rename(&self.unfinished, &path),
@@ -349,6 +364,7 @@ impl PendingBackup {
         };
         renamed.map_err(|source| BackupDirError::from_io("write", &path, source))?;
         self.done = true;
+
         lock.flush_dir_entries()?;
         Ok(BackupFile { path, metadata })
     }
@@ -378,7 +394,6 @@ pub(crate) fn write_metadata(path: &Path, metadata: &BackupMetadata) -> io::Resu
 
 fn read_metadata(path: &Path) -> Result<BackupMetadata, MetadataError> {
     let to_invalid = |error: &dyn std::fmt::Display| MetadataError::Invalid(error.to_string());
-    let mut text = Vec::new();
     // Opening a named pipe would wait for a writer.
     let file = match open(metadata_path(path), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()) {
         Err(Errno::NOENT) => return Err(MetadataError::Missing),
@@ -387,6 +402,8 @@ fn read_metadata(path: &Path) -> Result<BackupMetadata, MetadataError> {
     if !file.metadata().is_ok_and(|meta| meta.is_file()) {
         return Err(MetadataError::Invalid("not a regular file".to_owned()));
     }
+
+    let mut text = Vec::new();
     file.take(MAX_METADATA_SIZE).read_to_end(&mut text).map_err(|error| to_invalid(&error))?;
     parse_metadata(&text)
 }

@@ -19,13 +19,12 @@ mod state;
 mod tests;
 mod watch;
 
-use std::sync::Mutex;
-
 use etcdsh_base::wait::{MAX_PAUSE, sleep};
 use etcdsh_observe::call::context::CancelToken;
 use etcdsh_observe::diagnosis::facts::RecoveryWindow;
 use etcdsh_observe::replaced_cluster::check_not_replaced;
 use etcdsh_observe::{ObserveDepth, observe_members};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::block_in_place;
 
@@ -69,13 +68,15 @@ pub async fn follow_cluster(
     repository: &BackupRepository,
     options: &FollowOptions,
 ) -> Result<FollowOutcome> {
-    let (cluster, (events, mut received)) = (Arc::clone(ctx.require_cluster()?), unbounded_channel());
+    let cluster = Arc::clone(ctx.require_cluster()?);
+    let (events, mut received) = unbounded_channel();
     let settings = Mutex::new(Arc::new(FollowSettings::new(ctx, options, cluster.profile(), &repository.location)?));
     let shared =
         Arc::new(FollowShared { cluster, max_lag: options.max_lag, events, settings, state: Mutex::default() });
     let end = options.duration.and_then(|duration| Instant::now().checked_add(duration.to_duration()));
     let keeper = Housekeeper::new(ctx, &shared, repository, end);
     let mut run = FollowRun { ctx, shared: &shared, repository, end, keeper, history: None };
+
     let done = {
         let mut work = Box::pin(run.run_sessions());
         let mut reload = Box::pin(reload_settings(ctx, &shared, options, repository));
@@ -88,7 +89,10 @@ pub async fn follow_cluster(
             }
         }
     };
-    std::iter::from_fn(|| received.try_recv().ok()).for_each(|event| ctx.send_event(&event));
+    while let Ok(event) = received.try_recv() {
+        ctx.send_event(&event);
+    }
+
     done?;
     run.build_outcome().await
 }
@@ -105,14 +109,16 @@ pub async fn plan_follow(
     let cluster = ctx.require_cluster()?;
     let view = observe_members(ctx, ObserveDepth::Reads).await?.require_access()?;
     check_not_replaced(cluster, &view)?;
+
     let settings = FollowSettings::new(ctx, options, cluster.profile(), &repository.location)?;
     let catalog = repository.read_catalog_if_any().await?;
     settings.check_plaintext(&catalog, view.cluster_id)?;
-    let Some((log, _)) =
-        find_live_log(&LiveCluster::new(cluster, &view, EventReader::Check), catalog.logs.logs.iter()).await
-    else {
+
+    let live = LiveCluster::new(cluster, &view, EventReader::Check);
+    let Some((log, _)) = find_live_log(&live, catalog.logs.logs.iter()).await else {
         return Ok(Default::default());
     };
+
     let outcome = FollowOutcome { window: Some(log.summarize(repository.now())), ..FollowOutcome::default() };
     Ok((outcome, expiry::list_expired(ctx, &catalog, log.manifest.history_id, &settings)))
 }
@@ -128,12 +134,13 @@ async fn reload_settings(
     let first = shared.cluster.profile();
     let mut failure = RepeatedFailure::default();
     // Settings from Nushell's configuration are in no file.
-    let is_stored = reread_profile(ctx, first).is_ok_and(|it| {
-        (&it.name, &it.encrypt_to, &it.maintain, &it.backups, it.compress)
+    let is_stored = reread_profile(ctx, first).is_ok_and(|stored| {
+        (&stored.name, &stored.encrypt_to, &stored.maintain, &stored.backups, stored.compress)
             == (&first.name, &first.encrypt_to, &first.maintain, &first.backups, first.compress)
     });
     let mut mounted = MountedFiles::list(first, options);
     let mut stale = RepeatedFailure::default();
+
     loop {
         sleep(SETTINGS_INTERVAL).await;
         match mounted.check_current() {
@@ -141,19 +148,17 @@ async fn reload_settings(
             Err(error) => stale.report(shared, "the changed settings are not applied", &error),
             Ok(()) => {}
         }
+
         let old = shared.settings();
         let profile = if is_stored { reread_profile(ctx, first) } else { Ok(first.clone()) };
-        let new = profile
-            .and_then(|profile| FollowSettings::new(ctx, options, &profile, &repository.location))
-            .and_then(|new| {
-                let is_dropped = new.must_check_plaintext() && !old.keys.is_empty();
-                if is_dropped {
+        let reloaded =
+            match profile.and_then(|profile| FollowSettings::new(ctx, options, &profile, &repository.location)) {
+                Ok(new) if new.must_check_plaintext() && !old.keys.is_empty() => {
                     Err(PlaintextRefused { location: repository.location.clone() }.into())
-                } else {
-                    Ok(new)
                 }
-            });
-        match new {
+                reloaded => reloaded,
+            };
+        match reloaded {
             Err(error) => failure.report(shared, "the changed settings are not applied", &error),
             Ok(new) => {
                 failure.clear();
@@ -183,6 +188,7 @@ async fn send_until_replaced(shared: &FollowShared, spool: &SegmentSpool) {
             Some(writer) => writer.send_spool(spool, &shared.settings().recipients, mode).await,
             None => Ok(()),
         };
+
         pause = match sent {
             Err(error) if error.code() == codes::WRITER_REPLACED => return,
             Err(error) => {
@@ -196,6 +202,7 @@ async fn send_until_replaced(shared: &FollowShared, spool: &SegmentSpool) {
                 SEND_PAUSE
             }
         };
+
         let unsent = spool.measure_unsent().unwrap_or_default();
         shared.lock_state().unsent = unsent;
         sleep(pause).await;
@@ -245,11 +252,11 @@ impl FollowRun<'_> {
     async fn run_sessions(&mut self) -> Result<()> {
         let mut spool = self.lock_spool().await?;
         let mut resumed = block_in_place(|| spool.recover().or_else(|_| spool.read_position()))?;
-        if resumed.as_ref().is_some_and(|position| !position.recipients.is_empty())
-            && self.shared.settings().must_check_plaintext()
-        {
+        let was_encrypted = resumed.as_ref().is_some_and(|position| !position.recipients.is_empty());
+        if was_encrypted && self.shared.settings().must_check_plaintext() {
             return Err(PlaintextRefused { location: self.repository.location.clone() }.into());
         }
+
         let mut is_first = resumed.is_none();
         loop {
             if resumed.is_none() && !self.wait_for_log(&spool, is_first).await? {
@@ -273,13 +280,22 @@ impl FollowRun<'_> {
         let mut failure = RepeatedFailure::default();
         let mut has_warned = false;
         loop {
-            match ctx.run_cancellable(self.take_over(spool)).await {
-                _ if ctx.cancel_token().is_cancelled() => return Ok(false),
-                Ok(ClaimOutcome::Claimed(writer)) => return Ok(self.start_writing(*writer).await),
+            let outcome = ctx.run_cancellable(self.take_over(spool)).await;
+            if ctx.cancel_token().is_cancelled() {
+                return Ok(false);
+            }
+
+            match outcome {
+                Ok(ClaimOutcome::Claimed(writer)) => {
+                    self.start_writing(*writer).await;
+                    return Ok(true);
+                }
                 Ok(ClaimOutcome::NoLog) => return Ok(true),
                 Ok(ClaimOutcome::Busy(history)) => {
-                    (self.history, is_first) = (Some(history), false);
-                    if !std::mem::replace(&mut has_warned, true) {
+                    self.history = Some(history);
+                    is_first = false;
+                    if !has_warned {
+                        has_warned = true;
                         let location = &self.repository.location;
                         let timeout = self.repository.location.takeover_timeout() / SECOND;
                         self.shared.warn(format!(
@@ -297,6 +313,7 @@ impl FollowRun<'_> {
                     sleep(Duration::from_secs(1)).await;
                 }
             }
+
             if self.has_ended() {
                 return Ok(false);
             }
@@ -315,6 +332,7 @@ impl FollowRun<'_> {
                 self.shared.warn(format!("the events in {} were not sent: {}", path.display(), error.to_single_line()));
             }
         }
+
         let view = observe_members(self.ctx, ObserveDepth::Reads).await?.require_access()?;
         check_not_replaced(&self.shared.cluster, &view)?;
         claimer.take_over(spool, &LiveCluster::new(&self.shared.cluster, &view, EventReader::Recorder), &settings).await
@@ -322,9 +340,9 @@ impl FollowRun<'_> {
 
     async fn wait_while_busy(&mut self, history: HistoryId, id: &str) {
         let start = Instant::now();
-        let steps = if self.repository.location.is_bucket() { 10 } else { 1 };
+        let pause_seconds = if self.repository.location.is_bucket() { 10 } else { 1 };
         while start.elapsed() < STANDBY_REVIEW {
-            for _ in 0..steps {
+            for _ in 0..pause_seconds {
                 sleep(Duration::from_secs(1)).await;
                 if self.has_ended() {
                     return;
@@ -336,20 +354,22 @@ impl FollowRun<'_> {
         }
     }
 
-    async fn start_writing(&mut self, writer: LogWriter) -> bool {
+    async fn start_writing(&mut self, writer: LogWriter) {
         let has_base = writer.last_entry().await.manifest.chains.iter().any(|chain| !chain.bases.is_empty());
-        self.keeper.is_unproven &= !has_base;
+        if has_base {
+            self.keeper.is_unproven = false;
+        }
         self.history = Some(writer.history_id);
         self.shared.lock_state().writer = Some(Arc::new(writer));
-        true
     }
 
     /// Claims the log that the spool was recording when the last process ended. Returns false if it is no longer this spool's.
     async fn resume(&mut self, spool: &SegmentSpool, position: &ChainPosition) -> Result<bool> {
-        Ok(match self.keeper.claimer.resume(spool, position, &self.shared.settings()).await? {
-            Some(writer) => self.start_writing(writer).await,
-            None => false,
-        })
+        let Some(writer) = self.keeper.claimer.resume(spool, position, &self.shared.settings()).await? else {
+            return Ok(false);
+        };
+        self.start_writing(writer).await;
+        Ok(true)
     }
 
     /// Does the work of the main task while the others record and send.
@@ -367,6 +387,7 @@ impl FollowRun<'_> {
                 }
             }
         }
+
         match self.keeper.run(spool).await {
             Err(error) if error.code() == codes::WRITER_REPLACED => Ok(SessionEnd::Replaced),
             kept => kept.map(|()| SessionEnd::Finished),
@@ -381,16 +402,18 @@ impl FollowRun<'_> {
     ) -> Result<SessionEnd> {
         let ctx = self.ctx;
         let shared = self.shared;
+
         let stop = CancelToken::new();
         let stop_sending = CancelToken::new();
         let _stop_all = (stop.clone().drop_guard(), stop_sending.clone().drop_guard());
         let mut watching = tokio::spawn(watch::record_changes(Arc::clone(shared), Arc::clone(spool), stop.clone()));
-        let for_sender = (Arc::clone(shared), Arc::clone(spool));
-        let token = stop_sending.clone();
-        let mut sending =
-            tokio::spawn(
-                async move { token.run_until_cancelled(send_until_replaced(&for_sender.0, &for_sender.1)).await },
-            );
+        let mut sending = tokio::spawn({
+            let shared = Arc::clone(shared);
+            let spool = Arc::clone(spool);
+            let token = stop_sending.clone();
+            async move { token.run_until_cancelled(send_until_replaced(&shared, &spool)).await }
+        });
+
         let is_deleted = async {
             while !spool.is_deleted() {
                 sleep(Duration::from_secs(1)).await;
@@ -403,13 +426,15 @@ impl FollowRun<'_> {
             ended = &mut watching => return Err(Error::internal(format!("the watch has ended: {ended:?}"))),
             ended = &mut sending => ended.map(|_| SessionEnd::Replaced).map_err(Error::internal),
         };
+
         stop.cancel();
         watching.await.map_err(Error::internal)?;
         stop_sending.cancel();
         if !sending.is_finished() {
             sending.await.map_err(Error::internal)?;
         }
-        let last = match &end {
+
+        let last_sent = match &end {
             Ok(SessionEnd::Finished) => self.send_last(spool, resumed.as_ref()).await,
             Ok(SessionEnd::Replaced) => {
                 self.keeper.claimer.was_replaced = resumed.is_none();
@@ -422,11 +447,16 @@ impl FollowRun<'_> {
                 Ok(())
             }
         };
+
         let mut state = shared.lock_state();
-        self.history = state.writer.take().map(|writer| writer.history_id).or(self.history);
+        if let Some(writer) = state.writer.take() {
+            self.history = Some(writer.history_id);
+        }
         state.forget_chain();
-        (state.lacks_base, state.is_saving_base) = (false, false);
-        last.and(end)
+        state.lacks_base = false;
+        state.is_saving_base = false;
+        last_sent?;
+        end
     }
 
     /// Sends the rest, and marks the writer as stopped, so that a standby takes over at once.
@@ -443,8 +473,10 @@ impl FollowRun<'_> {
             Ok(Ok(())) => return sealed.map(drop),
             // The other writer reads the same events from the cluster.
             Ok(Err(error)) if error.code() == codes::WRITER_REPLACED => return Ok(()),
-            sent => sent.ok().and_then(Result::err),
+            Ok(Err(error)) => Some(error),
+            Err(_elapsed) => None,
         };
+
         if spool.measure_unsent().is_ok_and(|size| size.0 == 0) {
             let cause = source.map(|error| format!(": {}", error.to_single_line())).unwrap_or_default();
             self.shared.warn(format!("all events were sent, but the last manifest entry was not written{cause}"));
@@ -461,6 +493,7 @@ impl FollowRun<'_> {
             Some(_) => own.is_some_and(|log| !log.list_last_routes().is_empty()),
             None => !self.keeper.is_unproven,
         };
+
         let mut state = self.shared.lock_state();
         if !is_restorable {
             let cause =
@@ -470,6 +503,7 @@ impl FollowRun<'_> {
         if let Some(source) = state.lasting_failure.take() {
             return Err(FollowError::NotRecording { source }.into());
         }
+
         let window = own.map(|log| log.summarize(self.repository.now()));
         Ok(FollowOutcome { window, revisions: state.revisions, bases: state.bases, gaps: state.gaps })
     }

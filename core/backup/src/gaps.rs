@@ -16,6 +16,7 @@ pub fn describe_gaps<'b>(backups: impl IntoIterator<Item = &'b BackupFile>) -> O
         0 => String::new(),
         count => format!("; older backups that lack revisions: {count}"),
     };
+
     let path = path.display();
     let member = etcdsh_base::units::escape_word(&metadata.member);
     Some(format!("{path} lacks revisions, so {member} had probably lost writes when it sent that backup{older}"))
@@ -41,14 +42,15 @@ impl BackupCatalog {
     /// the result are sorted, the newest first.
     pub(crate) fn list_complete_states(&self, dirs: &CallerDirs, backups: Vec<&BackupFile>) -> Vec<RecoveryRoute> {
         let mut skipped = self.list_superseded(dirs);
-        let newest = backups
-            .into_iter()
-            .filter(|it| it.metadata.verified && !it.metadata.lacks_revisions && skipped.insert(it.history_id()));
-        let find_state = |backup: &BackupFile| {
-            let end = self.find_newest_of(backup.history_id()).filter(|route| !self.has_gap(route));
-            end.unwrap_or_else(|| RecoveryRoute::for_snapshot(backup))
-        };
-        newest.map(find_state).collect()
+        let mut states = Vec::new();
+        for backup in backups {
+            let is_complete = backup.metadata.verified && !backup.metadata.lacks_revisions;
+            if is_complete && skipped.insert(backup.history_id()) {
+                let end = self.find_newest_of(backup.history_id()).filter(|route| !self.has_gap(route));
+                states.push(end.unwrap_or_else(|| RecoveryRoute::for_snapshot(backup)));
+            }
+        }
+        states
     }
 
     /// Returns a remark for a list of states, or an empty text.

@@ -81,30 +81,43 @@ pub async fn find_earlier_backups(
     since: Option<UtcTimestamp>,
 ) -> EarlierBackups {
     let mut locations = read_locations(ctx.caller_dirs(), cluster);
-    let of_profile = ctx.require_settings().ok().and_then(|it| it.backups.as_ref()).map(BackupLocation::parse);
-    locations.extend(of_profile.filter(|location| !locations.contains(location)));
+    if let Ok(profile) = ctx.require_settings()
+        && let Some(location) = profile.backups.as_ref().map(BackupLocation::parse)
+        && !locations.contains(&location)
+    {
+        locations.push(location);
+    }
     let mut catalogs =
         join_all(locations.iter().map(|location| read_catalog_within(ctx, location, HINT_TIMEOUT))).await;
     for catalog in catalogs.iter_mut().flatten() {
         catalog.add_unsent(ctx, UnsentEvents::Overdue).await;
     }
+
     let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
-    let mut logs = Vec::new();
     // Only the names of these are read, and those have no revision.
     let limit = find_time_of(ctx.caller_dirs(), cluster, Revision(last.0.saturating_add(1)));
     states.retain(|(time, _)| limit.is_none_or(|limit| *time <= limit.0));
+
+    let mut logs = Vec::new();
     for catalog in catalogs.iter().flatten() {
-        for history in catalog.list_histories().into_iter().filter(|it| it.cluster_id == cluster) {
+        for history in catalog.list_histories().into_iter().filter(|history| history.cluster_id == cluster) {
             let mut routes: Vec<_> = history.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
             if let Some(log) = history.log {
                 routes.extend(log.list_last_routes());
-                routes.extend(since.and_then(|time| log.find_route(PastLimit::Time(time), None)));
+                if let Some(time) = since
+                    && let Some(route) = log.find_route(PastLimit::Time(time), None)
+                {
+                    routes.push(route);
+                }
                 let older = log.list_whole_routes().into_iter().filter(|route| route.base.revision <= last);
                 logs.extend(older.map(|route| (route.time, &catalog.location)));
             }
-            states.extend(routes.iter().filter(|it| it.revision <= last).map(|it| (it.time.0, it.to_name())));
+            states.extend(
+                routes.iter().filter(|route| route.revision <= last).map(|route| (route.time.0, route.to_name())),
+            );
         }
     }
+
     EarlierBackups {
         state: select_backup(states, since.unwrap_or(UtcTimestamp(i64::MAX))),
         log: logs.into_iter().max_by_key(|(time, _)| *time).map(|(_, location)| location.clone()),
@@ -113,9 +126,8 @@ pub async fn find_earlier_backups(
 
 fn select_backup(mut all: Vec<(i64, PathBuf)>, time: UtcTimestamp) -> Option<PathBuf> {
     all.sort();
-    let later = all.partition_point(|(of, _)| *of <= time.0);
-    let at = later.saturating_sub(1);
-    (at < all.len()).then(|| all.swap_remove(at).1)
+    let first_later = all.partition_point(|(saved, _)| *saved <= time.0);
+    all.into_iter().nth(first_later.saturating_sub(1)).map(|(_, path)| path)
 }
 
 /// The source of a restore, and the highest revision that its location has of the same cluster.
@@ -136,51 +148,57 @@ pub async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSo
         let newest = (file.to_owned(), seen, revision);
         return Some(RestoreSource { cluster_id: point.cluster_id, time: point.time, newest, losses: point.losses });
     }
+
     // A link with another name, such as `latest.db`, has no metadata file.
     let is_named = has_backup_name(file) || BackupLocation::of_file(file).is_bucket();
     let file = if is_named { file.to_owned() } else { file.canonicalize().ok()? };
     let location = BackupLocation::of_file(&file);
-    let catalog =
-        match ctx.run_cancellable(BackupRepository::open(ctx, &location).ok()?.read_catalog_with_unsent(ctx)).await {
-            Ok(catalog) => catalog,
-            Err(error) => {
-                if location.is_bucket() && !ctx.cancel_token().is_cancelled() {
-                    let file = file.display();
-                    let error = error.to_single_line();
-                    ctx.warn(format!("cannot find out whether there are newer backups than {file}: {error}"));
-                }
-                return None;
+    let repository = BackupRepository::open(ctx, &location).ok()?;
+    let catalog = match ctx.run_cancellable(repository.read_catalog_with_unsent(ctx)).await {
+        Ok(catalog) => catalog,
+        Err(error) => {
+            if location.is_bucket() && !ctx.cancel_token().is_cancelled() {
+                let file = file.display();
+                let error = error.to_single_line();
+                ctx.warn(format!("cannot find out whether there are newer backups than {file}: {error}"));
             }
-        };
+            return None;
+        }
+    };
+
     let is_file = |path: &Path| metadata_path(path).file_name() == metadata_path(&file).file_name();
     let own = catalog.snapshots.backups.iter().find(|backup| is_file(&backup.path))?;
     let cluster_id = own.metadata.cluster_id;
     let time = own.metadata.timestamp();
     let revision = own.metadata.revision;
+
     // A cluster that was restored has another ID, and the same clients.
     let origin = own.origin();
-    let of_cluster = catalog.list_histories().into_iter().filter(|it| {
-        it.cluster_id == cluster_id
-            || it.find_origin().is_known_same(&origin)
-            || it.list_restore_sources().contains(&own.history_id())
+    let of_cluster = catalog.list_histories().into_iter().filter(|history| {
+        history.cluster_id == cluster_id
+            || history.origin().is_known_same(&origin)
+            || history.list_restore_sources().contains(&own.history_id())
     });
     let highest =
         of_cluster.filter_map(|history| catalog.find_newest_of(history.id)).max_by_key(|route| route.revision);
-    let newest =
-        highest.map_or((own.path.clone(), time, revision), |route| (route.to_name(), route.time, route.revision));
-    let omission = catalog.find_newest_of(own.history_id()).filter(|route| route.revision > revision).map(|route| {
-        format!(
+    let newest = match highest {
+        Some(route) => (route.to_name(), route.time, route.revision),
+        None => (own.path.clone(), time, revision),
+    };
+
+    let mut losses = Vec::new();
+    if let Some(route) = catalog.find_newest_of(own.history_id())
+        && route.revision > revision
+    {
+        losses.push(format!(
             "{location} has later changes, up to revision {} at {}; to restore them too, pass {}",
             route.revision,
             format_seconds(route.dated.0),
             quote_argument(&route.to_name().to_string_lossy())
-        )
-    });
-    let losses = omission
-        .into_iter()
-        .chain(catalog.describe_move(own.history_id()))
-        .chain(describe_successor(ctx, &catalog, own.history_id()))
-        .collect();
+        ));
+    }
+    losses.extend(catalog.describe_move(own.history_id()));
+    losses.extend(describe_successor(ctx, &catalog, own.history_id()));
     Some(RestoreSource { cluster_id, time, newest, losses })
 }
 
@@ -189,10 +207,12 @@ pub async fn read_stored_members(ctx: &CallContext<'_>, file: &Path) -> Option<V
     let base = ctx.find_point_in_time(file).and_then(|point| split_point_in_time(&point.pinned));
     let file = base.map_or_else(|| file.to_owned(), |(base, _)| base);
     let file = file.canonicalize().unwrap_or(file);
+
     let location = ctx.open_location(BackupLocation::of_file(&file).path()).ok()?;
     let bytes =
         ctx.run_cancellable(location.read(&file_name(&metadata_path(&file)), MAX_METADATA_SIZE)).await.ok()??;
-    Some(parse_metadata(&bytes).ok()?.members).filter(|members| !members.is_empty())
+    let members = parse_metadata(&bytes).ok()?.members;
+    if members.is_empty() { None } else { Some(members) }
 }
 
 /// Names the newest backup of the cluster that a restore has put in the place of a history.
@@ -200,6 +220,7 @@ pub(crate) fn describe_successor(ctx: &CallContext<'_>, catalog: &BackupCatalog,
     let has_replaced = |id: &HistoryId| catalog.list_replaced_by(ctx.caller_dirs(), *id).get(&history) == Some(&true);
     let successors = catalog.list_histories().into_iter().map(|history| history.id).filter(has_replaced);
     let route = successors.filter_map(|id| catalog.find_newest_of(id)).max_by_key(|route| route.time)?;
+
     let name = quote_argument(&route.to_name().to_string_lossy());
     let time = format_seconds(route.dated.0);
     Some(format!(
@@ -210,7 +231,9 @@ pub(crate) fn describe_successor(ctx: &CallContext<'_>, catalog: &BackupCatalog,
 /// Warns of what a restore from a snapshot or a point in time leaves out, and returns its source.
 pub async fn warn_of_losses(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSource> {
     let source = find_backup(ctx, file).await?;
-    source.losses.iter().for_each(|message| ctx.warn(message.clone()));
+    for message in &source.losses {
+        ctx.warn(message.clone());
+    }
     Some(source)
 }
 

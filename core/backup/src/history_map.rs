@@ -37,21 +37,24 @@ impl HistoryMap {
         let mut sources = from.list_histories();
         let mut targets = to.list_histories();
         let mut taken: BTreeSet<_> = targets.iter().chain(&sources).map(|history| history.id).collect();
+
         // A copy that is up to date comes first, so that no other history takes its place.
         let find_shared =
-            |source: &BackupHistory<'_>| targets.iter().filter_map(|it| source.find_last_shared(it)).max();
-        sources.sort_by_cached_key(|source| std::cmp::Reverse((find_shared(source), source.find_last_time())));
+            |source: &BackupHistory<'_>| targets.iter().filter_map(|target| source.find_last_shared(target)).max();
+        sources.sort_by_cached_key(|source| std::cmp::Reverse((find_shared(source), source.last_time())));
+
         for source in &sources {
             let is_compared = new.is_none_or(|new| new.backup.history_id() == source.id);
-            let newest = source.backups.first().filter(|_| is_compared);
             targets.sort_by_cached_key(|target| {
                 std::cmp::Reverse((source.find_last_shared(target), target.id == source.id))
             });
             let mut found = None;
-            for (at, target) in targets.iter().enumerate().filter(|(_, it)| it.cluster_id == source.cluster_id) {
-                let is_match = match is_compared {
-                    true => is_one_history(ctx, (source, target), new).await,
-                    false => source.has_common_past(target),
+            for (at, target) in targets.iter().enumerate().filter(|(_, target)| target.cluster_id == source.cluster_id)
+            {
+                let is_match = if is_compared {
+                    is_one_history(ctx, (source, target), new).await
+                } else {
+                    source.has_common_past(target)
                 };
                 if is_match {
                     found = Some(at);
@@ -62,16 +65,19 @@ impl HistoryMap {
                 map.join(source, &targets.remove(at));
                 continue;
             }
+
+            // The history is new to the target, where another one may have its ID.
             let mut id = source.id;
             if to.list_histories().iter().any(|target| target.id == id) {
                 while !taken.insert(id) {
-                    id = HistoryId::derive(&format!("{id} {}", source.find_first_time().0));
+                    id = HistoryId::derive(&format!("{id} {}", source.first_time().0));
                 }
             }
+
             let mut restored_from = Vec::new();
-            if let Some(backup) = newest {
+            if is_compared && let Some(backup) = source.backups.first() {
                 let ended: Vec<_> = targets.iter().filter(|target| target.has_ended_before(source)).collect();
-                let cluster = (source.cluster_id, &source.find_origin());
+                let cluster = (source.cluster_id, &source.origin());
                 let state = backup.metadata.to_point();
                 restored_from = find_restore_sources(ctx, &ended, cluster, (find_content(backup, new), state)).await;
             }
@@ -102,16 +108,22 @@ impl HistoryMap {
             metadata.lineage =
                 Some(BackupLineage { history_id, since, previous: None, restored_from: Vec::new(), origin });
         }
+
         let Some(lineage) = &mut metadata.lineage else { return };
         let known = self.0.get(&lineage.history_id).into_iter().flat_map(|(_, sources)| sources).copied();
         let sources: BTreeSet<_> = lineage.restored_from.iter().map(|id| self.get(*id)).chain(known).collect();
-        (lineage.history_id, lineage.restored_from) = (self.get(lineage.history_id), sources.into_iter().collect());
+        lineage.history_id = self.get(lineage.history_id);
+        lineage.restored_from = sources.into_iter().collect();
     }
 
     /// Gives all backups and change logs of the source the histories that they have in the target.
     pub fn apply_to(&self, mut catalog: BackupCatalog) -> BackupCatalog {
-        catalog.snapshots.backups.iter_mut().for_each(|backup| self.apply_to_backup(&mut backup.metadata));
-        catalog.logs.logs.iter_mut().for_each(|log| log.manifest.history_id = self.get(log.manifest.history_id));
+        for backup in &mut catalog.snapshots.backups {
+            self.apply_to_backup(&mut backup.metadata);
+        }
+        for log in &mut catalog.logs.logs {
+            log.manifest.history_id = self.get(log.manifest.history_id);
+        }
         catalog
     }
 }
@@ -119,7 +131,7 @@ impl HistoryMap {
 impl BackupHistory<'_> {
     /// Backups of earlier versions have no origin, and always belong to the history with the ID of their cluster.
     fn has_common_past(&self, other: &BackupHistory<'_>) -> bool {
-        let is_legacy = self.id == other.id && [self, other].iter().any(|it| it.find_origin().urls.is_empty());
+        let is_legacy = self.id == other.id && [self, other].iter().any(|history| history.origin().urls.is_empty());
         is_legacy || self.find_last_shared(other).is_some()
     }
 
@@ -133,10 +145,10 @@ impl BackupHistory<'_> {
     fn has_skipped(&self, other: &BackupHistory<'_>) -> bool {
         self.backups.iter().map(|backup| &backup.metadata).any(|own| {
             let Some(BackupLineage { since, previous: Some(previous), .. }) = &own.lineage else { return false };
-            other.list_missing_in(self).any(|it| {
-                it.lineage.as_ref().is_some_and(|it| it.since == *since)
-                    && it.timestamp().0 > *previous
-                    && it.precedes(own)
+            other.list_missing_in(self).any(|missing| {
+                missing.lineage.as_ref().is_some_and(|lineage| lineage.since == *since)
+                    && missing.timestamp().0 > *previous
+                    && missing.precedes(own)
             })
         })
     }
@@ -154,29 +166,38 @@ impl BackupHistory<'_> {
         let chains = self.list_longer_chains(other).map(|chain| (chain.time, chain.revision));
         let later: Vec<_> = other.list_missing_in(self).collect();
         self.list_missing_in(other).map(BackupMetadata::to_point).chain(chains).any(|(time, revision)| {
-            later.iter().any(|it| it.revision < revision && time < it.started.unwrap_or(it.timestamp()))
+            later.iter().any(|backup| backup.revision < revision && time < backup.started.unwrap_or(backup.timestamp()))
         })
     }
 
     /// Returns the last time that the two have in common: that of a backup, of their first backup, or of a base snapshot in their change
     /// logs. It shows a common past, and not that one continues the other.
     fn find_last_shared(&self, other: &BackupHistory<'_>) -> Option<UtcTimestamp> {
-        let list_times = |history: &BackupHistory<'_>| -> BTreeSet<UtcTimestamp> {
-            let metadata = history.backups.iter().map(|backup| &backup.metadata);
-            let chains = history.log.iter().flat_map(|log| &log.manifest.chains);
-            let bases = chains.flat_map(|chain| &chain.bases).map(|base| base.time);
-            let backups =
-                metadata.flat_map(|it| it.lineage.iter().map(|lineage| lineage.since).chain([it.timestamp()]));
-            backups.chain(bases).collect()
-        };
-        let is_related = self.id == other.id || self.find_origin().is_same(&other.find_origin());
-        let shared = list_times(self).intersection(&list_times(other)).max().copied();
-        shared.filter(|_| self.cluster_id == other.cluster_id && is_related)
+        let is_related = self.id == other.id || self.origin().is_same(&other.origin());
+        if self.cluster_id != other.cluster_id || !is_related {
+            return None;
+        }
+        self.list_times().intersection(&other.list_times()).max().copied()
+    }
+
+    fn list_times(&self) -> BTreeSet<UtcTimestamp> {
+        let chains = self.log.iter().flat_map(|log| &log.manifest.chains);
+        let mut times: BTreeSet<_> = chains.flat_map(|chain| &chain.bases).map(|base| base.time).collect();
+        for backup in &self.backups {
+            times.insert(backup.metadata.timestamp());
+            if let Some(lineage) = &backup.metadata.lineage {
+                times.insert(lineage.since);
+            }
+        }
+        times
     }
 }
 
 fn find_content<'b>(backup: &'b BackupFile, new: Option<NewBackup<'b>>) -> &'b Path {
-    new.filter(|new| new.backup.path == backup.path).map_or(&backup.path, |new| new.content)
+    match new {
+        Some(new) if new.backup.path == backup.path => new.content,
+        _ => &backup.path,
+    }
 }
 
 /// Returns true if one of two histories continues the other. Both may go on from one backup, as after a host was rolled back.
@@ -185,40 +206,49 @@ async fn is_one_history(
     (source, target): (&BackupHistory<'_>, &BackupHistory<'_>),
     new: Option<NewBackup<'_>>,
 ) -> bool {
-    let has_gone_back = source.is_ahead_of(target) || target.is_ahead_of(source);
-    if let Some((own, other)) = source.log.zip(target.log)
+    if let Some(own) = source.log
+        && let Some(other) = target.log
         && own.has_forked_from(ctx, other).await
     {
         return false;
     }
+
+    let has_gone_back = source.is_ahead_of(target) || target.is_ahead_of(source);
     if let Some(NewBackup { backup, content, live }) = new {
         let found = match_history(ctx, target, live, (content, backup.metadata.revision)).await;
         // The cluster itself tells more than the clocks of two hosts.
         let is_continued = found == TipMatch::Verified || found == TipMatch::Unknown && !has_gone_back;
         return is_continued && !target.is_bumped_to(backup.metadata.to_point());
     }
+
     if has_gone_back {
         return false;
     }
+
     let is_shared = source.has_common_past(target);
     let mut both = [source, target];
     both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
     let [earlier, later] = both;
-    let Some((old, newest)) = earlier.backups.first().zip(later.backups.first()) else { return is_shared };
+    let Some(old) = earlier.backups.first() else { return is_shared };
+    let Some(newest) = later.backups.first() else { return is_shared };
     if later.backups.iter().any(|backup| backup.metadata.time == old.metadata.time) && is_shared {
         return true;
     }
+
     let has_unchecked_end = earlier.list_longer_chains(later).any(|chain| chain.revision > old.metadata.revision)
-        && earlier.find_last_time() < Some(later.find_first_time());
+        && earlier.last_time() < Some(later.first_time());
     if !is_shared && has_unchecked_end || earlier.is_bumped_to(newest.metadata.to_point()) {
         return false;
     }
+
     let comparison = compare_with_backup(ctx, &newest.path, old).await.unwrap_or_else(|_| {
         // Without the private key, only the metadata can be compared.
-        let mut digests = old.metadata.history.iter().zip(&newest.metadata.history);
-        (digests.any(|(old, new)| old.is_contradicted_by(new)) || later.has_skipped(earlier))
-            .then_some(HistoryMatch::Differs)
+        let is_contradicted = match (&old.metadata.history, &newest.metadata.history) {
+            (Some(old), Some(new)) => old.is_contradicted_by(new),
+            _ => false,
+        };
+        if is_contradicted || later.has_skipped(earlier) { Some(HistoryMatch::Differs) } else { None }
     });
     is_shared && comparison != Some(HistoryMatch::Differs)
-        || is_same_history(comparison, &later.find_origin(), &earlier.find_origin())
+        || is_same_history(comparison, &later.origin(), &earlier.origin())
 }

@@ -76,9 +76,14 @@ pub struct ClusterOrigin {
 impl ClusterOrigin {
     pub fn of_view(view: &ClusterView) -> Self {
         let urls: BTreeSet<&String> = view.members.iter().flat_map(|member| &member.member.client_urls).collect();
-        let is_local =
-            |url: &&String| url.contains("://0.0.0.0") || Endpoint::parse(url, false).is_ok_and(|it| it.is_loopback());
-        let host = urls.iter().all(is_local).then(|| compute_short_hash(rustix::system::uname().nodename().to_bytes()));
+        let is_local = |url: &&String| {
+            url.contains("://0.0.0.0") || Endpoint::parse(url, false).is_ok_and(|endpoint| endpoint.is_loopback())
+        };
+        let host = if urls.iter().all(is_local) {
+            Some(compute_short_hash(rustix::system::uname().nodename().to_bytes()))
+        } else {
+            None
+        };
         ClusterOrigin { urls: urls.into_iter().map(compute_short_hash).collect(), host }
     }
 
@@ -96,7 +101,8 @@ impl ClusterOrigin {
     }
 
     pub(crate) fn is_same(&self, other: &ClusterOrigin) -> bool {
-        self.shares_urls(other) && self.host.iter().zip(&other.host).all(|(own, other)| own == other)
+        let may_share_host = self.host.is_none() || other.host.is_none() || self.host == other.host;
+        self.shares_urls(other) && may_share_host
     }
 }
 
@@ -157,6 +163,7 @@ impl LiveCluster {
         let mut voters = view.list_serving_voters();
         voters.sort_by_key(|voter| suspects.contains(&voter.member.id));
         let healthy = voters.into_iter().find_map(|voter| voter.endpoint.clone());
+
         LiveCluster {
             cluster: Arc::clone(cluster),
             view: view.clone(),
@@ -178,6 +185,7 @@ impl LiveCluster {
         {
             return count;
         }
+
         match self.reader {
             EventReader::Backup | EventReader::Recorder if self.view.voters().count() == 1 => count,
             EventReader::Recorder => 1,
@@ -221,6 +229,7 @@ impl LiveHistory for LiveCluster {
         let compacted = node.compacted_revision(&[0], self.cluster.call_deadline()).await?;
         let mut replayed = ReplayedEvents::new(last, self.limit_revisions(count).await, compacted);
         let Some(first) = replayed.first_revision() else { return Ok(replayed) };
+
         let asked = Instant::now();
         let mut stream = node.watch_events(first, self.cluster.call_deadline()).await?;
         let timeout = if compacted == Some(last) {
@@ -228,9 +237,12 @@ impl LiveHistory for LiveCluster {
         } else {
             self.cluster.limits().at_least(REPLAY_TIMEOUT)
         };
+
         while let Ok(batch) = tokio::time::timeout(timeout, stream.next()).await {
             let EventBatch::Events { events, whole } = batch? else { break };
-            events.iter().for_each(|event| replayed.add_event(convert_event(event)));
+            for event in &events {
+                replayed.add_event(convert_event(event));
+            }
             if replayed.end_batch(whole) {
                 break;
             }
@@ -256,6 +268,7 @@ pub(crate) async fn match_log(
         return Ok((TipMatch::Differs, RecentEvents::default()));
     }
     let Some(tip) = log.manifest.chains.last() else { return Ok((TipMatch::Unknown, RecentEvents::default())) };
+
     // The revision is read after the manifest, so it is never lower for the same history.
     let distance = live.read_revision().await?.0 - tip.revision.0;
     if distance < 0 {
@@ -264,6 +277,7 @@ pub(crate) async fn match_log(
     if distance > MAX_REPLAY_DISTANCE {
         return Ok((TipMatch::Unknown, RecentEvents::default()));
     }
+
     let count = if live.origin().is_same(&log.manifest.origin) { count } else { MAX_RECENT_REVISIONS };
     let replayed = live.replay_events(tip.revision, count).await?;
     Ok((replayed.match_windows(&tip.recent), replayed.into_recent()))
@@ -275,7 +289,8 @@ pub(crate) async fn find_live_log<'l>(
     logs: impl Iterator<Item = &'l ChangeLog>,
 ) -> Option<(&'l ChangeLog, TipMatch)> {
     let mut logs: Vec<_> = logs.filter(|log| log.manifest.cluster_id == live.cluster_id()).collect();
-    logs.sort_by_key(|log| std::cmp::Reverse(log.manifest.find_last_time()));
+    logs.sort_by_key(|log| std::cmp::Reverse(log.manifest.last_time()));
+
     let mut likely = None;
     for log in logs {
         match match_log(live, log, QUICK_WINDOW).await.map_or(TipMatch::Unknown, |(found, _)| found) {
@@ -304,6 +319,7 @@ pub(crate) async fn compare_with_backup(
         None => return Ok(None),
     };
     let found = read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await?;
+
     let is_open = !matches!(found, HistoryMatch::Differs | HistoryMatch::SameRows);
     // etcd hashes a store without keys by other rules.
     let can_hash = old.is_plain_file() && old.metadata.total_keys > 0;
@@ -318,11 +334,14 @@ async fn has_other_keys(ctx: &CallContext<'_>, snapshot: &Path, old: &BackupFile
     if read_file(ctx, "folder", snapshot, read_range).await?.compacted_revision() > Some(old.metadata.revision.0) {
         return Ok(false);
     }
+
     // An unpacked copy of the backup is freed with this context.
     let part = ctx.for_part();
     let revision = Some(read_file(&part, "folder", &old.path, read_range).await?.newest_revision());
-    let hash_keys = move |image: &BoltFile| compute_hashkv(image, revision, revision).map(|it| it.hash);
-    Ok(read_file(&part, "folder", &old.path, hash_keys).await? != read_file(ctx, "folder", snapshot, hash_keys).await?)
+    let hash_keys = move |image: &BoltFile| compute_hashkv(image, revision, revision).map(|hashed| hashed.hash);
+    let old_hash = read_file(&part, "folder", &old.path, hash_keys).await?;
+    let new_hash = read_file(ctx, "folder", snapshot, hash_keys).await?;
+    Ok(old_hash != new_hash)
 }
 
 /// Assigns new snapshots of a cluster to the histories of a location.
@@ -347,39 +366,51 @@ impl HistoryFinder<'_> {
         let histories = self.catalog.list_histories();
         let mut same_id: Vec<_> = histories.iter().filter(|history| history.cluster_id == cluster_id).collect();
         same_id.sort_by_key(|history| {
-            let is_elsewhere = !origin.is_same(&history.find_origin());
-            (Some(history.id) != self.recorded, is_elsewhere, std::cmp::Reverse(history.find_last_time()))
+            let is_elsewhere = !origin.is_same(&history.origin());
+            (Some(history.id) != self.recorded, is_elsewhere, std::cmp::Reverse(history.last_time()))
         });
+
         for history in &same_id {
-            let is_continued = !history.is_bumped_to((time, revision))
-                && match (self.recorded, history.log) {
-                    // The watch may not have noticed a restore yet.
-                    (Some(recorded), Some(log)) if recorded == history.id => {
-                        !matches!(match_log(self.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _)))
-                    }
-                    _ => match_history(ctx, history, self.live, (snapshot, revision)).await != TipMatch::Differs,
-                };
-            if is_continued {
-                let restored_from = history.list_restore_sources();
+            if !history.is_bumped_to((time, revision)) && self.continues(ctx, history, snapshot, revision).await {
                 return BackupLineage {
                     history_id: history.id,
-                    since: history.find_first_time(),
+                    since: history.first_time(),
                     previous: history.backups.first().map(|backup| backup.metadata.timestamp().0),
-                    restored_from,
+                    restored_from: history.list_restore_sources(),
                     origin,
                 };
             }
         }
+
         let all: Vec<_> = histories.iter().collect();
         let restored_from = find_restore_sources(ctx, &all, (cluster_id, &origin), (snapshot, (time, revision))).await;
+
         // Two jobs that meet a new history at the same time choose the same ID.
-        let known: Vec<_> = same_id.iter().filter(|it| origin.is_same(&it.find_origin())).map(|it| it.id).collect();
+        let known: Vec<_> =
+            same_id.iter().filter(|history| origin.is_same(&history.origin())).map(|history| history.id).collect();
         let mut history_id = HistoryId::derive_next(cluster_id, &origin, &known);
         // A history that began at these URLs may have moved to others.
         while histories.iter().any(|history| history.id == history_id) {
             history_id = HistoryId::derive(&history_id.to_string());
         }
+
         BackupLineage { history_id, since: time, previous: None, restored_from, origin }
+    }
+
+    async fn continues(
+        &self,
+        ctx: &CallContext<'_>,
+        history: &BackupHistory<'_>,
+        snapshot: &Path,
+        revision: Revision,
+    ) -> bool {
+        if self.recorded == Some(history.id)
+            && let Some(log) = history.log
+        {
+            // The watch may not have noticed a restore yet.
+            return !matches!(match_log(self.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _)));
+        }
+        match_history(ctx, history, self.live, (snapshot, revision)).await != TipMatch::Differs
     }
 }
 
@@ -391,26 +422,32 @@ pub(crate) async fn match_history(
     (snapshot, revision): (&Path, Revision),
 ) -> TipMatch {
     let tip = match history.log {
-        Some(log) => match_log(live, log, MAX_RECENT_REVISIONS).await.map_or(TipMatch::Unknown, |(it, _)| it),
+        Some(log) => match_log(live, log, MAX_RECENT_REVISIONS).await.map_or(TipMatch::Unknown, |(tip, _)| tip),
         None => TipMatch::Unknown,
     };
     if tip == TipMatch::Differs {
         return TipMatch::Differs;
     }
+
     // A snapshot from a lagging member has a lower revision than an earlier one, and its cluster does not.
     let highest = history.backups.iter().map(|backup| backup.metadata.revision).max();
     if highest > Some(revision) && live.read_revision().await.is_ok_and(|live| Some(live) < highest) {
         return TipMatch::Differs;
     }
+
     let comparison = match history.backups.iter().find(|backup| backup.metadata.revision <= revision) {
         Some(old) => compare_with_backup(ctx, snapshot, old).await.ok().flatten(),
         None => None,
     };
-    match (tip, comparison) {
-        (TipMatch::Verified, found) if found != Some(HistoryMatch::Differs) => TipMatch::Verified,
-        (_, Some(HistoryMatch::SameRows)) if history.log.is_none() && highest <= Some(revision) => TipMatch::Verified,
-        _ if is_same_history(comparison, live.origin(), &history.find_origin()) => TipMatch::Unknown,
-        _ => TipMatch::Differs,
+    let is_verified_by_log = tip == TipMatch::Verified && comparison != Some(HistoryMatch::Differs);
+    let is_verified_by_rows =
+        comparison == Some(HistoryMatch::SameRows) && history.log.is_none() && highest <= Some(revision);
+    if is_verified_by_log || is_verified_by_rows {
+        TipMatch::Verified
+    } else if is_same_history(comparison, live.origin(), &history.origin()) {
+        TipMatch::Unknown
+    } else {
+        TipMatch::Differs
     }
 }
 
@@ -432,13 +469,15 @@ pub(crate) async fn find_restore_sources(
     (snapshot, (time, revision)): (&Path, (UtcTimestamp, Revision)),
 ) -> Vec<HistoryId> {
     // The record of a restore applies only to the first history of the restored cluster.
-    let mut sources = match histories.iter().all(|history| history.cluster_id != cluster_id) {
-        true => list_recorded_sources(ctx.caller_dirs(), histories, (cluster_id, origin), revision),
-        false => Vec::new(),
+    let mut sources = if histories.iter().all(|history| history.cluster_id != cluster_id) {
+        list_recorded_sources(ctx.caller_dirs(), histories, (cluster_id, origin), revision)
+    } else {
+        Vec::new()
     };
+
     for history in histories {
         let is_candidate = history.cluster_id != cluster_id
-            || history.is_bumped_to((time, revision)) && origin.is_same(&history.find_origin());
+            || history.is_bumped_to((time, revision)) && origin.is_same(&history.origin());
         if is_candidate && !sources.contains(&history.id) && is_restore_of(ctx, history, (snapshot, revision)).await {
             sources.push(history.id);
         }
@@ -460,7 +499,7 @@ async fn is_restore_of(
     for old in older.take(MAX_RESTORE_SOURCES) {
         let is_bumped = revision.0 - old.metadata.revision.0 >= MIN_REVISION_BUMP;
         // An application writes the same first keys into an empty cluster, which then looks like a rollback.
-        let is_last = history.find_highest() == Some(old.metadata.revision);
+        let is_last = history.highest_revision() == Some(old.metadata.revision);
         match compare_with_backup(ctx, snapshot, old).await.ok().flatten() {
             Some(HistoryMatch::SameRows | HistoryMatch::SomeRows) if is_bumped || is_last => return true,
             Some(HistoryMatch::SameKeys) if is_bumped => return true,

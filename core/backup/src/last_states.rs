@@ -38,6 +38,7 @@ pub async fn list_last_states(
     if !catalog.logs.logs.is_empty() {
         catalog = ctx.run_cancellable(repository.read_catalog_with_unsent(ctx)).await?;
     }
+
     let origin = ClusterOrigin::of_view(view);
     let histories = catalog.list_histories();
     let mut replaced = catalog.list_superseded(ctx.caller_dirs());
@@ -48,11 +49,17 @@ pub async fn list_last_states(
         revision,
     ));
     let given_up = catalog.list_given_up();
+
     let mut states = Vec::new();
     for history in &histories {
         let Some(route) = catalog.find_newest_of(history.id) else { continue };
         let has_id = history.cluster_id == view.cluster_id;
-        let newest = history.backups.first().map(|backup| &backup.metadata).filter(|it| has_id && !it.lacks_revisions);
+        let digest = match history.backups.first().map(|backup| &backup.metadata) {
+            Some(newest) if has_id && !newest.lacks_revisions => {
+                newest.history.clone().map(|digest| (digest, newest.revision))
+            }
+            _ => None,
+        };
         states.push(LastState {
             file: route.to_name(),
             revision: route.revision,
@@ -60,7 +67,7 @@ pub async fn list_last_states(
             is_encrypted: route.is_encrypted(),
             is_of_cluster: history.ran_at(view.cluster_id, &origin) && !replaced.contains(&history.id),
             is_given_up: given_up.contains(&history.id),
-            digest: newest.and_then(|it| Some((it.history.clone()?, it.revision))),
+            digest,
         });
     }
     Ok(states)

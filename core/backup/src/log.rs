@@ -86,27 +86,29 @@ pub(crate) async fn read_logs(repository: &BackupRepository) -> Result<ChangeLog
     let directory = repository.files.join(LOG_DIR);
     let listing = directory.list().await?;
     let parse = |name: &String| name.parse().ok().map(HistoryId).filter(|id| id.to_string() == *name);
-    let histories = listing.directories.iter().filter_map(parse);
+    let histories: Vec<_> = listing.directories.iter().filter_map(parse).collect();
+    let newest_entries = try_join_all(histories.iter().map(|id| manifest::read_newest(repository, *id))).await?;
+
     let mut entries = Vec::new();
     let mut problems = Vec::new();
-    let histories: Vec<_> = histories.collect();
-    for (id, newest) in
-        histories.iter().zip(try_join_all(histories.iter().map(|id| manifest::read_newest(repository, *id))).await?)
-    {
+    for (id, newest) in histories.iter().zip(newest_entries) {
         if newest.entry.is_none() && newest.problems.is_empty() {
             problems.extend(describe_lost_manifest(&repository.open_log_dir(*id)).await?);
         }
         entries.extend(newest.entry);
         problems.extend(newest.problems.iter().map(Error::to_single_line));
     }
+
     let legacy = LegacyFiles::parse(&directory, &listing.files);
     legacy.add_chains(&mut entries).await?;
     let snapshots = if entries.is_empty() { Arc::default() } else { repository.list_sizes().await? };
     let logs =
         entries.into_iter().map(|entry| ChangeLog::list_files(repository, entry, &legacy, Arc::clone(&snapshots)));
     let logs = try_join_all(logs).await?;
+
     let lacks_manifest = !problems.is_empty();
-    let archived = logs.iter().flat_map(|log| log.lines.values().flatten()).filter(|it| it.file.is_archived).count();
+    let archived =
+        logs.iter().flat_map(|log| log.lines.values().flatten()).filter(|segment| segment.file.is_archived).count();
     if archived > 0 {
         problems.push(format!(
             "segments of the change log in an archive storage class: {archived}; restore the objects before you read those times"
@@ -149,18 +151,24 @@ impl ChangeLog {
             listing.add_log_dir(&repository.open_log_dir(manifest.history_id), &manifest).await?;
         }
         legacy.add_segments(&manifest, &mut listing);
-        let location = repository.location.path().to_owned();
+
         // A writer commits a segment soon after it has sent it.
         let committed = UtcTimestamp(repository.now().0 - repository.location.heartbeat_interval());
         let is_due = |(chain, _, modified): &&(u32, Revision, UtcTimestamp)| {
             *modified < committed && manifest.find_chain(*chain).is_none_or(|chain| !chain.is_closed)
         };
         let stored_revision = listing.ends.iter().filter(is_due).map(|(_, revision, _)| *revision).max();
-        let entry = (number, modified);
-        let lines = BTreeMap::new();
-        let files = listing.files;
-        let lost_ends = listing.lost_ends;
-        let mut log = ChangeLog { manifest, entry, location, lines, files, stored_revision, lost_ends, snapshots };
+
+        let mut log = ChangeLog {
+            manifest,
+            entry: (number, modified),
+            location: repository.location.path().to_owned(),
+            lines: BTreeMap::new(),
+            files: listing.files,
+            stored_revision,
+            lost_ends: listing.lost_ends,
+            snapshots,
+        };
         log.add_segments(listing.segments);
         Ok(log)
     }
@@ -174,8 +182,9 @@ impl ChangeLog {
                 self.lines.entry(segment.chain).or_default().push(segment);
             }
         }
+
         for line in self.lines.values_mut() {
-            line.sort_by_key(|it| (it.range.start(), std::cmp::Reverse(it.range.end()), it.number));
+            line.sort_by_key(|segment| (segment.range.start(), std::cmp::Reverse(segment.range.end()), segment.number));
             line.dedup_by(|next, kept| next.range.end() <= kept.range.end());
         }
     }
@@ -201,10 +210,16 @@ impl ChangeLog {
     /// A file cannot be fetched.
     pub async fn drop_corrupt(&mut self, ctx: &CallContext<'_>, is_valid: impl Fn(&str) -> bool) -> Result<Vec<Error>> {
         Arc::make_mut(&mut self.snapshots).retain(|name, _| is_valid(name));
+
         let mut problems = Vec::new();
         for line in self.lines.values_mut() {
-            let mut found = segment::check_segments(ctx, line).await?.into_iter();
-            line.retain(|_| found.next().flatten().map(|problem| problems.push(problem)).is_none());
+            let found = segment::check_segments(ctx, line).await?;
+            for (segment, problem) in std::mem::take(line).into_iter().zip(found) {
+                match problem {
+                    Some(problem) => problems.push(problem),
+                    None => line.push(segment),
+                }
+            }
         }
         Ok(problems)
     }
@@ -216,6 +231,7 @@ fn parse_stored<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatProblem> {
     struct StoredFormat {
         form: u32,
     }
+
     let invalid = |error: &dyn std::fmt::Display| FormatProblem::Invalid(error.to_string());
     let text = etcdsh_base::text_file::decode_text(bytes).map_err(|error| invalid(&error))?;
     match serde_json::from_str(&text).map_err(|error| invalid(&error))? {

@@ -13,11 +13,10 @@ use crate::metadata::BackupFile;
 
 impl BackupHistory<'_> {
     fn is_restored(&self) -> bool {
-        !self.list_restore_sources().is_empty()
-            || self
-                .backups
-                .iter()
-                .any(|it| it.metadata.raft_index.is_some_and(|index| is_revision_raised(it.metadata.revision, index)))
+        let has_raised_revision = self.backups.iter().any(|BackupFile { metadata, .. }| {
+            metadata.raft_index.is_some_and(|index| is_revision_raised(metadata.revision, index))
+        });
+        !self.list_restore_sources().is_empty() || has_raised_revision
     }
 }
 
@@ -38,38 +37,51 @@ impl BackupCatalog {
     ) -> Vec<HistoryId> {
         let all = self.list_histories();
         let sources = list_recorded_sources(dirs, &all.iter().collect::<Vec<_>>(), (cluster_id, origin), revision);
-        // Otherwise a cluster with another ID may run at the same addresses in another network.
-        let has_ended = |old: &BackupHistory<'_>| {
-            all.iter().all(|own| own.cluster_id != cluster_id || old.id != own.id && old.has_ended_before(own))
-        };
-        let is_ahead = |(old, end): &(BackupHistory<'_>, Revision)| {
-            *end > revision
-                && old.find_origin().is_known_same(origin)
-                && (has_ended(old) || old.is_restored())
-                && !sources.contains(&old.id)
-        };
-        self.list_candidates(dirs).into_iter().filter(is_ahead).map(|(old, _)| old.id).collect()
+
+        let mut ahead = Vec::new();
+        for (old, end) in self.list_candidates(dirs) {
+            if end <= revision || !old.origin().is_known_same(origin) || sources.contains(&old.id) {
+                continue;
+            }
+
+            // Otherwise a cluster with another ID may run at the same addresses in another network.
+            let mut of_cluster = all.iter().filter(|own| own.cluster_id == cluster_id);
+            let has_ended = of_cluster.all(|own| old.id != own.id && old.has_ended_before(own));
+            if has_ended || old.is_restored() {
+                ahead.push(old.id);
+            }
+        }
+        ahead
     }
 
     /// Lists the histories in whose place one runs, although no restore has replaced them.
     pub(crate) fn list_earlier_histories(&self, dirs: &CallerDirs, id: HistoryId) -> Vec<BackupHistory<'_>> {
         let Some(own) = self.list_histories().into_iter().find(|history| history.id == id) else { return Vec::new() };
-        let origin = own.find_origin();
+        let origin = own.origin();
         let replaced = self.list_replaced_by(dirs, id);
         let revision = own.backups.first().map_or(0, |newest| newest.metadata.revision.0);
-        let is_earlier = |(old, end): &(BackupHistory<'_>, Revision)| {
-            let is_in_place = old.find_origin().is_known_same(&origin);
-            let is_same_cluster = match old.cluster_id == own.cluster_id {
-                true => old.find_origin().is_same(&origin),
+
+        let mut earlier = Vec::new();
+        for (old, end) in self.list_candidates(dirs) {
+            if old.id == id || replaced.contains_key(&old.id) {
+                continue;
+            }
+
+            let is_in_place = old.origin().is_known_same(&origin);
+            let is_same_cluster = if old.cluster_id == own.cluster_id {
+                old.origin().is_same(&origin)
+            } else {
                 // A revision bump shows a restore whose source was not found.
-                false => is_in_place && end.0 > 1 && (revision - end.0 < MIN_REVISION_BUMP || !own.is_restored()),
+                is_in_place && end.0 > 1 && (revision - end.0 < MIN_REVISION_BUMP || !own.is_restored())
             };
             let has_ended = old.has_ended_before(&own)
-                || old.find_first_time() == own.find_first_time()
-                || is_in_place && old.is_restored() && old.find_last_time() < own.find_last_time();
-            old.id != id && is_same_cluster && has_ended && !replaced.contains_key(&old.id)
-        };
-        self.list_candidates(dirs).into_iter().filter(is_earlier).map(|(old, _)| old).collect()
+                || old.first_time() == own.first_time()
+                || is_in_place && old.is_restored() && old.last_time() < own.last_time();
+            if is_same_cluster && has_ended {
+                earlier.push(old);
+            }
+        }
+        earlier
     }
 
     /// Returns a warning if the newest valid one of a cluster's backups has a lower revision than one that was complete before it began.
@@ -80,7 +92,11 @@ impl BackupCatalog {
         mut backups: impl Iterator<Item = &'b BackupFile>,
     ) -> Option<String> {
         let superseded = self.list_superseded(dirs);
-        let newest = backups.find(|it| it.metadata.verified).filter(|it| !superseded.contains(&it.history_id()))?;
+        let newest = backups.find(|backup| backup.metadata.verified)?;
+        if superseded.contains(&newest.history_id()) {
+            return None;
+        }
+
         let lost: Vec<_> = self.list_earlier_histories(dirs, newest.history_id()).iter().map(|old| old.id).collect();
         let is_earlier = |old: &&BackupFile| {
             let is_related = old.is_related_to(newest) && !superseded.contains(&old.history_id());
@@ -89,16 +105,18 @@ impl BackupCatalog {
                 && (is_related || lost.contains(&old.history_id()))
         };
         let highest = self.snapshots.backups.iter().filter(is_earlier).max_by_key(|old| old.metadata.revision)?;
-        (highest.metadata.revision > newest.metadata.revision).then(|| {
-            format!(
-                "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or one of the two is from a \
-                 member that lagged or had lost writes. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks \
-                 data, `doctor` names the newest state to restore; if it went back on purpose, run `backup accept {}`",
-                highest.path.display(),
-                highest.metadata.revision,
-                newest.metadata.revision,
-                self.location.to_argument()
-            )
-        })
+        if highest.metadata.revision <= newest.metadata.revision {
+            return None;
+        }
+
+        Some(format!(
+            "{} has revision {}, but the newest valid backup has only {}: the cluster has lost data, or one of the two is from a \
+             member that lagged or had lost writes. The older backup is kept at least until a newer one exceeds its revision. If the cluster lacks \
+             data, `doctor` names the newest state to restore; if it went back on purpose, run `backup accept {}`",
+            highest.path.display(),
+            highest.metadata.revision,
+            newest.metadata.revision,
+            self.location.to_argument()
+        ))
     }
 }

@@ -180,6 +180,7 @@ pub(crate) fn parse_metadata(bytes: &[u8]) -> Result<BackupMetadata, MetadataErr
     struct MetadataFormat {
         form: u32,
     }
+
     let to_invalid = |error: &dyn std::fmt::Display| MetadataError::Invalid(error.to_string());
     let text = decode_text(bytes).map_err(|error| to_invalid(&error))?;
     match serde_json::from_str::<MetadataFormat>(&text) {
@@ -267,7 +268,8 @@ pub(crate) fn assess_backup(
     size: io::Result<u64>,
 ) -> Result<Option<BackupFile>, InvalidBackup> {
     let has_end = |end: &str| file_name(path).ends_with(&format!(".{end}"));
-    let is_described = |it: &BackupMetadata| has_end(choose_snapshot_end(it.is_compressed(), it.is_encrypted()));
+    let is_described =
+        |metadata: &BackupMetadata| has_end(choose_snapshot_end(metadata.is_compressed(), metadata.is_encrypted()));
     // A user may have compressed or encrypted a plain backup beside it.
     let name = BackupFileName::from_path(path).filter(|name| name.is_tagged || has_end("db"));
     let cluster_id = name.map(|name| name.cluster_id);
@@ -279,6 +281,7 @@ pub(crate) fn assess_backup(
         is_archived: false,
         has_both_files,
     };
+
     let metadata = match (metadata, cluster_id) {
         (Ok(metadata), None) if !is_described(&metadata) => return Ok(None),
         (Ok(metadata), Some(_)) if !is_described(&metadata) => {
@@ -298,6 +301,7 @@ pub(crate) fn assess_backup(
             return Err(invalid(format!("cannot read the metadata file: {reason}")));
         }
     };
+
     match size {
         Ok(size) if i64::try_from(size) != Ok(metadata.size) => {
             Err(invalid(format!("the snapshot has {size} bytes, but the metadata file says {}", metadata.size)))
@@ -328,9 +332,16 @@ impl<'n> BackupFileName<'n> {
         let (stem, end) = name.split_once('.')?;
         let (cluster, when) = stem.split_once('-')?;
         let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        if !is_hex(cluster) {
+            return None;
+        }
+        let cluster_id = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
+
         let tagged = when.split_once('-').filter(|(_, tag)| tag.len() == TAG_DIGITS && is_hex(tag));
-        let (time, number) = tagged.map(|(time, _)| (time, "1")).or(when.split_once('_')).unwrap_or((when, "1"));
-        let cluster_id = ClusterId(u64::from_str_radix(cluster, 16).ok().filter(|_| is_hex(cluster))?);
+        let (time, number) = match tagged {
+            Some((time, _)) => (time, "1"),
+            None => when.split_once('_').unwrap_or((when, "1")),
+        };
         let time = NaiveDateTime::parse_from_str(time, NAME_TIME_FORMAT).ok()?.and_utc();
         Some(BackupFileName { cluster_id, time, is_tagged: tagged.is_some(), stem, number: number.parse().ok()?, end })
     }

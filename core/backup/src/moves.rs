@@ -13,7 +13,8 @@ pub(crate) fn list_last_elsewhere<'b>(
 ) -> Vec<&'b BackupFile> {
     let mut origins = vec![current];
     let mut found = Vec::new();
-    for (backup, origin) in backups.filter(|it| it.metadata.verified).map(|it| (it, it.origin())) {
+    for backup in backups.filter(|backup| backup.metadata.verified) {
+        let origin = backup.origin();
         if !origins.iter().any(|later| later.shares_urls(&origin)) {
             found.push(backup);
         }
@@ -30,7 +31,7 @@ impl BackupCatalog {
         let Some(history) = self.list_histories().into_iter().find(|history| history.id == id) else {
             return Vec::new();
         };
-        list_last_elsewhere(history.find_origin(), history.backups.into_iter())
+        list_last_elsewhere(history.origin(), history.backups.into_iter())
     }
 
     pub(crate) fn describe_move(&self, id: HistoryId) -> Option<String> {

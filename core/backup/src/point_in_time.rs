@@ -22,6 +22,7 @@ use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::changes::{GUESSED_LEASE_TTL, PastCompaction, PastLimit, PastSnapshot, PastStore};
 use etcdsh_storage::format::schema::ClusterRecords;
 use etcdsh_storage::format::storage_error::{FileLocation, StorageError, StorageFileError};
+use itertools::Itertools;
 
 use super::prelude::*;
 use crate::catalog::BackupCatalog;
@@ -46,32 +47,28 @@ pub async fn run_at_point_in_time(
     mut args: Record,
 ) -> Result<OperationOutput> {
     let opening = Box::pin(open_points_in_time(entry, ctx, &mut args));
-    let file = match ctx.run_cancellable(opening).await.map_err(Error::mark_not_sent)? {
-        Some(file) => file,
-        None => {
-            let again = args.get(REVISION).is_some().then(|| args.clone());
-            let error = match entry.run(ctx, args).await {
-                Err(error) if error.code() == codes::COMPACTED && ctx.file.is_none() => error,
-                done => return done,
-            };
-            // The cluster no longer has the revision, but its change log may.
-            let Some(again) =
-                again.filter(|_| entry.spec.read_at.first().is_some_and(|name| *name == "db" || *name == "snapshot"))
-            else {
-                return Err(error);
-            };
-            args = again;
-            let Ok(Some(limit)) = read_limit(&args) else { return Err(error) };
-            let opened = ctx.run_cancellable(Box::pin(open_from_profile(entry, ctx, limit))).await;
-            let Some((name, first)) = opened.ok().flatten().zip(entry.spec.read_at.first()) else { return Err(error) };
-            args.remove(REVISION);
-            match put_name(&mut args, first, name) {
-                Some(file) => file,
-                None => return entry.run(ctx, args).await,
-            }
-        }
+    if let Some(file) = ctx.run_cancellable(opening).await.map_err(Error::mark_not_sent)? {
+        return entry.run(&ctx.with_file(file), args).await;
+    }
+
+    let retry_args = if args.get(REVISION).is_some() { Some(args.clone()) } else { None };
+    let error = match entry.run(ctx, args).await {
+        Err(error) if error.code() == codes::COMPACTED && ctx.file.is_none() => error,
+        done => return done,
     };
-    entry.run(&ctx.with_file(file), args).await
+
+    // The cluster no longer has the revision, but its change log may.
+    let Some(mut args) = retry_args else { return Err(error) };
+    let Some(&argument @ ("db" | "snapshot")) = entry.spec.read_at.first() else { return Err(error) };
+    let Ok(Some(limit)) = read_limit(&args) else { return Err(error) };
+    let opened = ctx.run_cancellable(Box::pin(open_from_profile(entry, ctx, limit))).await;
+    let Ok(Some(name)) = opened else { return Err(error) };
+
+    args.remove(REVISION);
+    match put_name(&mut args, argument, name) {
+        Some(file) => entry.run(&ctx.with_file(file), args).await,
+        None => entry.run(ctx, args).await,
+    }
 }
 
 /// Puts the name of a state into an argument, or returns it as the file that takes the place of the source.
@@ -111,6 +108,7 @@ fn announce_time(ctx: &CallContext<'_>, given: &Value, time: UtcTimestamp) {
     let has_zone = given.as_text().is_some_and(|text| text.contains(['Z', 'z', '+', '-', 'U']));
     let offset =
         chrono::DateTime::from_timestamp_nanos(time.0).with_timezone(&chrono::Local).offset().local_minus_utc();
+
     let resolved = format_with_local_time(time.0);
     if is_time_of_day && !has_zone && offset != 0 {
         ctx.warn(format!("a time of day without a zone is in UTC, so `--at` is {resolved}; for local time, give the date and the zone"));
@@ -134,61 +132,86 @@ pub async fn open_points_in_time(
     if entry.spec.checks_backup {
         ctx.bypass_cache();
     }
-    let given = find_given(args, AT).filter(|_| entry.all_params().any(|it| it.name == AT)).cloned();
-    let time = given.as_ref().and_then(|given| from_value::<UtcTimestamp>(given.clone()).ok());
+
+    let takes_at = entry.all_params().any(|param| param.name == AT);
+    let given_at = if takes_at { find_given(args, AT).cloned() } else { None };
+    let time = given_at.as_ref().and_then(|given| from_value::<UtcTimestamp>(given.clone()).ok());
+    let announce = || {
+        if let Some(given) = &given_at
+            && let Some(time) = time
+        {
+            announce_time(ctx, given, time);
+        }
+    };
     let Some(first) = entry.spec.read_at.first() else {
-        given.iter().zip(time).for_each(|(given, time)| announce_time(ctx, given, time));
+        announce();
         return Ok(None);
     };
+
     let find_path = |name: &&'static str| match *name {
         "db" => Some((*name, ctx.file.as_ref()?.path.clone())),
         name => Some((name, ctx.caller_dirs().absolute_path(args.get(name)?.as_text()?))),
     };
     let paths = entry.spec.read_at.iter().filter_map(find_path).collect::<Vec<_>>();
+
+    // The limit applies to one path: the first location, or else the first file.
     let mut limit = read_limit(args)?;
     let chosen = paths.iter().position(|(_, path)| is_location(path)).unwrap_or(0);
     // Such an operation reads a revision from the history of a cluster or snapshot.
     let has_own_revision = entry.has_own_param(REVISION) && matches!(limit, Some(PastLimit::Revision(_)));
-    if has_own_revision
-        && !paths.get(chosen).is_some_and(|(_, path)| is_location(path) && split_point_in_time(path).is_none())
-    {
+    let is_whole_location = |path: &Path| is_location(path) && split_point_in_time(path).is_none();
+    if has_own_revision && !paths.get(chosen).is_some_and(|(_, path)| is_whole_location(path)) {
         limit = None;
     }
-    let resumed = paths.get(chosen).and_then(|(_, path)| find_resumed(ctx, args, path, limit, given.as_ref()));
-    given.iter().zip(time).filter(|_| resumed.is_none()).for_each(|(given, time)| announce_time(ctx, given, time));
-    if let (Some(limit), true) = (limit, paths.is_empty()) {
+
+    let resumed = paths.get(chosen).and_then(|(_, path)| find_resumed(ctx, args, path, limit, given_at.as_ref()));
+    if resumed.is_none() {
+        announce();
+    }
+
+    if let Some(limit) = limit
+        && paths.is_empty()
+    {
         let Some(name) = open_from_profile(entry, ctx, limit).await? else { return Ok(None) };
         args.remove(AT);
         args.remove(REVISION);
         return Ok(put_name(args, first, name));
     }
+
     let mut file = None;
-    for (at, (argument, path)) in paths.into_iter().enumerate() {
+    for (position, (argument, path)) in paths.into_iter().enumerate() {
+        let own_limit = if position == chosen { limit } else { None };
+        let pinned = if position == chosen { resumed.as_ref() } else { None };
         let named = split_point_in_time(&path);
-        let given = limit.filter(|_| at == chosen);
-        if named.is_some() && given.is_some() {
+        if named.is_some() && own_limit.is_some() {
             let name = if time.is_some() { AT } else { REVISION };
             let problem = format!("cannot be combined with the point in time in {}", path.display());
             return Err(BadArgument::invalid(name, problem, "specify the point in time only once").into());
         }
-        let (path, limit) = match resumed.clone().filter(|_| at == chosen) {
-            Some(pinned) => split_point_in_time(&pinned).unwrap_or((pinned, PastLimit::End)),
-            None => named.unwrap_or((path, given.unwrap_or(PastLimit::End))),
+
+        let (path, limit) = match pinned {
+            Some(pinned) => split_point_in_time(pinned).unwrap_or((pinned.clone(), PastLimit::End)),
+            None => named.unwrap_or((path, own_limit.unwrap_or(PastLimit::End))),
         };
+
         // `undelete` reads only the last revision of its snapshot.
-        let takes_later = has_own_revision && given.is_some() && argument == "db";
+        let takes_later = has_own_revision && own_limit.is_some() && argument == "db";
         let name = match open_path(ctx, &path, limit, takes_later).await? {
             Some(name) => name,
-            None if resumed.is_some() && at == chosen => path,
+            None if pinned.is_some() => path,
             None => continue,
         };
-        if given.is_some() && !(takes_later && split_point_in_time(&name).is_none()) {
+
+        let is_snapshot = split_point_in_time(&name).is_none();
+        let still_needs_limit = takes_later && is_snapshot;
+        if own_limit.is_some() && !still_needs_limit {
             args.remove(AT);
             args.remove(REVISION);
         }
-        let skip_hash_check =
-            ctx.file.as_ref().is_some_and(|file| file.skip_hash_check) && split_point_in_time(&name).is_none();
-        file = put_name(args, argument, name).map(|file| DbFile { skip_hash_check, ..file }).or(file);
+        if let Some(opened) = put_name(args, argument, name) {
+            let skip_hash_check = is_snapshot && ctx.file.as_ref().is_some_and(|file| file.skip_hash_check);
+            file = Some(DbFile { skip_hash_check, ..opened });
+        }
     }
     Ok(file)
 }
@@ -210,6 +233,7 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
     if ctx.find_point_in_time(&name_point_in_time(path, limit)).is_some() {
         return Ok(Some(name_point_in_time(path, limit)));
     }
+
     repeat_if_moved(async || {
         let (mut catalog, base) = read_catalog_of(ctx, path).await?;
         if catalog.list_histories().is_empty() {
@@ -218,11 +242,13 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
                 return Ok(None);
             }
         }
+
         let query = StateQuery { limit, base: base.as_deref(), history: None, takes_later };
         let open = async |catalog: &BackupCatalog, route: RecoveryRoute| {
             let is_pinned = limit == PastLimit::End || route.is_snapshot();
             let name = if is_pinned { route.to_name() } else { name_point_in_time(path, limit) };
-            open_route(ctx, catalog, (&route, limit), &name).await.map(|()| Some(name))
+            open_route(ctx, catalog, (&route, limit), &name).await?;
+            Ok(Some(name))
         };
         read_state(ctx, &mut catalog, &query, open).await
     })
@@ -241,16 +267,17 @@ pub async fn read_state<T>(
 ) -> Result<T> {
     let mut route = catalog.select_state(ctx, query)?;
     catalog.warn_of_gap(ctx, &route);
+
     // An operation reads a snapshot later, so one that the change log can replace is checked here.
-    if let Some(log) = catalog.find_log(route.history_id).filter(|_| route.is_snapshot() && query.base.is_none())
-        && let Some(other) = log.find_route(route.limit, None)
-        && let Some(other) =
-            if other.base_path == route.base_path { log.clone().find_route_without(&other) } else { Some(other) }
+    if route.is_snapshot()
+        && query.base.is_none()
+        && let Some(other) = find_other_route(catalog, &route)
         && is_base_modified(ctx, catalog, &route).await?
     {
         ctx.warn(format!("{} is corrupt, so the same revision is read from the change log", route.base_path.display()));
         route = other;
     }
+
     loop {
         let error = match read(catalog, route.clone()).await {
             Err(error) if error.code() == codes::SEGMENT_DAMAGED => {
@@ -261,17 +288,26 @@ pub async fn read_state<T>(
             Err(error) if query.base.is_none() && !error.is_retryable() && ctx.check_cancelled().is_ok() => error,
             done => return done,
         };
+
         // A changed byte can also make a file look truncated, too large, or like that of another program.
         if !SNAPSHOT_CORRUPTION_CODES.contains(&error.code())
             && !is_base_modified(ctx, catalog, &route).await.unwrap_or(false)
         {
             return Err(error);
         }
+
         let log = catalog.logs.logs.iter_mut().find(|log| log.manifest.history_id == route.history_id);
         let Some(older) = log.and_then(|log| log.find_route_without(&route)) else { return Err(error) };
         ctx.warn(format!("using the older base snapshot {}: {}", older.base_path.display(), error.to_single_line()));
         route = older;
     }
+}
+
+/// Finds a route to the same state that begins with another snapshot.
+fn find_other_route(catalog: &BackupCatalog, route: &RecoveryRoute) -> Option<RecoveryRoute> {
+    let log = catalog.find_log(route.history_id)?;
+    let found = log.find_route(route.limit, None)?;
+    if found.base_path == route.base_path { log.clone().find_route_without(&found) } else { Some(found) }
 }
 
 /// Returns true if the snapshot with which a route begins differs from its metadata file.
@@ -291,11 +327,12 @@ pub async fn refuse_parent_location(ctx: &CallContext<'_>, catalog: &BackupCatal
     if !catalog.location.is_bucket() {
         return Ok(());
     }
+
     let nested = BackupRepository::open(ctx, &catalog.location)?.find_nested_locations().await;
     if nested.is_empty() {
         return Ok(());
     }
-    let nested = nested.iter().map(BackupLocation::to_argument).collect::<Vec<_>>().join(", or ");
+    let nested = nested.iter().map(BackupLocation::to_argument).join(", or ");
     Err(BackupsAreNested { location: catalog.location.clone(), nested }.into())
 }
 
@@ -325,12 +362,12 @@ pub async fn repeat_if_moved<T>(work: impl AsyncFn() -> Result<T>) -> Result<T> 
 
 /// Tells a location from a snapshot or a data directory, without a request. In a bucket, only the name shows that.
 pub fn is_location(path: &Path) -> bool {
-    match is_bucket_url(path) {
-        true => !path.extension().is_some_and(|end| ["db", "age", "gz", "zst", "zip"].iter().any(|it| end == *it)),
-        false => {
-            path.is_dir() && file_source::find_database(path).is_err_and(|error| error.code() == codes::NO_DATABASE)
-        }
+    if is_bucket_url(path) {
+        return !path
+            .extension()
+            .is_some_and(|end| ["db", "age", "gz", "zst", "zip"].iter().any(|known| end == *known));
     }
+    path.is_dir() && file_source::find_database(path).is_err_and(|error| error.code() == codes::NO_DATABASE)
 }
 
 /// Like [`is_location`], and makes sure that no object has this name: the snapshots of k3s have no extension.
@@ -338,10 +375,10 @@ pub async fn is_backup_location(ctx: &CallContext<'_>, path: &Path) -> Result<bo
     if !is_location(path) || ctx.replay().is_some() {
         return Ok(false);
     }
-    match ctx.open_location(path)?.parent().filter(|_| is_bucket_url(path)) {
-        Some(parent) => Ok(!matches!(parent.find(&file_name(path)).await, Ok(Some(_)))),
-        None => Ok(true),
-    }
+
+    let Some(parent) = ctx.open_location(path)?.parent() else { return Ok(true) };
+    let is_object = is_bucket_url(path) && matches!(parent.find(&file_name(path)).await, Ok(Some(_)));
+    Ok(!is_object)
 }
 
 /// Finds the state of the restore that a token resumes. Since then, `10min` has come to mean another time, another base snapshot may
@@ -356,9 +393,11 @@ fn find_resumed(
     const DAY: i64 = 24 * HOUR;
     let token = args.get("initial_cluster_token")?.as_text()?;
     let mut runs = list_runs(&ctx.caller_dirs().state).into_iter().map(|run| run.resume_args);
-    let first = runs.find(|first| first.get("initial_cluster_token").and_then(|it| it.as_str()) == Some(token))?;
+    let first =
+        runs.find(|first| first.get("initial_cluster_token").and_then(|value| value.as_str()) == Some(token))?;
     let pinned = PathBuf::from(first.get("file")?.as_str()?);
     let (base, before) = split_point_in_time(&pinned).unwrap_or((pinned.clone(), PastLimit::End));
+
     let is_same = match (limit, before, at) {
         (Some(PastLimit::Time(time)), PastLimit::Time(before), Some(given)) => {
             let is_time_of_day = parse_time(given).is_none() && time.0.saturating_sub(before.0) % DAY == 0;
@@ -367,7 +406,7 @@ fn find_resumed(
         (Some(limit), ..) => limit == before,
         (None, ..) => is_location(location),
     };
-    (is_same && base.starts_with(location)).then_some(pinned)
+    if is_same && base.starts_with(location) { Some(pinned) } else { None }
 }
 
 /// Reads the profile's `backups`, if they have a change log that the call's cluster continues. The cluster can respond without it, so
@@ -375,6 +414,7 @@ fn find_resumed(
 pub async fn find_profile_log(ctx: &CallContext<'_>) -> Option<(BackupCatalog, HistoryId)> {
     let cluster = ctx.cluster.as_ref()?;
     let location = BackupLocation::parse(cluster.profile().backups.clone()?);
+
     let read = async {
         let repository = BackupRepository::open(ctx, &location)?;
         // Most locations have no change log, and their metadata files are not needed then.
@@ -385,16 +425,22 @@ pub async fn find_profile_log(ctx: &CallContext<'_>) -> Option<(BackupCatalog, H
         }
     };
     let limit = cluster.limits().at_least(LISTING_TIMEOUT);
-    let catalog = match tokio::time::timeout(limit, read).await {
-        Ok(catalog) => catalog.map_err(|error: Error| error.to_single_line()),
+    let listed = match tokio::time::timeout(limit, read).await {
+        Ok(listed) => listed.map_err(|error: Error| error.to_single_line()),
         Err(_) => Err(format!("no response within {}", ElapsedTime::from(limit))),
     };
-    let catalog = catalog.map_err(|problem| warn_not_read(ctx, &location, &problem)).ok()??;
+    let catalog = match listed {
+        Ok(catalog) => catalog?,
+        Err(problem) => {
+            warn_not_read(ctx, &location, &problem);
+            return None;
+        }
+    };
+
     let cluster = cluster.for_keys();
     let view = observe_cluster(&cluster, ObserveDepth::Reads).await.ok()?;
-    let Some((log, _)) =
-        find_live_log(&LiveCluster::new(&cluster, &view, EventReader::Backup), catalog.logs.logs.iter()).await
-    else {
+    let live = LiveCluster::new(&cluster, &view, EventReader::Backup);
+    let Some((log, _)) = find_live_log(&live, catalog.logs.logs.iter()).await else {
         if catalog.logs.logs.iter().any(|log| log.manifest.cluster_id == view.cluster_id) {
             let problem = "it has this cluster's ID, but another history. To read it anyway, pass the location as `--db` or `--snapshot`";
             warn_not_read(ctx, &location, problem);
@@ -417,17 +463,17 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
     // `hash` compares the members, which no backup can.
     let found = if entry.spec.name == "hash" { None } else { find_profile_log(ctx).await };
     let Some((catalog, history)) = found else {
+        if entry.spec.target != OperationTarget::ClusterOrFile || has_own {
+            return Ok(None);
+        }
         let help = "pass the backup location of `backup follow` as `--db`, or set `backups` in the profile";
-        let refusal = BadArgument::invalid(argument, "requires a continuous backup of this cluster", help);
-        return if entry.spec.target == OperationTarget::ClusterOrFile && !has_own {
-            Err(refusal.into())
-        } else {
-            Ok(None)
-        };
+        return Err(BadArgument::invalid(argument, "requires a continuous backup of this cluster", help).into());
     };
+
     let location = catalog.location.clone();
+    // Only the first attempt uses the listing that was just read.
     let listed = std::cell::Cell::new(Some(catalog));
-    let open = async || {
+    let attempt = async || {
         let mut catalog = match listed.take() {
             Some(catalog) => catalog,
             None => BackupRepository::open(ctx, &location)?.read_catalog_with_unsent(ctx).await?,
@@ -436,17 +482,14 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
             // With other histories beside it, only the name of the base snapshot means this one.
             let is_pinned = route.is_snapshot() || catalog.list_histories().len() > 1;
             let name = if is_pinned { route.to_name() } else { name_point_in_time(location.path(), limit) };
-            open_route(ctx, catalog, (&route, limit), &name).await.map(|()| name)
+            open_route(ctx, catalog, (&route, limit), &name).await?;
+            Ok(name)
         };
-        read_state(
-            ctx,
-            &mut catalog,
-            &StateQuery { limit, base: None, history: Some(history), takes_later: false },
-            open,
-        )
-        .await
+        let query = StateQuery { limit, base: None, history: Some(history), takes_later: false };
+        read_state(ctx, &mut catalog, &query, open).await
     };
-    match repeat_if_moved(open).await {
+
+    match repeat_if_moved(attempt).await {
         Ok(name) => Ok(Some(name)),
         Err(error) if has_own && error.code() != codes::INTERRUPTED => {
             warn_not_read(ctx, &location, &error.to_single_line());
@@ -465,9 +508,11 @@ pub async fn read_catalog_of(ctx: &CallContext<'_>, path: &Path) -> Result<(Back
         path.metadata()
             .map_err(|source| StorageError::new(FileLocation::for_file(path), StorageFileError::Read(source)))?;
     }
-    let (location, base) = match is_location(path) || path.is_dir() {
-        true => (BackupLocation::parse(path), None),
-        false => (BackupLocation::of_file(path), Some(file_name(path))),
+
+    let (location, base) = if is_location(path) || path.is_dir() {
+        (BackupLocation::parse(path), None)
+    } else {
+        (BackupLocation::of_file(path), Some(file_name(path)))
     };
     Ok((BackupRepository::open(ctx, &location)?.read_catalog_with_unsent(ctx).await?, base))
 }
@@ -488,7 +533,12 @@ async fn open_route(
         losses.extend(crate::hints::describe_successor(ctx, catalog, route.history_id));
         losses.extend(catalog.describe_move(route.history_id));
         revision = Revision(snapshot.revision);
-        time = snapshot.time.filter(|_| matches!(asked, PastLimit::Revision(_))).unwrap_or(time);
+        if let PastLimit::Revision(_) = asked
+            && let Some(recorded) = snapshot.time
+        {
+            time = recorded;
+        }
+
         let newest = catalog
             .find_highest_revision(route.history_id)
             .unwrap_or((revision, route.time))
@@ -497,6 +547,7 @@ async fn open_route(
         let cluster_id = route.cluster_id;
         ctx.unpacked.add_point_in_time(PointInTime { file, pinned, cluster_id, time, revision, newest, losses });
     }
+
     let name = name.display();
     let time = format_with_local_time(time.0);
     ctx.inform(match asked {
@@ -521,6 +572,7 @@ pub async fn write_route(
 ) -> Result<(PastSnapshot, Vec<String>)> {
     let segments = route.fetch_segments(ctx).await?;
     warn_of_pause(ctx, route.limit, &segments);
+
     let file = to.open_for_writing()?;
     let path = to.storage_path().to_owned();
     if compaction == PastCompaction::Keep {
@@ -528,6 +580,7 @@ pub async fn write_route(
         let sizes = route.segments.iter().map(|segment| segment.file.size);
         file.check_room(&path, 0, sizes.fold(route.base.size, u64::saturating_add))?;
     }
+
     let until = route.limit;
     let base_time = route.base.time;
     let is_exact = route.is_snapshot() && route.time <= base_time;
@@ -541,6 +594,7 @@ pub async fn write_route(
         };
         Ok((snapshot, losses))
     };
+
     // `--skip-hash-check` must not turn a corrupt base snapshot into one with a valid SHA-256.
     let strict = ctx.with_file(DbFile { path: route.base_path.clone(), skip_hash_check: false });
     file_source::create_from_file(&strict, AT, &route.base_path, write).await
@@ -550,7 +604,8 @@ pub async fn write_route(
 fn warn_of_pause(ctx: &CallContext<'_>, limit: PastLimit, segments: &FetchedSegments) {
     let PastLimit::Time(time) = limit else { return };
     if let Some(pause) = segments.pauses.iter().find(|pause| pause.from < time && time < pause.to) {
-        let [from, to] = [pause.from, pause.to].map(|time| format_seconds(time.0));
+        let from = format_seconds(pause.from.0);
+        let to = format_seconds(pause.to.0);
         ctx.warn(format!(
             "the continuous backup was not connected from {from} to {to}, so this is the state of {from}. The events in between have \
              the time {to}; `--revision` separates them"
@@ -571,12 +626,14 @@ fn list_losses(snapshot: &PastSnapshot, base: &ClusterRecords, base_time: UtcTim
             format_seconds(base_time.0)
         ));
     }
+
     if snapshot.keyless_leases > 0 {
         losses.push(format!(
             "leases without keys are those of the base snapshot ({}); newer ones are missing",
             count(snapshot.keyless_leases)
         ));
     }
+
     if snapshot.guessed_leases > 0 {
         losses.push(format!(
             "the TTL of {} is unknown, so it is {GUESSED_LEASE_TTL} seconds: `backup follow` could not look it up in time",

@@ -56,9 +56,14 @@ pub fn replace_backups(replay: &Replay, directory: &Path, contents: &SnapshotLis
 pub fn predict_backup(replay: &Replay, directory: &Path, time: DateTime<Utc>) -> BackupFile {
     let view = replay.lock().facts.view.clone();
     let mut metadata = BackupMetadata::for_planned_backup(view.cluster_id, time);
-    if let Some((member, status)) = view.members.iter().find_map(|m| Some((&m.member, m.known_status()?))) {
-        (metadata.member_id, metadata.member, metadata.etcd) = (member.id, member.name.clone(), status.version.clone());
-        (metadata.revision, metadata.size) = (view.newest_revision().unwrap_or(status.revision), status.db_size);
+    if let Some((member, status)) =
+        view.members.iter().find_map(|observed| Some((&observed.member, observed.known_status()?)))
+    {
+        metadata.member_id = member.id;
+        metadata.member = member.name.clone();
+        metadata.etcd = status.version.clone();
+        metadata.revision = view.newest_revision().unwrap_or(status.revision);
+        metadata.size = status.db_size;
     }
     BackupFile { path: directory.join(format!("{}-{}.db", view.cluster_id, time.format("%Y%m%dT%H%M%SZ"))), metadata }
 }
@@ -71,17 +76,24 @@ pub fn set_backup_age(replay: &Replay, age: ElapsedTime) -> Result<()> {
     if age.to_duration().as_secs() > 100 * 365 * 86_400 {
         return Err(BadArgument::invalid("age", "is over a century", "pass a time such as 3d").into());
     }
-    let (directory, (mut contents, now)) = (choose_backup_dir(replay, None)?, read_backups(replay)?);
+
+    let directory = choose_backup_dir(replay, None)?;
+    let (mut contents, now) = read_backups(replay)?;
     let cluster = replay.lock().facts.view.cluster_id;
     let wanted = now - TimeDelta::nanoseconds(age.0);
     let newest =
         select_valid_backups(&contents.backups, cluster, to_timestamp(now)).first().map(|backup| backup.time.0);
     let shift = newest.map(|time| wanted - DateTime::from_timestamp_nanos(time));
+
     for metadata in contents.backups.iter_mut().map(|backup| &mut backup.metadata) {
-        (metadata.time, metadata.started) = (metadata.time + shift.unwrap_or_default(), None);
+        metadata.time += shift.unwrap_or_default();
+        metadata.started = None;
     }
-    contents.backups.extend(shift.is_none().then(|| predict_backup(replay, &directory, wanted)));
+    if newest.is_none() {
+        contents.backups.push(predict_backup(replay, &directory, wanted));
+    }
     contents.backups.sort_by_key(|backup| std::cmp::Reverse(backup.metadata.time));
+
     replace_backups(replay, &directory, &contents, now);
     Ok(())
 }

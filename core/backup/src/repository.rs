@@ -62,13 +62,8 @@ impl BackupLocation {
     pub(crate) fn resolve(&self) -> PathBuf {
         let path = self.path();
         let resolve = |known: &Path| Some(known.canonicalize().ok()?.join(path.strip_prefix(known).ok()?));
-        path.ancestors()
-            .filter(|_| !self.is_bucket())
-            .find_map(resolve)
-            .as_deref()
-            .unwrap_or(path)
-            .components()
-            .collect()
+        let resolved = if self.is_bucket() { None } else { path.ancestors().find_map(resolve) };
+        resolved.as_deref().unwrap_or(path).components().collect()
     }
 
     /// Returns true if this is the location that a profile names as `backups`.
@@ -186,6 +181,7 @@ impl BackupRepository {
                 queue.extend(listing.directories.iter().map(|name| directory.join(name)));
             }
         }
+
         found.retain(|location| location.path() != self.files.address());
         found
     }

@@ -8,6 +8,7 @@ mod rules;
 use etcdsh_observe::file_source::fetch::hash_file;
 use etcdsh_storage::format::history_digest::HistoryMatch;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use itertools::Itertools;
 
 use super::prelude::*;
 use crate::bucket::{self, REQUESTS_AT_ONCE};
@@ -69,6 +70,7 @@ pub async fn apply_rules(
         None => ctx.run_cancellable(repository.read_catalog()).await?,
     };
     let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
+
     let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot.path()), live).await;
     if !lost.is_empty() {
         // The warning of a lower revision names one history.
@@ -81,6 +83,7 @@ pub async fn apply_rules(
     if catalog.snapshots.backups.len() == 1 {
         ctx.warn(describe_first_backup(&repository.location));
     }
+
     let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
     // A corrupt or incomplete backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
     let is_complete = newest.metadata.verified && !newest.metadata.lacks_revisions;
@@ -88,30 +91,44 @@ pub async fn apply_rules(
     let (expired, has_other_history) =
         filter_continued(ctx, repository, (newest, snapshot), &intact, std::mem::take(&mut outcome.removed)).await;
     outcome.has_lost |= has_other_history || newest.metadata.lacks_revisions;
+
     outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
     if can_delete && repository.location.is_bucket() {
-        let abandoned = catalog.snapshots.incomplete.iter().filter(|file| file.is_abandoned).map(|file| &file.path);
-        let is_own = |path: &&PathBuf| {
-            BackupFileName::from_path(path).is_some_and(|it| it.cluster_id == newest.metadata.cluster_id)
-        };
-        let protected = catalog.list_protected(repository.now());
-        for path in abandoned.filter(is_own).filter(|path| !protected.contains(&file_name(path))) {
-            match ctx.run_cancellable(bucket::delete_incomplete(&repository.files, path)).await {
-                Ok(false) => {}
-                Ok(true) => {
-                    outcome.invalid.retain(|invalid| invalid.path != *path);
-                    ctx.warn(format!("removed {}, left by a killed run", file_name(path)));
-                }
-                Err(error) => ctx.warn(format!(
-                    "could not remove {}, left by a killed run: {}",
-                    file_name(path),
-                    error.to_single_line()
-                )),
-            }
-        }
+        delete_abandoned(ctx, repository, &catalog, newest.metadata.cluster_id, &mut outcome).await;
     }
     repository.clear_uploads(ctx).await;
     Ok(outcome.drop_removed())
+}
+
+/// Deletes the snapshots of a cluster that killed runs have left in a bucket without their metadata.
+async fn delete_abandoned(
+    ctx: &CallContext<'_>,
+    repository: &BackupRepository,
+    catalog: &BackupCatalog,
+    cluster_id: ClusterId,
+    outcome: &mut RetentionOutcome,
+) {
+    let protected = catalog.list_protected(repository.now());
+    for upload in &catalog.snapshots.incomplete {
+        let path = &upload.path;
+        let is_own = BackupFileName::from_path(path).is_some_and(|name| name.cluster_id == cluster_id);
+        if !upload.is_abandoned || !is_own || protected.contains(&file_name(path)) {
+            continue;
+        }
+
+        match ctx.run_cancellable(bucket::delete_incomplete(&repository.files, path)).await {
+            Ok(false) => {}
+            Ok(true) => {
+                outcome.invalid.retain(|invalid| invalid.path != *path);
+                ctx.warn(format!("removed {}, left by a killed run", file_name(path)));
+            }
+            Err(error) => ctx.warn(format!(
+                "could not remove {}, left by a killed run: {}",
+                file_name(path),
+                error.to_single_line()
+            )),
+        }
+    }
 }
 
 /// Returns what the rules would do after a planned backup. It takes that for the newest history of its origin, and compares no data.
@@ -124,14 +141,19 @@ pub async fn plan_rules(
     mut planned: BackupFile,
     rules: RetentionRules,
 ) -> Result<RetentionOutcome> {
-    let last = catalog.guess_history(&planned);
+    if let Some(id) = catalog.guess_history(&planned)
+        && let Some(lineage) = &mut planned.metadata.lineage
+    {
+        lineage.history_id = id;
+    }
     let backups = &mut catalog.snapshots.backups;
-    planned.metadata.lineage.iter_mut().zip(last).for_each(|(lineage, id)| lineage.history_id = id);
     backups.insert(backups.partition_point(|backup| backup.metadata.time > planned.metadata.time), planned.clone());
+
     let mut outcome = select_for_deletion(ctx, &catalog, &planned, rules, repository.now());
     outcome.kept.retain(|backup| *backup != planned);
     let can_delete = is_clock_right(ctx, repository).await?;
     outcome.removed.retain(|backup| can_delete && may_have_same_history(backup, &planned));
+
     let unlocked: Vec<_> = list_unlocked(repository, &outcome.removed).await?.into_iter().cloned().collect();
     outcome.locked = outcome.removed.len() - unlocked.len();
     outcome.removed = unlocked;
@@ -158,48 +180,56 @@ fn select_for_deletion(
         .snapshots
         .invalid
         .iter()
-        .filter(|it| it.cluster_id == Some(newest.metadata.cluster_id))
+        .filter(|invalid| invalid.cluster_id == Some(newest.metadata.cluster_id))
         .cloned()
         .collect();
+
     let first_past = kept.partition_point(|backup| backup.metadata.timestamp() > now);
     if first_past > 0 {
         ctx.warn(describe_future_times(first_past, "kept, and ignored by the retention rules"));
     }
     let lost = catalog.describe_lost_revisions(ctx.caller_dirs(), kept.iter().skip(first_past));
-    let has_lost = lost.map(|message| ctx.warn(message)).is_some();
-    let select = |is_counted: &dyn Fn(&BackupFile) -> bool| {
-        let counted: Vec<_> =
-            kept.iter().filter(|it| (has_backup_name(&it.path) || *it == newest) && is_counted(it)).cloned().collect();
-        let expired: BTreeSet<_> =
-            rules.select_expired(&counted, now).into_iter().map(|backup| backup.path.clone()).collect();
-        move |backup: &BackupFile| expired.contains(&backup.path) || !counted.contains(backup)
-    };
+    let has_lost = lost.is_some();
+    if let Some(message) = lost {
+        ctx.warn(message);
+    }
+
     // Neither another history nor base snapshots take the place of a backup that the rules would keep.
-    let is_own = |backup: &BackupFile| may_have_same_history(backup, newest);
-    let among_all = select(&|_| true);
-    let among_own = select(&is_own);
-    let among_runs = select(&|backup| is_own(backup) && !backup.metadata.is_base);
+    let mut counted: Vec<_> =
+        kept.iter().filter(|backup| has_backup_name(&backup.path) || *backup == newest).cloned().collect();
+    let mut retained = list_retained(rules, &counted, now);
+    counted.retain(|backup| may_have_same_history(backup, newest));
+    retained.extend(list_retained(rules, &counted, now));
+    counted.retain(|backup| !backup.metadata.is_base);
+    retained.extend(list_retained(rules, &counted, now));
+
     let mut protected = catalog.list_protected(now);
     protected.extend(catalog.list_retained_bases(now));
-    protected.extend(
-        crate::moves::list_last_elsewhere(newest.origin(), kept.iter())
-            .into_iter()
-            .map(|backup| file_name(&backup.path)),
-    );
+    for backup in crate::moves::list_last_elsewhere(newest.origin(), kept.iter()) {
+        protected.insert(file_name(&backup.path));
+    }
     let given_up = catalog.list_given_up();
-    protected.extend(
-        kept.iter()
-            .filter(|it| it.metadata.verified && given_up.contains(&it.history_id()))
-            .map(|it| file_name(&it.path)),
-    );
+    for backup in kept.iter().filter(|backup| backup.metadata.verified && given_up.contains(&backup.history_id())) {
+        protected.insert(file_name(&backup.path));
+    }
+
     let is_expired = |backup: &&BackupFile| {
         let is_free = has_backup_name(&backup.path)
             && backup.path != newest.path
             && !protected.contains(&file_name(&backup.path));
-        is_free && among_all(backup) && among_own(backup) && among_runs(backup)
+        is_free && !retained.contains(&backup.path)
     };
     let removed = kept.iter().filter(is_expired).cloned().collect();
     RetentionOutcome { removed, kept, invalid, has_lost, locked: 0 }
+}
+
+/// Lists the paths of those of some backups that the rules keep.
+fn list_retained(rules: RetentionRules, backups: &[BackupFile], now: UtcTimestamp) -> BTreeSet<PathBuf> {
+    let mut retained: BTreeSet<_> = backups.iter().map(|backup| backup.path.clone()).collect();
+    for expired in rules.select_expired(backups, now) {
+        retained.remove(&expired.path);
+    }
+    retained
 }
 
 /// Returns false, with a warning, if the clocks of this host and a bucket differ too much to tell what has expired.
@@ -208,6 +238,7 @@ pub(crate) async fn is_clock_right(ctx: &CallContext<'_>, repository: &BackupRep
     let clock = repository.files.read_clock().await?;
     let after = UtcTimestamp::now();
     let difference = Duration::from_nanos(clock.0.abs_diff(clock.0.max(before.0).min(after.0)));
+
     if difference > MAX_CLOCK_DIFFERENCE {
         ctx.warn(format!(
             "nothing is deleted in {}: the clock of this host is {} {} that of the storage server. Correct the wrong one",
@@ -270,7 +301,11 @@ pub(crate) async fn check_earlier_histories(
         let revision = newest.metadata.revision;
         // Without evidence it may have lost data: a compaction removes what has once shown the difference.
         let is_intact = match_history(ctx, old, live, (content, revision)).await == TipMatch::Verified;
-        if is_intact { &mut intact } else { &mut lost }.push(old.id);
+        if is_intact {
+            intact.push(old.id);
+        } else {
+            lost.push(old.id);
+        }
     }
     (lost, intact)
 }
@@ -283,11 +318,12 @@ fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> Strin
         let gap = catalog.mark_gap(end);
         format!("{name} (revision {}, history {}{gap})", end.revision, end.history_id)
     };
+
     format!(
         "the cluster is not shown to continue its earlier backups: it may have lost data, or was restored without a revision bump, \
          or a backup is from a member that had lost writes. First compare the members with `hash`. If they agree and the cluster \
          lacks data, restore {}. If it lacks nothing, or went back on purpose, run `backup accept {}`",
-        ends.iter().map(describe).collect::<Vec<_>>().join(" or "),
+        ends.iter().map(describe).join(" or "),
         catalog.location.to_argument()
     )
 }
@@ -314,23 +350,22 @@ async fn filter_continued(
     let mut continued = Vec::new();
     let mut has_other = false;
     for old in older {
-        let found = match () {
+        let found = if !old.metadata.verified {
             // A backup that was corrupt when it was saved is not worth keeping.
-            () if !old.metadata.verified => Ok(Some(HistoryMatch::SameRows)),
-            () if !may_have_same_history(&old, newest) => Ok(Some(HistoryMatch::Differs)),
-            () => compare_unchanged(ctx, snapshot, &old).await,
+            Ok(Some(HistoryMatch::SameRows))
+        } else if may_have_same_history(&old, newest) {
+            compare_unchanged(ctx, snapshot, &old).await
+        } else {
+            Ok(Some(HistoryMatch::Differs))
         };
         let is_intact = intact.contains(&old.history_id());
         has_other |= !is_intact && matches!(found, Ok(Some(HistoryMatch::Differs)));
+
+        let lacks_urls = old.metadata.lineage.as_ref().is_none_or(|lineage| lineage.origin.urls.is_empty());
         let reason = match found {
             Ok(Some(HistoryMatch::Differs)) if is_intact => EARLIER_HISTORY,
             Ok(Some(HistoryMatch::Differs)) => OTHER_HISTORY,
-            Ok(Some(HistoryMatch::NoEvidence) | None)
-                if old.metadata.lineage.as_ref().is_none_or(|it| it.origin.urls.is_empty())
-                    && old.metadata.total_keys > 0 =>
-            {
-                NO_EVIDENCE
-            }
+            Ok(Some(HistoryMatch::NoEvidence) | None) if lacks_urls && old.metadata.total_keys > 0 => NO_EVIDENCE,
             Ok(_) => {
                 continued.push(old);
                 continue;

@@ -32,8 +32,10 @@ pub(crate) fn select_valid_backups<'b>(
     now: UtcTimestamp,
 ) -> Vec<ValidBackup> {
     // A backup with a time in the future comes from a wrong clock, so its age is unknown.
-    let is_valid = |it: &&BackupFile| {
-        it.metadata.cluster_id == cluster && it.metadata.verified && it.metadata.timestamp().0 <= now.0 + 60 * SECOND
+    let is_valid = |backup: &&BackupFile| {
+        backup.metadata.cluster_id == cluster
+            && backup.metadata.verified
+            && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND
     };
     let describe = |BackupFile { path, metadata }: &BackupFile| ValidBackup {
         path: path.to_string_lossy().into_owned(),
@@ -48,13 +50,18 @@ pub(crate) fn select_valid_backups<'b>(
 /// Reads the backups of a cluster in a location, and their copies in the other locations of the profile.
 pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation, view: &ClusterView) -> BackupFacts {
     let profile = ctx.require_settings().ok().filter(|profile| location.is_of_profile(profile));
-    let others: Vec<_> =
-        profile.iter().flat_map(|it| &it.backups_also).map(BackupLocation::parse).filter(|it| it != location).collect();
+    let others: Vec<_> = profile
+        .iter()
+        .flat_map(|profile| &profile.backups_also)
+        .map(BackupLocation::parse)
+        .filter(|other| other != location)
+        .collect();
     let copies = join_all(others.iter().map(|other| read_catalog_within(ctx, other, CHECK_TIMEOUT)));
     let (mut catalog, copies) = match join(read_catalog_within(ctx, location, CHECK_TIMEOUT), copies).await {
         (Ok(catalog), copies) => (catalog, copies),
         (Err(error), _) => return BackupFacts::Unreadable(error.to_single_line()),
     };
+
     let now = UtcTimestamp::now();
     let log = find_own_log(ctx, &catalog, view).await;
     let own = list_own_backups(&catalog, view, log);
@@ -62,26 +69,22 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
         |backup: &&&BackupFile| backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND;
     let newest = own.iter().find(is_newest).copied();
     let restorable = find_recovery_window(&catalog, log, view, profile, now);
-    let is_encrypted = |backup: &BackupFile| backup.metadata.is_encrypted();
     let is_recording = restorable.as_ref().is_some_and(RecoveryWindow::is_current);
-    let mut unencrypted: Vec<_> = newest
-        .filter(|it| !is_encrypted(it))
-        .map(|it| format!("the newest backup {}", it.path.display()))
-        .into_iter()
-        .collect();
-    unencrypted
-        .extend(log.filter(|log| is_recording && !log.manifest.is_encrypted).map(|_| "the change log".to_owned()));
+    let has_recipients = profile.is_some_and(|profile| !profile.encrypt_to.is_empty());
+
     let (highest, is_log_ahead) = find_fullest(ctx, &catalog, (&own, log), view);
-    let fullest = highest.map(|it| it.history_id());
+    let fullest = highest.map(BackupFile::history_id);
     let mut abandoned = list_abandoned(ctx, &catalog, newest, view).await;
     let is_ahead = |backup: &BackupFile| view.newest_revision().is_some_and(|now| backup.metadata.revision > now);
     let may_have_lost = !abandoned.is_empty() || highest.is_some_and(is_ahead) || is_log_ahead;
     // The history of the newest backup may have been lost as well.
-    abandoned.extend(newest.filter(|it| !abandoned.is_empty() && is_ahead(it)).map(BackupFile::history_id));
-    let mut damage = [catalog.logs.problems.clone(), log.map(ChangeLog::list_missing).unwrap_or_default()].concat();
-    let invalid =
-        catalog.snapshots.invalid.iter().filter(|it| it.cluster_id == Some(view.cluster_id) && !it.is_archived);
-    damage.extend(invalid.map(|it| format!("{}: {}", it.path.display(), it.problem)));
+    if !abandoned.is_empty()
+        && let Some(newest) = newest
+        && is_ahead(newest)
+    {
+        abandoned.push(newest.history_id());
+    }
+
     let mut status = BackupStatus {
         last_failure: find_last_failure(ctx.caller_dirs(), location.path()),
         missing_copies: others
@@ -89,13 +92,9 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
             .zip(copies)
             .filter_map(|(other, copies)| find_missing_copy((&own, log), other, copies, now))
             .collect(),
-        unencrypted: unencrypted
-            .into_iter()
-            .filter(|_| profile.is_some_and(|profile| !profile.encrypt_to.is_empty()))
-            .collect(),
-        needs_recipients: profile.is_none_or(|it| it.encrypt_to.is_empty())
-            && catalog.check_plaintext(view.cluster_id).is_err(),
-        damage,
+        unencrypted: if has_recipients { list_unencrypted(newest, log, is_recording) } else { Vec::new() },
+        needs_recipients: !has_recipients && catalog.check_plaintext(view.cluster_id).is_err(),
+        damage: list_damage(&catalog, log, view.cluster_id),
         gaps: describe_gaps(own.iter().copied()),
         fullest: None,
         is_log_ahead,
@@ -103,12 +102,16 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
         complete: Vec::new(),
     };
     let valid = select_valid_backups(own, view.cluster_id, now);
+
     // Unsent events are no backup, but a state to restore must include them.
     if may_have_lost {
         let named: BTreeSet<_> = fullest.iter().chain(&abandoned).collect();
-        named.into_iter().filter_map(|id| catalog.describe_move(*id)).for_each(|message| ctx.warn(message));
+        for message in named.into_iter().filter_map(|id| catalog.describe_move(*id)) {
+            ctx.warn(message);
+        }
         catalog.add_unsent(ctx, UnsentEvents::All).await;
     }
+
     let describe_end = |id| catalog.find_newest_of(id).map(|route| describe_route(&catalog, &route));
     status.fullest = fullest.and_then(describe_end);
     status.abandoned = abandoned.into_iter().filter_map(describe_end).collect();
@@ -117,7 +120,34 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
         status.complete = complete.iter().map(|route| describe_route(&catalog, route)).collect();
     }
     status.abandoned.sort_by_key(|end| end.time);
+
     BackupFacts::Listed { location: location.to_string(), valid, restorable, status: Box::new(status) }
+}
+
+fn list_unencrypted(newest: Option<&BackupFile>, log: Option<&ChangeLog>, is_recording: bool) -> Vec<String> {
+    let mut unencrypted = Vec::new();
+    if let Some(newest) = newest
+        && !newest.metadata.is_encrypted()
+    {
+        unencrypted.push(format!("the newest backup {}", newest.path.display()));
+    }
+    if is_recording && log.is_some_and(|log| !log.manifest.is_encrypted) {
+        unencrypted.push("the change log".to_owned());
+    }
+    unencrypted
+}
+
+fn list_damage(catalog: &BackupCatalog, log: Option<&ChangeLog>, cluster_id: ClusterId) -> Vec<String> {
+    let mut damage = catalog.logs.problems.clone();
+    if let Some(log) = log {
+        damage.extend(log.list_missing());
+    }
+    for invalid in &catalog.snapshots.invalid {
+        if invalid.cluster_id == Some(cluster_id) && !invalid.is_archived {
+            damage.push(format!("{}: {}", invalid.path.display(), invalid.problem));
+        }
+    }
+    damage
 }
 
 /// Returns true if the metadata of a backup in the profile's location shows further members of a cluster.
@@ -134,6 +164,7 @@ pub async fn has_larger_backup(ctx: &CallContext<'_>, list: &ClusterMembership) 
             return false;
         }
     };
+
     let urls = ClusterOrigin::of_view(view).urls.len();
     let is_larger = |backup: &BackupFile| {
         view.get(backup.metadata.member_id).is_none() || urls > 0 && backup.origin().urls.len() > urls
@@ -156,16 +187,26 @@ fn find_fullest<'c>(
     ahead.retain(|id| log.is_none_or(|log| log.manifest.history_id != *id));
     let is_ahead = |backup: &&BackupFile| ahead.contains(&backup.history_id());
     let has_ended = |backup: &BackupFile| log.is_none() || is_ahead(&backup);
+
     let superseded = catalog.list_superseded(dirs);
     let mut seen = BTreeSet::new();
     let candidates = own.iter().copied().chain(catalog.snapshots.backups.iter().filter(is_ahead));
-    let ends = candidates.filter(|it| it.metadata.verified && !superseded.contains(&it.history_id())).map(|backup| {
-        let end = (seen.insert(backup.history_id()) && has_ended(backup))
-            .then(|| catalog.find_newest_of(backup.history_id()));
-        (end.flatten().map_or(backup.metadata.revision, |end| end.revision), backup)
-    });
-    let (end, highest) = ends.max_by_key(|(end, _)| *end).unzip();
-    (highest, highest.is_some_and(has_ended) && view.newest_revision().is_some_and(|now| end > Some(now)))
+    let mut ends = Vec::new();
+    for backup in candidates.filter(|backup| backup.metadata.verified && !superseded.contains(&backup.history_id())) {
+        // The first backup of a history that has ended stands for its last state.
+        let is_first = seen.insert(backup.history_id());
+        if is_first
+            && has_ended(backup)
+            && let Some(last) = catalog.find_newest_of(backup.history_id())
+        {
+            ends.push((last.revision, backup));
+        } else {
+            ends.push((backup.metadata.revision, backup));
+        }
+    }
+
+    let Some((end, highest)) = ends.into_iter().max_by_key(|(end, _)| *end) else { return (None, false) };
+    (Some(highest), has_ended(highest) && view.newest_revision().is_some_and(|now| end > now))
 }
 
 fn describe_route(catalog: &BackupCatalog, route: &RecoveryRoute) -> ValidBackup {
@@ -215,7 +256,7 @@ async fn find_own_log<'c>(
             let origin = ClusterOrigin::of_view(view);
             let is_own =
                 |log: &&ChangeLog| log.manifest.cluster_id == view.cluster_id && log.manifest.origin.is_same(&origin);
-            catalog.logs.logs.iter().filter(is_own).max_by_key(|log| log.manifest.find_last_time())
+            catalog.logs.logs.iter().filter(is_own).max_by_key(|log| log.manifest.last_time())
         }
     }
 }
@@ -229,12 +270,15 @@ fn list_own_backups<'c>(
 ) -> Vec<&'c BackupFile> {
     let origin = ClusterOrigin::of_view(view);
     let of_cluster = || catalog.snapshots.backups.iter().filter(|backup| backup.metadata.cluster_id == view.cluster_id);
-    let has_origin =
-        |backup: &&BackupFile| backup.metadata.lineage.as_ref().is_none_or(|it| it.origin.shares_urls(&origin));
+    let has_origin = |backup: &&BackupFile| {
+        backup.metadata.lineage.as_ref().is_none_or(|lineage| lineage.origin.shares_urls(&origin))
+    };
     let mut histories: BTreeSet<HistoryId> = of_cluster().filter(has_origin).map(BackupFile::history_id).collect();
+
     // Only the change log knows of a move since the last snapshot.
-    let moved = catalog.list_histories().into_iter().filter(|history| history.find_origin().shares_urls(&origin));
+    let moved = catalog.list_histories().into_iter().filter(|history| history.origin().shares_urls(&origin));
     histories.extend(moved.map(|history| history.id).chain(log.map(|log| log.manifest.history_id)));
+
     let histories = &histories - &catalog.list_given_up();
     of_cluster().filter(|backup| histories.contains(&backup.history_id())).collect()
 }
@@ -246,23 +290,28 @@ fn find_missing_copy(
     copies: Result<BackupCatalog>,
     now: UtcTimestamp,
 ) -> Option<(String, String)> {
-    let mut runs =
-        own.iter().filter(|it| it.metadata.verified && !it.metadata.is_base && it.metadata.timestamp() <= now);
+    let mut runs = own
+        .iter()
+        .filter(|backup| backup.metadata.verified && !backup.metadata.is_base && backup.metadata.timestamp() <= now);
     let newest = runs.next()?;
     let catalog = match copies {
         Ok(catalog) => catalog,
         Err(error) => return Some((location.to_string(), error.to_single_line())),
     };
+
     let copies = &catalog.snapshots;
     // The history may have another ID there.
     let shared = copies.backups.iter().find(|copy| {
-        own.iter().any(|it| it.history_id() == newest.history_id() && it.metadata.time == copy.metadata.time)
+        own.iter()
+            .any(|backup| backup.history_id() == newest.history_id() && backup.metadata.time == copy.metadata.time)
             && copy.metadata.cluster_id == newest.metadata.cluster_id
     });
     let history = shared.map_or(newest.history_id(), BackupFile::history_id);
+
     // A run copies the change log as far as it goes at that time.
     let has_log = |backup: &BackupFile| {
-        let (time, Some(log)) = (backup.metadata.timestamp(), log) else { return true };
+        let Some(log) = log else { return true };
+        let time = backup.metadata.timestamp();
         let wanted = log
             .summarize(now)
             .spans
@@ -277,17 +326,21 @@ fn find_missing_copy(
         let is_as_new = |copy: &BackupFile| copy.history_id() == history && copy.metadata.time >= backup.metadata.time;
         copies.backups.iter().any(|copy| copy.metadata.verified && is_as_new(copy)) && has_log(backup)
     };
+
     // A run saves the backup first, so the copy of the newest one may still be on its way.
     let is_recent = now.0 - newest.metadata.timestamp().0 < COPY_TIME;
     let is_uploading = copies
         .incomplete
         .iter()
         .filter_map(|file| BackupFileName::from_path(&file.path))
-        .any(|it| now.0 - to_timestamp(it.time).0 < COPY_TIME);
-    let is_fine =
-        has_copy(newest) || is_recent && (is_uploading || runs.next().is_some_and(|previous| has_copy(previous)));
+        .any(|name| now.0 - to_timestamp(name.time).0 < COPY_TIME);
+    let may_be_on_its_way = is_recent && (is_uploading || runs.next().is_some_and(|previous| has_copy(previous)));
+    if has_copy(newest) || may_be_on_its_way {
+        return None;
+    }
+
     let missing = if has_log(newest) { newest.path.display().to_string() } else { "the recent change log".to_owned() };
-    (!is_fine).then(|| (location.to_string(), format!("it has no copy of {missing}")))
+    Some((location.to_string(), format!("it has no copy of {missing}")))
 }
 
 /// Returns the recovery window of the cluster's change log. It is empty if there should be a log, and none otherwise.
@@ -298,12 +351,19 @@ fn find_recovery_window(
     profile: Option<&Profile>,
     now: UtcTimestamp,
 ) -> Option<RecoveryWindow> {
+    if let Some(log) = log {
+        return Some(log.summarize(now));
+    }
+
     // A restored cluster has a new history, so a continuous backup that has not come back shows only by the log of the old one.
     let logs =
         || catalog.logs.logs.iter().filter(|other| other.manifest.origin.shares_urls(&ClusterOrigin::of_view(view)));
     let was_followed = logs().next().is_some() && !logs().any(|other| other.summarize(now).is_current());
     let is_expected =
-        profile.is_some_and(|profile| read_rule(&profile.maintain, "follow").is_ok_and(|it| it == Some(true)));
-    let none = RecoveryWindow { spans: Vec::new(), was_stopped: false, listed: now };
-    log.map(|log| log.summarize(now)).or((was_followed || is_expected).then_some(none))
+        profile.is_some_and(|profile| read_rule(&profile.maintain, "follow").is_ok_and(|follow| follow == Some(true)));
+    if was_followed || is_expected {
+        Some(RecoveryWindow { spans: Vec::new(), was_stopped: false, listed: now })
+    } else {
+        None
+    }
 }

@@ -53,7 +53,8 @@ pub(crate) fn create_unnamed_file_in(directory: &Path) -> io::Result<File> {
     let path = directory.join(format!(".backup.tmp-{}", random_suffix()));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    std::fs::remove_file(&path).map(|()| file)
+    std::fs::remove_file(&path)?;
+    Ok(file)
 }
 
 /// Creates a file without a name in the state directory.
@@ -82,11 +83,14 @@ pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result
     } else {
         let unnamed = create_unnamed_file(ctx.caller_dirs()).map_err(|error| explain_work_file(ctx, error))?;
         let handles = Path::new(if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" });
-        match handles.join(unnamed.as_raw_fd().to_string()) {
-            path if path.exists() => DatabaseFile::from_copy(state, path, unnamed),
-            _ => DatabaseFile::create_temporary(state, &state.join("unpacked"), false)?,
+        let path = handles.join(unnamed.as_raw_fd().to_string());
+        if path.exists() {
+            DatabaseFile::from_copy(state, path, unnamed)
+        } else {
+            DatabaseFile::create_temporary(state, &state.join("unpacked"), false)?
         }
     };
+
     let file = OpenOptions::new().read(true).write(true).open(work.data_path());
     Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
 }
@@ -96,20 +100,25 @@ pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result
 fn fits_in_memory(size: i64) -> bool {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     let memory = read("/proc/meminfo".as_ref());
-    let groups = read("/proc/self/cgroup".as_ref());
     let available = memory
         .lines()
         .find_map(|line| line.strip_prefix("MemAvailable:")?.trim().strip_suffix(" kB")?.parse::<i64>().ok());
-    let groups =
-        groups.lines().filter_map(|line| line.splitn(3, ':').nth(2)).flat_map(|group| Path::new(group).ancestors());
-    let files = groups.flat_map(|group| {
-        [
-            format!("/sys/fs/cgroup{}/memory.max", group.display()),
-            format!("/sys/fs/cgroup/memory{}/memory.limit_in_bytes", group.display()),
-        ]
-    });
-    let limits = files.filter_map(|file| read(file.as_ref()).trim().parse::<i64>().ok());
-    available.is_some_and(|kilobytes| size <= limits.fold(kilobytes.saturating_mul(1024), i64::min) / 4)
+
+    let Some(kilobytes) = available else { return false };
+
+    let mut limit = kilobytes.saturating_mul(1024);
+    let groups = read("/proc/self/cgroup".as_ref());
+    let own_groups = groups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
+    for group in own_groups.flat_map(|group| Path::new(group).ancestors()) {
+        let v2_file = format!("/sys/fs/cgroup{}/memory.max", group.display());
+        let v1_file = format!("/sys/fs/cgroup/memory{}/memory.limit_in_bytes", group.display());
+        for file in [v2_file, v1_file] {
+            if let Ok(bytes) = read(file.as_ref()).trim().parse::<i64>() {
+                limit = limit.min(bytes);
+            }
+        }
+    }
+    size <= limit / 4
 }
 
 /// A local file with the metadata that describes it.
@@ -146,11 +155,16 @@ impl CheckedSnapshot {
         let (checked, history, lineage) = join3(check, read_history(ctx, path), identify).await;
         let checked = checked?;
         let size = path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len();
-        let lacks_revisions =
-            checked.describe_lost_revisions(&origin.member).map(|warning| ctx.warn(warning)).is_some();
+
+        let lost_revisions = checked.describe_lost_revisions(&origin.member);
+        let lacks_revisions = lost_revisions.is_some();
+        if let Some(warning) = lost_revisions {
+            ctx.warn(warning);
+        }
         if let Some(product) = checked.stats.rancher {
             ctx.notify(product.describe_token());
         }
+
         let verified = checked.is_valid();
         let metadata = BackupMetadata {
             version: escape_word(checked.records.applied.detect_storage_version()),
@@ -164,8 +178,8 @@ impl CheckedSnapshot {
             lacks_revisions,
             sha256: checked.file_sha256,
             plain_sha256: None,
-            history: verified.then_some(history).transpose()?,
-            lineage: verified.then_some(lineage),
+            history: if verified { Some(history?) } else { None },
+            lineage: if verified { Some(lineage) } else { None },
             ..origin
         };
         Ok(CheckedSnapshot { metadata, path: path.to_owned(), origin: None, _work: None })
@@ -247,10 +261,13 @@ impl<'t> BackupTarget<'t> {
         source: SnapshotSource<'_>,
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let (backup, snapshot) = match self.lock.as_ref().filter(|_| !self.encoding.changes_bytes()) {
-            Some(lock) => ctx.run_cancellable(self.save_in_place(ctx, source, finder, lock)).await?,
-            None => self.save_and_send(ctx, source, finder).await?,
+        let (backup, snapshot) = match &self.lock {
+            Some(lock) if !self.encoding.changes_bytes() => {
+                ctx.run_cancellable(self.save_in_place(ctx, source, finder, lock)).await?
+            }
+            _ => self.save_and_send(ctx, source, finder).await?,
         };
+
         record_location(ctx.caller_dirs(), self.cluster_id, &self.repository.location);
         let origin = Some(backup.path.clone());
         Ok((backup, CheckedSnapshot { origin, ..snapshot }))
@@ -265,9 +282,10 @@ impl<'t> BackupTarget<'t> {
         lock: &BackupDirLock,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
         let pending = lock.start_backup(Utc::now())?;
-        let origin =
+        let receive =
             async { self.receive_snapshot(ctx, source, NewFile::create(pending.snapshot_path(), false)?).await };
-        let (origin, written) = origin.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
+        let (origin, written) = receive.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
+
         let snapshot = CheckedSnapshot::check(ctx, pending.snapshot_path(), Some(written), origin, finder).await?;
         let backup = pending.commit(lock, snapshot.metadata.clone())?;
         let path = backup.path.clone();
@@ -283,23 +301,24 @@ impl<'t> BackupTarget<'t> {
         let size = source.0.statuses().map(|status| status.db_size).max().unwrap_or(0);
         let is_secret = self.job == BackupJob::ChangeLog && self.encoding.encrypts();
         let (work, file) = create_work_file(ctx, is_secret && fits_in_memory(size))?;
-        let (path, (finished, is_finished)) = (work.data_path().to_owned(), std::sync::mpsc::channel());
+        let path = work.data_path().to_owned();
+
+        let (finished, is_finished) = std::sync::mpsc::channel();
         let save = async {
             let new = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
             let (origin, written) =
                 self.receive_snapshot(ctx, source, new).await.map_err(|error| explain_work_file(ctx, error))?;
             let _ = finished.send(());
             let sum = FileSum::Crc(written.crc);
-            match CheckedSnapshot::check(ctx, &path, Some(written), origin, finder).await?.metadata {
-                metadata if metadata.verified => Ok((metadata, sum)),
-                metadata => Err(BackupTargetError::SnapshotCorrupt { member: metadata.member }.into()),
+            let metadata = CheckedSnapshot::check(ctx, &path, Some(written), origin, finder).await?.metadata;
+            if !metadata.verified {
+                return Err(BackupTargetError::SnapshotCorrupt { member: metadata.member }.into());
             }
+            Ok((metadata, sum))
         };
-        let name = self.reserve_name(
-            Utc::now(),
-            None,
-            choose_snapshot_end(self.encoding.compresses, self.encoding.encrypts()),
-        )?;
+
+        let end = choose_snapshot_end(self.encoding.compresses, self.encoding.encrypts());
+        let name = self.reserve_name(Utc::now(), None, end)?;
         let growing = GrowingFile { file: open_file(&path)?, size, is_finished, is_new: true };
         let (backup, metadata) = self.send(ctx, name, growing, &self.encoding, save).await?;
         Ok((backup, CheckedSnapshot { metadata, path, origin: None, _work: Some(work) }))
@@ -314,6 +333,7 @@ impl<'t> BackupTarget<'t> {
     ) -> Result<(BackupMetadata, SavedFileInfo)> {
         let started = UtcTimestamp::now();
         let (saved, written) = save_from_member(ctx, view, file, member).await?;
+
         let etcd =
             view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
         let origin = BackupMetadata {
@@ -339,6 +359,7 @@ impl<'t> BackupTarget<'t> {
         if !metadata.verified {
             return Err(BackupTargetError::SnapshotCorrupt { member: metadata.member.clone() }.into());
         }
+
         let mut encoding = if metadata.is_encrypted() { SnapshotEncoding::default() } else { self.encoding.clone() };
         encoding.compresses &= !metadata.is_compressed();
         let end = choose_snapshot_end(
@@ -352,18 +373,21 @@ impl<'t> BackupTarget<'t> {
         {
             ctx.run_cancellable(self.check_name_is_free(name)).await?;
         }
+
         let (finished, is_finished) = std::sync::mpsc::channel();
         let describe = async {
             let _ = finished.send(());
             // A file that cannot be read is reported by its SHA-256.
-            let history = match metadata.history.is_none() && !metadata.is_encrypted() {
-                true => read_history(ctx, path).await.ok(),
-                false => metadata.history.clone(),
+            let history = if metadata.history.is_none() && !metadata.is_encrypted() {
+                read_history(ctx, path).await.ok()
+            } else {
+                metadata.history.clone()
             };
             Ok((BackupMetadata { history, ..metadata.clone() }, FileSum::Sha256(metadata.sha256.clone())))
         };
         let source = GrowingFile { file: open_file(path)?, size: metadata.size, is_finished, is_new: false };
         let (backup, _) = self.send(ctx, name, source, &encoding, describe).await?;
+
         record_location(ctx.caller_dirs(), self.cluster_id, &self.repository.location);
         Ok(backup)
     }
@@ -375,15 +399,22 @@ impl<'t> BackupTarget<'t> {
     /// Chooses the name of a new backup, or of a copy of the file `origin`.
     fn reserve_name(&self, time: DateTime<Utc>, origin: Option<&str>, end: &str) -> Result<ReservedName> {
         let parsed = origin.and_then(BackupFileName::parse);
-        if let (Some(renamed), None) = (origin, parsed) {
+        if let Some(renamed) = origin
+            && parsed.is_none()
+        {
             let stem = strip_snapshot_end(renamed).unwrap_or(renamed);
             return Ok(ReservedName::Final(format!("{stem}.{end}")));
         }
+
         let time = parsed.map_or(time, |name| name.time);
         // The same name must always mean the same bytes, and each encryption gives other ones.
-        let is_free = |name: &&str| self.lock.is_none() || is_gone(&metadata_path(&self.build_path(name)));
-        let same = origin.filter(|_| parsed.is_some_and(|name| name.is_tagged && name.end == end)).filter(is_free);
-        let name = same.map_or_else(|| choose_tagged_name(self.cluster_id, time, end), str::to_owned);
+        let can_share_name = parsed.is_some_and(|name| name.is_tagged && name.end == end);
+        let is_free = |name: &str| self.lock.is_none() || is_gone(&metadata_path(&self.build_path(name)));
+        let name = match origin {
+            Some(origin) if can_share_name && is_free(origin) => origin.to_owned(),
+            _ => choose_tagged_name(self.cluster_id, time, end),
+        };
+
         Ok(match &self.lock {
             None => ReservedName::Final(name),
             Some(lock) if end != "db" => ReservedName::Pending(lock.start_named_backup(&name)?),
@@ -416,19 +447,23 @@ impl<'t> BackupTarget<'t> {
         };
         let mut upload = ctx.run_cancellable(self.repository.files.start_upload(&upload_name)).await?;
         upload.set_expected_size(source.size.unsigned_abs());
+
         let is_described = std::cell::Cell::new(false);
         let describe = async { describe.await.inspect(|_| is_described.set(true)) };
         let sending = send_chunks(ctx, source, encoding.clone(), &mut upload, &is_described);
-        let sent = ctx.run_cancellable(try_join(describe, sending)).await.and_then(|((metadata, expected), sums)| {
-            if sums.read == expected { Ok((metadata, sums)) } else { Err(BackupTargetError::Changed.into()) }
-        });
+        let sent = ctx.run_cancellable(try_join(describe, sending)).await;
         let (local, sums) = match sent {
-            Ok(sent) => sent,
+            Ok(((metadata, expected), sums)) if sums.read == expected => (metadata, sums),
+            Ok(_) => {
+                upload.abort().await;
+                return Err(BackupTargetError::Changed.into());
+            }
             Err(error) => {
                 upload.abort().await;
                 return Err(error);
             }
         };
+
         let size = ByteSize::new(ctx.run_cancellable(upload.finish()).await?).0;
         let mut metadata =
             BackupMetadata { size, sha256: sums.encoded.unwrap_or_else(|| local.sha256.clone()), ..local.clone() };
@@ -438,6 +473,7 @@ impl<'t> BackupTarget<'t> {
         if encoding.encrypts() {
             metadata.plain_sha256 = Some(local.snapshot_sha256().clone());
         }
+
         let backup = match (name, &self.lock) {
             (ReservedName::Pending(pending), Some(lock)) => pending.commit(lock, metadata)?,
             _ => ctx.run_cancellable(self.write_metadata(&upload_name, metadata)).await?,
@@ -453,6 +489,7 @@ impl<'t> BackupTarget<'t> {
         if !files.create(&file_name(&metadata_path(&path)), text.into_bytes()).await? {
             return Err(BackupTargetError::NameTaken { path: metadata_path(&path) }.into());
         }
+
         // An object has the time at which its upload began. So another run may have taken a slow one for abandoned.
         match files.find(name).await? {
             Some(stored) if ByteSize::new(stored.size).0 == metadata.size => Ok(BackupFile { path, metadata }),
@@ -475,6 +512,7 @@ fn lock_dir(ctx: &CallContext<'_>, directory: &Path, cluster_id: ClusterId, job:
             directory.display()
         ));
     }
+
     for (name, removed) in lock.remove_leftovers()? {
         ctx.warn(match removed {
             Ok(()) => format!("removed {name}, left by a killed run"),

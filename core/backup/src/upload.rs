@@ -44,6 +44,7 @@ impl GrowingFile {
         let mut is_whole = false;
         let mut sum = Digest::new(&SHA256);
         let mut crc = 0;
+
         loop {
             let length = self.file.read_at(&mut chunk, offset)?;
             match chunk.get(..length).unwrap_or_default() {
@@ -75,8 +76,11 @@ struct ChunkSender {
 
 impl Write for ChunkSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.sum.iter_mut().for_each(|sum| sum.update(bytes));
-        self.chunks.blocking_send(bytes.to_vec()).map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        if let Some(sum) = &mut self.sum {
+            sum.update(bytes);
+        }
+        self.chunks.blocking_send(bytes.to_vec()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -114,8 +118,10 @@ fn encode_file(source: &GrowingFile, encoding: &SnapshotEncoding, mut sender: Ch
         }
         let mut compressor = start_compression(output)?;
         let read = source.copy_to(&mut compressor)?;
-        compressor.finish().map(|_| read)
+        compressor.finish()?;
+        Ok(read)
     };
+
     let mut output = BufWriter::with_capacity(CHUNK_SIZE, &mut sender);
     let read = if encoding.encrypts() {
         let mut writer = encoding.recipients.encrypt(&mut output)?;
@@ -125,6 +131,7 @@ fn encode_file(source: &GrowingFile, encoding: &SnapshotEncoding, mut sender: Ch
     } else {
         write_content(&mut output)?
     };
+
     output.flush()?;
     drop(output);
     Ok(SentSums { read, encoded: sender.sum.map(|sum| to_hex(sum.finish().as_ref())) })
@@ -143,16 +150,21 @@ pub(crate) async fn send_chunks(
     let sender = ChunkSender { chunks, sum: encoding.changes_bytes().then(|| Digest::new(&SHA256)) };
     let knows_size = !encoding.compresses;
     let reader = tokio::task::spawn_blocking(move || encode_file(&source, &encoding, sender));
+
     let mut done = 0;
     let mut reported = Instant::now();
     while let Some(chunk) = received.recv().await {
         upload.write(&chunk).await?;
         done += chunk.len() as u64;
         if is_alone.get() && reported.elapsed() >= etcdsh_base::wait::PROGRESS_INTERVAL {
-            let total = file.metadata().ok().filter(|_| knows_size).map(|meta| ByteSize::new(meta.len().max(done)));
+            let total = match file.metadata() {
+                Ok(meta) if knows_size => Some(ByteSize::new(meta.len().max(done))),
+                _ => None,
+            };
             ctx.send_event(&OperationEvent::Progress { what: "upload".to_owned(), done: ByteSize::new(done), total });
             reported = Instant::now();
         }
     }
+
     Ok(reader.await.map_err(Error::internal)?.map_err(BackupTargetError::Unreadable)?)
 }

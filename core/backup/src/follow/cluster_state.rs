@@ -30,20 +30,27 @@ pub(super) async fn read_cluster_state(
 ) -> Result<ClusterState> {
     let view = observe_cluster(cluster, ObserveDepth::Reads).await?;
     let source = view.list_serving_voters().into_iter().min_by_key(|voter| Some(voter.member.id) == watched);
-    let endpoint =
-        source.and_then(|source| source.endpoint.as_ref()).filter(|_| view.confirmed && view.cluster_id == id);
-    let node = cluster.node(endpoint.ok_or_else(|| Error::internal("no member of the cluster is healthy"))?)?;
+    let endpoint = match source.and_then(|source| source.endpoint.as_ref()) {
+        Some(endpoint) if view.confirmed && view.cluster_id == id => endpoint,
+        _ => return Err(Error::internal("no member of the cluster is healthy")),
+    };
+    let node = cluster.node(endpoint)?;
     let page = match node.read_http_page("/metrics", cluster.call_deadline()).await {
         Err(error) if error.is_retryable() => return Err(error),
         page => page.map(|page| page.text).unwrap_or_default(),
     };
-    let members: Vec<_> =
-        view.members.iter().map(|it| (it.member.id, &it.member.peer_urls, it.member.is_learner)).collect();
+
+    let members: Vec<_> = view
+        .members
+        .iter()
+        .map(|observed| (observed.member.id, &observed.member.peer_urls, observed.member.is_learner))
+        .collect();
     let alarms: BTreeSet<_> = view.alarms.iter().map(|alarm| format!("{alarm:?}")).collect();
     let version = match page.lines().find(|line| line.starts_with(CLUSTER_VERSION_METRIC) && line.ends_with(" 1")) {
         Some(line) => line.to_owned(),
         None => format!("{:?}", view.oldest_version().map(|version| (version.major, version.minor))),
     };
+
     Ok(ClusterState {
         cluster: compute_short_hash(format!("{members:?} {alarms:?} {version}")),
         access: compute_short_hash(describe_access(cluster, &view, &node, &page).await?),
@@ -65,6 +72,7 @@ async fn describe_access(cluster: &Cluster, view: &ClusterView, node: &Node, met
     if let Some(revision) = revision {
         return Ok(revision.to_owned());
     }
+
     let mut text = String::new();
     for user in node.user_names(cluster.call_deadline()).await? {
         text += &format!("{:?}", (&user, node.user_roles(&user, cluster.call_deadline()).await?));

@@ -25,8 +25,10 @@ pub(super) fn find_restore(position: &ChainPosition, cluster_id: ClusterId, revi
     if position.id.cluster_id != cluster_id {
         return Some(format!("the endpoints now belong to cluster {cluster_id}, as after a restore"));
     }
-    (revision < position.revision)
-        .then(|| format!("the cluster is only at revision {revision}, so it was restored or has lost data"))
+    if revision < position.revision {
+        return Some(format!("the cluster is only at revision {revision}, so it was restored or has lost data"));
+    }
+    None
 }
 
 /// Reads the last revisions of a chain from a cluster again. Returns the evidence that it continues the chain, or the reason for a gap.
@@ -40,6 +42,7 @@ pub(super) async fn compare_events(
     if let Some(compacted) = replayed.compacted.filter(|compacted| *compacted > last) {
         return Ok(Err(describe_compaction(compacted)));
     }
+
     Ok(match replayed.match_events(&position.recent.clone().unwrap_or_default()) {
         TipMatch::Differs => Err(format!("the cluster now has other events up to revision {last}, so it was restored")),
         TipMatch::Unknown if !can_compare_hash => Err(format!(

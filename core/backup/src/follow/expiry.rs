@@ -26,8 +26,11 @@ pub(super) async fn clean_log(
     if matches!(merged, Ok(true)) {
         log = writer.read_log().await?;
     }
+
     let expiry = log.plan_expiry(log.manifest.choose_keep_changes(settings.keep_changes), writer.repository.now());
-    writer.clean_log(ctx, &log, &expiry).await.and(merged).map(|_| !expiry.bases.is_empty())
+    writer.clean_log(ctx, &log, &expiry).await?;
+    merged?;
+    Ok(!expiry.bases.is_empty())
 }
 
 /// Selects the base snapshots of a history that neither a change log nor a rule needs.
@@ -47,21 +50,33 @@ fn select_expired_bases(
     settings.keep_bases.select_expired(&bases, now).into_iter().filter(is_free).cloned().collect()
 }
 
-/// Lists the logs that the writer of a history looks after, each with the period to keep, and whether its base snapshots may be deleted.
+/// A change log that a writer looks after.
+struct ManagedLog<'c> {
+    log: &'c ChangeLog,
+    /// The period to keep.
+    keep: ElapsedTime,
+    may_delete_bases: bool,
+}
+
+/// Lists the logs that the writer of a history looks after.
 /// A cluster at other URLs may only have been cloned, so it keeps its snapshots, and at least its own period.
 fn list_managed_logs<'c>(
     ctx: &CallContext<'_>,
     catalog: &'c BackupCatalog,
     own: HistoryId,
     settings: &FollowSettings,
-) -> Vec<(&'c ChangeLog, ElapsedTime, bool)> {
+) -> Vec<ManagedLog<'c>> {
     let histories = catalog.list_replaced_by(ctx.caller_dirs(), own).into_iter().chain([(own, true)]);
-    let describe = |(history, is_own): (HistoryId, bool)| {
-        let log = catalog.find_log(history)?;
-        let keep = log.manifest.choose_keep_changes(settings.keep_changes);
-        Some((log, if is_own { keep } else { keep.max(log.manifest.choose_keep_changes(None)) }, is_own))
-    };
-    histories.filter_map(describe).collect()
+    let mut managed = Vec::new();
+    for (history, is_in_place) in histories {
+        let Some(log) = catalog.find_log(history) else { continue };
+        let mut keep = log.manifest.choose_keep_changes(settings.keep_changes);
+        if !is_in_place {
+            keep = keep.max(log.manifest.choose_keep_changes(None));
+        }
+        managed.push(ManagedLog { log, keep, may_delete_bases: is_in_place });
+    }
+    managed
 }
 
 /// Expires the logs of replaced clusters, and deletes the base snapshots that the rules do not keep.
@@ -79,17 +94,19 @@ pub(super) async fn clean_location(
     if !is_clock_right(ctx, repository).await? {
         return Ok(());
     }
+
     let managed = list_managed_logs(ctx, &catalog, own, settings);
     let now = repository.now();
     let mut is_changed = false;
-    for &(log, keep, _) in managed.iter().filter(|(log, ..)| log.manifest.history_id != own) {
+    for &ManagedLog { log, keep, .. } in managed.iter().filter(|managed| managed.log.manifest.history_id != own) {
         let expiry = log.plan_final_expiry(keep, now);
         if !expiry.is_empty() && claimer.is_free(&log.to_entry(), &spool.id).await? {
             expire_idle_log(ctx, (repository, log), &expiry, &spool.id).await?;
             is_changed = true;
         }
     }
-    for (log, keep, _) in managed {
+
+    for ManagedLog { log, keep, .. } in managed {
         let stale = catalog.logs.list_stale_markers(log, &catalog.list_bases(log.manifest.history_id), Some(keep), now);
         is_changed |= !stale.is_empty();
         repository.delete_markers(&stale).await?;
@@ -97,20 +114,25 @@ pub(super) async fn clean_location(
     if is_changed {
         catalog = repository.read_catalog().await?;
     }
+
     let protected = catalog.list_protected(now);
     let mut expired = Vec::new();
-    for (log, keep, _) in list_managed_logs(ctx, &catalog, own, settings).into_iter().filter(|(.., is_own)| *is_own) {
-        expired.extend(select_expired_bases(&catalog, (log.manifest.history_id, keep), (settings, &protected), now));
+    for ManagedLog { log, keep, may_delete_bases } in list_managed_logs(ctx, &catalog, own, settings) {
+        if may_delete_bases {
+            let history = log.manifest.history_id;
+            expired.extend(select_expired_bases(&catalog, (history, keep), (settings, &protected), now));
+        }
     }
     if expired.is_empty() {
         return Ok(());
     }
+
     let target = BackupTarget::open(ctx, repository, cluster_id, &settings.recipients, BackupJob::ChangeLog)?;
     delete_backups(ctx, &target, &expired, |base| {
         ctx.inform(format!("deleted the expired base snapshot {}", base.path.display()))
     })
-    .await
-    .map(drop)
+    .await?;
+    Ok(())
 }
 
 /// Lists the files that a writer of a history would delete now.
@@ -122,18 +144,17 @@ pub(super) fn list_expired(
 ) -> Vec<PathBuf> {
     let now = UtcTimestamp::now();
     let mut paths = Vec::new();
-    for (log, keep, is_own) in list_managed_logs(ctx, catalog, own, settings) {
+    for ManagedLog { log, keep, may_delete_bases } in list_managed_logs(ctx, catalog, own, settings) {
         let history = log.manifest.history_id;
         let expiry = if history == own { log.plan_expiry(keep, now) } else { log.plan_final_expiry(keep, now) };
-        let mut protected = catalog.list_protected(now);
-        protected.retain(|name| expiry.bases.iter().all(|released| released.base.file != *name));
+
         paths.extend(expiry.list_paths());
-        paths.extend(
-            select_expired_bases(catalog, (history, keep), (settings, &protected), now)
-                .into_iter()
-                .filter(|_| is_own)
-                .map(|base| base.path),
-        );
+        if may_delete_bases {
+            let mut protected = catalog.list_protected(now);
+            protected.retain(|name| expiry.bases.iter().all(|released| released.base.file != *name));
+            let bases = select_expired_bases(catalog, (history, keep), (settings, &protected), now);
+            paths.extend(bases.into_iter().map(|base| base.path));
+        }
     }
     paths
 }

@@ -33,6 +33,7 @@ pub(super) async fn compare_hash(ctx: &CallContext<'_>, route: &RecoveryRoute) -
     if route.is_encrypted() && ctx.load_identities()?.is_empty() {
         return Ok(HashOutcome::Unreadable);
     }
+
     match compare_members(ctx, route).await {
         Err(error)
             if matches!(error.code(), codes::IDENTITY_MISSING | codes::IDENTITY_WRONG | codes::OBJECT_ARCHIVED) =>
@@ -49,10 +50,15 @@ pub(super) async fn compare_hash(ctx: &CallContext<'_>, route: &RecoveryRoute) -
 async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result<HashOutcome> {
     let Ok(view) = observe_members(ctx, ObserveDepth::Reads).await else { return Ok(HashOutcome::Unknown) };
     let cluster = ctx.require_cluster()?;
+    if view.cluster_id != route.cluster_id {
+        return Ok(HashOutcome::Unknown);
+    }
+
+    // The leader is asked last.
     let leader = view.find_leader().map(|leader| leader.member.id);
     let mut voters = view.list_serving_voters();
-    voters.retain(|_| view.cluster_id == route.cluster_id);
     voters.sort_by_key(|voter| Some(voter.member.id) == leader);
+
     let mut outcome = HashOutcome::Unknown;
     for voter in voters {
         let is_spare = can_spare(cluster, &view, voter).await;
@@ -63,16 +69,19 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
         let Ok(Some((live, compacted))) = read_hash(ctx, voter, is_spare, route.revision).await else {
             continue;
         };
+
         let segments = route.fetch_segments(ctx).await?;
         let until = route.limit;
         let compute =
             move |base: &BoltFile| PastStore { base, segments: &segments.files, until }.compute_hashkv(compacted);
         let own = create_from_file(ctx, "folder", &route.base_path, compute).await?;
-        match (own.compacted == compacted, own.hash == live) {
-            (true, true) => return Ok(HashOutcome::Equal),
-            (true, false) => outcome = HashOutcome::Different,
-            (false, _) => {}
+        if own.compacted != compacted {
+            continue;
         }
+        if own.hash == live {
+            return Ok(HashOutcome::Equal);
+        }
+        outcome = HashOutcome::Different;
     }
     Ok(outcome)
 }
@@ -89,6 +98,7 @@ async fn read_hash(
     let Some(endpoint) = &member.endpoint else { return Ok(None) };
     let node = cluster.node(endpoint)?;
     let compacted = node.compacted_revision(&[0], cluster.call_deadline()).await?;
+
     // At the compacted revision a member repeats an older hash. Without any key, it hashes whatever its compaction has left.
     if compacted >= Some(revision) {
         return Ok(None);
@@ -97,10 +107,14 @@ async fn read_hash(
     if compacted.is_some() && node.read_range(&all, cluster.call_deadline()).await?.count == 0 {
         return Ok(None);
     }
+
     let live = if is_spare {
         node.hash_store(revision, Instant::now() + cluster.limits().at_least(HASH_TIMEOUT)).await?
     } else {
         MemberHasher::new(NeededMember::UseSnapshot).hash_snapshot(ctx, member, revision).await?
     };
-    Ok((live.compact_revision == compacted).then_some((live.hash, compacted.map(|compacted| compacted.0))))
+    if live.compact_revision != compacted {
+        return Ok(None);
+    }
+    Ok(Some((live.hash, compacted.map(|compacted| compacted.0))))
 }

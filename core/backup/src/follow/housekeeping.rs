@@ -112,6 +112,7 @@ impl<'k> Housekeeper<'k> {
         let mut pause = Duration::ZERO;
         let mut retry = Instant::now();
         self.last_pass = None;
+
         loop {
             let (chain, is_starting) = {
                 let state = self.shared.lock_state();
@@ -124,11 +125,16 @@ impl<'k> Housekeeper<'k> {
             if self.has_ended(lacks_base) {
                 return Ok(());
             }
-            if let Some(id) = chain.filter(|_| Instant::now() >= retry)
+
+            if let Some(id) = chain
+                && Instant::now() >= retry
                 && self.is_pass_due(id).await
             {
                 match self.run_pass(spool, id).await {
-                    Ok(()) => (pause, _) = (Duration::ZERO, failure.clear()),
+                    Ok(()) => {
+                        pause = Duration::ZERO;
+                        failure.clear();
+                    }
                     Err(error) if matches!(error.code(), codes::WRITER_REPLACED | codes::ENCRYPTION_REQUIRED) => {
                         return Err(error);
                     }
@@ -169,31 +175,36 @@ impl<'k> Housekeeper<'k> {
         if self.state_read.is_none_or(|read| read.elapsed() >= STATE_INTERVAL) {
             self.update_state(id.cluster_id).await;
         }
+
         let (now, is_recording, unchecked) = {
             let state = self.shared.lock_state();
             (Instant::now(), state.is_recording(), state.unchecked)
         };
         let can_save = is_recording && now >= self.next_base;
         let Some((_, base, last)) = self.last_pass.as_ref().filter(|(known, ..)| *known == id) else { return can_save };
-        let is_sent = async |needed: Revision| match self.shared.writer() {
-            Some(writer) => {
-                writer.last_entry().await.manifest.find_chain(id.chain).is_some_and(|chain| chain.revision >= needed)
-            }
-            None => false,
-        };
-        last.elapsed() >= self.longest_pause().min(self.shortest_interval())
-            || can_save && self.find_outdated(base).is_some()
-            || match unchecked.filter(|_| now >= self.next_check) {
-                Some(check) => is_sent(check.needed).await,
-                None => false,
-            }
+        if last.elapsed() >= self.longest_pause().min(self.shortest_interval()) {
+            return true;
+        }
+        if can_save && self.find_outdated(base).is_some() {
+            return true;
+        }
+
+        // A pending comparison of hashes is due once its events have been sent.
+        let Some(check) = unchecked else { return false };
+        if now < self.next_check {
+            return false;
+        }
+        let Some(writer) = self.shared.writer() else { return false };
+        writer.last_entry().await.manifest.find_chain(id.chain).is_some_and(|chain| chain.revision >= check.needed)
     }
 
     /// Reads the state of the cluster. It keeps the old one if the cluster does not respond.
     async fn update_state(&mut self, id: ClusterId) {
         let watched = self.shared.lock_state().watched;
-        let new = read_cluster_state(&self.shared.cluster, id, watched).await.ok().map(|state| (id, state));
-        self.state = new.or(self.state.take().filter(|(known, _)| *known == id));
+        self.state = match read_cluster_state(&self.shared.cluster, id, watched).await {
+            Ok(state) => Some((id, state)),
+            Err(_) => self.state.take().filter(|(known, _)| *known == id),
+        };
         self.state_read = Some(Instant::now());
     }
 
@@ -209,9 +220,12 @@ impl<'k> Housekeeper<'k> {
             Some("the last one is older than `--base-every`")
         } else if state.is_some_and(|state| state.cluster != base.state.cluster) {
             Some("the members, the alarms or the etcd version have changed")
+        } else if state.is_some_and(|state| state.access != base.state.access)
+            && Instant::now() >= self.next_access_base
+        {
+            Some(ACCESS_CHANGED)
         } else {
-            (state.is_some_and(|it| it.access != base.state.access) && Instant::now() >= self.next_access_base)
-                .then_some(ACCESS_CHANGED)
+            None
         }
     }
 
@@ -225,42 +239,53 @@ impl<'k> Housekeeper<'k> {
             return self.save_base(spool, id, "the change log begins with it").await;
         };
         self.shared.lock_state().lacks_base = false;
+
         if self.shared.settings().must_check_plaintext() && log.ends_with_encrypted_snapshot() {
             writer.repository.read_catalog().await?.check_plaintext(id.cluster_id)?;
         }
-        if !std::mem::replace(&mut self.knows_location, true) {
+        if !self.knows_location {
+            self.knows_location = true;
             self.describe_location(&writer, &log).await?;
         }
+
         let settings = self.shared.settings();
         let origin = self.state.as_ref().map(|(_, state)| state.origin.clone());
         writer
             .commit(|manifest| {
                 settings.record_in(manifest);
-                origin.into_iter().for_each(|origin| manifest.origin = origin);
+                if let Some(origin) = origin {
+                    manifest.origin = origin;
+                }
             })
             .await?;
+
         // A base snapshot that cannot be saved must not keep the expiry from freeing space.
-        let based = self.keep_base_current(spool, (&writer, &log), id).await;
+        let base_kept = self.keep_base_current(spool, (&writer, &log), id).await;
         if let Some(difference) = self.compare_members().await {
             self.warn_once(format!("nothing is deleted, because {difference}"));
-            return based;
+            return base_kept;
         }
-        let cleaned = clean_log(self.ctx, (&writer, spool), log, &settings).await;
-        let mut result = Ok(());
-        if matches!(cleaned, Ok(true)) || Instant::now() >= self.next_catalog {
-            self.next_catalog = Instant::now()
-                + settings.keep_changes.map_or(CATALOG_INTERVAL, |it| CATALOG_INTERVAL.min(it.to_duration() / 2));
-            result = clean_location(self.ctx, (&writer, spool), &mut self.claimer, &settings).await;
+
+        let log_cleaned = clean_log(self.ctx, (&writer, spool), log, &settings).await;
+        let mut location_cleaned = Ok(());
+        if matches!(log_cleaned, Ok(true)) || Instant::now() >= self.next_catalog {
+            let interval = match settings.keep_changes {
+                Some(keep) => CATALOG_INTERVAL.min(keep.to_duration() / 2),
+                None => CATALOG_INTERVAL,
+            };
+            self.next_catalog = Instant::now() + interval;
+            location_cleaned = clean_location(self.ctx, (&writer, spool), &mut self.claimer, &settings).await;
         }
+
         // Missing permission to delete must not delay the next base snapshot.
-        match cleaned.and(result) {
+        match log_cleaned.and(location_cleaned) {
             Err(error) if error.code() == codes::WRITER_REPLACED => return Err(error),
             Err(error) => {
                 self.cleanup_failure.report(self.shared, "merging or deleting failed and will be retried", &error)
             }
             Ok(()) => _ = self.cleanup_failure.clear(),
         }
-        based
+        base_kept
     }
 
     /// Describes the members whose data differ. The older backups may be the only right ones then.
@@ -282,6 +307,7 @@ impl<'k> Housekeeper<'k> {
                 keep.to_words()
             ));
         }
+
         if !writer.is_exclusive().await? {
             self.shared.warn(format!(
                 "{location} does not support conditional writes; run only one `backup follow` for this cluster there"
@@ -301,6 +327,7 @@ impl<'k> Housekeeper<'k> {
             self.shared.lock_state().rejected = Some(id);
             return Ok(());
         };
+
         let route = log.find_chain_route(chain, PastLimit::End);
         let Some(route) = route.filter(|route| route.revision >= chain.revision) else {
             self.last_pass = None;
@@ -308,19 +335,29 @@ impl<'k> Housekeeper<'k> {
             self.warn_once(format!("the change log has a gap, and a new base snapshot follows: {problem}"));
             return self.save_base(spool, id, problem).await;
         };
-        (self.last_pass, self.is_unproven) = (Some((id, route.base.clone(), Instant::now())), false);
+        self.last_pass = Some((id, route.base.clone(), Instant::now()));
+        self.is_unproven = false;
+
         let size: u64 = route.segments.iter().skip(1).map(|segment| segment.file.size).sum();
         let is_large = size > MAX_SEGMENTS_SIZE.max(route.base.size);
-        let outdated =
-            self.find_outdated(&route.base).or(is_large.then_some("the segments have become larger than the last one"));
+        let mut outdated = self.find_outdated(&route.base);
+        if outdated.is_none() && is_large {
+            outdated = Some("the segments have become larger than the last one");
+        }
+
         let can_save = self.shared.lock_state().is_recording() && Instant::now() >= self.next_base;
         let checked = self.check_hash(writer, &route, id, outdated.is_some() && can_save).await;
-        match checked.as_ref().ok().copied().flatten().or(outdated) {
-            Some(reason) if self.shared.lock_state().rejected != Some(id) => {
-                self.save_base(spool, id, reason).await.and(checked.map(drop))
-            }
-            _ => checked.map(drop),
+        // A base snapshot that is due is saved even if the comparison has failed.
+        let reason = match checked {
+            Ok(Some(reason)) => Some(reason),
+            Ok(None) | Err(_) => outdated,
+        };
+        if let Some(reason) = reason
+            && self.shared.lock_state().rejected != Some(id)
+        {
+            self.save_base(spool, id, reason).await?;
         }
+        checked.map(drop)
     }
 
     /// Compares the hash after a new connection, and before the next base snapshot. Returns a reason to save one.
@@ -333,19 +370,28 @@ impl<'k> Housekeeper<'k> {
     ) -> Result<Option<&'static str>> {
         let pending = self.shared.lock_state().unchecked;
         let is_covered = pending.is_some_and(|check| route.revision >= check.needed);
-        if !(is_covered && Instant::now() >= self.next_check || is_last && !route.segments.is_empty()) {
+        let is_pending_due = is_covered && Instant::now() >= self.next_check;
+        let is_last_chance = is_last && !route.segments.is_empty();
+        if !is_pending_due && !is_last_chance {
             return Ok(None);
         }
+
         let start = Instant::now();
         self.next_check = start + STATE_INTERVAL;
         // A context keeps the files that it has unpacked.
         let outcome = compare_hash(&self.ctx.for_part(), route).await?;
         let pause = if matches!(outcome, HashOutcome::Unknown) { STATE_INTERVAL } else { Duration::from_secs(1) };
         self.next_check = Instant::now() + (start.elapsed() * PAUSE_FACTOR).max(pause);
+
         let required = pending.filter(|check| check.is_required && is_covered);
         let at_base = ChainPoint { chain: id.chain, time: route.base.time, revision: route.base.revision };
-        let end_check =
-            || self.shared.lock_state().unchecked.take_if(|now| is_covered && Some(*now) == pending).map(drop);
+        let end_check = || {
+            let mut state = self.shared.lock_state();
+            // A connection that was made during the comparison still needs its own.
+            if is_covered && state.unchecked == pending {
+                state.unchecked = None;
+            }
+        };
         let (end, problem) = match (outcome, required) {
             (HashOutcome::Equal, _) => {
                 end_check();
@@ -362,7 +408,10 @@ impl<'k> Housekeeper<'k> {
             (HashOutcome::Unknown | HashOutcome::Unreadable | HashOutcome::Corrupt(_), Some(check)) => {
                 (check.since, "they cannot be compared with the cluster")
             }
-            (HashOutcome::Unknown | HashOutcome::Unreadable, None) => return Ok(end_check().and(None)),
+            (HashOutcome::Unknown | HashOutcome::Unreadable, None) => {
+                end_check();
+                return Ok(None);
+            }
             (HashOutcome::Corrupt(error), None) => {
                 self.warn_once(format!(
                     "the change log since {} is corrupt: {}",
@@ -372,6 +421,13 @@ impl<'k> Housekeeper<'k> {
                 return Ok(Some("the last one cannot be continued"));
             }
         };
+
+        self.reject_chain(writer, id, end, problem).await?;
+        Ok(None)
+    }
+
+    /// Discards the events of a chain after a point, and makes the watch begin a new chain.
+    async fn reject_chain(&self, writer: &LogWriter, id: ChainId, end: ChainPoint, problem: &str) -> Result<()> {
         // The cluster may have been restored during the comparison. The watch has then ended the chain at the right place.
         sleep(Duration::from_secs(2)).await;
         let is_current = {
@@ -380,12 +436,16 @@ impl<'k> Housekeeper<'k> {
         };
         if is_current {
             writer
-                .commit(|manifest| manifest.find_chain_mut(id.chain).into_iter().for_each(|chain| chain.close_at(end)))
+                .commit(|manifest| {
+                    if let Some(chain) = manifest.find_chain_mut(id.chain) {
+                        chain.close_at(end);
+                    }
+                })
                 .await?;
             self.shared.warn(format!("the events after revision {} are discarded: {problem}", end.revision));
             self.shared.lock_state().rejected = Some(id);
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Saves a snapshot of the cluster, and adds it to a chain.
@@ -393,18 +453,23 @@ impl<'k> Housekeeper<'k> {
         if Instant::now() < self.next_base || !self.shared.lock_state().is_recording() {
             return Ok(());
         }
+
         self.shared.lock_state().is_saving_base = true;
         let saved = self.save_and_add(spool, id).await;
         self.shared.lock_state().is_saving_base = false;
         let Some((backup, base)) = saved? else { return Ok(()) };
+
         if reason == ACCESS_CHANGED {
             self.next_access_base = Instant::now() + ACCESS_BASE_INTERVAL;
         }
-        (self.last_pass, self.is_unproven, self.next_catalog) =
-            (Some((id, base, Instant::now())), false, Instant::now());
+        self.last_pass = Some((id, base, Instant::now()));
+        self.is_unproven = false;
+        self.next_catalog = Instant::now();
         self.warning.clear();
+
         let mut state = self.shared.lock_state();
-        (state.bases, state.lacks_base) = (state.bases + 1, false);
+        state.bases += 1;
+        state.lacks_base = false;
         let path = backup.path.display();
         let revision = backup.metadata.revision;
         self.shared.inform(format!("saved the base snapshot {path} at revision {revision}: {reason}"));
@@ -416,17 +481,20 @@ impl<'k> Housekeeper<'k> {
         let settings = self.shared.settings();
         let repository = self.claimer.repository.clone();
         let (cluster, access) = self.state.clone().map(|(_, state)| (state.cluster, state.access)).unwrap_or_default();
+
         let view = observe_members(self.ctx, ObserveDepth::Reads).await?.require_access()?;
         check_not_replaced(&self.shared.cluster, &view)?;
         if view.cluster_id != id.cluster_id {
             return Ok(None);
         }
+
         let catalog = repository.read_catalog_if_any().await?;
         let live = LiveCluster::new(&self.shared.cluster, &view, EventReader::Recorder);
         settings.check_plaintext(&catalog, id.cluster_id)?;
         let recorded = catalog.logs.logs.iter().find(|log| log.manifest.find_chain(id.chain).is_some());
         let finder =
             HistoryFinder { catalog: &catalog, live: &live, recorded: recorded.map(|log| log.manifest.history_id) };
+
         let start = Instant::now();
         let (backup, _) =
             BackupTarget::open(self.ctx, &repository, id.cluster_id, &settings.recipients, BackupJob::ChangeLog)?
@@ -440,6 +508,7 @@ impl<'k> Housekeeper<'k> {
         if !self.wait_for_confirmation(id).await {
             return Ok(None);
         }
+
         let base = BaseSnapshot::new(&backup, BaseState { cluster, access, recipients: settings.hash_recipients() });
         let writer = self.choose_writer(spool, &backup).await?;
         writer.register_base(spool, (id, &base), live.origin(), &settings.recipients).await?;
@@ -455,12 +524,14 @@ impl<'k> Housekeeper<'k> {
                 let state = self.shared.lock_state();
                 (state.chain, state.confirmed)
             };
-            if chain != Some(id)
-                || confirmed >= Some(saved)
-                || self.has_ended(true)
-                || start.elapsed() > CONFIRMATION_WAIT
-            {
-                return chain == Some(id) && confirmed >= Some(saved);
+            if chain != Some(id) {
+                return false;
+            }
+            if confirmed >= Some(saved) {
+                return true;
+            }
+            if self.has_ended(true) || start.elapsed() > CONFIRMATION_WAIT {
+                return false;
             }
             sleep(MAX_PAUSE).await;
         }
@@ -474,6 +545,7 @@ impl<'k> Housekeeper<'k> {
             if writer.history_id == history {
                 return Ok(writer);
             }
+
             self.shared.lock_state().writer = None;
             if let Err(error) = writer.send_spool(spool, &settings.recipients, SendMode::Stop).await
                 && error.code() != codes::WRITER_REPLACED
@@ -482,6 +554,7 @@ impl<'k> Housekeeper<'k> {
                 return Err(error);
             }
         }
+
         let claimed = self.claimer.claim_history(backup, spool, &settings).await?;
         let path = self.claimer.repository.location.path().to_owned();
         let writer = Arc::new(claimed.ok_or(ChangeLogError::Replaced { path })?);

@@ -24,16 +24,20 @@ impl KnownLeases {
     /// Records a change of a key, and returns the lookup that applies to it, if that is known. A deletion has the lease 0.
     pub(super) fn add_change(&mut self, key: &[u8], lease: i64, revision: i64) -> Option<LeaseLookup> {
         let key = self.hasher.hash_one(key);
-        if let Some(left) = self.witnesses.get(&key).copied().filter(|known| *known != lease) {
+        if let Some(&left) = self.witnesses.get(&key)
+            && left != lease
+        {
             self.witnesses.remove(&key);
             self.answers.remove(&left);
         }
+
         if lease == 0 {
             return None;
         }
         if let Some((revision, ttl)) = self.answers.get(&lease) {
             return ttl.map(|ttl| LeaseLookup { id: lease, ttl, revision: *revision });
         }
+
         if self.answers.len() >= MAX_KNOWN_LEASES {
             self.answers.clear();
             self.witnesses.clear();
@@ -45,7 +49,9 @@ impl KnownLeases {
     }
 
     pub(super) fn add_answer(&mut self, answer: LeaseLookup) {
-        if let Some((_, ttl)) = self.answers.get_mut(&answer.id).filter(|(revision, _)| *revision == answer.revision) {
+        if let Some((revision, ttl)) = self.answers.get_mut(&answer.id)
+            && *revision == answer.revision
+        {
             *ttl = Some(answer.ttl);
         }
     }

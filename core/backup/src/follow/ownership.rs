@@ -39,11 +39,15 @@ impl LogClaimer {
 
     /// Returns true if a log has no writer that makes progress. The lock of a spool shows that an earlier process with its ID has ended.
     pub(super) async fn is_free(&mut self, entry: &ManifestEntry, id: &str) -> Result<bool> {
-        let is_active =
-            entry.manifest.writer.as_ref().is_some_and(|it| !it.is_stopped && (it.id != id || self.was_replaced));
+        let is_active = entry
+            .manifest
+            .writer
+            .as_ref()
+            .is_some_and(|writer| !writer.is_stopped && (writer.id != id || self.was_replaced));
         if !is_active {
             return Ok(true);
         }
+
         let history = entry.manifest.history_id;
         let state = (entry.number, entry.modified);
         let now = self.repository.now();
@@ -86,18 +90,21 @@ impl LogClaimer {
         settings: &FollowSettings,
     ) -> Result<Option<LogWriter>> {
         let logs = self.read_logs(position.id.cluster_id, settings).await?;
-        let Some(log) =
-            logs.iter().find(|log| log.manifest.chains.last().is_some_and(|it| is_continued(it, spool, position)))
-        else {
-            return Ok(None);
-        };
+        let is_own =
+            |log: &&ChangeLog| log.manifest.chains.last().is_some_and(|chain| is_continued(chain, spool, position));
+        let Some(log) = logs.iter().find(is_own) else { return Ok(None) };
         if !self.is_free(&log.to_entry(), &spool.id).await? {
             return Ok(None);
         }
+
         let mut entry = log.to_entry();
         let is_closed = close_before_base(&mut entry.manifest, spool, Some(position));
         let writer = self.claim(entry, spool, settings).await?;
-        if is_closed { writer.release().await.map(|()| None) } else { Ok(Some(writer)) }
+        if is_closed {
+            writer.release().await?;
+            return Ok(None);
+        }
+        Ok(Some(writer))
     }
 
     /// Lists the logs of the location, after a check that this process may write there.
@@ -106,7 +113,8 @@ impl LogClaimer {
             return Ok(self.repository.list_logs().await?.logs);
         }
         let catalog = self.repository.read_catalog_if_any().await?;
-        catalog.check_plaintext(cluster_id).map(|()| catalog.logs.logs)
+        catalog.check_plaintext(cluster_id)?;
+        Ok(catalog.logs.logs)
     }
 
     /// Sends what a spool that is not recording has left, to each log that has no other writer. It needs no cluster.
@@ -115,8 +123,11 @@ impl LogClaimer {
         for log in self.repository.list_logs().await?.logs {
             let is_own_id = log.manifest.writer.as_ref().is_some_and(|writer| writer.id == spool.id);
             if self.was_replaced && is_own_id && !self.is_free(&log.to_entry(), &spool.id).await? {
-                log.manifest.chains.iter().try_for_each(|chain| spool.discard_chain(chain.id))?;
+                for chain in &log.manifest.chains {
+                    spool.discard_chain(chain.id)?;
+                }
             }
+
             if spool.has_unsent_for(&log.manifest)? && self.is_free(&log.to_entry(), &spool.id).await? {
                 let writer = LogWriter::claim(&self.repository, log.to_entry(), &spool.id).await?;
                 writer.send_spool(spool, &settings.recipients, SendMode::Stop).await?;
@@ -134,6 +145,7 @@ impl LogClaimer {
     ) -> Result<ClaimOutcome> {
         let logs = self.read_logs(live.cluster_id(), settings).await?;
         let position = spool.read_position()?;
+
         let identified = logs.iter().find(|log| Some(log.manifest.history_id) == self.identified);
         let mut found = None;
         if let Some(log) = find_live_log(live, logs.iter()).await.map(|(log, _)| log).or(identified) {
@@ -143,14 +155,19 @@ impl LogClaimer {
             let (tip, recent) = match_log(live, log, MAX_RECENT_REVISIONS).await?;
             // Events that were not compared must not vouch for the cluster later.
             let recent = if tip == TipMatch::Verified { recent } else { RecentEvents::default() };
-            found = (tip != TipMatch::Differs).then(|| (log.to_entry(), recent));
+            if tip != TipMatch::Differs {
+                found = Some((log.to_entry(), recent));
+            }
         }
         let Some((mut entry, recent)) = found else {
-            if position.is_some_and(|it| logs.iter().any(|log| log.manifest.find_chain(it.id.chain).is_some())) {
+            if let Some(position) = position
+                && logs.iter().any(|log| log.manifest.find_chain(position.id.chain).is_some())
+            {
                 spool.remove_position()?;
             }
             return Ok(ClaimOutcome::NoLog);
         };
+
         close_before_base(&mut entry.manifest, spool, position.as_ref());
         let mut adopted = None;
         match entry.manifest.chains.last_mut().filter(|chain| !chain.is_closed) {
@@ -164,8 +181,11 @@ impl LogClaimer {
             }
             None => spool.remove_position()?,
         }
+
         let writer = self.claim(entry, spool, settings).await?;
-        adopted.into_iter().try_for_each(|(position, proven)| spool.start_at(&position, proven))?;
+        if let Some((position, proven)) = adopted {
+            spool.start_at(&position, proven)?;
+        }
         Ok(ClaimOutcome::Claimed(Box::new(writer)))
     }
 
@@ -178,23 +198,30 @@ impl LogClaimer {
     ) -> Result<Option<LogWriter>> {
         let history = base.history_id();
         self.identified = Some(history);
+
         let logs = self.repository.list_logs().await?.logs;
         let entry = match logs.iter().find(|log| log.manifest.history_id == history) {
             Some(log) => log.to_entry(),
             None => {
                 let mut newest = read_newest(&self.repository, history).await?;
-                newest.problems.pop().filter(|_| newest.entry.is_none()).map_or(Ok(()), Err)?;
+                if newest.entry.is_none()
+                    && let Some(problem) = newest.problems.pop()
+                {
+                    return Err(problem);
+                }
+
                 let mut manifest = LogManifest::new(history, base.metadata.cluster_id);
                 // A restore must not shorten the recovery window.
                 let is_earlier = |old: &&LogManifest| {
-                    let mut lineage = base.metadata.lineage.iter();
-                    lineage.any(|it| it.restored_from.contains(&old.history_id) || it.origin.is_same(&old.origin))
+                    let Some(lineage) = &base.metadata.lineage else { return false };
+                    lineage.restored_from.contains(&old.history_id) || lineage.origin.is_same(&old.origin)
                 };
                 let earlier = logs.iter().map(|log| &log.manifest).filter(is_earlier);
-                manifest.keep_seconds = earlier.max_by_key(|old| old.find_last_time()).and_then(|old| old.keep_seconds);
+                manifest.keep_seconds = earlier.max_by_key(|old| old.last_time()).and_then(|old| old.keep_seconds);
                 newest.entry.unwrap_or(ManifestEntry { number: 0, modified: UtcTimestamp(0), manifest })
             }
         };
+
         if self.is_free(&entry, &spool.id).await? {
             self.claim(entry, spool, settings).await.map(Some)
         } else {
@@ -207,7 +234,10 @@ impl LogClaimer {
 /// compared, so the cluster may have been restored to a state between the two. Returns true if the chain is closed.
 fn close_before_base(manifest: &mut LogManifest, spool: &SegmentSpool, position: Option<&ChainPosition>) -> bool {
     let Some(chain) = manifest.chains.last_mut() else { return false };
-    let reached = position.filter(|it| is_continued(chain, spool, it)).map_or(chain.revision, |it| it.revision);
+    let reached = match position {
+        Some(position) if is_continued(chain, spool, position) => position.revision,
+        _ => chain.revision,
+    };
     chain.is_closed |= chain.bases.iter().any(|base| base.revision > reached);
     chain.is_closed
 }

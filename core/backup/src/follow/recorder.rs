@@ -41,7 +41,9 @@ pub(super) struct ChangeRecorder {
     pub(super) confirmed: Option<UtcTimestamp>,
     /// The time at which the open segment is sealed.
     deadline: Option<UtcTimestamp>,
-    synced: (UtcTimestamp, u64),
+    /// The time of the last flush, and the length of the open segment then.
+    synced_at: UtcTimestamp,
+    synced_length: u64,
     pub(super) leases: KnownLeases,
 }
 
@@ -51,6 +53,7 @@ impl ChangeRecorder {
         let time = sealed.time;
         let mut leases = KnownLeases::default();
         leases.lookups.extend(&sealed.open_leases);
+
         Ok(ChangeRecorder {
             spool: Arc::clone(spool),
             writer: spool.create_segment(&sealed)?,
@@ -63,7 +66,8 @@ impl ChangeRecorder {
             caught_up: None,
             confirmed: None,
             deadline: None,
-            synced: (UtcTimestamp(0), 0),
+            synced_at: UtcTimestamp(0),
+            synced_length: 0,
             leases,
             sealed,
         })
@@ -98,19 +102,23 @@ impl ChangeRecorder {
             let pair = event.parse();
             let revision = Revision(pair.modified);
             if revision.0 == self.revision.0 + 1 {
-                (self.revision, self.is_within) = (revision, true);
+                self.revision = revision;
+                self.is_within = true;
             } else if revision > self.revision {
                 return Ok(Some(RevisionHole { received: revision }));
             } else if revision < self.revision || !self.is_within {
                 // A watch starts at the last known revision, and etcd 3.4 repeats revisions after it has received a raft snapshot.
                 continue;
             }
+
             let time = self.stamp_record(now);
             let known = self.leases.add_change(pair.key, pair.lease, revision.0);
-            let written = self.writer.write_event(time, revision.0, event);
-            let written = written.and_then(|()| known.map_or(Ok(()), |lookup| self.writer.write_lease(time, lookup)));
-            written.map_err(|source| self.spool.explain(source))?;
+            self.writer.write_event(time, revision.0, event).map_err(|source| self.spool.explain(source))?;
+            if let Some(lookup) = known {
+                self.writer.write_lease(time, lookup).map_err(|source| self.spool.explain(source))?;
+            }
         }
+
         if is_whole && self.is_within {
             self.writer.end_revision().map_err(|source| self.spool.explain(source))?;
             self.is_within = false;
@@ -133,16 +141,22 @@ impl ChangeRecorder {
     }
 
     fn confirm_probes(&mut self) {
-        while let Some(probe) =
-            self.awaited.front().copied().filter(|it| !self.is_within && it.revision <= self.revision)
+        if self.is_within {
+            return;
+        }
+
+        while let Some(&probe) = self.awaited.front()
+            && probe.revision <= self.revision
         {
             self.awaited.pop_front();
             self.received.drain(..self.received.partition_point(|(revision, _)| *revision < probe.revision));
             self.proof.add_probe(probe, self.received.front().map_or(self.time, |(_, time)| *time));
+
             // What was missed before this connection is sent at once.
-            if self.caught_up.replace(probe.time).is_none() {
-                self.deadline = self.deadline.map(|_| probe.time);
+            if self.caught_up.is_none() && self.deadline.is_some() {
+                self.deadline = Some(probe.time);
             }
+            self.caught_up = Some(probe.time);
         }
     }
 
@@ -158,11 +172,13 @@ impl ChangeRecorder {
     /// Writes the events to the disk, and then their proof.
     pub(super) fn flush(&mut self, now: UtcTimestamp) -> Result<()> {
         let length = self.writer.complete_length();
-        if self.synced.1 != length {
+        if self.synced_length != length {
             let file = self.writer.get_mut();
             file.flush().and_then(|()| file.get_ref().sync_data()).map_err(|source| self.spool.explain(source))?;
-            self.synced = (now, length);
+            self.synced_at = now;
+            self.synced_length = length;
         }
+
         if self.confirmed != self.caught_up {
             self.spool.write_proof(self.sealed.id.chain, &self.proof)?;
             self.confirmed = self.caught_up;
@@ -178,9 +194,10 @@ impl ChangeRecorder {
 
     /// Returns true if [`ChangeRecorder::save`] has work to do.
     pub(super) fn is_save_due(&self, now: UtcTimestamp) -> bool {
-        let is_flush_due = match self.synced.1 == self.writer.complete_length() {
-            true => self.confirmed != self.caught_up,
-            false => (now.0 - self.synced.0.0).abs() >= SYNC_INTERVAL,
+        let is_flush_due = if self.synced_length == self.writer.complete_length() {
+            self.confirmed != self.caught_up
+        } else {
+            (now.0 - self.synced_at.0).abs() >= SYNC_INTERVAL
         };
         is_flush_due || self.is_seal_due(now)
     }
@@ -191,7 +208,8 @@ impl ChangeRecorder {
         if self.is_seal_due(now) {
             self.sealed = self.spool.seal_segment(&self.sealed, self.sealed.time)?;
             self.writer = self.spool.create_segment(&self.sealed)?;
-            (self.deadline, self.synced.1) = (None, 0);
+            self.deadline = None;
+            self.synced_length = 0;
         }
         Ok(())
     }

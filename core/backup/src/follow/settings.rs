@@ -62,8 +62,10 @@ pub fn check_period(name: &str, time: Option<ElapsedTime>) -> Result<Option<Elap
 /// # Errors
 /// Its value is invalid.
 pub fn read_rule<T: serde::de::DeserializeOwned>(rules: &Record, name: &str) -> Result<Option<T>, BadArgument> {
-    let value = rules.get(name).filter(|value| **value != Value::Null);
-    value.map(|value| from_value(value.clone()).map_err(|bad| bad.for_argument(name))).transpose()
+    match rules.get(name) {
+        None | Some(Value::Null) => Ok(None),
+        Some(value) => from_value(value.clone()).map(Some).map_err(|bad| bad.for_argument(name)),
+    }
 }
 
 impl FollowSettings {
@@ -77,16 +79,16 @@ impl FollowSettings {
         profile: &Profile,
         location: &BackupLocation,
     ) -> Result<Self> {
+        let encrypt_to = if options.encrypt_to.is_empty() { &profile.encrypt_to } else { &options.encrypt_to };
+        let recipients = parse_recipients(ctx, encrypt_to)?;
+
         let none = Record::default();
         let rules = if location.is_of_profile(profile) { &profile.maintain } else { &none };
-        let recipients = parse_recipients(
-            ctx,
-            if options.encrypt_to.is_empty() { &profile.encrypt_to } else { &options.encrypt_to },
-        )?;
         let [last, hourly, daily, weekly, monthly] =
             ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly"]
                 .map(|name| read_rule(rules, name));
         let read_period = |name| check_period(name, read_rule(rules, name)?);
+
         Ok(FollowSettings {
             keys: recipients.list_keys(),
             can_decrypt: recipients.is_empty() || ctx.load_identities().is_ok_and(|identities| !identities.is_empty()),
@@ -125,8 +127,9 @@ impl FollowSettings {
     /// Records the settings, so that later runs without them refuse or keep more.
     pub(super) fn record_in(&self, manifest: &mut LogManifest) {
         manifest.is_encrypted = !self.keys.is_empty();
-        let given = self.keep_changes.map(|keep| u32::try_from(keep.0 / SECOND).unwrap_or(u32::MAX));
-        manifest.keep_seconds = given.or(manifest.keep_seconds);
+        if let Some(keep) = self.keep_changes {
+            manifest.keep_seconds = Some(u32::try_from(keep.0 / SECOND).unwrap_or(u32::MAX));
+        }
         if self.keep_bases.is_set() {
             manifest.keep_bases = self.keep_bases;
         }
@@ -141,5 +144,6 @@ pub(super) fn reread_profile(ctx: &CallContext<'_>, profile: &Profile) -> Result
     let dirs = ctx.caller_dirs();
     let flags = profile.name.iter().map(|name| ("profile", Value::from(name.as_str()))).collect();
     let profile = resolve_profile(SettingLayers { flags, env: &|name| dirs.variables.read(name), shell: None }, dirs);
-    dirs.variables.check_reads().and(profile)
+    dirs.variables.check_reads()?;
+    profile
 }

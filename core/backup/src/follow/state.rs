@@ -1,10 +1,9 @@
 //! What the tasks of `backup follow` share.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::MemberId;
 use etcdsh_client::rpc::Cluster;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::settings::FollowSettings;
@@ -58,7 +57,9 @@ pub(super) struct FollowState {
 
 impl FollowState {
     pub(super) fn forget_chain(&mut self) {
-        (self.chain, self.confirmed, self.unchecked) = (None, None, None);
+        self.chain = None;
+        self.confirmed = None;
+        self.unchecked = None;
     }
 
     /// Returns true if the watch keeps up with the cluster.
@@ -77,15 +78,15 @@ pub(super) struct FollowShared {
 
 impl FollowShared {
     pub(super) fn lock_state(&self) -> MutexGuard<'_, FollowState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn settings(&self) -> Arc<FollowSettings> {
-        Arc::clone(&self.settings.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.settings.lock())
     }
 
     pub(super) fn set_settings(&self, settings: FollowSettings) {
-        *self.settings.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
+        *self.settings.lock() = Arc::new(settings);
     }
 
     pub(super) fn writer(&self) -> Option<Arc<LogWriter>> {

@@ -12,10 +12,10 @@ mod watch;
 mod world;
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use etcdsh_base::stream::panic_error;
+use parking_lot::Mutex;
 
 use steps::{DiskLoss, Step, generate_steps};
 use world::ModelWorld;
@@ -49,11 +49,11 @@ fn every_offered_time_has_the_data_of_its_cluster() {
     let run_seeds = || {
         for seed in std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|it| *it < seeds.end) {
             let failure = run_steps(seed, &generate_steps(seed));
-            failures.lock().unwrap().extend(failure.inspect(|report| eprintln!("{report}\n")).map(|_| seed));
+            failures.lock().extend(failure.inspect(|report| eprintln!("{report}\n")).map(|_| seed));
         }
     };
     std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(run_seeds))));
-    assert_eq!(failures.into_inner().unwrap(), [0; 0], "these seeds have failed");
+    assert_eq!(failures.into_inner(), [0; 0], "these seeds have failed");
 }
 
 #[test]

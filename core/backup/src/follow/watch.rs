@@ -66,17 +66,20 @@ pub(super) async fn record_changes(shared: Arc<FollowShared>, spool: Arc<Segment
         // A member that hangs must not delay the next connection, but a slow network needs the whole timeout.
         let was_watching = shared.lock_state().watched.take().is_some();
         is_hurried = was_watching || !is_hurried;
-        let ended = ended.and_then(|end| match end {
-            WatchEnd::Stopped => Ok(()),
-            WatchEnd::Reconnect(reason) => {
+
+        let ended = match ended {
+            Ok(WatchEnd::Stopped) => Ok(()),
+            Ok(WatchEnd::Reconnect(reason)) => {
                 shared.inform(format!("restarting the watch: {reason}"));
                 Ok(())
             }
-            WatchEnd::Gap(reason) => block_in_place(|| end_chain(&shared, &spool, &reason)),
-        });
+            Ok(WatchEnd::Gap(reason)) => block_in_place(|| end_chain(&shared, &spool, &reason)),
+            Err(error) => Err(error),
+        };
         if let Err(error) = &ended {
             failure.report(&shared, "no events are recorded until this is resolved", error);
         }
+
         let pause = Duration::from_millis(match &ended {
             Ok(()) => 50,
             // Each new watch makes the member read all that is missing.
@@ -88,20 +91,31 @@ pub(super) async fn record_changes(shared: Arc<FollowShared>, spool: Arc<Segment
             let is_lasting = |error: &Error| !error.is_retryable() && error.code() != codes::NO_QUORUM;
             shared.lock_state().lasting_failure = ended.err().filter(is_lasting);
         }
+
         if stop.run_until_cancelled(sleep(pause)).await.is_none() {
             return;
         }
     }
 }
 
+/// Returns the last time that a spool has a record or a proof of.
+fn read_last_time(spool: &SegmentSpool, position: &ChainPosition) -> UtcTimestamp {
+    match spool.find_proof(position.id.chain) {
+        Some(proof) => proof.probe.time.max(position.time),
+        None => position.time,
+    }
+}
+
 fn end_chain(shared: &FollowShared, spool: &SegmentSpool, reason: &str) -> Result<()> {
     let Some(last) = spool.recover()? else { return Ok(()) };
     spool.remove_position()?;
+
     let mut state = shared.lock_state();
     state.forget_chain();
-    (state.gaps, state.lacks_base) = (state.gaps + 1, true);
-    let time = spool.find_proof(last.id.chain).map_or(last.time, |proof| proof.probe.time.max(last.time));
-    let time = format_rfc3339(time.0);
+    state.gaps += 1;
+    state.lacks_base = true;
+
+    let time = format_rfc3339(read_last_time(spool, &last).0);
     let revision = last.revision;
     shared.warn(format!(
         "the change log has a gap after revision {revision} at {time}, and a new base snapshot follows: {reason}"
@@ -118,10 +132,14 @@ async fn watch_once(
     let known = block_in_place(|| spool.recover())?;
     if let Err(error) = check_unsent(shared, spool) {
         // A chain without a base snapshot is not sent, and gets none while nothing is recorded.
-        let unregistered = known.filter(|_| shared.lock_state().lacks_base);
-        unregistered.into_iter().try_for_each(|position| spool.discard_chain(position.id.chain))?;
+        if let Some(position) = known
+            && shared.lock_state().lacks_base
+        {
+            spool.discard_chain(position.id.chain)?;
+        }
         return Err(error);
     }
+
     let Some(connected) = stop.run_until_cancelled(connect(shared, spool, known, is_hurried)).await.transpose()? else {
         return Ok(WatchEnd::Stopped);
     };
@@ -129,6 +147,7 @@ async fn watch_once(
         Ok(connected) => connected,
         Err(end) => return Ok(end),
     };
+
     shared.inform(format!("following {} from revision {}", source.name, position.revision));
     let mut recorder = ChangeRecorder::start(spool, position)?;
     recorder.set_recipients(&shared.settings().keys)?;
@@ -140,15 +159,18 @@ async fn watch_once(
         RunningWatch { shared, spool, source: &source, recorder, clock, newest, heard: now, has_events: false };
     {
         let mut state = shared.lock_state();
-        (state.chain, state.watched) = (Some(watch.recorder.sealed.id), Some(source.member));
+        state.chain = Some(watch.recorder.sealed.id);
+        state.watched = Some(source.member);
     }
+
     let end = watch.record_stream(stream, stop).await;
     let flushed = block_in_place(|| watch.recorder.flush(read_clock()));
     if watch.recorder.confirmed.is_some() {
         failure.clear();
     }
     let end = end?;
-    flushed.map(|()| end)
+    flushed?;
+    Ok(end)
 }
 
 /// Starts a watch that continues the known chain, or begins a new one.
@@ -159,26 +181,31 @@ async fn connect(
     is_hurried: bool,
 ) -> Result<Result<(WatchSource, EventStream, ChainPosition), WatchEnd>> {
     let source = WatchSource::find(shared, is_hurried).await?;
-    if let Some(reason) = known.as_ref().and_then(|position| source.find_gap(shared, position)) {
+    if let Some(position) = &known
+        && let Some(reason) = source.find_gap(shared, position)
+    {
         return Ok(Err(WatchEnd::Gap(reason)));
     }
+
     let from = known.as_ref().map_or(source.probe.revision, |position| position.revision);
     let stream = source.node.watch_events(from, shared.cluster.call_deadline()).await?;
     if stream.cluster_id() != source.live.cluster_id() {
         return Ok(Err(WatchEnd::Reconnect("the member now belongs to another cluster".to_owned())));
     }
+
     // The watch is started first, so it breaks if the member is replaced after the comparison.
     let Some(position) = known else {
         let position = begin_chain(spool, &source.live, source.probe).await?;
         return Ok(Ok((source, stream, position)));
     };
+
     let can_decrypt = shared.settings().can_decrypt;
     let is_required = match compare_events(&source.live, &position, can_decrypt).await? {
         Ok(found) => found == TipMatch::Unknown,
         Err(reason) => return Ok(Err(WatchEnd::Gap(reason))),
     };
-    let time = spool.find_proof(position.id.chain).map_or(position.time, |proof| proof.probe.time.max(position.time));
-    let since = ChainPoint { time, ..position.to_point() };
+
+    let since = ChainPoint { time: read_last_time(spool, &position), ..position.to_point() };
     let mut state = shared.lock_state();
     let new = PendingCheck { since, needed: source.probe.revision, is_required };
     state.unchecked = Some(state.unchecked.map_or(new, |old| old.extend_to(new)));
@@ -213,11 +240,14 @@ impl WatchSource {
         check_not_replaced(&shared.cluster, &view)?;
         let chosen = choose_member(&view, None, None)?;
         let endpoint = chosen.endpoint.as_ref().ok_or_else(|| Error::internal("a healthy member has no endpoint"))?;
+
+        // Probes go to the leader first, and otherwise to the watched member last.
         let leader = view.find_leader().map(|leader| leader.member.id);
         let mut voters = view.list_serving_voters();
         voters.sort_by_key(|voter| (Some(voter.member.id) != leader, voter.member.id == chosen.member.id));
         let endpoints = voters.iter().filter_map(|voter| voter.endpoint.clone()).collect();
         let others = Cluster::new(Profile { endpoints, cluster_id: Some(view.cluster_id), ..profile.clone() })?;
+
         Ok(WatchSource {
             live: LiveCluster::new(&shared.cluster, &view, EventReader::Recorder).with_member(endpoint),
             member: chosen.member.id,
@@ -247,7 +277,10 @@ fn find_common_gap(shared: &FollowShared, position: &ChainPosition, lag: i64) ->
     if shared.lock_state().rejected == Some(position.id) {
         return Some("the recorded events do not match the cluster's hash".to_owned());
     }
-    (lag > shared.max_lag).then(|| format!("catching up with {lag} revisions would slow down the cluster"))
+    if lag > shared.max_lag {
+        return Some(format!("catching up with {lag} revisions would slow down the cluster"));
+    }
+    None
 }
 
 async fn probe_after(cluster: &Cluster, pause: Duration) -> Result<RevisionProbe> {
@@ -296,10 +329,14 @@ impl RunningWatch<'_> {
             let waiting = &mut self.recorder.leases.lookups;
             let free = MAX_LEASE_LOOKUPS.saturating_sub(lookups.len()).min(waiting.len());
             lookups.extend(waiting.drain(..free).map(|lease| look_up_lease(cluster, lease)));
-            let confirmed = self.recorder.confirmed.filter(|_| lookups.is_empty());
-            if stopped.is_some_and(|(since, time)| confirmed >= Some(time) || since.elapsed() > STOP_WAIT) {
-                return Ok(WatchEnd::Stopped);
+
+            if let Some((since, time)) = stopped {
+                let is_complete = lookups.is_empty() && self.recorder.confirmed >= Some(time);
+                if is_complete || since.elapsed() > STOP_WAIT {
+                    return Ok(WatchEnd::Stopped);
+                }
             }
+
             let end = tokio::select! {
                 batch = stream.next() => self.add_batch(batch?)?,
                 Some(lookup) = lookups.next() => self.recorder.add_lease(lookup, self.clock.0).map(|()| None)?,
@@ -320,6 +357,7 @@ impl RunningWatch<'_> {
             if let Some(end) = end {
                 return Ok(end);
             }
+
             let now = read_clock();
             if self.recorder.is_save_due(now) {
                 block_in_place(|| self.recorder.save(now))?;
@@ -333,7 +371,8 @@ impl RunningWatch<'_> {
         let (before, since) = std::mem::replace(&mut self.clock, (read_clock(), Instant::now()));
         let now = self.clock.0;
         let expected = before.0.saturating_add(ElapsedTime::from(since.elapsed()).0);
-        ((now.0 - expected).abs().max(self.recorder.last_time().0 - now.0) <= MAX_CLOCK_JUMP).then_some(now)
+        let jump = (now.0 - expected).abs().max(self.recorder.last_time().0 - now.0);
+        if jump > MAX_CLOCK_JUMP { None } else { Some(now) }
     }
 
     fn add_batch(&mut self, batch: EventBatch) -> Result<Option<WatchEnd>> {
@@ -345,9 +384,11 @@ impl RunningWatch<'_> {
             EventBatch::Compacted(_) => return Ok(Some(WatchEnd::Reconnect("the member cancelled it".to_owned()))),
             EventBatch::Events { events, whole } => (events, whole),
         };
+
         let Some(now) = self.read_steady_clock() else { return Ok(Some(WatchEnd::Gap(CLOCK_JUMPED.to_owned()))) };
         let hole = self.recorder.add_batch(events.iter().map(convert_event), is_whole, now)?;
         self.shared.lock_state().revisions += self.recorder.revision.0 - before.0;
+
         if let Some(hole) = hole {
             let reason =
                 format!("the member sent revision {} after revision {}", hole.received, self.recorder.revision);
@@ -355,7 +396,8 @@ impl RunningWatch<'_> {
             return Ok(Some(if is_first { WatchEnd::Gap(reason) } else { WatchEnd::Reconnect(reason) }));
         }
         if !events.is_empty() {
-            (self.heard, self.has_events) = (Instant::now(), self.has_events || self.recorder.revision > before);
+            self.heard = Instant::now();
+            self.has_events |= self.recorder.revision > before;
         }
         Ok(None)
     }
@@ -367,6 +409,7 @@ impl RunningWatch<'_> {
         if self.read_steady_clock().is_none() {
             return Some(WatchEnd::Gap(CLOCK_JUMPED.to_owned()));
         }
+
         if !self.recorder.is_behind() {
             self.heard = Instant::now();
         }
@@ -378,13 +421,16 @@ impl RunningWatch<'_> {
     fn check_member(&mut self) -> Result<Option<WatchEnd>> {
         check_unsent(self.shared, self.spool)?;
         self.recorder.set_recipients(&self.shared.settings().keys)?;
-        if let Some(reason) =
-            find_common_gap(self.shared, &self.recorder.sealed, self.newest.0 - self.recorder.revision.0)
-        {
+
+        let lag = self.newest.0 - self.recorder.revision.0;
+        if let Some(reason) = find_common_gap(self.shared, &self.recorder.sealed, lag) {
             return Ok(Some(WatchEnd::Gap(reason)));
         }
+
         let limit = if self.has_events { LATER_SILENCE } else { FIRST_SILENCE };
-        let is_unresponsive = self.recorder.is_behind() && self.heard.elapsed() > limit;
-        Ok(is_unresponsive.then(|| WatchEnd::Reconnect(format!("{} is behind and sends no events", self.source.name))))
+        if self.recorder.is_behind() && self.heard.elapsed() > limit {
+            return Ok(Some(WatchEnd::Reconnect(format!("{} is behind and sends no events", self.source.name))));
+        }
+        Ok(None)
     }
 }

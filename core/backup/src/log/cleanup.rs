@@ -71,10 +71,11 @@ impl LogExpiry {
                 chain.proven.retain(|span| span.to >= first);
             }
         }
+
+        let Some(horizon) = self.horizon else { return };
         let is_kept = |name: &String| {
             SegmentName::parse(name)
-                .zip(self.horizon)
-                .is_none_or(|(it, horizon)| !is_expired(manifest, it.chain, it.part.range, horizon))
+                .is_none_or(|segment| !is_expired(manifest, segment.chain, segment.part.range, horizon))
         };
         manifest.unmerged = manifest.unmerged.iter().filter(|name| is_kept(name)).cloned().collect();
     }
@@ -112,7 +113,10 @@ impl ChangeLog {
 
     /// Finds the base snapshot that takes the place of those that an expiry releases.
     fn find_successor(&self, expiry: &LogExpiry) -> Option<&str> {
-        expiry.bases.first()?;
+        if expiry.bases.is_empty() {
+            return None;
+        }
+
         let mut bases = self.manifest.chains.iter().flat_map(|chain| &chain.bases);
         let kept =
             bases.find(|base| self.has_base(base) && expiry.bases.iter().all(|released| released.base != **base));
@@ -122,25 +126,31 @@ impl ChangeLog {
     fn plan_expiry_before(&self, (first_kept, horizon): (usize, UtcTimestamp)) -> LogExpiry {
         let mut expiry = LogExpiry { horizon: Some(horizon), ..LogExpiry::default() };
         for (at, chain) in self.manifest.chains.iter().enumerate() {
-            let is_expired = at < first_kept && chain.find_last_time() <= horizon;
+            let is_expired = at < first_kept && chain.last_time() <= horizon;
+            if is_expired {
+                expiry.chains.push(chain.id);
+            }
+
             // The newest base snapshot before the horizon serves the horizon.
             let serving = chain.bases.iter().rposition(|base| base.time <= horizon && self.has_base(base)).unwrap_or(0);
-            let released = chain
-                .bases
-                .iter()
-                .enumerate()
-                .filter(|(at, base)| base.time <= horizon && (is_expired || *at < serving || !self.has_base(base)));
+
             let id = ChainId { cluster_id: self.manifest.cluster_id, chain: chain.id };
-            expiry.bases.extend(released.map(|(_, base)| BaseMarker { id, base: base.clone() }));
-            expiry.chains.extend(is_expired.then_some(chain.id));
+            for (position, base) in chain.bases.iter().enumerate() {
+                if base.time <= horizon && (is_expired || position < serving || !self.has_base(base)) {
+                    expiry.bases.push(BaseMarker { id, base: base.clone() });
+                }
+            }
         }
+
         let mut kept = self.manifest.clone();
         expiry.apply_to(&mut kept);
-        let mut files: Vec<_> = self.files.iter().filter(|it| is_expired(&kept, it.chain, it.range, horizon)).collect();
+        let mut files: Vec<_> =
+            self.files.iter().filter(|file| is_expired(&kept, file.chain, file.range, horizon)).collect();
         files.sort_by_key(|file| (file.directory.address(), file.range.to, &file.name));
         for of_directory in files.chunk_by(|a, b| a.directory.address() == b.directory.address()) {
+            let Some(first) = of_directory.first() else { continue };
             let names = of_directory.iter().map(|file| file.name.clone()).collect();
-            expiry.files.extend(of_directory.first().map(|first| (first.directory.clone(), names)));
+            expiry.files.push((first.directory.clone(), names));
         }
         expiry
     }
@@ -148,14 +158,17 @@ impl ChangeLog {
     /// Lists the segments that are due to be merged: those of past periods, or all if they would fill a file.
     fn list_due(&self, period: ElapsedTime, now: UtcTimestamp) -> Vec<&LogSegment> {
         let mut due: Vec<_> =
-            self.lines.values().flatten().filter(|it| it.number > Some(self.manifest.merged_until)).collect();
+            self.lines.values().flatten().filter(|segment| segment.number > Some(self.manifest.merged_until)).collect();
         due.sort_by_key(|segment| segment.number);
-        let is_large = due.iter().map(|segment| segment.file.size).sum::<u64>() >= MERGED_SIZE;
+
+        if due.iter().map(|segment| segment.file.size).sum::<u64>() >= MERGED_SIZE {
+            return due;
+        }
+
         // The last segment of a period may still be on its way.
         let current = (now.0 - (period.0 / 2).min(30 * SECOND)) / period.0.max(1);
-        due.truncate(
-            due.iter().rposition(|it| is_large || it.range.to.0 / period.0.max(1) < current).map_or(0, |at| at + 1),
-        );
+        let last_past = due.iter().rposition(|segment| segment.range.to.0 / period.0.max(1) < current);
+        due.truncate(last_past.map_or(0, |at| at + 1));
         due
     }
 
@@ -163,7 +176,9 @@ impl ChangeLog {
     fn is_merged(&self, chain: u32, range: SegmentRange) -> bool {
         let line = self.list_segments(chain);
         let covering = line.get(line.partition_point(|segment| segment.range.end() < range.end()));
-        covering.is_some_and(|it| matches!(it.index, PartIndex::Merged(_)) && it.range.start() <= range.start())
+        covering.is_some_and(|segment| {
+            matches!(segment.index, PartIndex::Merged(_)) && segment.range.start() <= range.start()
+        })
     }
 }
 
@@ -192,6 +207,7 @@ async fn delete_oldest<'n>(directory: &Location, names: &'n [String], deleted: &
             Err(error) if error.is_retryable() => return Err(error),
             Err(error) => result = result.and(Err(error)),
         }
+
         refused += 1;
         if refused == MAX_REFUSED_BATCHES {
             break;
@@ -236,9 +252,11 @@ pub(crate) async fn expire_idle_log(
     if expiry.is_empty() {
         return Ok(());
     }
+
     let writer = LogWriter::claim(repository, log.to_entry(), writer_id).await?;
     let cleaned = writer.clean_log(ctx, log, expiry).await;
-    writer.release().await.and(cleaned)
+    writer.release().await?;
+    cleaned
 }
 
 impl LogWriter {
@@ -248,7 +266,10 @@ impl LogWriter {
     /// The writer was replaced, the location failed, or the oldest base snapshot that would remain is corrupt.
     pub(crate) async fn clean_log(&self, ctx: &CallContext<'_>, log: &ChangeLog, expiry: &LogExpiry) -> Result<()> {
         check_successor(ctx, &self.repository, log, expiry).await?;
-        self.expire(ctx, expiry).await.and(self.delete_merged(ctx, log, expiry).await)
+
+        let expired = self.expire(ctx, expiry).await;
+        let deleted = self.delete_merged(ctx, log, expiry).await;
+        expired.and(deleted)
     }
 
     /// Takes what has expired out of the manifest, and deletes it.
@@ -256,8 +277,10 @@ impl LogWriter {
         if expiry.is_empty() {
             return Ok(());
         }
+
         self.commit(|manifest| expiry.apply_to(manifest)).await?;
         self.verify_entry().await?;
+
         let mut result = self.repository.delete_markers(&expiry.bases).await;
         for (directory, names) in &expiry.files {
             let mut deleted = Vec::new();
@@ -282,6 +305,7 @@ impl LogWriter {
     ) -> Result<bool> {
         let due = log.list_due(period, self.repository.now());
         let Some(last) = due.last().and_then(|segment| segment.number) else { return Ok(false) };
+
         let no_keys = Recipients::default();
         let copies = spool.path().join(SENT_DIR);
         let mut merged = MergedWriter::new(&self.log_dir(), ctx.caller_dirs(), &no_keys);
@@ -294,41 +318,47 @@ impl LogWriter {
             }
             merged.flush().await?;
         }
+
         self.commit(|manifest| {
             manifest.merged_until = manifest.merged_until.max(last);
             manifest.terms.retain(|term| term.last > last);
             manifest.unmerged.extend(unmerged);
         })
         .await?;
+
         for copy in std::fs::read_dir(&copies).into_iter().flatten().flatten() {
             let name = SegmentName::parse(&copy.file_name().to_string_lossy());
             if name.is_none_or(|name| name.number <= last || log.manifest.find_chain(name.chain).is_none()) {
                 let _ = std::fs::remove_file(copy.path());
             }
         }
-        merged.written.iter().for_each(|path| ctx.inform(format!("merged segments into {}", path.display())));
+
+        for path in &merged.written {
+            ctx.inform(format!("merged segments into {}", path.display()));
+        }
         Ok(true)
     }
 
     /// Deletes the oldest segments that were merged, those of replaced writers once they have expired, and old manifest entries.
     pub(super) async fn delete_merged(&self, ctx: &CallContext<'_>, log: &ChangeLog, expiry: &LogExpiry) -> Result<()> {
-        let directory = self.log_dir().join(SEGMENT_DIR);
         let manifest = &log.manifest;
-        let is_unused = |file: &String| {
-            SegmentName::parse(file).is_some_and(|SegmentName { number, chain, part, .. }| {
-                let has_expired =
-                    expiry.horizon.is_some_and(|horizon| is_expired(manifest, chain, part.range, horizon));
-                number <= manifest.merged_until && (has_expired || log.is_merged(chain, part.range))
-            })
-        };
-        let mut after = None;
         if manifest.merged_until == 0 {
             return self.delete_old_entries(log).await;
         }
+
+        let is_unused = |file: &String| {
+            let Some(SegmentName { number, chain, part, .. }) = SegmentName::parse(file) else { return false };
+            let has_expired = expiry.horizon.is_some_and(|horizon| is_expired(manifest, chain, part.range, horizon));
+            number <= manifest.merged_until && (has_expired || log.is_merged(chain, part.range))
+        };
+
+        let directory = self.log_dir().join(SEGMENT_DIR);
+        let mut after = None;
         loop {
             let files = directory.list_after(after.as_deref(), LISTED_SEGMENTS).await?;
             after = files.get(LISTED_SEGMENTS - 1).map(|last| last.name.clone());
             let names = files.into_iter().map(|file| file.name).filter(is_unused).collect::<Vec<_>>();
+
             let mut deleted = Vec::new();
             let result = delete_oldest(&directory, &names, &mut deleted).await;
             if !deleted.is_empty() {
@@ -346,6 +376,7 @@ impl LogWriter {
         if !DELETED_ENTRIES.contains(&count) {
             return Ok(());
         }
+
         let names: Vec<_> = (first..first + count).map(format_entry_name).collect();
         match self.log_dir().join(MANIFEST_DIR).delete_all(&names).await {
             Err(error) if error.code() == codes::OBJECT_LOCKED => Ok(()),
@@ -367,17 +398,18 @@ impl LogWriter {
 
 /// Adds a segment to a merged file. Returns false if it is too large, corrupt or archived, and has to stay as it is.
 async fn merge_segment(merged: &mut MergedWriter<'_>, segment: &LogSegment, copies: &Path) -> Result<bool> {
-    let (PartIndex::Single(part), kind) = (&segment.index, (segment.chain, segment.is_encrypted)) else {
-        return Ok(false);
-    };
+    let PartIndex::Single(part) = &segment.index else { return Ok(false) };
     if part.size > MAX_PART_SIZE {
         return Ok(false);
     }
+
+    let kind = (segment.chain, segment.is_encrypted);
     if let Ok(copy) = std::fs::File::open(copies.join(&segment.file.name))
         && merged.add_part(kind, part, copy).await?
     {
         return Ok(true);
     }
+
     match segment.directory.read(&segment.file.name, part.size).await {
         Err(error) if matches!(error.code(), codes::OBJECT_ARCHIVED | codes::TOO_LARGE) => Ok(false),
         Err(error) => Err(error),
@@ -401,7 +433,7 @@ impl ChangeLogs {
                 manifest.history_id.0 == marker.id.cluster_id && Some(marker.base.time) <= manifest.legacy_time;
             is_legacy
                 || manifest.find_chain(marker.id.chain).is_some()
-                || bases.iter().any(|it| file_name(&it.path) == marker.base.file)
+                || bases.iter().any(|base| file_name(&base.path) == marker.base.file)
         };
         let is_old = |marker: &BaseMarker| now.0 - marker.base.time.0 > manifest.choose_keep_changes(keep).0;
         let is_used = |marker: &BaseMarker| self.logs.iter().any(|log| log.has_base_named(&marker.base.file));
@@ -429,6 +461,7 @@ impl BackupRepository {
                 names.push(marker.to_name());
             }
         }
+
         let mut groups = vec![FileGroup { directory: top, names }];
         for name in [MERGED_DIR, SEGMENT_DIR, MANIFEST_DIR] {
             let directory = self.open_log_dir(history).join(name);

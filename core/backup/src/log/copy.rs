@@ -38,17 +38,20 @@ impl ChangeLog {
     /// parts, so otherwise the shorter one ends where a part of the longer one does.
     pub(crate) async fn has_forked_from(&self, ctx: &CallContext<'_>, copy: &ChangeLog) -> bool {
         for own in self.manifest.chains.iter().filter(|chain| !chain.is_closed) {
+            let Some(other) = copy.manifest.find_chain(own.id) else { continue };
             // A chain that a writer has continued there is kept apart by its ID.
-            let Some(other) = copy.manifest.find_chain(own.id).filter(|it| !it.is_closed && it.recorder.is_none())
-            else {
+            if other.is_closed || other.recorder.is_some() {
                 continue;
-            };
+            }
+
             let (log, short, long) = if other.time <= own.time { (self, other, own) } else { (copy, own, other) };
             if short.revision > long.revision {
                 return true;
             }
-            let has_end =
-                |it: &&LogSegment| it.range.after_revision < short.revision && short.revision <= it.range.last_revision;
+
+            let has_end = |segment: &&LogSegment| {
+                segment.range.after_revision < short.revision && short.revision <= segment.range.last_revision
+            };
             let Some(segment) = log.list_segments(own.id).iter().find(has_end) else { continue };
             let is_end = |range: SegmentRange| range.last_revision == short.revision && range.to <= short.time;
             if !is_end(segment.range)
@@ -86,11 +89,12 @@ impl<'c> LogCopy<'c> {
             let is_foreign = |old: &LogChain| old.is_closed && !chain.is_closed || old.recorder.is_some();
             let ids = std::iter::successors(Some(chain.id), |id| Some(id.wrapping_add(CHAIN_ID_STEP)));
             let Some(id) = ids.take(1000).find(|id| find(*id).is_none_or(|old| !is_foreign(old))) else { continue };
-            let has_later =
-                |old: &LogChain| id != chain.id && !old.is_closed && old.find_last_time() >= chain.find_last_time();
+
+            let has_later = |old: &LogChain| id != chain.id && !old.is_closed && old.last_time() >= chain.last_time();
             if find(chain.id).is_some_and(has_later) && known.is_some_and(|log| log.list_missing().is_empty()) {
                 continue;
             }
+
             chains.push(LogChain { id, ..merge_chain(chain, find(id), |base| find_base_copy(base, from, to)) });
             let is_missing = |segment: &&LogSegment| !known.is_some_and(|log| log.has_range(id, segment.range));
             segments.extend(source.list_segments(chain.id).iter().filter(is_missing).map(|segment| (id, segment)));
@@ -123,23 +127,26 @@ impl<'c> LogCopy<'c> {
         if is_active && to.files.read_clock().await?.0 - entry.modified.0 <= to.location.takeover_timeout() {
             return Err(LogInUse { location: to.location.clone() }.into());
         }
+
         // Segments without a manifest would look like a loss.
         if entry.number == 0 && !self.segments.is_empty() {
             entry.manifest.origin = source.origin.clone();
             entry = LogWriter::claim(to, entry, COPY_WRITER).await?.last_entry().await;
         }
         let problems = self.copy_segments(ctx, to, recipients).await?;
+
         let before = entry.manifest.clone();
         for chain in &self.chains {
             entry.manifest.chains.retain(|old| old.id != chain.id);
             entry.manifest.chains.push(chain.clone());
         }
-        entry.manifest.chains.sort_by_key(LogChain::find_last_time);
+        entry.manifest.chains.sort_by_key(LogChain::last_time);
         let manifest = &mut entry.manifest;
-        (manifest.origin, manifest.is_encrypted) =
-            (source.origin.clone(), source.is_encrypted || !recipients.is_empty());
-        (manifest.keep_seconds, manifest.keep_bases) =
-            (manifest.keep_seconds.max(source.keep_seconds), source.keep_bases);
+        manifest.origin = source.origin.clone();
+        manifest.is_encrypted = source.is_encrypted || !recipients.is_empty();
+        manifest.keep_seconds = manifest.keep_seconds.max(source.keep_seconds);
+        manifest.keep_bases = source.keep_bases;
+
         if *manifest != before {
             let writer = LogWriter::claim(to, entry, COPY_WRITER).await?;
             for chain in &self.chains {
@@ -170,6 +177,7 @@ impl<'c> LogCopy<'c> {
                 }
                 fetched => fetched?,
             };
+
             let moved = |_| super::ChangeLogError::Moved { path: segment.directory.address().to_owned() };
             let mut file = std::fs::File::open(fetched.data_path()).map_err(moved)?;
             let mut offset = 0;
@@ -181,9 +189,13 @@ impl<'c> LogCopy<'c> {
                     is_valid &= merged.add_part((chain, segment.is_encrypted), part, &file).await?;
                 }
             }
-            problems.extend((!is_valid).then(|| segment.report_corrupt("the segment does not match its SHA-256")));
+            if !is_valid {
+                problems.push(segment.report_corrupt("the segment does not match its SHA-256"));
+            }
         }
-        merged.flush().await.map(|()| problems)
+
+        merged.flush().await?;
+        Ok(problems)
     }
 }
 
@@ -196,6 +208,7 @@ pub fn plan_copy_expiry(
     if log.manifest.writer.as_ref().is_none_or(|writer| writer.id != COPY_WRITER) {
         return LogExpiry::default();
     }
+
     // What the source still has would be copied again.
     let oldest =
         source.iter().flat_map(|log| &log.manifest.chains).flat_map(|chain| &chain.bases).map(|base| base.time).min();
@@ -233,22 +246,28 @@ fn merge_chain(
     old: Option<&LogChain>,
     find_copy: impl Fn(&BaseSnapshot) -> Option<BaseSnapshot>,
 ) -> LogChain {
-    let newer = old
-        .filter(|old| !source.is_closed && (old.revision, old.time) > (source.revision, source.time))
-        .unwrap_or(source);
+    let newer = match old {
+        Some(old) if !source.is_closed && (old.revision, old.time) > (source.revision, source.time) => old,
+        _ => source,
+    };
     let mut chain = LogChain { recorder: None, legacy_until: old.and_then(|old| old.legacy_until), ..newer.clone() };
+
     chain.bases =
         source.bases.iter().filter_map(find_copy).chain(old.into_iter().flat_map(|old| old.bases.clone())).collect();
     chain.bases.sort_by(|a, b| (a.time, &a.file).cmp(&(b.time, &b.file)));
     chain.bases.dedup_by(|a, b| a.file == b.file);
+
     let mut spans: Vec<_> = source.proven.iter().chain(old.into_iter().flat_map(|old| &old.proven)).copied().collect();
     spans.sort();
     chain.proven.clear();
-    spans.into_iter().for_each(|span| add_span(&mut chain.proven, span));
+    for span in spans {
+        add_span(&mut chain.proven, span);
+    }
+
     if source.is_closed {
         chain.close_at(super::manifest::ChainPoint {
             chain: chain.id,
-            time: source.find_last_time(),
+            time: source.last_time(),
             revision: source.revision,
         });
     }

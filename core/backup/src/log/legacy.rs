@@ -81,6 +81,7 @@ impl LegacyFiles {
             markers: files.iter().filter_map(|file| BaseMarker::parse(&file.name)).collect(),
         };
         legacy.markers.sort_by_key(|marker| (marker.base.time, marker.base.revision));
+
         let names: BTreeSet<&str> = files.iter().map(|file| &*file.name).collect();
         for (name, file) in files.iter().filter_map(|file| Some((SealedName::parse(&file.name)?, file))) {
             if file.name == name.data_file() && file.size == name.size && names.contains(&*name.metadata_file()) {
@@ -105,11 +106,15 @@ impl LegacyFiles {
     pub(super) async fn add_chains(&self, entries: &mut Vec<ManifestEntry>) -> Result<()> {
         for cluster in self.segments.keys().map(|id| id.cluster_id).collect::<BTreeSet<_>>() {
             let known = entries.iter().position(|entry| entry.manifest.history_id == HistoryId(cluster));
-            let mut entry = known.map(|at| entries.swap_remove(at)).unwrap_or_else(|| ManifestEntry {
-                number: 0,
-                modified: UtcTimestamp(0),
-                manifest: LogManifest::new(HistoryId(cluster), cluster),
-            });
+            let mut entry = match known {
+                Some(at) => entries.swap_remove(at),
+                None => ManifestEntry {
+                    number: 0,
+                    modified: UtcTimestamp(0),
+                    manifest: LogManifest::new(HistoryId(cluster), cluster),
+                },
+            };
+
             let is_new = |(id, segments): &(&ChainId, &Vec<(SealedName, StoredFile)>)| {
                 let is_later = segments.iter().any(|(name, _)| Some(name.range.to) > entry.manifest.legacy_time);
                 id.cluster_id == cluster && is_later && entry.manifest.find_chain(id.chain).is_none()
@@ -127,8 +132,10 @@ impl LegacyFiles {
         let (head, modified) = self.read_head(entry.manifest.cluster_id).await?.unzip();
         let mut chains: Vec<_> = ids.iter().filter_map(|id| self.build_chain(*id, head.as_ref())).collect();
         // After a jump of the clock, the newest chain does not have the latest time.
-        chains.sort_by_key(|(chain, _)| (chain.recorder.is_some(), chain.find_last_time()));
-        if let Some((chain, tip)) = chains.last_mut().filter(|(chain, _)| !chain.is_closed)
+        chains.sort_by_key(|(chain, _)| (chain.recorder.is_some(), chain.last_time()));
+
+        if let Some((chain, tip)) = chains.last_mut()
+            && !chain.is_closed
             && let PartIndex::Sealed(name) = &tip.index
         {
             let last = match tip.read_sealed(name).await {
@@ -142,6 +149,7 @@ impl LegacyFiles {
             (chain.recent, chain.open_leases) =
                 last.map(|last| (last.list_windows(), last.open_leases)).unwrap_or_default();
         }
+
         let manifest = &mut entry.manifest;
         if entry.number == 0 {
             manifest.is_encrypted = chains.last().is_some_and(|(_, tip)| tip.is_encrypted);
@@ -149,10 +157,11 @@ impl LegacyFiles {
                 head.map(|head| WriterClaim { id: head.follower, session: String::new(), is_stopped: head.stopped });
             entry.modified = modified.unwrap_or(entry.modified);
         }
+
         let ends = ids.iter().filter_map(|id| self.segments.get(id)).flatten().map(|(name, _)| name.range.to);
         manifest.legacy_time = manifest.legacy_time.max(ends.max());
         let first = chains.first().map(|(chain, _)| chain.time);
-        let at = manifest.chains.partition_point(|chain| Some(chain.find_last_time()) < first);
+        let at = manifest.chains.partition_point(|chain| Some(chain.last_time()) < first);
         manifest.chains.splice(at..at, chains.into_iter().map(|(chain, _)| chain));
         Ok(())
     }
@@ -161,21 +170,23 @@ impl LegacyFiles {
     fn build_chain(&self, id: ChainId, head: Option<&LegacyHead>) -> Option<(LogChain, LogSegment)> {
         let segments = self.segments.get(&id)?;
         let head = head.filter(|head| head.id == id);
-        let find_last_time = |name: &SealedName| {
-            head.filter(|head| shorten_hash(&head.hash) == name.hash)
-                .map_or(name.range.to, |head| head.time.max(name.range.to))
+        let last_time = |name: &SealedName| match head {
+            Some(head) if shorten_hash(&head.hash) == name.hash => head.time.max(name.range.to),
+            _ => name.range.to,
         };
-        let (tip, file) =
-            segments.iter().max_by_key(|(name, _)| (find_last_time(name), name.range.end(), name.size))?;
+        let (tip, file) = segments.iter().max_by_key(|(name, _)| (last_time(name), name.range.end(), name.size))?;
         let from = segments.iter().map(|(name, _)| name.range.from).min()?;
+
         let mut chain = LogChain {
             recorder: head.map(|head| head.follower.clone()),
             bases: self.markers.iter().filter(|marker| marker.id == id).map(|marker| marker.base.clone()).collect(),
-            proven: vec![TimeSpan { from, to: find_last_time(tip) }],
+            proven: vec![TimeSpan { from, to: last_time(tip) }],
             legacy_until: Some(tip.range.to),
             ..LogChain::new(ChainPoint { chain: id.chain, time: tip.range.to, revision: tip.range.last_revision })
         };
-        self.ends.iter().filter(|(of, _)| *of == id).for_each(|(_, end)| chain.close_at(*end));
+        for (_, end) in self.ends.iter().filter(|(ended, _)| *ended == id) {
+            chain.close_at(*end);
+        }
         Some((chain, LogSegment::from_sealed(tip, &self.directory, file)))
     }
 
@@ -196,18 +207,20 @@ impl LegacyFiles {
         if manifest.history_id != HistoryId(manifest.cluster_id) {
             return;
         }
+
         for (name, file) in self.files.iter().filter(|(name, _)| name.id.cluster_id == manifest.cluster_id) {
             let chain = name.id.chain;
             let range = name.range;
-            let directory = self.directory.clone();
-            listing.files.push(LogFile { chain, range, directory, name: file.clone() });
+            listing.files.push(LogFile { chain, range, directory: self.directory.clone(), name: file.clone() });
+
             // Without a manifest, only what is left of its files shows that a chain went further.
             let is_beyond =
-                range.last_revision > manifest.find_chain(chain).map_or(range.after_revision, |it| it.revision);
+                range.last_revision > manifest.find_chain(chain).map_or(range.after_revision, |known| known.revision);
             if is_beyond && self.is_needed(name) && !self.has_segment(name) {
                 listing.lost_ends.insert((Revision(range.after_revision.0.saturating_add(1)), range.last_revision));
             }
         }
+
         let own = self
             .segments
             .iter()
@@ -215,21 +228,32 @@ impl LegacyFiles {
             .flat_map(|(_, segments)| segments);
         let later = own.filter(|(name, _)| Some(name.range.to) > manifest.legacy_time);
         listing.ends.extend(later.map(|(name, file)| (name.id.chain, name.range.last_revision, file.modified)));
-        for (id, until) in manifest.chains.iter().filter_map(|chain| Some((chain.id, chain.legacy_until?))) {
-            let id = ChainId { cluster_id: manifest.cluster_id, chain: id };
-            let mut left: Vec<_> =
-                self.segments.get(&id).into_iter().flatten().filter(|(it, _)| it.range.to <= until).collect();
-            left.sort_by_key(|(name, _)| (name.range.to, name.range.last_revision, name.size));
-            // Of the segments with the same end, the last one is merged.
-            let by_hash: BTreeMap<&str, usize> =
-                left.iter().enumerate().map(|(at, (name, _))| (&*name.hash, at)).collect();
-            let mut next = left.len().checked_sub(1);
-            while let Some((at, (name, file))) = next.and_then(|at| Some((at, left.get(at)?))) {
-                listing.segments.push(LogSegment::from_sealed(name, &self.directory, file));
-                let before_hole =
-                    || left.get(..at)?.iter().rposition(|(other, _)| other.range.end() <= name.range.start());
-                next = by_hash.get(&*name.previous).copied().filter(|previous| *previous < at).or_else(before_hole);
+
+        for chain in &manifest.chains {
+            if let Some(until) = chain.legacy_until {
+                self.add_line(ChainId { cluster_id: manifest.cluster_id, chain: chain.id }, until, listing);
             }
+        }
+    }
+
+    /// Adds the segments of a chain up to a time. It follows their hashes backwards, and goes on before a hole.
+    fn add_line(&self, id: ChainId, until: UtcTimestamp, listing: &mut SegmentListing) {
+        let mut segments: Vec<_> =
+            self.segments.get(&id).into_iter().flatten().filter(|(name, _)| name.range.to <= until).collect();
+        segments.sort_by_key(|(name, _)| (name.range.to, name.range.last_revision, name.size));
+
+        // Of the segments with the same end, the last one is merged.
+        let by_hash: BTreeMap<&str, usize> =
+            segments.iter().enumerate().map(|(at, (name, _))| (&*name.hash, at)).collect();
+        let mut next = segments.len().checked_sub(1);
+        while let Some(at) = next
+            && let Some((name, file)) = segments.get(at)
+        {
+            listing.segments.push(LogSegment::from_sealed(name, &self.directory, file));
+            next = match by_hash.get(&*name.previous) {
+                Some(&previous) if previous < at => Some(previous),
+                _ => segments.iter().take(at).rposition(|(other, _)| other.range.end() <= name.range.start()),
+            };
         }
     }
 }

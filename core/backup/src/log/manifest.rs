@@ -166,8 +166,8 @@ impl LogManifest {
     }
 
     /// Returns the last time that the log knows anything of.
-    pub(crate) fn find_last_time(&self) -> Option<UtcTimestamp> {
-        self.chains.last().map(LogChain::find_last_time)
+    pub(crate) fn last_time(&self) -> Option<UtcTimestamp> {
+        self.chains.last().map(LogChain::last_time)
     }
 
     /// Makes the next segment of a session count, and returns its number.
@@ -191,22 +191,21 @@ impl LogManifest {
 
 impl LogChain {
     pub(super) fn new(ChainPoint { chain: id, time, revision }: ChainPoint) -> Self {
-        let (recent, open_leases, bases, proven) = Default::default();
         LogChain {
             id,
             recorder: None,
             revision,
             time,
-            recent,
-            open_leases,
-            bases,
-            proven,
+            recent: Vec::new(),
+            open_leases: Vec::new(),
+            bases: Vec::new(),
+            proven: Vec::new(),
             is_closed: false,
             legacy_until: None,
         }
     }
 
-    pub(crate) fn find_last_time(&self) -> UtcTimestamp {
+    pub(crate) fn last_time(&self) -> UtcTimestamp {
         self.proven.last().map_or(self.time, |span| span.to.max(self.time))
     }
 
@@ -220,8 +219,11 @@ impl LogChain {
         if segment.after_revision < self.revision || (segment.last_revision, segment.to) <= (self.revision, self.time) {
             return false;
         }
-        (self.revision, self.time) = (segment.last_revision, segment.to);
-        (self.recent, self.open_leases) = (segment.list_windows(), segment.open_leases.clone());
+
+        self.revision = segment.last_revision;
+        self.time = segment.to;
+        self.recent = segment.list_windows();
+        self.open_leases = segment.open_leases.clone();
         if segment.recent.is_none() {
             // Versions without proofs recorded only their pauses.
             let from = segment.pause.map_or(segment.from, |pause| pause.to);
@@ -240,11 +242,16 @@ impl LogChain {
 
     /// Withdraws what was recorded after a point.
     pub(crate) fn close_at(&mut self, end: ChainPoint) {
-        (self.is_closed, self.recent) = (true, Vec::new());
-        (self.revision, self.time) = (self.revision.min(end.revision), self.time.min(end.time));
+        self.is_closed = true;
+        self.recent = Vec::new();
+        self.revision = self.revision.min(end.revision);
+        self.time = self.time.min(end.time);
+
         self.bases.retain(|base| base.time <= end.time);
         self.proven.retain(|span| span.from <= end.time);
-        self.proven.iter_mut().for_each(|span| span.to = span.to.min(end.time));
+        for span in &mut self.proven {
+            span.to = span.to.min(end.time);
+        }
     }
 }
 
@@ -270,7 +277,7 @@ pub(super) fn format_entry_name(number: u64) -> String {
 
 fn parse_entry_name(name: &str) -> Option<u64> {
     let number = LAST_ENTRY.checked_sub(name.strip_suffix(".json")?.parse().ok()?)?;
-    (name.starts_with('9') && format_entry_name(number) == name).then_some(number)
+    if name.starts_with('9') && format_entry_name(number) == name { Some(number) } else { None }
 }
 
 /// Lists the newest entries of a manifest with their numbers, the newest first. It takes one request.
@@ -281,6 +288,7 @@ pub(super) async fn list_entries(repository: &BackupRepository, history: History
         let files = directory.list_after(Some(&after), MAX_ENTRIES_READ).await?;
         let Some(last) = files.last() else { return Ok(Vec::new()) };
         after.clone_from(&last.name);
+
         let entries: Vec<_> =
             files.into_iter().filter_map(|file| Some((parse_entry_name(&file.name)?, file))).collect();
         if !entries.is_empty() {
@@ -300,6 +308,7 @@ pub(crate) async fn read_newest(repository: &BackupRepository, history: HistoryI
     let Some((number, modified)) = entries.first().map(|(number, file)| (*number, file.modified)) else {
         return Ok(newest);
     };
+
     for (_, file) in &entries {
         let parsed = match directory.read(&file.name, MAX_JSON_SIZE).await {
             Ok(Some(bytes)) => parse_stored::<LogManifest>(&bytes),
@@ -317,6 +326,7 @@ pub(crate) async fn read_newest(repository: &BackupRepository, history: HistoryI
             Ok(manifest) => FormatProblem::Invalid(format!("it belongs to history {}", manifest.history_id)),
             Err(problem) => problem,
         };
+
         let path = directory.address().join(&file.name);
         newest.problems.push(ChangeLogError::UnreadableEntry { path, problem: problem.to_string() }.into());
         if matches!(problem, FormatProblem::Newer(_)) {

@@ -53,7 +53,7 @@ impl MergedName {
         let fields: Vec<&str> = stem.split('-').collect();
         let (chain, rest) = fields.split_first()?;
         let (range, &[size, hash]) = SegmentRange::parse(rest)? else { return None };
-        let is_encrypted = parse_data_end(end).or((end == "json").then_some(false))?;
+        let is_encrypted = if end == "json" { false } else { parse_data_end(end)? };
         Some(MergedName {
             chain: chain.parse().ok()?,
             range,
@@ -92,19 +92,21 @@ pub(super) async fn send_file(directory: &Location, name: &str, mut file: &File,
         let mut chunk = Vec::new();
         file.take(SMALL_FILE).read_to_end(&mut chunk).map(|_| chunk).map_err(failed)
     };
+
     let mut chunk = read_chunk()?;
     if (chunk.len() as u64) < SMALL_FILE {
+        if directory.create(name, chunk).await? {
+            return Ok(());
+        }
         // A file with other bytes is corrupt.
-        return if directory.create(name, chunk).await? {
-            Ok(())
-        } else {
-            replace_file(directory, name, file, shown).await
-        };
+        return replace_file(directory, name, file, shown).await;
     }
+
     let size = file.metadata().map_err(failed)?.len();
     if directory.find(name).await?.is_some_and(|stored| stored.size == size) {
         return Ok(());
     }
+
     let mut upload = directory.start_upload(name).await?;
     while !chunk.is_empty() {
         upload.write(&chunk).await?;
@@ -132,14 +134,17 @@ pub(super) fn append_part(
     if hash_bytes(input.by_ref().take(part.size))? != part.sha256 {
         return Ok(None);
     }
+
     input.seek(SeekFrom::Start(source_start))?;
     if recipients.is_empty() {
         io::copy(&mut input.take(part.size), &mut output)?;
         return Ok(Some(part.clone()));
     }
+
     let mut encrypted = recipients.encrypt(output)?;
     io::copy(&mut input.take(part.size), &mut encrypted)?;
     encrypted.finish()?.flush()?;
+
     let size = output.stream_position()? - start;
     output.seek(SeekFrom::Start(start))?;
     Ok(Some(SegmentPart { size, sha256: hash_bytes(output)?, ..part.clone() }))
@@ -172,14 +177,16 @@ impl<'m> MergedWriter<'m> {
         let recipients = if is_encrypted { &no_keys } else { self.recipients };
         let is_encrypted = is_encrypted || !recipients.is_empty();
         let is_continued = self.open.as_ref().is_some_and(|(name, parts, _)| {
-            (name.chain, name.is_encrypted, name.range.last_revision)
-                == (chain, is_encrypted, part.range.after_revision)
+            name.chain == chain
+                && name.is_encrypted == is_encrypted
+                && name.range.last_revision == part.range.after_revision
                 && name.size < MERGED_SIZE
                 && parts.len() < MAX_MERGED_PARTS
         });
         if !is_continued {
             self.flush().await?;
         }
+
         let (name, parts, file) = match &mut self.open {
             Some(open) => open,
             none => {
@@ -187,13 +194,18 @@ impl<'m> MergedWriter<'m> {
                 none.insert((name, Vec::new(), create_unnamed_file(self.dirs)?))
             }
         };
-        let appended = append_part(file, part, input, recipients);
-        let Some(part) = appended.map_err(|source| FileWriteError::from_io("write to", &self.dirs.state, source))?
-        else {
-            self.open.take_if(|(_, parts, _)| parts.is_empty());
+
+        let appended = append_part(file, part, input, recipients)
+            .map_err(|source| FileWriteError::from_io("write to", &self.dirs.state, source))?;
+        let Some(part) = appended else {
+            if parts.is_empty() {
+                self.open = None;
+            }
             return Ok(false);
         };
-        (name.range, name.size) = (name.range.extend_to(part.range), name.size + part.size);
+
+        name.range = name.range.extend_to(part.range);
+        name.size += part.size;
         parts.push(part);
         Ok(true)
     }
@@ -204,6 +216,7 @@ impl<'m> MergedWriter<'m> {
         let index = MergedIndex { form: LOG_FORMAT, parts };
         let name = MergedName { index_hash: index.compute_hash(), ..name };
         send_file(&self.directory, &name.data_file(), &file, &self.dirs.state).await?;
+
         let text = to_json_line(&index)?;
         if !self.directory.create(&name.index_file(), text.clone()).await? {
             self.directory.replace(&name.index_file(), text).await?;

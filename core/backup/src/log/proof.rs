@@ -30,22 +30,26 @@ impl TimeSpan {
 
     /// Returns the part between two times, if there is one.
     pub(crate) fn clip(self, from: UtcTimestamp, to: UtcTimestamp) -> Option<Self> {
-        Some(TimeSpan { from: self.from.max(from), to: self.to.min(to) }).filter(|span| span.from <= span.to)
+        let span = TimeSpan { from: self.from.max(from), to: self.to.min(to) };
+        if span.from <= span.to { Some(span) } else { None }
     }
 }
 
 /// Appends a span that does not begin before the last one.
 pub(crate) fn add_span(spans: &mut Vec<TimeSpan>, span: TimeSpan) {
-    match spans.last_mut().filter(|last| span.from <= last.to) {
-        Some(last) => last.to = last.to.max(span.to),
-        None => {
-            let shortest = spans.iter().enumerate().min_by_key(|(_, span)| span.to.0 - span.from.0).map(|(at, _)| at);
-            if let Some(shortest) = shortest.filter(|_| spans.len() >= MAX_SPANS) {
-                spans.remove(shortest);
-            }
-            spans.push(span);
-        }
+    if let Some(last) = spans.last_mut()
+        && span.from <= last.to
+    {
+        last.to = last.to.max(span.to);
+        return;
     }
+
+    if spans.len() >= MAX_SPANS
+        && let Some((shortest, _)) = spans.iter().enumerate().min_by_key(|(_, span)| span.to.0 - span.from.0)
+    {
+        spans.remove(shortest);
+    }
+    spans.push(span);
 }
 
 /// A revision that the cluster had at a time or later.
@@ -79,11 +83,13 @@ impl TimeProof {
     pub(crate) fn add_probe(&mut self, probe: RevisionProbe, received: UtcTimestamp) {
         let before = std::mem::replace(&mut self.probe, probe);
         self.probe.time = probe.time.max(before.time);
+
         if probe.revision == before.revision && probe.time.0 - before.time.0 > MAX_IDLE_TIME {
             self.since = self.since.max(probe.time);
         } else if probe.revision != before.revision && received.0 - before.time.0 > MAX_EVENT_DELAY {
             self.since = self.since.max(received);
         }
+
         if self.since <= probe.time {
             add_span(&mut self.spans, TimeSpan { from: self.since, to: probe.time });
         }
@@ -101,6 +107,7 @@ impl TimeProof {
         if self.probe.revision <= revision {
             return self;
         }
+
         let spans: Vec<_> = self.list_spans_until(revision, time).collect();
         let proven = spans.last().map_or(UtcTimestamp(0), |span| span.to);
         TimeProof { spans, ..TimeProof::new(revision, time, proven) }

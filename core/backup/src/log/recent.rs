@@ -56,8 +56,14 @@ impl RecentEvents {
     }
 
     fn compute_window(&self, count: usize) -> Option<RecentWindow> {
-        let joined: String = self.0.range(self.0.len().checked_sub(count)?..).map(String::as_str).collect();
-        (count > 0).then(|| RecentWindow { count, hash: if count == 1 { joined } else { compute_short_hash(joined) } })
+        if count == 0 {
+            return None;
+        }
+
+        let first = self.0.len().checked_sub(count)?;
+        let joined: String = self.0.range(first..).map(String::as_str).collect();
+        let hash = if count == 1 { joined } else { compute_short_hash(joined) };
+        Some(RecentWindow { count, hash })
     }
 
     /// Lists the hashes for the manifest of a chain that ends with a revision.
@@ -104,12 +110,13 @@ impl ReplayedEvents {
         if self.open.as_ref().is_some_and(|(open, _)| *open != revision) {
             self.end_batch(true);
         }
-        self.open.get_or_insert_with(|| (revision, EventDigest::new())).1.add_event(event);
+        let (_, digest) = self.open.get_or_insert_with(|| (revision, EventDigest::new()));
+        digest.add_event(event);
     }
 
     /// Ends a response of the watch, which may be a fragment. Returns true if all revisions have arrived.
     pub(crate) fn end_batch(&mut self, is_whole: bool) -> bool {
-        if let Some((revision, digest)) = self.open.take_if(|_| is_whole) {
+        if is_whole && let Some((revision, digest)) = self.open.take() {
             self.hashes.insert(revision, digest.finish());
         }
         self.hashes.last_key_value().is_some_and(|(revision, _)| *revision >= self.last)
@@ -146,9 +153,10 @@ impl ReplayedEvents {
         if self.last <= EMPTY_REVISION {
             return TipMatch::Verified;
         }
+
         let count = self.list_recent().0.len().min(recent.0.len());
         let windows: Vec<_> =
-            [count.saturating_sub(1), count].into_iter().filter_map(|it| recent.compute_window(it)).collect();
+            [count.saturating_sub(1), count].into_iter().filter_map(|count| recent.compute_window(count)).collect();
         self.match_windows(&windows)
     }
 }

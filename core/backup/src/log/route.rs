@@ -100,9 +100,9 @@ impl BaseReach<'_> {
             PastLimit::Time(time) if self.list_spans().any(|span| span.contains(time)) => {
                 self.segments.partition_point(|segment| segment.range.from < time)
             }
-            PastLimit::Revision(revision) if (base.revision.0..=self.revision.0).contains(&revision) => {
-                self.segments.partition_point(|it| revision > base.revision.0 && it.range.after_revision.0 < revision)
-            }
+            PastLimit::Revision(revision) if (base.revision.0..=self.revision.0).contains(&revision) => self
+                .segments
+                .partition_point(|segment| revision > base.revision.0 && segment.range.after_revision.0 < revision),
             PastLimit::End => {
                 let route = self.find_route(PastLimit::Revision(self.revision.0))?;
                 let dated = self.list_spans().next_back().map_or(base.time, |span| span.to);
@@ -110,13 +110,15 @@ impl BaseReach<'_> {
             }
             _ => return None,
         };
+
         let (segments, later) = self.segments.split_at_checked(count)?;
-        let (revision, time) = segments.last().map_or((base.revision, base.time), |last| last.range.end());
+        let (end_revision, end_time) = segments.last().map_or((base.revision, base.time), |last| last.range.end());
         let (revision, time) = match limit {
-            PastLimit::Time(time) => (revision.clamp(base.revision, self.revision), time),
-            PastLimit::Revision(revision) => (Revision(revision), time.min(self.chain.time).max(base.time)),
+            PastLimit::Time(time) => (end_revision.clamp(base.revision, self.revision), time),
+            PastLimit::Revision(revision) => (Revision(revision), end_time.min(self.chain.time).max(base.time)),
             PastLimit::End => return None,
         };
+
         Some(RecoveryRoute {
             history_id: self.log.manifest.history_id,
             cluster_id: self.log.manifest.cluster_id,
@@ -139,21 +141,31 @@ impl ChangeLog {
 
     /// Follows the segments from each base snapshot of a chain that exists, the oldest first.
     fn list_reaches<'l>(&'l self, chain: &'l LogChain) -> impl DoubleEndedIterator<Item = BaseReach<'l>> {
-        chain.bases.iter().filter(|base| self.has_base(base)).map(move |base| {
-            let line = self.list_segments(chain.id);
-            let line =
-                line.get(line.partition_point(|it| it.range.last_revision < base.revision)..).unwrap_or_default();
-            let mut revision = base.revision;
-            let mut until = base.time;
-            let mut count = 0;
-            while let Some(next) = line.get(count).filter(|next| next.range.after_revision <= revision) {
-                (revision, until, count) = (next.range.last_revision, next.range.to.max(base.time), count + 1);
+        chain.bases.iter().filter(|base| self.has_base(base)).map(move |base| self.follow_segments(chain, base))
+    }
+
+    fn follow_segments<'l>(&'l self, chain: &'l LogChain, base: &'l BaseSnapshot) -> BaseReach<'l> {
+        let all = self.list_segments(chain.id);
+        let first = all.partition_point(|segment| segment.range.last_revision < base.revision);
+        let line = all.get(first..).unwrap_or_default();
+
+        let mut revision = base.revision;
+        let mut until = base.time;
+        let mut count = 0;
+        for next in line {
+            if next.range.after_revision > revision {
+                break;
             }
-            if revision >= chain.revision {
-                (revision, until) = (chain.revision.max(base.revision), UtcTimestamp(i64::MAX));
-            }
-            BaseReach { log: self, chain, base, segments: line.get(..count).unwrap_or_default(), revision, until }
-        })
+            revision = next.range.last_revision;
+            until = next.range.to.max(base.time);
+            count += 1;
+        }
+
+        if revision >= chain.revision {
+            revision = chain.revision.max(base.revision);
+            until = UtcTimestamp(i64::MAX);
+        }
+        BaseReach { log: self, chain, base, segments: line.get(..count).unwrap_or_default(), revision, until }
     }
 
     fn list_all_reaches(&self) -> impl DoubleEndedIterator<Item = BaseReach<'_>> {
@@ -192,8 +204,14 @@ impl ChangeLog {
         let mut routes = Vec::new();
         for chain in &self.manifest.chains {
             let mut reached = None;
-            let whole = self.list_reaches(chain).filter(|it| reached.replace(it.revision) < Some(it.revision));
-            routes.extend(whole.filter_map(|reach| reach.find_route(PastLimit::End)));
+            for reach in self.list_reaches(chain) {
+                if reached < Some(reach.revision)
+                    && let Some(route) = reach.find_route(PastLimit::End)
+                {
+                    routes.push(route);
+                }
+                reached = Some(reach.revision);
+            }
         }
         routes
     }
@@ -202,12 +220,13 @@ impl ChangeLog {
     pub fn list_missing(&self) -> Vec<String> {
         let mut missing = Vec::new();
         for chain in &self.manifest.chains {
-            let lost = chain.bases.iter().filter(|base| !self.has_base(base));
-            missing.extend(lost.map(|base| {
-                format!("the base snapshot {} is missing or corrupt", self.location.join(&base.file).display())
-            }));
+            for base in chain.bases.iter().filter(|base| !self.has_base(base)) {
+                let path = self.location.join(&base.file);
+                missing.push(format!("the base snapshot {} is missing or corrupt", path.display()));
+            }
+
             let ends: BTreeSet<_> =
-                self.list_reaches(chain).map(|reach| reach.revision).filter(|it| *it < chain.revision).collect();
+                self.list_reaches(chain).map(|reach| reach.revision).filter(|end| *end < chain.revision).collect();
             missing.extend(ends.iter().map(|end| format!("the segment after revision {end} is missing or corrupt")));
         }
         missing.extend(self.list_unused());
@@ -218,15 +237,20 @@ impl ChangeLog {
     pub(crate) fn list_lacking_in(&self, copy: Option<&ChangeLog>) -> Vec<(Revision, Revision)> {
         let routes = copy.map(ChangeLog::list_whole_routes).unwrap_or_default();
         let restorable: BTreeSet<_> = routes.iter().map(|route| (route.base.revision, route.revision)).collect();
+
         let mut lacking = Vec::new();
         let find_range = |chain: &LogChain| Some((chain.bases.iter().map(|base| base.revision).min()?, chain.revision));
-        for (mut next, end) in self.manifest.chains.iter().filter_map(find_range).chain(self.lost_ends.iter().copied())
-        {
+        let ranges = self.manifest.chains.iter().filter_map(find_range).chain(self.lost_ends.iter().copied());
+        for (mut next, end) in ranges {
             for (first, last) in restorable.iter().filter(|(first, _)| *first <= end) {
-                lacking.extend((*first > next).then(|| (next, Revision(first.0 - 1))));
+                if *first > next {
+                    lacking.push((next, Revision(first.0 - 1)));
+                }
                 next = next.max(Revision(last.0.saturating_add(1)));
             }
-            lacking.extend((next <= end).then_some((next, end)));
+            if next <= end {
+                lacking.push((next, end));
+            }
         }
         lacking
     }
@@ -247,12 +271,15 @@ impl ChangeLog {
             .iter()
             .flat_map(|chain| chain.bases.iter().map(|base| base.revision).chain([chain.revision]))
             .max();
-        self.stored_revision.filter(|revision| Some(*revision) > known).map(|revision| {
-            format!(
-                "the change log has segments up to revision {revision} that its manifest does not name, so they are not used: manifest \
-                 entries are missing, a writer was killed, or an earlier version of etcdsh wrote them"
-            )
-        })
+        let revision = self.stored_revision?;
+        if Some(revision) <= known {
+            return None;
+        }
+
+        Some(format!(
+            "the change log has segments up to revision {revision} that its manifest does not name, so they are not used: manifest \
+             entries are missing, a writer was killed, or an earlier version of etcdsh wrote them"
+        ))
     }
 
     pub fn has_base_named(&self, name: &str) -> bool {
@@ -262,8 +289,11 @@ impl ChangeLog {
     /// Returns the times that can be restored.
     pub(crate) fn summarize(&self, now: UtcTimestamp) -> RecoveryWindow {
         let mut all: Vec<TimeSpan> = Vec::new();
-        self.list_all_reaches().for_each(|reach| all.extend(reach.list_spans()));
+        for reach in self.list_all_reaches() {
+            all.extend(reach.list_spans());
+        }
         all.sort();
+
         let mut spans: Vec<(UtcTimestamp, UtcTimestamp)> = Vec::new();
         for span in all {
             match spans.last_mut().filter(|(_, to)| span.from <= *to) {
@@ -271,6 +301,7 @@ impl ChangeLog {
                 None => spans.push((span.from, span.to)),
             }
         }
+
         let was_stopped = self.manifest.writer.as_ref().is_some_and(|writer| writer.is_stopped);
         RecoveryWindow { spans, was_stopped, listed: now }
     }

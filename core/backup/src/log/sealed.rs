@@ -90,15 +90,21 @@ impl SegmentMetadata {
     }
 
     pub(super) fn to_part(&self) -> SegmentPart {
-        let range = self.to_range();
-        let size = self.size;
-        let sha256 = self.sha256.clone();
-        SegmentPart { range, size, sha256, has_open_leases: !self.open_leases.is_empty(), pause: self.pause }
+        SegmentPart {
+            range: self.to_range(),
+            size: self.size,
+            sha256: self.sha256.clone(),
+            has_open_leases: !self.open_leases.is_empty(),
+            pause: self.pause,
+        }
     }
 
     pub(super) fn list_windows(&self) -> Vec<RecentWindow> {
-        let last = self.last_events.iter().map(|hash| RecentWindow { count: 1, hash: shorten_hash(hash).to_owned() });
-        self.recent.clone().unwrap_or_else(|| last.collect())
+        if let Some(recent) = &self.recent {
+            return recent.clone();
+        }
+        let Some(hash) = &self.last_events else { return Vec::new() };
+        vec![RecentWindow { count: 1, hash: shorten_hash(hash).to_owned() }]
     }
 }
 
@@ -127,7 +133,7 @@ impl SealedName {
         let (id, rest) = ChainId::split_name(stem)?;
         let fields: Vec<&str> = rest.split('-').collect();
         let (range, &[previous, hash, size]) = SegmentRange::parse(&fields)? else { return None };
-        let is_encrypted = parse_data_end(end).or((end == "json").then_some(false))?;
+        let is_encrypted = if end == "json" { false } else { parse_data_end(end)? };
         Some(SealedName {
             id,
             range,
@@ -154,6 +160,7 @@ impl SealedName {
     /// Parses the metadata file, and checks it against the name. A segment that an earlier version merged has a line for each part.
     pub(super) fn parse_metadata(&self, bytes: &[u8]) -> Result<Vec<SegmentMetadata>, String> {
         let text = decode_text(bytes).map_err(|error| error.to_string())?;
+
         let mut parts = Vec::new();
         let mut whole = None::<(SealedName, String)>;
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -171,6 +178,7 @@ impl SealedName {
             });
             parts.push(metadata);
         }
+
         if whole.is_none_or(|(name, _)| name != *self) {
             return Err("the metadata does not match the hash in the file name".to_owned());
         }

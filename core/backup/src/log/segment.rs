@@ -195,46 +195,60 @@ pub(super) struct SegmentListing {
 impl SegmentListing {
     /// Lists the segments that a manifest names. A merge writes its file before it deletes the parts, so this order misses none.
     pub(super) async fn add_log_dir(&mut self, log_dir: &Location, manifest: &LogManifest) -> Result<()> {
-        let directory = log_dir.join(SEGMENT_DIR);
+        self.add_single_files(&log_dir.join(SEGMENT_DIR), manifest).await?;
+        self.add_merged_files(&log_dir.join(MERGED_DIR)).await
+    }
+
+    async fn add_single_files(&mut self, directory: &Location, manifest: &LogManifest) -> Result<()> {
         let mut files = directory.list_after(Some(&format!("{:012}", manifest.merged_until + 1)), usize::MAX).await?;
         for name in manifest.unmerged.iter().filter(|name| !name.contains('/')) {
             files.extend(directory.find(name).await?);
         }
-        for (name, file) in files.into_iter().filter_map(|file| Some((SegmentName::parse(&file.name)?, file))) {
+
+        for file in files {
+            let Some(name) = SegmentName::parse(&file.name) else { continue };
             let chain = name.chain;
             let range = name.part.range;
-            let directory = directory.clone();
             self.ends.push((chain, range.last_revision, file.modified));
             if !manifest.has_segment(name.number, &name.session) && !manifest.unmerged.contains(&file.name) {
                 continue;
             }
+
             self.files.push(LogFile { chain, range, directory: directory.clone(), name: file.name.clone() });
             if file.size == name.part.size {
-                let number = Some(name.number);
-                let index = PartIndex::Single(name.part);
                 self.segments.push(LogSegment {
                     chain,
                     range,
                     is_encrypted: name.is_encrypted,
-                    number,
-                    directory,
+                    number: Some(name.number),
+                    directory: directory.clone(),
                     file,
-                    index,
+                    index: PartIndex::Single(name.part),
                 });
             }
         }
-        let directory = log_dir.join(MERGED_DIR);
+        Ok(())
+    }
+
+    async fn add_merged_files(&mut self, directory: &Location) -> Result<()> {
         let files = directory.list().await?.files;
         let names: BTreeSet<&str> = files.iter().map(|file| &*file.name).collect();
-        for (name, file) in files.iter().filter_map(|file| Some((MergedName::parse(&file.name)?, file))) {
+
+        for file in &files {
+            let Some(name) = MergedName::parse(&file.name) else { continue };
             let MergedName { chain, range, is_encrypted, .. } = name;
             self.files.push(LogFile { chain, range, directory: directory.clone(), name: file.name.clone() });
             self.ends.push((chain, range.last_revision, file.modified));
             if file.name == name.data_file() && file.size == name.size && names.contains(&*name.index_file()) {
-                let directory = directory.clone();
-                let file = file.clone();
-                let index = PartIndex::Merged(name);
-                self.segments.push(LogSegment { chain, range, is_encrypted, number: None, directory, file, index });
+                self.segments.push(LogSegment {
+                    chain,
+                    range,
+                    is_encrypted,
+                    number: None,
+                    directory: directory.clone(),
+                    file: file.clone(),
+                    index: PartIndex::Merged(name),
+                });
             }
         }
         Ok(())
@@ -243,11 +257,15 @@ impl SegmentListing {
 
 impl LogSegment {
     pub(super) fn from_sealed(name: &SealedName, directory: &Location, file: &StoredFile) -> Self {
-        let chain = name.id.chain;
-        let range = name.range;
-        let is_encrypted = name.is_encrypted;
-        let index = PartIndex::Sealed(name.clone());
-        LogSegment { chain, range, is_encrypted, number: None, directory: directory.clone(), file: file.clone(), index }
+        LogSegment {
+            chain: name.id.chain,
+            range: name.range,
+            is_encrypted: name.is_encrypted,
+            number: None,
+            directory: directory.clone(),
+            file: file.clone(),
+            index: PartIndex::Sealed(name.clone()),
+        }
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -283,12 +301,16 @@ impl LogSegment {
     /// Checks the bytes against their hashes. It needs no key.
     async fn check_data(&self, ctx: &CallContext<'_>) -> Result<()> {
         let (parts, fetched) = self.fetch(ctx).await?;
-        let check = move || {
+        let check = move || -> std::io::Result<bool> {
             let file = std::fs::File::open(fetched.data_path())?;
-            parts.iter().try_fold(true, |is_valid, part| {
-                Ok::<_, std::io::Error>(is_valid && hash_bytes(std::io::Read::take(&file, part.size))? == part.sha256)
-            })
+            for part in &parts {
+                if hash_bytes(std::io::Read::take(&file, part.size))? != part.sha256 {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
         };
+
         match tokio::task::spawn_blocking(check).await.map_err(Error::internal)? {
             Ok(true) => Ok(()),
             Ok(false) => Err(self.report_corrupt("the segment does not match its SHA-256")),
@@ -327,7 +349,8 @@ impl FetchedSegments {
     /// A file cannot be read, or its description is corrupt.
     pub async fn fetch(ctx: &CallContext<'_>, segments: &[LogSegment]) -> Result<Self> {
         let mut fetched = FetchedSegments::default();
-        fetched.add_segments(ctx, segments).await.map(|()| fetched)
+        fetched.add_segments(ctx, segments).await?;
+        Ok(fetched)
     }
 
     /// Leaves out the parts from before a base snapshot. They may be encrypted to earlier keys.
@@ -340,17 +363,22 @@ impl FetchedSegments {
         let fetches = stream::iter(segments).map(|segment| segment.fetch(ctx)).buffered(PARALLEL_FETCHES);
         let mut fetches = fetches.zip(stream::iter(segments));
         while let Some((fetched, segment)) = fetches.next().await {
-            let ((parts, file), mut end) = (fetched?, 0_u64);
+            let (parts, file) = fetched?;
+            let mut end = 0_u64;
             for part in parts {
                 let offset = end;
                 end = offset.saturating_add(part.size);
-                if self.base.is_some_and(|base| part.range.last_revision <= base.0 && part.range.to < base.1) {
+                if self
+                    .base
+                    .is_some_and(|(revision, time)| part.range.last_revision <= revision && part.range.to < time)
+                {
                     continue;
                 }
                 // Merged files can have parts in common.
                 if self.last_part.as_ref().is_some_and(|last| part.range.end() < last.range.end() || part == *last) {
                     continue;
                 }
+
                 self.pauses.extend(part.pause);
                 self.files.push(SegmentFile {
                     shown_path: segment.path(),
@@ -362,6 +390,7 @@ impl FetchedSegments {
                 });
                 self.last_part = Some(part);
             }
+
             if self.fetched.len() < MAX_HELD_FILES {
                 self.fetched.push(file);
             }

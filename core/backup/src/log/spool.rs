@@ -66,19 +66,15 @@ impl ChainPosition {
         recent: RecentEvents,
     ) -> Self {
         let id = ChainId { cluster_id, chain: u32::try_from(random_number() % 900_000_000).unwrap_or(0) + 100_000_000 };
-        let hash = NO_HASH.to_owned();
-        let open_leases = Vec::new();
-        let recipients = Vec::new();
-        let recent = Some(recent);
         ChainPosition {
             form: LOG_FORMAT,
             id,
-            hash,
+            hash: NO_HASH.to_owned(),
             time,
             revision,
-            open_leases,
-            recipients,
-            recent,
+            open_leases: Vec::new(),
+            recipients: Vec::new(),
+            recent: Some(recent),
             last_events: None,
             pause: None,
         }
@@ -119,7 +115,7 @@ pub(crate) fn list_spool_paths(dirs: &CallerDirs, location: &BackupLocation) -> 
 pub(crate) fn choose_spool_path(dirs: &CallerDirs, location: &BackupLocation, mut endpoints: Vec<String>) -> PathBuf {
     endpoints.sort();
     let [resolved, spelled] =
-        list_location_dirs(dirs, location).map(|it| it.join(compute_short_hash(endpoints.join(","))));
+        list_location_dirs(dirs, location).map(|directory| directory.join(compute_short_hash(endpoints.join(","))));
     if spelled.exists() { spelled } else { resolved }
 }
 
@@ -136,6 +132,7 @@ impl SegmentSpool {
             if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
                 return Ok(None);
             }
+
             let mut id = String::new();
             if lock.read_to_string(&mut id)? == 0 {
                 id = format!("{:016x}", random_number());
@@ -195,11 +192,12 @@ impl SegmentSpool {
     }
 
     pub(crate) fn read_position(&self) -> Result<Option<ChainPosition>> {
-        let unreadable = |problem: super::FormatProblem| SpoolError::Unreadable {
+        let Some(bytes) = self.read_file(POSITION_FILE)? else { return Ok(None) };
+        let position = parse_stored(&bytes).map_err(|problem| SpoolError::Unreadable {
             path: self.path.join(POSITION_FILE),
             problem: problem.to_string(),
-        };
-        Ok(self.read_file(POSITION_FILE)?.map(|bytes| parse_stored(&bytes).map_err(unreadable)).transpose()?)
+        })?;
+        Ok(Some(position))
     }
 
     pub(crate) fn write_position(&self, position: &ChainPosition) -> Result<()> {
@@ -217,7 +215,10 @@ impl SegmentSpool {
             self.remove_position()?;
         }
         self.remove_proof(chain)?;
-        self.list_sealed()?.iter().filter(|name| name.id.chain == chain).try_for_each(|name| self.remove_sealed(name))
+        for name in self.list_sealed()?.iter().filter(|name| name.id.chain == chain) {
+            self.remove_sealed(name)?;
+        }
+        Ok(())
     }
 
     /// Reads the proof of a chain. It is not flushed, so a power failure may have destroyed it.
@@ -244,9 +245,10 @@ impl SegmentSpool {
 
     /// Starts the segment after a position. The one before must be sealed.
     pub(crate) fn create_segment(&self, position: &ChainPosition) -> Result<ChangeWriter<BufWriter<File>>> {
-        let file = open_private(&self.open_segment_path(position), OpenOptions::new().truncate(true));
-        let file = file.and_then(|file| sync_dir(&self.path).map(|()| file));
-        Ok(ChangeWriter::new(BufWriter::with_capacity(1 << 16, file.map_err(|source| self.explain(source))?)))
+        let path = self.open_segment_path(position);
+        let file = open_private(&path, OpenOptions::new().truncate(true)).map_err(|source| self.explain(source))?;
+        sync_dir(&self.path).map_err(|source| self.explain(source))?;
+        Ok(ChangeWriter::new(BufWriter::with_capacity(1 << 16, file)))
     }
 
     /// Begins or takes over a chain. Its events up to the time `proven` are in a manifest, or in a future base snapshot.
@@ -260,10 +262,10 @@ impl SegmentSpool {
     /// Lists the sealed segments that were not sent, the oldest first.
     pub(super) fn list_sealed(&self) -> Result<Vec<SealedName>> {
         let names: BTreeSet<String> = self.list_names()?.into_iter().collect();
-        let is_sealed = |file: &String| {
+        let parse_complete = |file: &String| {
             SealedName::parse(file).filter(|name| name.data_file() == *file && names.contains(&name.metadata_file()))
         };
-        let mut sealed: Vec<SealedName> = names.iter().filter_map(is_sealed).collect();
+        let mut sealed: Vec<SealedName> = names.iter().filter_map(parse_complete).collect();
         sealed.sort_by_key(|name| (name.range.to, name.range.start()));
         Ok(sealed)
     }
@@ -279,7 +281,8 @@ impl SegmentSpool {
     }
 
     pub(super) fn remove_sealed(&self, name: &SealedName) -> Result<()> {
-        [name.metadata_file(), name.data_file()].iter().try_for_each(|file| self.remove_file(file))
+        self.remove_file(&name.metadata_file())?;
+        self.remove_file(&name.data_file())
     }
 
     /// Describes a chain as it was before its first segment that was not sent.
@@ -293,8 +296,11 @@ impl SegmentSpool {
             }),
             (None, Some(position)) => {
                 let is_encrypted = !position.recipients.is_empty();
-                let recent =
-                    position.recent.iter().flat_map(|it| it.list_windows(position.revision, is_encrypted)).collect();
+                let recent = position
+                    .recent
+                    .iter()
+                    .flat_map(|recent| recent.list_windows(position.revision, is_encrypted))
+                    .collect();
                 LogChain { recent, ..LogChain::new(position.to_point()) }
             }
             (None, None) => return Ok(None),
@@ -311,27 +317,33 @@ impl SegmentSpool {
     fn preview_unsent(&self, manifest: &mut LogManifest) -> Result<Option<Vec<SealedName>>> {
         let before = manifest.chains.clone();
         let proofs = self.list_proofs()?;
+
         let mut appended = Vec::new();
         for name in self.list_sealed()? {
-            if let Some(chain) = manifest.find_chain_mut(name.id.chain).filter(|chain| chain.is_open_to(&self.id))
-                && self.read_sealed(&name)?.is_some_and(|metadata| chain.append_segment(&metadata))
+            if let Some(chain) = manifest.find_chain_mut(name.id.chain)
+                && chain.is_open_to(&self.id)
+                && let Some(metadata) = self.read_sealed(&name)?
+                && chain.append_segment(&metadata)
             {
                 appended.push(name);
             }
         }
+
         for (id, proof) in proofs {
-            manifest
-                .find_chain_mut(id)
-                .filter(|chain| chain.is_open_to(&self.id))
-                .into_iter()
-                .for_each(|it| it.add_proof(&proof));
+            if let Some(chain) = manifest.find_chain_mut(id)
+                && chain.is_open_to(&self.id)
+            {
+                chain.add_proof(&proof);
+            }
         }
-        Ok((manifest.chains != before).then_some(appended))
+
+        Ok(if manifest.chains == before { None } else { Some(appended) })
     }
 
     /// Seals what an earlier connection or process has left, and returns the position after it.
     pub(crate) fn recover(&self) -> Result<Option<ChainPosition>> {
         let position = self.read_position()?.map(|position| self.recover_chain(position)).transpose()?;
+
         let sealed = self.list_sealed()?;
         for file in self.list_names()? {
             let is_half = |name: SealedName| !sealed.iter().any(|sealed| sealed.hash == name.hash);
@@ -344,23 +356,32 @@ impl SegmentSpool {
 
     fn recover_chain(&self, mut position: ChainPosition) -> Result<ChainPosition> {
         let head = self.read_file(LEGACY_HEAD_FILE)?.and_then(|bytes| parse_stored::<LegacyHead>(&bytes).ok());
-        let time = head.filter(|head| head.hash == position.hash).map_or(position.time, |head| head.time);
-        position = self.seal_segment(&position, time)?;
+        let last_probe = match head {
+            Some(head) if head.hash == position.hash => head.time,
+            _ => position.time,
+        };
+        position = self.seal_segment(&position, last_probe)?;
+
         let chain = position.id.chain;
         let revision = position.revision;
         let time = position.time;
         let mut proof = self.find_proof(chain).map(|proof| proof.cut_at(revision, time));
         if position.recent.is_none() {
-            let last = position.last_events.take();
-            last.into_iter()
-                .for_each(|hash| position.recent.get_or_insert_default().push(shorten_hash(&hash).to_owned()));
-            position.recent.get_or_insert_default();
+            // The spool is from an earlier version, and gets the current form.
+            let mut recent = RecentEvents::default();
+            if let Some(hash) = position.last_events.take() {
+                recent.push(shorten_hash(&hash).to_owned());
+            }
+            position.recent = Some(recent);
             self.write_position(&position)?;
             self.remove_file(LEGACY_HEAD_FILE)?;
             proof = Some(TimeProof::new(revision, time, time));
         }
-        if proof != self.find_proof(chain) {
-            proof.iter().try_for_each(|proof| self.write_proof(chain, proof))?;
+
+        if proof != self.find_proof(chain)
+            && let Some(proof) = &proof
+        {
+            self.write_proof(chain, proof)?;
         }
         Ok(position)
     }
@@ -373,12 +394,14 @@ impl SegmentSpool {
         if length == 0 && time <= before.time {
             return Ok(before.clone());
         }
+
         let mut after = scan_segment(&SegmentFile { length: Some(length), ..SegmentFile::new(&open) }, before)?;
         after.time = after.time.max(time);
         let recipients = Recipients::parse(&before.recipients)?;
         let part = self.path.join(PART_FILE);
         let packed = pack_segment(file.take(length), after.time, &recipients, &part);
         let (size, sha256) = packed.map_err(|source| self.explain(source))?;
+
         let metadata = SegmentMetadata {
             form: LOG_FORMAT,
             id: before.id,
@@ -392,12 +415,13 @@ impl SegmentSpool {
             previous: before.hash.clone(),
             open_leases: after.open_leases.clone(),
             recent: after.recent.as_ref().map(|recent| recent.list_windows(after.revision, !recipients.is_empty())),
-            last_events: after.last_events.clone().filter(|_| recipients.is_empty()),
+            last_events: if recipients.is_empty() { after.last_events.clone() } else { None },
             pause: before.pause,
         };
         let line = to_json_line(&metadata)?;
         after.hash = hash_line(&line);
         let name = SealedName::new(&metadata, &after.hash);
+
         std::fs::rename(&part, self.path.join(name.data_file())).map_err(|source| self.explain(source))?;
         self.write_file(&name.metadata_file(), &line, true)?;
         self.write_position(&after)?;
@@ -412,11 +436,13 @@ fn scan_segment(file: &SegmentFile, before: &ChainPosition) -> Result<ChainPosit
     let mut leases = BTreeMap::from_iter(before.open_leases.clone());
     let mut events = EventDigest::new();
     let mut reader = file.open()?;
+
     while let Some(record) = reader.next_record()? {
         after.time = after.time.max(record.time);
         if let Some(answer) = record.lease {
             leases.remove(&LeaseId(answer.id.cast_unsigned()));
         }
+
         let Some(revision) = record.revision.map(Revision) else { continue };
         for event in record.events() {
             events.add_event(event);
@@ -434,6 +460,7 @@ fn scan_segment(file: &SegmentFile, before: &ChainPosition) -> Result<ChainPosit
             after.revision = revision;
         }
     }
+
     after.open_leases = leases.into_iter().collect();
     Ok(after)
 }
@@ -451,6 +478,7 @@ fn pack_segment(
         ChangeWriter::new(&mut gzip).write_mark(time)?;
         gzip.finish().map(drop)
     };
+
     let mut file = open_private(path, OpenOptions::new().truncate(true))?;
     if recipients.is_empty() {
         compress(&mut file)?;
@@ -459,6 +487,7 @@ fn pack_segment(
         compress(&mut encrypted)?;
         encrypted.finish()?;
     }
+
     file.sync_all()?;
     Ok((file.metadata()?.len(), hash_bytes(File::open(path)?)?))
 }
@@ -470,29 +499,35 @@ impl ChangeLog {
     /// The spool cannot be read.
     pub(crate) async fn add_unsent(&mut self, ctx: &CallContext<'_>, path: &Path, which: UnsentEvents) -> Result<()> {
         let spool = match SegmentSpool::acquire(path)? {
-            Some(spool) => spool.recover().map(|_| spool)?,
+            Some(spool) => {
+                spool.recover()?;
+                spool
+            }
             None => {
                 let id = std::fs::read_to_string(path.join(LOCK_FILE)).unwrap_or_default();
                 SegmentSpool { path: path.to_owned(), id, lock: None }
             }
         };
+
         let mut manifest = self.manifest.clone();
         let Some(appended) = spool.preview_unsent(&mut manifest)? else { return Ok(()) };
         let is_overdue = |name: &SealedName| UtcTimestamp::now().0 - name.range.to.0 > 10 * SECOND;
         if which == UnsentEvents::Overdue && spool.lock.is_none() && !appended.first().is_some_and(is_overdue) {
             return Ok(());
         }
+
         let directory = ctx.open_location(path)?;
         let files: BTreeMap<_, _> =
             directory.list().await?.files.into_iter().map(|file| (file.name.clone(), file)).collect();
         let find = |name: &SealedName| Some(LogSegment::from_sealed(name, &directory, files.get(&name.data_file())?));
+        let Some(segments) = appended.iter().map(find).collect::<Option<Vec<_>>>() else { return Ok(()) };
+
         // A running writer may have sent some since the manifest was read. Then the manifest is nearly current.
         let is_continued = |name: &SealedName| {
             let is_end = |chain: &LogChain| chain.revision == name.range.after_revision;
             self.manifest.find_chain(name.id.chain).is_some_and(is_end)
         };
-        let segments = appended.iter().map(find).collect::<Option<Vec<_>>>();
-        if let Some(segments) = segments.filter(|_| spool.lock.is_some() || appended.first().is_none_or(is_continued)) {
+        if spool.lock.is_some() || appended.first().is_none_or(is_continued) {
             self.manifest = manifest;
             self.add_segments(segments);
         }

@@ -78,6 +78,7 @@ impl LogWriter {
         let next = entry.manifest.clone();
         let state = Mutex::new(WriterState { entry, written: None, heartbeat: repository.now() });
         let writer = LogWriter { repository: repository.clone(), history_id, claim, state };
+
         {
             let mut state = writer.state.lock().await;
             writer.write_entry(&mut state, next, false).await?;
@@ -107,6 +108,7 @@ impl LogWriter {
         if is_own_number && self.is_exclusive().await? {
             return Ok(());
         }
+
         let Some(newest) = manifest::read_newest(&self.repository, self.history_id).await?.entry else {
             // A later entry that cannot be read may be from a newer version.
             let is_followed = entries.first().is_some_and(|(number, _)| *number > state.entry.number);
@@ -115,6 +117,7 @@ impl LogWriter {
         if newest.manifest.writer.as_ref().is_none_or(|writer| writer.session != self.claim.session) {
             return Err(self.report_replaced());
         }
+
         // If the newest entries were deleted or are corrupt, the next one has their state again.
         if newest.number > state.entry.number {
             state.entry = newest;
@@ -138,6 +141,7 @@ impl LogWriter {
         let text = to_json_line(&manifest)?;
         let mut number = state.entry.number + 1;
         let now = self.repository.now();
+
         state.written = None;
         while !directory.create(&format_entry_name(number), text.clone()).await? {
             // A request that had timed out may have arrived after all.
@@ -150,6 +154,7 @@ impl LogWriter {
             }
             number += number - known;
         }
+
         state.entry = ManifestEntry { number, modified: now, manifest };
         state.written = Some(now);
         Ok(())
@@ -211,15 +216,20 @@ impl LogWriter {
         let start = spool.find_chain_start(id)?;
         self.commit(|manifest| {
             manifest.origin = origin.clone();
-            let is_new = manifest.find_chain(id.chain).is_none();
-            manifest.chains.extend(start.filter(|_| is_new));
-            if let Some(chain) =
-                manifest.find_chain_mut(id.chain).filter(|it| it.is_open_to(&spool.id) && !it.bases.contains(base))
+            if manifest.find_chain(id.chain).is_none()
+                && let Some(start) = start
+            {
+                manifest.chains.push(start);
+            }
+            if let Some(chain) = manifest.find_chain_mut(id.chain)
+                && chain.is_open_to(&spool.id)
+                && !chain.bases.contains(base)
             {
                 chain.bases.push(base.clone());
             }
         })
         .await?;
+
         self.send_spool(spool, recipients, SendMode::Always).await?;
         self.mark_base(id, base).await
     }
@@ -240,6 +250,18 @@ impl LogWriter {
         Ok(())
     }
 
+    /// Returns true if an entry is written even without new segments.
+    fn is_entry_due(&self, state: &WriterState, mode: SendMode) -> bool {
+        match mode {
+            SendMode::Segments => false,
+            SendMode::Heartbeat => {
+                let age = (self.repository.now().0 - state.heartbeat.0).abs();
+                state.written.is_none() || age >= self.repository.location.heartbeat_interval()
+            }
+            SendMode::Always | SendMode::Stop => true,
+        }
+    }
+
     /// Writes at most one entry. Returns true if more segments wait.
     async fn send_some(&self, spool: &SegmentSpool, recipients: &Recipients, mode: SendMode) -> Result<bool> {
         // The recorder goes on meanwhile. In this order, no proof lacks its segments, and a chain that is not current has ended.
@@ -248,28 +270,27 @@ impl LogWriter {
         let sealed = spool.list_sealed()?;
         let current: Vec<u32> =
             before.into_iter().chain(spool.read_position()?).map(|position| position.id.chain).collect();
+
         let is_due = {
             let state = self.state.lock().await;
             let is_waiting = |name: &SealedName| {
                 current.contains(&name.id.chain) && state.entry.manifest.find_chain(name.id.chain).is_none()
             };
-            let age = state.written.map_or(i64::MAX, |_| (self.repository.now().0 - state.heartbeat.0).abs());
-            let is_due = match mode {
-                SendMode::Segments => false,
-                SendMode::Heartbeat => age >= self.repository.location.heartbeat_interval(),
-                SendMode::Always | SendMode::Stop => true,
-            };
+            let is_due = self.is_entry_due(&state, mode);
             if !is_due && sealed.iter().all(is_waiting) {
                 return Ok(false);
             }
             is_due
         };
+
         let mut state = self.lock_current().await?;
         let mut next = state.entry.manifest.clone();
-        let mut done = Vec::new();
-        let mut has_more = false;
         // No process without keys may continue these segments, even if no encrypted base snapshot follows.
         next.is_encrypted |= !recipients.is_empty();
+
+        // The segments that leave the spool, each with the name under which its bytes were sent.
+        let mut done = Vec::new();
+        let mut has_more = false;
         let start = self.repository.now();
         for name in &sealed {
             let is_slow = self.repository.now().0 - start.0 > 3 * SECOND;
@@ -277,37 +298,50 @@ impl LogWriter {
                 has_more = true;
                 break;
             }
+
             let Some(chain) = next.find_chain_mut(name.id.chain) else {
                 // A chain that has ended without a base snapshot restores nothing.
-                done.extend((!current.contains(&name.id.chain)).then_some((name, None)));
+                if !current.contains(&name.id.chain) {
+                    done.push((name, None));
+                }
                 continue;
             };
-            let metadata =
-                spool.read_sealed(name)?.filter(|it| chain.is_open_to(&spool.id) && chain.append_segment(it));
-            let Some(metadata) = metadata else {
+            if let Some(metadata) = spool.read_sealed(name)?
+                && chain.is_open_to(&spool.id)
+                && chain.append_segment(&metadata)
+            {
+                chain.recorder = Some(spool.id.clone());
+                let number = next.add_segment(&self.claim.session);
+                done.push((name, self.send_segment(spool, (name, &metadata), number, recipients).await?));
+            } else {
                 done.push((name, None));
-                continue;
-            };
-            chain.recorder = Some(spool.id.clone());
-            let number = next.add_segment(&self.claim.session);
-            done.push((name, self.send_segment(spool, (name, &metadata), number, recipients).await?));
+            }
         }
+
         for (id, proof) in &proofs {
-            next.find_chain_mut(*id)
-                .filter(|chain| chain.is_open_to(&spool.id))
-                .into_iter()
-                .for_each(|chain| chain.add_proof(proof));
+            if let Some(chain) = next.find_chain_mut(*id)
+                && chain.is_open_to(&spool.id)
+            {
+                chain.add_proof(proof);
+            }
         }
+
         if is_due || next.last_segment != state.entry.manifest.last_segment {
             self.write_entry(&mut state, next, mode == SendMode::Stop && !has_more).await?;
             state.heartbeat = state.entry.modified;
-            let ended = proofs.iter().filter(|(id, _)| !has_more && !current.contains(id));
-            ended.into_iter().try_for_each(|(id, _)| spool.remove_proof(*id))?;
+            if !has_more {
+                for (ended, _) in proofs.iter().filter(|(id, _)| !current.contains(id)) {
+                    spool.remove_proof(*ended)?;
+                }
+            }
         }
+
         for (name, sent) in done {
-            sent.filter(|_| self.repository.location.is_bucket())
-                .into_iter()
-                .for_each(|sent| keep_copy(spool, name, &sent));
+            if let Some(sent) = sent
+                && self.repository.location.is_bucket()
+            {
+                keep_copy(spool, name, &sent);
+            }
             spool.remove_sealed(name)?;
         }
         Ok(has_more)
@@ -324,23 +358,23 @@ impl LogWriter {
         let path = spool.path().join(sealed.data_file());
         let mut part = metadata.to_part();
         let mut file = File::open(&path).map_err(|source| spool.explain(source))?;
+
         let must_encrypt = !sealed.is_encrypted && !recipients.is_empty();
         if must_encrypt {
             let encrypted =
                 crate::target::create_unnamed_file_in(spool.path()).map_err(|source| spool.explain(source))?;
+            let appended = append_part(&encrypted, &part, &file, recipients).map_err(|source| spool.explain(source))?;
             // A corrupt segment is left out, so that a new base snapshot follows.
-            let Some(new) =
-                append_part(&encrypted, &part, &file, recipients).map_err(|source| spool.explain(source))?
-            else {
-                return Ok(None);
-            };
-            (file, part) = (encrypted, new);
+            let Some(encrypted_part) = appended else { return Ok(None) };
+            file = encrypted;
+            part = encrypted_part;
         }
+
         let session = self.claim.session.clone();
         let is_encrypted = sealed.is_encrypted || must_encrypt;
         let name = SegmentName { number, session, chain: sealed.id.chain, part, is_encrypted }.to_string();
         send_file(&self.log_dir().join(SEGMENT_DIR), &name, &file, &path).await?;
-        Ok((!must_encrypt).then_some(name))
+        Ok(if must_encrypt { None } else { Some(name) })
     }
 }
 

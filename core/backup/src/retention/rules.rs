@@ -52,18 +52,25 @@ impl RetentionRules {
         if !self.is_set() {
             return Vec::new();
         }
+
         let past = || backups.iter().enumerate().filter(|(_, backup)| backup.metadata.timestamp() <= now);
         let verified = past().filter(|(_, backup)| backup.metadata.verified);
         let mut kept = self.select_kept(&verified);
         kept.extend(self.select_kept(&verified.filter(|(_, backup)| !backup.metadata.lacks_revisions)));
+
         // Corrupt backups do not count. The newest one is kept for analysis, while it is among the latest.
-        kept.extend(past().take(self.last.max(1)).find(|(_, backup)| !backup.metadata.verified).map(|(at, _)| at));
+        if let Some((at, _)) = past().take(self.last.max(1)).find(|(_, backup)| !backup.metadata.verified) {
+            kept.insert(at);
+        }
+
         past().filter(|(at, _)| !kept.contains(at)).map(|(_, backup)| backup).collect()
     }
 
     /// Returns the positions of the backups that the rules keep.
     fn select_kept<'b>(&self, backups: &(impl Iterator<Item = (usize, &'b BackupFile)> + Clone)) -> BTreeSet<usize> {
         let mut kept: BTreeSet<usize> = backups.clone().take(self.last).map(|(at, _)| at).collect();
+
+        // Each of the last periods keeps its newest backup, and the one with its highest revision.
         let mut keep_periods = |count: usize, period: &dyn Fn(&BackupMetadata) -> (i32, u32)| {
             let mut highest = BTreeMap::new();
             for (at, BackupFile { metadata, .. }) in backups.clone() {
@@ -77,6 +84,8 @@ impl RetentionRules {
             }
             kept.extend(highest.into_values().map(|(_, Reverse(at))| at));
         };
+
+        // All time is one period too.
         keep_periods(1, &|_| (0, 0));
         keep_periods(self.hourly, &|metadata| (metadata.time.num_days_from_ce(), metadata.time.hour()));
         keep_periods(self.daily, &|metadata| (metadata.time.num_days_from_ce(), 0));

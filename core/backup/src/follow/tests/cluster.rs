@@ -1,12 +1,11 @@
 //! Simulated clusters, and the record of what each had at every time.
 
-use std::sync::{Mutex, MutexGuard};
-
 use async_trait::async_trait;
 use etcdsh_storage::fixtures::{ModelChange, ModelStore, row_value, with_hash};
 use etcdsh_storage::format::changes::ChangeEvent;
 use etcdsh_storage::format::mvcc::{MvccRevision, StoredKeyValue};
 use etcdsh_storage::format::view::StoredKey;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::steps::Dice;
 use crate::identity::{ClusterOrigin, LiveHistory};
@@ -169,7 +168,7 @@ impl SharedSite {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ClusterSite> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     pub(super) fn connect(&self) -> SiteClient {

@@ -1,12 +1,12 @@
 //! A simulated host: its state directory, its clock, and its requests to a location, which can be refused or held up.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_client::location::RequestHook;
 use etcdsh_observe::call::context::CancelToken;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::watch::Sender;
 
 use super::cluster::SharedSite;
@@ -39,11 +39,11 @@ impl ModelJournal {
     }
 
     pub(super) fn add_line(&self, line: impl std::fmt::Display) {
-        self.lines.lock().unwrap().push(format!("{:>9} {line}", format_time(self.now())));
+        self.lines.lock().push(format!("{:>9} {line}", format_time(self.now())));
     }
 
     pub(super) fn to_text(&self) -> String {
-        self.lines.lock().unwrap().join("\n")
+        self.lines.lock().join("\n")
     }
 }
 
@@ -86,12 +86,12 @@ pub(super) struct RequestGate {
 
 impl RequestGate {
     pub(super) fn set_fault(&self, fault: Option<RequestFault>) {
-        *self.fault.lock().unwrap() = fault;
+        *self.fault.lock() = fault;
     }
 
     /// Counts a request, and returns the fault that strikes it.
     fn take_fault(&self, request: &str) -> Option<FaultKind> {
-        let mut planned = self.fault.lock().unwrap();
+        let mut planned = self.fault.lock();
         let fault = planned.filter(|fault| fault.counts_reads || matches!(request, "write" | "delete"))?;
         *planned = match fault {
             RequestFault { skipped: 1.., .. } => Some(RequestFault { skipped: fault.skipped - 1, ..fault }),
