@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use itertools::Itertools;
 use serde_json::Value as Json;
 use tokio::io::AsyncWriteExt;
 
@@ -45,10 +46,11 @@ impl Kubectl {
     pub fn set_caller(&mut self, dirs: &CallerDirs, limits: TimeLimits) {
         self.limits = limits;
         self.programs.clone_from(&dirs.programs);
+
         let files = self.kubeconfig.take().or_else(|| dirs.variables.read("KUBECONFIG"));
         self.kubeconfig = files.map(|files| {
             let paths = files.split(':').filter(|file| !file.is_empty()).map(|file| dirs.absolute_path(file));
-            paths.map(|path| path.to_string_lossy().into_owned()).collect::<Vec<_>>().join(":")
+            paths.map(|path| path.to_string_lossy().into_owned()).join(":")
         });
     }
 
@@ -64,11 +66,18 @@ impl Kubectl {
     pub fn build_command(&self, launcher: &[&str], arguments: &[&str]) -> Result<Command, KubectlError> {
         let mut candidates = self.programs.iter().map(|directory| directory.join("kubectl"));
         let kubectl = candidates.find(|path| path.is_file()).ok_or(KubectlError::Missing)?;
+
         let mut words = launcher.iter().map(PathBuf::from).chain([kubectl]);
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).arg(format!("--context={}", self.context)).arg(format!("--namespace={}", self.namespace));
-        command.args(arguments).envs(self.kubeconfig.iter().map(|files| ("KUBECONFIG", files)));
-        command.envs(std::env::join_paths(&self.programs).map(|path| ("PATH", path)));
+        command.args(arguments);
+        if let Some(files) = &self.kubeconfig {
+            command.env("KUBECONFIG", files);
+        }
+        if let Ok(path) = std::env::join_paths(&self.programs) {
+            command.env("PATH", path);
+        }
+
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         Ok(command)
@@ -90,6 +99,7 @@ impl Kubectl {
             }
             child.wait_with_output().await
         };
+
         let limit = self.limits.at_least(REQUEST_TIMEOUT);
         let problem = match tokio::time::timeout(limit, run).await {
             Ok(Ok(done)) if done.status.success() => return Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
@@ -111,6 +121,7 @@ impl Kubectl {
         if text.trim().is_empty() {
             return Ok(Vec::new());
         }
+
         let mut found: Json = serde_json::from_str(&text).map_err(|_| self.explain("get", "its output is not JSON"))?;
         Ok(match found.get_mut("items").map(Json::take) {
             Some(Json::Array(items)) => items,
@@ -123,8 +134,8 @@ impl Kubectl {
         let is_log = |line: &&str| line.starts_with(['E', 'W', 'I']) && line.contains(".go:");
         let lines: Vec<_> = output.lines().filter(|line| !is_log(line)).collect();
         let text = if lines.is_empty() { output.to_owned() } else { lines.join(" ") };
-        let text: String = text.trim().trim_start_matches("error: ").chars().take(MAX_MESSAGE).collect();
-        let output = escape_text(&text.replace('`', "'"));
+        let shortened: String = text.trim().trim_start_matches("error: ").chars().take(MAX_MESSAGE).collect();
+        let output = escape_text(&shortened.replace('`', "'"));
         KubectlError::Failed { verb: verb.to_owned(), output, test: self.suggest("get pods") }
     }
 }

@@ -77,6 +77,7 @@ impl Location {
         let Some((scheme, bucket, prefix)) = split_bucket_url(address) else {
             return Ok(Location { address: address.to_owned(), bucket: None, hook: None });
         };
+
         let invalid = |problem| Err(LocationError::InvalidAddress { problem }.into());
         if scheme != "s3" {
             return invalid("has an unsupported scheme; only S3-compatible object storage is supported");
@@ -89,6 +90,7 @@ impl Location {
                 "has a prefix with more than 900 bytes, a control character, or a segment that is empty, . or ..",
             );
         }
+
         let settings = find_object_storage_settings(address, profile, dirs)?;
         let access = aws_settings::resolve_access(&settings, bucket, dirs);
         dirs.variables.check_reads()?;
@@ -135,7 +137,10 @@ impl Location {
     /// Returns the location above this one, unless it is a whole bucket.
     pub fn parent(&self) -> Option<Location> {
         let is_top = split_bucket_url(&self.address).is_some_and(|(_, _, key)| key.is_empty());
-        Some(self.with_address(self.address.parent().filter(|_| !is_top)?.to_owned()))
+        if is_top {
+            return None;
+        }
+        Some(self.with_address(self.address.parent()?.to_owned()))
     }
 
     /// Lists the location. One that does not exist is empty, but a missing bucket is an error.
@@ -155,6 +160,7 @@ impl Location {
         if let Some(bucket) = &self.bucket {
             return bucket.list(&self.address, after, limit).await;
         }
+
         let after = after.map(str::to_owned);
         on_disk("read", self.address.clone(), move |path| list_directory(path, after.as_deref(), limit)).await
     }
@@ -197,6 +203,7 @@ impl Location {
     pub async fn read(&self, name: &str, max_size: u64) -> Result<Option<Vec<u8>>> {
         let path = self.address.join(name);
         self.run_hook("read", &path).await?;
+
         let bytes = match &self.bucket {
             Some(bucket) => bucket.read(&path, max_size).await?,
             None => on_disk("read", path.clone(), move |path| read_start(path, max_size.saturating_add(1))).await?,
@@ -211,6 +218,7 @@ impl Location {
     pub async fn download(&self, name: &str, output: &mut File, progress: &(dyn Fn(u64) + Sync)) -> Result<()> {
         let path = self.address.join(name);
         self.run_hook("read", &path).await?;
+
         let copy =
             output.try_clone().map_err(|source| LocationError::Io { action: "copy", path: path.clone(), source })?;
         let Some(bucket) = &self.bucket else {
@@ -235,19 +243,25 @@ impl Location {
         let bytes = bytes.into();
         let path = self.address.join(name);
         self.run_hook("write", &path).await?;
+
         let is_written = match &self.bucket {
             Some(bucket) => bucket.create(&path, bytes.clone()).await?,
             None => match self.write_file(name, bytes.clone(), false).await {
                 Err(error) if error.code() == codes::FILE_EXISTS => false,
-                written => written.map(|()| true)?,
+                Err(error) => return Err(error),
+                Ok(()) => true,
             },
         };
+        if is_written {
+            return Ok(true);
+        }
+
         // A repeated request finds the file that its first copy wrote.
-        Ok(is_written
-            || match self.read(name, bytes.len() as u64).await {
-                Err(error) if [codes::TOO_LARGE, codes::OBJECT_ARCHIVED].contains(&error.code()) => false,
-                found => found? == Some(bytes),
-            })
+        match self.read(name, bytes.len() as u64).await {
+            Ok(found) => Ok(found == Some(bytes)),
+            Err(error) if [codes::TOO_LARGE, codes::OBJECT_ARCHIVED].contains(&error.code()) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Writes a small file in one step, over an existing one.
@@ -303,9 +317,12 @@ impl Location {
         if self.is_locked(last).await? {
             return Err(LocationError::Locked { path: self.address.join(last) }.into());
         }
+
         for batch in names.chunks(MAX_DELETED_KEYS) {
             let mut paths: Vec<_> = batch.iter().map(|name| self.address.join(name)).collect();
-            if let (Some(bucket), [first, _, ..]) = (&self.bucket, paths.as_slice()) {
+            if let Some(bucket) = &self.bucket
+                && let [first, _, ..] = paths.as_slice()
+            {
                 self.run_hook("delete", first).await?;
                 paths = bucket.delete_in_bulk(paths).await?;
             }
@@ -328,9 +345,10 @@ impl Location {
             self.run_hook("list", &self.address).await?;
             return bucket.clear_stale_uploads(&self.address, is_ours).await;
         }
+
         let mut cleared = Vec::new();
         for part in self.list().await?.files {
-            let Some((name, suffix)) = part.name.strip_suffix(".part").and_then(|it| it.rsplit_once('.')) else {
+            let Some((name, suffix)) = part.name.strip_suffix(".part").and_then(|stem| stem.rsplit_once('.')) else {
                 continue;
             };
             if is_random_suffix(suffix) && is_ours(name) && is_abandoned(&self.address.join(&part.name)) {
@@ -382,6 +400,7 @@ impl Upload {
             self.abort().await;
             return Err(error);
         }
+
         match self.target {
             UploadTarget::Bucket(upload) => upload.finish().await,
             UploadTarget::Directory { file, size, _guard } => {

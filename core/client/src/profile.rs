@@ -255,8 +255,9 @@ impl Profile {
 
     /// Returns false for an address that has its meaning only inside Kubernetes. Here it may belong to something else.
     pub fn connects_directly(&self, endpoint: &Endpoint) -> bool {
-        let is_given = || self.endpoints.iter().chain(self.metrics.values()).any(|given| given == endpoint);
-        self.find_statefulset().is_none_or(|set| set.find_pod(endpoint).is_none() && is_given())
+        let Some(set) = self.find_statefulset() else { return true };
+        let is_given = self.endpoints.iter().chain(self.metrics.values()).any(|given| given == endpoint);
+        is_given && set.find_pod(endpoint).is_none()
     }
 
     /// Returns true if there is a way to an endpoint.
@@ -266,8 +267,13 @@ impl Profile {
 
     /// Returns the name of the cluster in reports: the profile's name, or else its domain or first endpoint.
     pub fn display_name(&self) -> String {
-        let domain = self.discovery.as_ref().map(|discovery| discovery.domain.clone());
-        self.name.clone().or(domain).or_else(|| Some(self.endpoints.first()?.to_address())).unwrap_or_default()
+        if let Some(name) = &self.name {
+            return name.clone();
+        }
+        if let Some(discovery) = &self.discovery {
+            return discovery.domain.clone();
+        }
+        self.endpoints.first().map(Endpoint::to_address).unwrap_or_default()
     }
 
     /// Returns the value of a setting that the call has as a flag.
@@ -301,13 +307,12 @@ impl Profile {
     /// modification time of each TLS file, so that a renewed certificate is loaded. Sources of settings do not matter.
     pub fn cache_key(&self) -> String {
         let settings = Profile { settings: Vec::new(), shell_profiles: Vec::new(), ..self.clone() };
-        let changed = |path: &Option<PathBuf>| {
-            path.as_deref().and_then(|path| std::fs::metadata(path).ok()).and_then(|meta| meta.modified().ok())
-        };
-        let files = [&self.tls.cacert, &self.tls.cert, &self.tls.key].map(changed);
+        let read_modified = |path: &Option<PathBuf>| path.as_ref()?.metadata().ok()?.modified().ok();
+        let files = [&self.tls.cacert, &self.tls.cert, &self.tls.key].map(read_modified);
+
         let secrets = self.user.iter().map(|user| &user.password).chain(&self.token).chain(self.tls.in_memory.values());
         let secrets: Vec<_> = secrets
-            .map(|it| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, it.expose_secret().as_bytes()))
+            .map(|secret| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, secret.expose_secret().as_bytes()))
             .collect();
         format!("{settings:?} {files:?} {secrets:?}")
     }

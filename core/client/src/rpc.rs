@@ -30,12 +30,14 @@ mod writer;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
+use itertools::Itertools;
+use parking_lot::Mutex;
 use tokio::time::timeout_at;
 
 use crate::codes;
@@ -134,6 +136,7 @@ impl Cluster {
         for endpoint in &profile.endpoints {
             check_endpoint(endpoint, &profile)?;
         }
+
         let timeout = profile.limits.for_request();
         let context = ClusterContext {
             dialer: Arc::new(EndpointDialer::new(&profile, tls)),
@@ -166,7 +169,9 @@ impl Cluster {
 
     /// Makes further calls use new connections. Open calls continue, and tokens are kept.
     pub fn close_connections(&self) {
-        self.list_nodes().iter().for_each(|node| node.link.close_connection());
+        for node in self.list_nodes() {
+            node.link.close_connection();
+        }
     }
 
     /// Returns the members, or else the endpoints, whose response a call has awaited for this long.
@@ -176,7 +181,7 @@ impl Cluster {
     }
 
     fn list_nodes(&self) -> Vec<Arc<Node>> {
-        self.context.nodes.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.context.nodes.lock().values().cloned().collect()
     }
 
     /// Returns the connection settings.
@@ -224,7 +229,7 @@ impl Cluster {
 
     /// Returns the members in the latest member list; empty before the first one.
     pub fn known_members(&self) -> Vec<Member> {
-        self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.context.members.lock().clone()
     }
 
     /// Requests the member list, from the endpoints in the profile first and then from other known members.
@@ -241,12 +246,12 @@ impl Cluster {
     /// Caches all further member lists in a state directory.
     pub fn remember_in(&self, state: &Path) {
         let path = build_path(state, self.profile());
-        *self.context.cache.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
+        *self.context.cache.lock() = Some(path);
     }
 
     /// Returns the last member list that any process has read through the endpoints in the profile.
     pub fn remembered_members(&self) -> Option<ClusterMembership> {
-        read_cache(self.context.cache.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?)
+        read_cache(self.context.cache.lock().as_ref()?)
     }
 
     /// Lists all members that a cluster has been seen with through the endpoints in the profile, with or without its `cluster_id`.
@@ -257,8 +262,8 @@ impl Cluster {
     }
 
     fn accept_members(&self, list: &ClusterMembership) {
-        self.context.members.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&list.members);
-        if let Some(path) = &*self.context.cache.lock().unwrap_or_else(PoisonError::into_inner) {
+        self.context.members.lock().clone_from(&list.members);
+        if let Some(path) = &*self.context.cache.lock() {
             update_cache(path, self.profile(), list);
         }
     }
@@ -278,6 +283,7 @@ impl Cluster {
         let ask = |node: Arc<Node>| async move { node.list_unchecked_members(deadline).await };
         let list = self.try_endpoints(self.seed_endpoints(), deadline, &ask).await;
         let list = list.map_err(AllEndpointsFailed::combine_errors)?;
+
         // Several endpoints may lead to several clusters. The call itself selects one.
         if let [only] = self.seed_endpoints() {
             self.context.identity.check_cluster_id(only, list.cluster_id)?;
@@ -296,6 +302,7 @@ impl Cluster {
             Ok((node.endpoint().clone(), list))
         };
         let (endpoint, list) = self.try_endpoints(&self.list_further_endpoints(members), deadline, &ask).await.ok()?;
+
         self.context.identity.check_cluster_id(&endpoint, cluster_id).ok()?;
         self.accept_members(&list);
         Some(endpoint)
@@ -316,6 +323,7 @@ impl Cluster {
         if is_known {
             return self.read_first(&endpoints, deadline, &ask).await;
         }
+
         // The first endpoint may belong to a member that runs as its own cluster. Its response must be discarded.
         let (is_other, answer) =
             join(self.select_cluster_quickly(deadline), self.read_first(&endpoints, deadline, &ask)).await;
@@ -341,6 +349,7 @@ impl Cluster {
             Ok(found) => return Ok(found),
             Err(failed) => failed,
         };
+
         // The cluster behind these endpoints may have been replaced.
         if failed.iter().any(|error| error.code() == codes::CLUSTER_MISMATCH)
             && self.select_cluster(endpoints, deadline).await.is_ok()
@@ -367,14 +376,18 @@ impl Cluster {
                     .unwrap_or_else(|_| Err(RpcError::unanswered(&endpoint, "the complete response", timeout).into()))
             }
         };
+
         let nodes: Vec<_> = endpoints.iter().map(|endpoint| self.node(endpoint)).collect();
         let is_final = |error: &Error| is_user_error(self.profile(), error.code());
-        try_in_order(nodes.into_iter(), HEDGE_DELAY, ask, is_final).await.inspect_err(|failed| {
-            // A cluster that was restored since it accepted a token would never respond; see `replace_foreign_token`.
-            if failed.iter().any(|error| error.code() == codes::TIMEOUT) {
-                self.context.token.drop_issued_tokens();
-            }
-        })
+
+        let answer = try_in_order(nodes.into_iter(), HEDGE_DELAY, ask, is_final).await;
+        // A cluster that was restored since it accepted a token would never respond; see `replace_foreign_token`.
+        if let Err(failed) = &answer
+            && failed.iter().any(|error| error.code() == codes::TIMEOUT)
+        {
+            self.context.token.drop_issued_tokens();
+        }
+        answer
     }
 }
 
@@ -382,7 +395,7 @@ impl ClusterContext {
     /// Returns all known endpoints in the order in which they are tried.
     fn known_endpoints(&self) -> Vec<Endpoint> {
         let mut known = self.profile.endpoints.clone();
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.members.lock();
         let listed = members.iter().flat_map(|member| self.advertised_endpoints(member));
         known.extend(listed.filter(|endpoint| !self.profile.endpoints.contains(endpoint)));
         known
@@ -395,12 +408,12 @@ impl ClusterContext {
             .client_urls
             .iter()
             .filter_map(move |url| Endpoint::parse(url, tls).ok())
-            .filter(|it| self.profile.has_route(it))
+            .filter(|endpoint| self.profile.has_route(endpoint))
     }
 
     /// Returns the name and ID of a member, found by ID or otherwise by endpoint.
     fn find_member_label(&self, id: Option<MemberId>, endpoint: &Endpoint) -> Option<String> {
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.members.lock();
         let meant = |member: &&Member| match id {
             Some(id) => member.id == id,
             None => self.advertised_endpoints(member).any(|known| known == *endpoint),
@@ -409,10 +422,11 @@ impl ClusterContext {
     }
 
     fn node(self: &Arc<Self>, endpoint: &Endpoint) -> Result<Arc<Node>> {
-        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut nodes = self.nodes.lock();
         if let Some(node) = nodes.get(endpoint) {
             return Ok(Arc::clone(node));
         }
+
         // A member may advertise an endpoint that the profile's password or certificates must not be used with.
         check_endpoint(endpoint, &self.profile)?;
         let node = Arc::new(Node::new(endpoint.clone(), self)?);
@@ -445,6 +459,7 @@ where
             None if asked.is_empty() => return Err(failed),
             None => {}
         }
+
         let answer = match nodes.peek() {
             Some(_) => tokio::time::timeout(step, asked.next()).await.unwrap_or_default(),
             None => asked.next().await,
@@ -489,14 +504,19 @@ const UNSPECIFIC_CODES: &[&str] = &[
 /// Returns the rank of an error code; lower ranks are more specific.
 fn rank_error_code(code: &str) -> usize {
     let position = |list: &[&str]| list.iter().position(|known| *known == code);
+    if let Some(rank) = position(SPECIFIC_CODES) {
+        return rank;
+    }
+
     let unnamed = SPECIFIC_CODES.len();
-    position(SPECIFIC_CODES)
-        .or_else(|| position(UNSPECIFIC_CODES).map(|position| unnamed + 1 + position))
-        .unwrap_or(unnamed)
+    match position(UNSPECIFIC_CODES) {
+        Some(rank) => unnamed + 1 + rank,
+        None => unnamed,
+    }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("all {} endpoints failed: {}", .0.len(), .0.iter().map(Error::to_single_line).collect::<Vec<_>>().join("; "))]
+#[error("all {} endpoints failed: {}", .0.len(), .0.iter().map(Error::to_single_line).join("; "))]
 #[info(
     code = _0.first().map_or("unreachable", Error::code), sent = self.furthest_send_state(),
     retryable = _0.iter().any(Error::is_retryable)

@@ -60,13 +60,18 @@ impl CertificateFacts {
     /// Returns whether its extended key usage, if it has one, allows a server to present it.
     pub fn is_for_servers(&self) -> bool {
         let Some(parsed) = self.parse() else { return false };
-        parsed.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.server_auth || it.value.any))
+        parsed
+            .extended_key_usage()
+            .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth || usage.value.any))
     }
 
     /// Returns whether both have the same subject and key, as a certificate and its renewal do.
     pub fn is_version_of(&self, other: &Self) -> bool {
-        self.subject == other.subject
-            && self.parse().zip(other.parse()).is_some_and(|(a, b)| a.public_key().raw == b.public_key().raw)
+        if self.subject != other.subject {
+            return false;
+        }
+        let Some(own) = self.parse() else { return false };
+        other.parse().is_some_and(|other| own.public_key().raw == other.public_key().raw)
     }
 
     pub fn is_signed_by(&self, ca: &Self) -> bool {
@@ -78,14 +83,18 @@ impl CertificateFacts {
         if self.issuer != ca.subject {
             return Some(false);
         }
+
         let own = self.parse()?;
         let ca = ca.parse()?;
         let algorithm = read_content(split_sequence(&self.der)?.get(1)?)?;
         let supported = default_provider().signature_verification_algorithms.all.iter();
-        let fitting = supported.filter(|it| *it.signature_alg_id() == *algorithm);
+        let fitting = supported.filter(|verifier| *verifier.signature_alg_id() == *algorithm);
+
         let key = &ca.public_key().subject_public_key.data;
         fitting
-            .map(|it| it.verify_signature(key, own.tbs_certificate.as_ref(), &own.signature_value.data).is_ok())
+            .map(|verifier| {
+                verifier.verify_signature(key, own.tbs_certificate.as_ref(), &own.signature_value.data).is_ok()
+            })
             .max()
     }
 
@@ -142,7 +151,8 @@ pub fn replace_in_pem(file: &[u8], fingerprint: &str, new: &CertificateFacts) ->
             is_found = true;
         }
     }
-    is_found.then_some(result)
+
+    if is_found { Some(result) } else { None }
 }
 
 /// A certificate revocation list.
@@ -181,7 +191,7 @@ pub fn normalize_name(name: &str) -> Option<String> {
         return Some(address.to_string());
     }
     let is_valid = DnsName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok() && !name.ends_with('.');
-    is_valid.then(|| name.to_ascii_lowercase())
+    if is_valid { Some(name.to_ascii_lowercase()) } else { None }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -208,6 +218,7 @@ impl PrivateKey {
         if contains(b"BEGIN ENCRYPTED PRIVATE KEY") || contains(b"Proc-Type: 4,ENCRYPTED") {
             return Err(KeyProblem::Encrypted);
         }
+
         let mut keys = Vec::new();
         for der in PrivateKeyDer::pem_slice_iter(file).map_while(Result::ok) {
             let key = default_provider().key_provider.load_private_key(der);
@@ -217,7 +228,8 @@ impl PrivateKey {
     }
 
     pub fn belongs_to(&self, certificate: &CertificateFacts) -> bool {
-        self.0.public_key().zip(certificate.parse()).is_some_and(|(own, parsed)| *own == *parsed.public_key().raw)
+        let Some(own) = self.0.public_key() else { return false };
+        certificate.parse().is_some_and(|parsed| *own == *parsed.public_key().raw)
     }
 
     /// Signs a certificate again. Returns none unless this is the key of the CA, and the CA has signed the certificate.
@@ -230,28 +242,33 @@ impl PrivateKey {
         if !old.is_signed_by(ca) {
             return None;
         }
+
         let mut fields = split_sequence(split_sequence(&old.der)?.first()?)?;
         if !terms.added_names.is_empty() {
             add_names(&mut fields, terms.added_names)?;
         }
         let serial_at = usize::from(has_tag(fields.first()?, Tag::context(0)));
         let [serial, algorithm, _issuer, validity, ..] = fields.get_mut(serial_at..)? else { return None };
+
         // Certificates may name the serial number of their CA, and OpenSSL then accepts no other.
         if !old.is_version_of(ca) {
             let random: [u8; 15] = aws_lc_rs::rand::generate(&aws_lc_rs::rand::SystemRandom::new()).ok()?.expose();
             *serial = encode(TAG_INTEGER, PCBit::Primitive, &[&[0x40], &random[..]].concat());
         }
         *validity = join_sequence(&[encode_time(terms.not_before), encode_time(terms.not_after)]);
+
+        // The algorithm stays the same, if the key can sign with it.
         let usable = ALGORITHMS
             .iter()
             .filter_map(|(scheme, id)| Some((self.0.choose_scheme(&[*scheme])?, join_sequence(&[id.to_vec()]))));
         let (signer, chosen) = usable.min_by_key(|(_, id)| *id != *algorithm)?;
         algorithm.clone_from(&chosen);
+
         let signed = join_sequence(&fields);
         let signature = signer.sign(&signed).ok()?;
         let signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
         let new = CertificateFacts::from_der(&join_sequence(&[signed, chosen, signature]).into())?;
-        (new.is_signed_by(ca) && new.is_version_of(old)).then_some(new)
+        if new.is_signed_by(ca) && new.is_version_of(old) { Some(new) } else { None }
     }
 }
 
@@ -263,12 +280,14 @@ fn add_names(fields: &mut Vec<Vec<u8>>, added: &[String]) -> Option<()> {
         Some(tagged) => split_sequence(&read_content(&tagged)?)?,
         None => Vec::new(),
     };
+
     let encode_value = |names: &[Vec<u8>]| yasna::construct_der(|writer| writer.write_bytes(&join_sequence(names)));
-    let has_names = |extension: &[u8]| read_content(extension).is_some_and(|it| it.starts_with(NAMES_OID));
-    if !extensions.iter().any(|it| has_names(it)) {
+    let has_names = |extension: &[u8]| read_content(extension).is_some_and(|content| content.starts_with(NAMES_OID));
+    if !extensions.iter().any(|extension| has_names(extension)) {
         extensions.push(join_sequence(&[NAMES_OID.to_vec(), encode_value(&[])]));
     }
-    let extension = extensions.iter_mut().find(|it| has_names(it))?;
+    let extension = extensions.iter_mut().find(|extension| has_names(extension))?;
+
     let mut parts = split_sequence(extension)?;
     let mut names = split_sequence(&read_content(&parts.pop()?)?)?;
     for name in added {
@@ -278,6 +297,7 @@ fn add_names(fields: &mut Vec<Vec<u8>>, added: &[String]) -> Option<()> {
             Err(_) => encode(Tag::context(2), PCBit::Primitive, name.as_bytes()),
         });
     }
+
     parts.push(encode_value(&names));
     *extension = join_sequence(&parts);
     fields.push(encode(Tag::context(3), PCBit::Constructed, &join_sequence(&extensions)));

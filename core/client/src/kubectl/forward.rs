@@ -4,9 +4,10 @@
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdin};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Kubectl, KubectlError, REQUEST_TIMEOUT, describe_timeout};
@@ -52,11 +53,12 @@ impl PodForwards {
     /// Returns the forwards that the connections of an earlier call still have, or else new ones.
     pub(crate) fn share(kubectl: &Kubectl) -> Self {
         static OPEN: Mutex<Vec<(Kubectl, Weak<ForwardTable>)>> = Mutex::new(Vec::new());
-        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = OPEN.lock();
         open.retain(|(_, table)| table.strong_count() > 0);
         if let Some(table) = open.iter().filter(|(known, _)| known == kubectl).find_map(|(_, table)| table.upgrade()) {
             return PodForwards(table);
         }
+
         let new = PodForwards::default();
         open.push((kubectl.clone(), Arc::downgrade(&new.0)));
         new
@@ -67,7 +69,8 @@ impl PodForwards {
         let key = (pod.to_owned(), port);
         let mut state = self.find_or_start(kubectl, &key).map_err(ForwardFailure::Failed)?;
         let limit = kubectl.limits.at_least(REQUEST_TIMEOUT);
-        let _ = tokio::time::timeout(limit, state.wait_for(|it| !matches!(it, ForwardState::Starting))).await;
+        let _ = tokio::time::timeout(limit, state.wait_for(|state| !matches!(state, ForwardState::Starting))).await;
+
         let reached = state.borrow().clone();
         let problem = match reached {
             ForwardState::Listening(local) => return Ok(local),
@@ -81,9 +84,11 @@ impl PodForwards {
     /// After a lost connection, waits briefly for the forward to end. Returns whether it has.
     pub(crate) async fn await_end(&self, pod: &str, port: u16) -> bool {
         let key = (pod.to_owned(), port);
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).map(|it| it.state.clone());
+        let state = self.0.lock().get(&key).map(|forward| forward.state.clone());
         let Some(mut state) = state else { return true };
-        tokio::time::timeout(REPORT_TIME, state.wait_for(|it| !matches!(it, ForwardState::Listening(_)))).await.is_ok()
+        tokio::time::timeout(REPORT_TIME, state.wait_for(|state| !matches!(state, ForwardState::Listening(_))))
+            .await
+            .is_ok()
     }
 
     fn find_or_start(
@@ -91,7 +96,7 @@ impl PodForwards {
         kubectl: &Kubectl,
         key: &(String, u16),
     ) -> Result<watch::Receiver<ForwardState>, KubectlError> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         let is_current = |forward: &&PortForward| match &*forward.state.borrow() {
             ForwardState::Starting | ForwardState::Listening(_) => true,
             ForwardState::Lost => false,
@@ -100,11 +105,13 @@ impl PodForwards {
         if let Some(forward) = table.get(key).filter(is_current) {
             return Ok(forward.state.clone());
         }
+
         let (pod, port) = key.clone();
         tracing::debug!(pod, port, "starting a forward");
         let arguments = ["port-forward", "--address=127.0.0.1", &format!("pod/{pod}"), &format!(":{port}")];
         let started = kubectl.build_command(&LAUNCHER, &arguments)?.spawn();
         let mut child = started.map_err(|error| kubectl.explain("port-forward", &error.to_string()))?;
+
         let (sender, state) = watch::channel(ForwardState::Starting);
         table.insert(key.clone(), PortForward { state: state.clone(), _input: child.stdin.take() });
         let kubectl = kubectl.clone();
@@ -116,9 +123,11 @@ impl PodForwards {
 /// Reads what kubectl prints, until it has ended.
 fn follow_output(mut child: Child, kubectl: &Kubectl, pod: &str, sender: &watch::Sender<ForwardState>) {
     let end = |failure| drop(sender.send_replace(ForwardState::Ended(failure, Instant::now())));
+
+    // What it has printed, as long as it does not listen.
     let mut problem = Some(String::new());
-    for line in child.stdout.take().into_iter().flat_map(|output| BufReader::new(output).lines().map_while(Result::ok))
-    {
+    let lines = child.stdout.take().into_iter().flat_map(|output| BufReader::new(output).lines().map_while(Result::ok));
+    for line in lines {
         tracing::debug!(pod, line, "kubectl port-forward");
         let port =
             line.strip_prefix("Forwarding from 127.0.0.1:").and_then(|rest| rest.split(' ').next()?.parse().ok());
@@ -131,6 +140,7 @@ fn follow_output(mut child: Child, kubectl: &Kubectl, pod: &str, sender: &watch:
             end(ForwardFailure::Closed(format!("nothing listens in the pod {pod}")));
         }
     }
+
     let was_listening = matches!(*sender.borrow(), ForwardState::Listening(_));
     match problem {
         Some(text) if text.contains("pod is not running") => {

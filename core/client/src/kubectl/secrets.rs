@@ -26,13 +26,16 @@ impl SecretKey {
     /// # Errors
     /// It is not there.
     pub fn find_value(&self, secrets: &[Json]) -> Result<SecretText> {
-        let read = || {
-            let secret =
-                secrets.iter().find(|it| it.pointer("/metadata/name").is_some_and(|name| *name == *self.name))?;
-            let encoded = secret.get("data")?.get(&self.key)?.as_str()?;
-            crate::text_file::decode_text(&base64::engine::general_purpose::STANDARD.decode(encoded).ok()?).ok()
-        };
-        read().map(SecretText::new).ok_or_else(|| SecretMissing(self.clone()).into())
+        let text = self.find_text(secrets).ok_or_else(|| SecretMissing(self.clone()))?;
+        Ok(SecretText::new(text))
+    }
+
+    fn find_text(&self, secrets: &[Json]) -> Option<String> {
+        let secret =
+            secrets.iter().find(|secret| secret.pointer("/metadata/name").is_some_and(|name| *name == *self.name))?;
+        let encoded = secret.get("data")?.get(&self.key)?.as_str()?;
+        let bytes = base64::engine::general_purpose::STANDARD.decode(encoded).ok()?;
+        crate::text_file::decode_text(&bytes).ok()
     }
 }
 

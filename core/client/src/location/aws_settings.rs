@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
+use itertools::Itertools;
 use zeroize::Zeroizing;
 
 use crate::caller_dirs::CallerDirs;
@@ -57,6 +58,7 @@ impl AccessKeys {
         if [&id, &token].into_iter().flatten().any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
             return Err(invalid("has an access key ID or a session token that contains spaces or special characters"));
         }
+
         match [id, secret, token].map(|text| text.map(SecretText::new)) {
             [Some(id), Some(secret), token] => Ok(Some(AccessKeys { id, secret, token })),
             [None, None, _] => Ok(None),
@@ -96,11 +98,20 @@ impl AwsProfile {
     /// Returns the keys that the files have now.
     pub(super) fn read_keys(&self) -> Result<Option<AccessKeys>> {
         let values = self.read_values()?;
-        let origin = format!("the AWS profile {}", escape_word(&self.name));
+
         // Keys in a profile with a role only serve to assume that role, and have different permissions.
-        let lookup =
-            |name: &str| values.get(name).filter(|_| !values.contains_key("role_arn")).map(|text| text.to_string());
-        Ok(AccessKeys::read(&origin, lookup)?)
+        if values.contains_key("role_arn") {
+            return Ok(None);
+        }
+
+        let origin = format!("the AWS profile {}", escape_word(&self.name));
+        Ok(AccessKeys::read(&origin, |name| values.get(name).map(|text| text.to_string()))?)
+    }
+
+    /// Returns true if the profile gets its keys in a way that only AWS's tools support.
+    fn needs_external_tool(&self) -> bool {
+        let Ok(values) = self.read_values() else { return false };
+        ["role_arn", "sso_session", "sso_start_url", "credential_process"].iter().any(|name| values.contains_key(*name))
     }
 }
 
@@ -108,19 +119,25 @@ impl AwsProfile {
 fn read_section(text: &str, names: &[&str], block: &str) -> AwsValues {
     let mut values = AwsValues::new();
     let mut is_inside = false;
-    let mut parent = ("", 0);
+    // The nested block that a line is in; empty if there is none.
+    let mut parent = "";
+    let mut parent_indent = 0;
+
     for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         let indent = line.len() - line.trim_start().len();
         if let Some((header, _)) = line.trim().strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            let header = header.split_whitespace().collect::<Vec<_>>().join(" ").replace('"', "");
-            (is_inside, parent) = (names.contains(&&*header), ("", 0));
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| is_inside) {
+            let header = header.split_whitespace().join(" ").replace('"', "");
+            is_inside = names.contains(&&*header);
+            parent = "";
+            parent_indent = 0;
+        } else if is_inside && let Some((name, value)) = line.split_once('=') {
             let name = name.trim();
             let value = value.trim();
-            if parent.0.is_empty() || indent <= parent.1 {
-                parent = (if value.is_empty() { name } else { "" }, indent);
+            if parent.is_empty() || indent <= parent_indent {
+                parent = if value.is_empty() { name } else { "" };
+                parent_indent = indent;
             }
-            if !value.is_empty() && [block, "s3"].contains(&parent.0) {
+            if !value.is_empty() && [block, "s3"].contains(&parent) {
                 values.insert(name.to_ascii_lowercase(), Zeroizing::new(value.to_owned()));
             }
         }
@@ -149,17 +166,20 @@ pub(super) fn resolve_access(
             AccessError::ProfileMissing { name: escape_word(&profile.name), path: profile.files[1].clone() }.into()
         );
     }
+
     // An AWS profile named in our settings is meant for this bucket, whereas the variables may be meant for another.
     let choose = |own: &Option<String>, variables: &[&str], in_file: &str| {
         let variable = variable(variables);
         let in_file = values.get(in_file).map(|text| text.to_string());
         own.clone().or(if settings.aws_profile.is_some() { in_file.or(variable) } else { variable.or(in_file) })
     };
+
     let region = choose(&settings.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region");
     let region = region.unwrap_or_else(|| "us-east-1".to_owned());
     if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
         return Err(AccessError::InvalidRegion.into());
     }
+
     let allows_http = settings.allow_http || variable(&["AWS_ALLOW_HTTP"]).is_some_and(|text| text == "true");
     let endpoint =
         choose(&settings.endpoint, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"], "endpoint_url");
@@ -171,6 +191,7 @@ pub(super) fn resolve_access(
     };
     let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
     let endpoint = check_endpoint(&endpoint.unwrap_or_else(|| format!("s3.{region}.{domain}")), allows_http)?;
+
     let cacert = choose(&None, &["AWS_CA_BUNDLE"], "ca_bundle").map(|path| dirs.absolute_path(&path));
     Ok(BucketAccess {
         url: if is_virtual {
@@ -192,12 +213,20 @@ pub(super) fn resolve_access(
 /// Returns an endpoint with its scheme, and without a slash at its end.
 fn check_endpoint(text: &str, allows_http: bool) -> Result<String, AccessError> {
     let url = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };
-    let uri: Uri = url.parse().ok().filter(|_| !url.contains(['@', '?', '#'])).ok_or(AccessError::InvalidEndpoint)?;
+    if url.contains(['@', '?', '#']) {
+        return Err(AccessError::InvalidEndpoint);
+    }
+    let uri: Uri = url.parse().map_err(|_| AccessError::InvalidEndpoint)?;
     let (Some(scheme @ ("http" | "https")), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
         return Err(AccessError::InvalidEndpoint);
     };
-    let port = authority.port_u16().or((authority.as_str() == authority.host()).then_some(443));
-    let host = Endpoint::parse(&format!("{}:{}", authority.host(), port.ok_or(AccessError::InvalidEndpoint)?), false);
+
+    let port = match authority.port_u16() {
+        Some(port) => port,
+        None if authority.as_str() == authority.host() => 443,
+        None => return Err(AccessError::InvalidEndpoint),
+    };
+    let host = Endpoint::parse(&format!("{}:{}", authority.host(), port), false);
     let is_loopback = host.map_err(|_| AccessError::InvalidEndpoint)?.is_loopback();
     if scheme == "http" && !allows_http && !is_loopback {
         return Err(AccessError::Plaintext { url });
@@ -213,7 +242,8 @@ fn find_credentials(
 ) -> Result<Credentials> {
     let variable = |name: &str| dirs.variables.read(&name.to_ascii_uppercase());
     let read_all =
-        |names: &[&'static str]| -> Vec<_> { names.iter().filter_map(|it| Some((*it, variable(it)?))).collect() };
+        |names: &[&'static str]| -> Vec<_> { names.iter().filter_map(|name| Some((*name, variable(name)?))).collect() };
+
     match settings.credentials {
         CredentialSource::Keys => {
             if settings.aws_profile.is_none()
@@ -223,11 +253,7 @@ fn find_credentials(
             }
             let keys = profile.read_keys()?.ok_or_else(|| AccessError::KeysMissing {
                 profile: escape_word(&profile.name),
-                needs_external_tool: profile.read_values().is_ok_and(|values| {
-                    ["role_arn", "sso_session", "sso_start_url", "credential_process"]
-                        .iter()
-                        .any(|it| values.contains_key(*it))
-                }),
+                needs_external_tool: profile.needs_external_tool(),
             })?;
             Ok(Credentials::Keys(keys, Some(profile)))
         }
@@ -237,9 +263,11 @@ fn find_credentials(
             if found.len() < 2 {
                 return Err(AccessError::WebIdentityMissing.into());
             }
+
             found.extend(read_all(&["aws_role_session_name"]));
-            let endpoint = variable("aws_endpoint_url_sts").map(|url| check_endpoint(&url, allows_http)).transpose()?;
-            found.extend(endpoint.map(|url| ("aws_endpoint_url_sts", url)));
+            if let Some(url) = variable("aws_endpoint_url_sts") {
+                found.push(("aws_endpoint_url_sts", check_endpoint(&url, allows_http)?));
+            }
             Ok(Credentials::Service(found))
         }
         CredentialSource::Metadata => Ok(Credentials::Service(read_all(&[
@@ -272,7 +300,8 @@ fn list_encryption_settings(settings: &ObjectStorageSettings) -> Result<Vec<(&'s
         (None, None, Some(path)) => {
             vec![(KIND, "sse-c".to_owned()), ("aws_sse_customer_key_base64", read_customer_key(path)?)]
         }
-        (kind, None, None) => Vec::from_iter(kind.map(|kind| (KIND, kind))),
+        (None, None, None) => Vec::new(),
+        (Some(kind), None, None) => vec![(KIND, kind)],
         (kind, Some(key), None) if kind.as_deref() != Some("AES256") => {
             vec![(KIND, kind.unwrap_or_else(|| "aws:kms".to_owned())), ("aws_sse_kms_key_id", key)]
         }
@@ -284,10 +313,18 @@ fn list_encryption_settings(settings: &ObjectStorageSettings) -> Result<Vec<(&'s
 /// Reads a key of 32 bytes, or the same in base64, and returns it in base64.
 fn read_customer_key(path: &Path) -> Result<String, AccessError> {
     let is_small = path.metadata().is_ok_and(|meta| meta.is_file() && meta.len() < 1024);
-    let bytes = Zeroizing::new(is_small.then(|| std::fs::read(path).ok()).flatten().unwrap_or_default());
-    let decoded = || BASE64_STANDARD.decode(decode_text(&bytes).ok()?.trim()).ok();
-    let key = if bytes.len() == 32 { Some(bytes.to_vec()) } else { decoded().filter(|key| key.len() == 32) };
-    key.map(|key| BASE64_STANDARD.encode(key)).ok_or_else(|| AccessError::CustomerKey { path: path.to_owned() })
+    let bytes = Zeroizing::new(if is_small { std::fs::read(path).unwrap_or_default() } else { Vec::new() });
+    if bytes.len() == 32 {
+        return Ok(BASE64_STANDARD.encode(&*bytes));
+    }
+
+    if let Ok(text) = decode_text(&bytes)
+        && let Ok(key) = BASE64_STANDARD.decode(text.trim())
+        && key.len() == 32
+    {
+        return Ok(BASE64_STANDARD.encode(key));
+    }
+    Err(AccessError::CustomerKey { path: path.to_owned() })
 }
 
 /// The object storage settings are incomplete or invalid. No message shows a value that may be secret.

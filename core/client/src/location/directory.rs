@@ -11,7 +11,11 @@ use crate::file::{FileWriteError, NewFile, sync_dir};
 use crate::units::UtcTimestamp;
 
 pub(super) fn unless_missing<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
-    result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Creates a directory and its parents, so that they survive a power failure.
@@ -28,6 +32,7 @@ pub(super) fn list_directory(directory: &Path, after: Option<&str>, limit: usize
         Err(error) if error.kind() == ErrorKind::NotADirectory => None,
         entries => unless_missing(entries)?,
     };
+
     let mut names = Vec::new();
     for entry in entries.into_iter().flatten() {
         let Ok(name) = entry?.file_name().into_string() else { continue };
@@ -36,6 +41,7 @@ pub(super) fn list_directory(directory: &Path, after: Option<&str>, limit: usize
         }
     }
     names.sort_unstable();
+
     let mut listing = Listing::default();
     for name in names {
         if listing.files.len() >= limit {
@@ -44,7 +50,8 @@ pub(super) fn list_directory(directory: &Path, after: Option<&str>, limit: usize
         let path = directory.join(&name);
         match find_file(&path) {
             Ok(Some(file)) => listing.files.push(file),
-            Ok(None) => listing.directories.extend(path.is_dir().then_some(name)),
+            Ok(None) if path.is_dir() => listing.directories.push(name),
+            Ok(None) => {}
             // A link that leads nowhere affects only itself.
             Err(_) if path.is_symlink() => {}
             Err(error) => return Err(error),
@@ -54,23 +61,28 @@ pub(super) fn list_directory(directory: &Path, after: Option<&str>, limit: usize
 }
 
 pub(super) fn find_file(path: &Path) -> std::io::Result<Option<StoredFile>> {
-    Ok(unless_missing(path.metadata())?.filter(|meta| meta.is_file()).map(|meta| {
-        let modified = UtcTimestamp(meta.mtime().saturating_mul(1_000_000_000).saturating_add(meta.mtime_nsec()));
-        StoredFile {
-            name: file_name(path),
-            size: meta.len(),
-            modified,
-            version: format!("{} {}", meta.ino(), modified.0),
-            is_archived: false,
-        }
+    let Some(meta) = unless_missing(path.metadata())? else { return Ok(None) };
+    if !meta.is_file() {
+        return Ok(None);
+    }
+
+    let modified = UtcTimestamp(meta.mtime().saturating_mul(1_000_000_000).saturating_add(meta.mtime_nsec()));
+    Ok(Some(StoredFile {
+        name: file_name(path),
+        size: meta.len(),
+        modified,
+        version: format!("{} {}", meta.ino(), modified.0),
+        is_archived: false,
     }))
 }
 
 pub(super) fn read_start(path: &Path, length: u64) -> std::io::Result<Option<Vec<u8>>> {
     // Opening a named pipe would wait for a writer.
-    let Some(file) = find_file(path)?.map(|_| unless_missing(File::open(path))).transpose()?.flatten() else {
+    if find_file(path)?.is_none() {
         return Ok(None);
-    };
+    }
+    let Some(file) = unless_missing(File::open(path))? else { return Ok(None) };
+
     let mut bytes = Vec::new();
     file.take(length).read_to_end(&mut bytes)?;
     Ok(Some(bytes))
@@ -82,12 +94,14 @@ pub(super) fn finish_exclusively(mut file: NewFile) -> Result<()> {
     let path = file.path().to_owned();
     let synced = File::options().write(true).open(file.part_path()).and_then(|part| part.sync_all());
     synced.map_err(|source| FileWriteError::from_io("flush", file.part_path(), source))?;
+
     match std::fs::hard_link(file.part_path(), &path) {
         Ok(()) => drop(file),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Err(FileWriteError::Exists { path }.into()),
         // A mounted bucket has no hard links, and the error code varies.
         Err(_) => return file.finish(),
     }
+
     let directory = path.parent().unwrap_or(&path);
     sync_dir(directory).map_err(|source| FileWriteError::DirNotSynced { path: path.clone(), source }.into())
 }
@@ -95,9 +109,11 @@ pub(super) fn finish_exclusively(mut file: NewFile) -> Result<()> {
 /// Returns true if the file system of a directory has hard links.
 pub(super) fn has_hard_links(directory: &Path) -> std::io::Result<bool> {
     create_directory(directory)?;
-    let [probe, link] = [(); 2].map(|()| directory.join(choose_probe_name()));
+    let probe = directory.join(choose_probe_name());
+    let link = directory.join(choose_probe_name());
     drop(File::create_new(&probe)?);
     let is_linked = std::fs::hard_link(&probe, &link).is_ok();
+
     for path in [probe, link] {
         let _ = std::fs::remove_file(path);
     }

@@ -11,8 +11,8 @@ mod upload;
 mod xml;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, Utc};
 use futures_util::StreamExt;
@@ -24,6 +24,7 @@ use object_store::{
     Attribute, CredentialProvider, Error as S3Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode,
     PutOptions, PutPayload, RetryConfig,
 };
+use parking_lot::{Mutex, MutexGuard};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncWriteExt;
 
@@ -126,6 +127,7 @@ impl Bucket {
             // The link retries requests, since the library cannot be told which responses are temporary.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(link.clone());
+
         let mut settings: Vec<_> =
             encryption.iter().map(|(name, value)| (*name, value.expose_secret().to_owned())).collect();
         let mut secrets = Vec::new();
@@ -139,10 +141,12 @@ impl Bucket {
         for (name, value) in settings {
             builder = builder.with_config(name.parse().map_err(Error::internal)?, value);
         }
+
         let store = builder.clone().build().map_err(Error::internal)?;
         let builder = builder.with_credentials(Arc::clone(store.credentials()));
         let store_with_checksums =
             builder.with_checksum_algorithm(Checksum::SHA256).build().map_err(Error::internal)?;
+
         let features = ServerFeatures {
             object_checksums: access.sends_checksum_header.into(),
             // Completing an upload with checksums needs the SSE-C key, which the library does not send there.
@@ -159,18 +163,19 @@ impl Bucket {
     }
 
     pub(super) async fn read_clock(&self, address: &Path) -> Result<UtcTimestamp> {
-        if self.link.read_clock().is_none() {
+        if self.link.server_time().is_none() {
             self.list(&address.join("clock"), None, 1).await?;
         }
+
         let unknown = || {
             self.report(S3Action::ReadClock, address, S3Problem::Failed("the response has no Date header".to_owned()))
         };
-        self.link.read_clock().map(to_timestamp).ok_or_else(unknown)
+        self.link.server_time().map(to_timestamp).ok_or_else(unknown)
     }
 
     pub(super) async fn find(&self, path: &Path) -> Result<Option<FoundObject>> {
-        let found = match self.store.get_opts(&to_key(path)?, GetOptions { head: true, ..GetOptions::default() }).await
-        {
+        let options = GetOptions { head: true, ..GetOptions::default() };
+        let found = match self.store.get_opts(&to_key(path)?, options).await {
             Err(S3Error::NotFound { .. }) => return Ok(None),
             // A HEAD response has no body that explains the error, but a GET response does.
             Err(error) if find_status(&error).is_some_and(|status| (400..500).contains(&status)) => {
@@ -179,13 +184,15 @@ impl Bucket {
             }
             found => found.map_err(|error| self.explain(S3Action::Read, path, &error))?,
         };
+
         let header = |name: &str| found.extensions.get::<HeaderMap>()?.get(name)?.to_str().ok();
         let has_ended = |until: &str| {
-            let now = self.link.read_clock().unwrap_or_else(Utc::now);
+            let now = self.link.server_time().unwrap_or_else(Utc::now);
             DateTime::parse_from_rfc3339(until).is_ok_and(|until| until < now)
         };
         let is_locked = header("x-amz-object-lock-legal-hold") == Some("ON")
             || header("x-amz-object-lock-retain-until-date").is_some_and(|until| !has_ended(until));
+
         let mark = found.attributes.get(&Attribute::Metadata(UPLOAD_MARK.into())).map(|mark| mark.to_string());
         let file = StoredFile {
             name: file_name(path),
@@ -212,8 +219,11 @@ impl Bucket {
                 Err(error) if error::is_key_missing(&error) => return Ok(None),
                 found => found.map_err(failed)?.into_stream(),
             };
+
             let mut bytes = Vec::new();
-            while let Some(piece) = stream.next().await.filter(|_| bytes.len() as u64 <= max_size) {
+            while let Some(piece) = stream.next().await
+                && bytes.len() as u64 <= max_size
+            {
                 match piece {
                     Err(_) if attempts < MIN_ATTEMPTS => continue 'attempt,
                     piece => bytes.extend_from_slice(&piece.map_err(failed)?),
@@ -232,9 +242,10 @@ impl Bucket {
     ) -> Result<()> {
         let key = to_key(path)?;
         let mut output = tokio::fs::File::from_std(output);
-        let mut done = 0;
         let failed = |error| self.explain(S3Action::Download, path, &error);
         let not_written = |source| LocationError::Io { action: "write a local copy of", path: path.to_owned(), source };
+
+        let mut done = 0;
         let mut options = GetOptions::default();
         let mut fruitless_attempts = 0;
         loop {
@@ -242,26 +253,36 @@ impl Bucket {
             let start = done;
             let size = found.meta.size;
             options.if_match = found.meta.e_tag.clone();
+
             let mut stream = found.into_stream();
             let mut failure = None;
             while let Some(piece) = stream.next().await {
-                let Ok(piece) = piece.map_err(|error| failure = Some(error)) else { break };
+                let piece = match piece {
+                    Ok(piece) => piece,
+                    Err(error) => {
+                        failure = Some(error);
+                        break;
+                    }
+                };
                 output.write_all(&piece).await.map_err(not_written)?;
                 done += piece.len() as u64;
                 progress(done);
             }
+            if done == size {
+                return Ok(output.flush().await.map_err(not_written)?);
+            }
+
             fruitless_attempts = if done > start { 0 } else { fruitless_attempts + 1 };
+            if done > start && done < size {
+                options.range = Some(GetRange::Offset(done));
+                continue;
+            }
             match failure {
-                _ if done == size => return Ok(output.flush().await.map_err(not_written)?),
-                _ if done > start && done < size => options.range = Some(GetRange::Offset(done)),
                 Some(_) if done == start && fruitless_attempts < MIN_ATTEMPTS => {}
                 Some(error) => return Err(failed(error)),
                 None => {
-                    return Err(self.report(
-                        S3Action::Download,
-                        path,
-                        S3Problem::Failed(format!("received only {done} of {size} bytes")),
-                    ));
+                    let problem = S3Problem::Failed(format!("received only {done} of {size} bytes"));
+                    return Err(self.report(S3Action::Download, path, problem));
                 }
             }
         }
@@ -281,6 +302,7 @@ impl Bucket {
                 written => return written.map(drop),
             }
         }
+
         self.store.put_opts(key, payload, options).await?;
         if self.features.object_checksums.swap(false, Ordering::Relaxed) {
             // An earlier conditional write may have been refused for its checksum header, and not for its condition.
@@ -295,6 +317,7 @@ impl Bucket {
         if let Some(is_written) = self.put_if_absent(path, payload.clone()).await? {
             return Ok(is_written);
         }
+
         if self.find(path).await?.is_some() {
             return Ok(false);
         }
@@ -307,6 +330,7 @@ impl Bucket {
         if *self.lock_conditional_create() == Some(false) {
             return Ok(None);
         }
+
         let store = self.choose_store(self.features.object_checksums.load(Ordering::Relaxed));
         match store.put_opts(&to_key(path)?, payload, PutMode::Create.into()).await {
             Ok(_) => Ok(Some(true)),
@@ -321,7 +345,7 @@ impl Bucket {
     }
 
     fn lock_conditional_create(&self) -> MutexGuard<'_, Option<bool>> {
-        self.features.conditional_create.lock().unwrap_or_else(PoisonError::into_inner)
+        self.features.conditional_create.lock()
     }
 
     /// Returns whether the server honours `If-None-Match`. The first call writes a probe object below `address`.
@@ -330,11 +354,13 @@ impl Bucket {
         if let Some(known) = *self.lock_conditional_create() {
             return Ok(known);
         }
+
         let probe = address.join(choose_probe_name());
         self.create(&probe, b"first".to_vec()).await?;
         let second = self.put_if_absent(&probe, "second".into()).await;
         // The credentials may lack the permission to delete, or the bucket may lock every object.
         let _ = self.delete(&probe).await;
+
         let is_honoured = second? == Some(false);
         *self.lock_conditional_create() = Some(is_honoured);
         Ok(is_honoured)
@@ -347,6 +373,7 @@ impl Bucket {
         let mut request = request.body(HttpRequestBody::empty()).map_err(|error| failed(error.into()))?;
         let credential = self.store.credentials().get_credential().await?;
         AwsAuthorizer::new(&credential, "s3", &self.region).try_authorize(&mut request, None)?;
+
         let (head, body) = self.link.call(request).await.map_err(|error| failed(error.into()))?.into_parts();
         let body = body.bytes().await.map_err(|error| failed(error.into()))?;
         let body = String::from_utf8_lossy(&body).into_owned();

@@ -46,9 +46,13 @@ impl<B: Body<Data: Send, Error: Into<BoxedError>> + Send + Unpin + 'static> Tran
 
     pub(super) async fn send(&self, mut request: http::Request<B>) -> Result<http::Response<Incoming>, ClientError> {
         // Within a tunnel, the password of the proxy would reach the storage server.
-        let proxy = self.proxies.intercept(request.uri()).filter(|_| request.uri().scheme_str() == Some("http"));
-        let password = proxy.and_then(|proxy| proxy.basic_auth().cloned());
-        request.headers_mut().extend(password.map(|password| (PROXY_AUTHORIZATION, password)));
+        if request.uri().scheme_str() == Some("http")
+            && let Some(proxy) = self.proxies.intercept(request.uri())
+            && let Some(password) = proxy.basic_auth()
+        {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, password.clone());
+        }
+
         request
             .headers_mut()
             .insert(USER_AGENT, HeaderValue::from_static(concat!("etcdsh/", env!("CARGO_PKG_VERSION"))));
@@ -66,9 +70,10 @@ struct Connector {
 impl Connector {
     async fn connect(&self, uri: Uri) -> Result<WatchedStream, BoxedError> {
         let mut tcp = HttpConnector::new();
-        let uses_tls = uri.scheme_str() == Some("https");
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
+
+        let uses_tls = uri.scheme_str() == Some("https");
         let proxy = self.proxies.intercept(&uri);
         let of_proxy = |error: BoxedError| {
             let host = proxy.as_ref().and_then(|proxy| proxy.uri().host()).unwrap_or_default();
@@ -80,18 +85,22 @@ impl Connector {
                 return Err(of_proxy("only http:// proxies are supported".into()));
             }
             Some(proxy) if uses_tls => {
-                let tunnel = Tunnel::new(proxy.uri().clone(), tcp);
-                let mut tunnel = proxy.basic_auth().cloned().into_iter().fold(tunnel, Tunnel::with_auth);
+                let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
+                if let Some(password) = proxy.basic_auth() {
+                    tunnel = tunnel.with_auth(password.clone());
+                }
                 tunnel.call(uri.clone()).await.map_err(|error| of_proxy(error.into()))?
             }
             Some(proxy) => tcp.call(proxy.uri().clone()).await.map_err(|error| of_proxy(error.into()))?,
         };
+
         let stream: Box<dyn Stream> = if uses_tls {
             let name = ServerName::try_from(uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned())?;
             Box::new(self.tls.connect(name, stream.into_inner()).await?)
         } else {
             Box::new(stream.into_inner())
         };
+
         let deadline = Box::pin(tokio::time::sleep_until(Instant::now() + self.timeout));
         Ok(WatchedStream {
             stream,
@@ -143,6 +152,7 @@ impl WatchedStream {
             self.deadline.as_mut().reset(Instant::now() + self.timeout + draining);
             return polled;
         }
+
         ready!(self.deadline.as_mut().poll(cx));
         Poll::Ready(Err(create_timeout_error(self.timeout)))
     }

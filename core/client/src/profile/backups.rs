@@ -91,6 +91,7 @@ fn read_store(table: &Value, dirs: &CallerDirs) -> Result<ObjectStorageSettings,
     let table = table.as_record().ok_or_else(|| BadArgument::invalid("store", "is not a table", help))?;
     let whole = complete_args(&[ObjectStorageSettings::PARAMS], table.clone(), &|path| dirs.absolute_path(path))?;
     let settings = ObjectStorageSettings::read(whole)?;
+
     for (name, url) in [("endpoint", &settings.endpoint), ("proxy", &settings.proxy)] {
         if url.as_ref().is_some_and(|url| url.contains('@')) {
             let help = "remove the credentials from the URL; for a proxy that needs a password, set HTTPS_PROXY";
@@ -108,36 +109,41 @@ pub(super) fn take_settings(layer: &mut Record, which: SettingLayer<'_>, dirs: &
     let mut taken = Record::new();
     for name in CLUSTER_SETTINGS.into_iter().chain(INHERITED_SETTINGS) {
         let Some(value) = layer.remove(name).filter(|value| *value != Value::Null) else { continue };
-        let invalid = |problem, help| BadArgument::invalid(name, problem, help).in_layer(which);
-        let absolute = |text: &str| Value::Text(dirs.absolute_path(text).to_string_lossy().into_owned());
-        let texts = || {
-            let items = value.as_list().unwrap_or(std::slice::from_ref(&value)).iter();
-            let texts: Option<Vec<_>> = items.map(|item| item.as_text().filter(|text| !text.is_empty())).collect();
-            texts.ok_or_else(|| invalid("should be a string or a list of strings", "put each value in quotes"))
-        };
-        let checked = match (name, &value) {
-            ("labels", Value::Record(labels)) if labels.iter().all(|(_, label)| label.as_text().is_some()) => value,
-            ("labels", _) => return Err(invalid("is not a table of strings", "use the form { env = \"prod\" }")),
-            ("compress" | "confirm", Value::Bool(_)) | ("maintain", Value::Record(_)) => value,
-            ("compress" | "confirm", _) => {
-                return Err(invalid("should be true or false", "write the value without quotes"));
-            }
-            ("maintain", _) => return Err(invalid("is not a table", "use the form [profiles.NAME.maintain]")),
-            ("store", _) => read_store(&value, dirs).map(|_| value).map_err(|error| error.in_part(name, which))?,
-            ("encrypt_to", _) if texts()?.iter().any(|text| text.starts_with("AGE-")) => {
-                return Err(invalid("contains a private key", "use the public key, which begins with age1"));
-            }
-            ("identity", Value::Text(path)) if !path.is_empty() && !is_key(path) => absolute(path),
-            ("identity", _) => {
-                return Err(invalid("is not a path", "use the path of the file that age-keygen created"));
-            }
-            _ => Value::List(
-                texts()?.iter().map(|it| if is_key(it) { Value::from(*it) } else { absolute(it) }).collect(),
-            ),
-        };
-        taken.insert(name, checked);
+        taken.insert(name, check_setting(name, value, which, dirs)?);
     }
     Ok(taken)
+}
+
+fn check_setting(name: &str, value: Value, which: SettingLayer<'_>, dirs: &CallerDirs) -> Result<Value> {
+    let invalid = |problem, help| BadArgument::invalid(name, problem, help).in_layer(which);
+    let absolute = |text: &str| Value::Text(dirs.absolute_path(text).to_string_lossy().into_owned());
+    let texts = || {
+        let items = value.as_list().unwrap_or(std::slice::from_ref(&value)).iter();
+        let texts: Option<Vec<_>> = items.map(|item| item.as_text().filter(|text| !text.is_empty())).collect();
+        texts.ok_or_else(|| invalid("should be a string or a list of strings", "put each value in quotes"))
+    };
+
+    let checked = match (name, &value) {
+        ("labels", Value::Record(labels)) if labels.iter().all(|(_, label)| label.as_text().is_some()) => value,
+        ("labels", _) => return Err(invalid("is not a table of strings", "use the form { env = \"prod\" }")),
+        ("compress" | "confirm", Value::Bool(_)) | ("maintain", Value::Record(_)) => value,
+        ("compress" | "confirm", _) => {
+            return Err(invalid("should be true or false", "write the value without quotes"));
+        }
+        ("maintain", _) => return Err(invalid("is not a table", "use the form [profiles.NAME.maintain]")),
+        ("store", _) => read_store(&value, dirs).map(|_| value).map_err(|error| error.in_part(name, which))?,
+        ("encrypt_to", _) if texts()?.iter().any(|text| text.starts_with("AGE-")) => {
+            return Err(invalid("contains a private key", "use the public key, which begins with age1"));
+        }
+        ("identity", Value::Text(path)) if !path.is_empty() && !is_key(path) => absolute(path),
+        ("identity", _) => {
+            return Err(invalid("is not a path", "use the path of the file that age-keygen created"));
+        }
+        _ => Value::List(
+            texts()?.iter().map(|text| if is_key(text) { Value::from(*text) } else { absolute(text) }).collect(),
+        ),
+    };
+    Ok(checked)
 }
 
 /// Moves the checked settings of this module from the merged layers into a new profile.
@@ -149,6 +155,7 @@ pub(super) fn start_profile(merged: &mut Record) -> Profile {
         list.as_list().unwrap_or_default().iter().filter_map(Value::as_text).map(str::to_owned).collect()
     };
     let labels = labels.as_record().into_iter().flat_map(Record::iter);
+
     Profile {
         labels: BTreeMap::from_iter(
             labels.filter_map(|(name, text)| Some((name.to_owned(), text.as_text()?.to_owned()))),
@@ -169,6 +176,15 @@ fn list_profiles(file: &Record) -> impl Iterator<Item = (&str, &Record)> {
     profiles.filter_map(|(name, settings)| Some((name, settings.as_record()?)))
 }
 
+/// How well a table of object storage settings fits a URL, from worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StoreRank {
+    TopOfFile,
+    ProfileWithBucket { covers_address: bool },
+    OwnProfile,
+    StoresEntry { length: usize },
+}
+
 /// Returns the settings for a URL. A restore on a new host has no cluster, so the URL alone must be enough to find
 /// them. In order of precedence: the longest entry of `stores` that covers the URL; the `store` of the call's profile,
 /// unless its backups are in another bucket; the `store` of a profile with backups in this bucket; the `store` at the
@@ -184,10 +200,10 @@ pub fn find_object_storage_settings(
     let files = read_config_files(dirs)?;
     let find_bucket = |address: &Path| split_bucket_url(address).map(|(_, bucket, _)| bucket.to_owned());
     let bucket = find_bucket(address);
+
     let mut found = Vec::new();
     for (path, file) in &files {
         let layer = SettingLayer::File(path);
-        let top = file.get("store");
         for (covered, table) in file.get(STORES).and_then(Value::as_record).into_iter().flat_map(Record::iter) {
             if find_bucket(covered.as_ref()).is_none() {
                 let invalid = BadArgument::invalid(
@@ -197,24 +213,42 @@ pub fn find_object_storage_settings(
                 );
                 return Err(invalid.in_layer(layer));
             }
-            found.extend(address.starts_with(covered).then(|| ((4, covered.len()), table.clone(), layer)));
+            if address.starts_with(covered) {
+                found.push((StoreRank::StoresEntry { length: covered.len() }, table.clone(), layer));
+            }
         }
+
         for (name, settings) in list_profiles(file) {
-            let backups = settings.get("backups").and_then(Value::as_text).map(Path::new);
-            let Some(backups) = backups.filter(|backups| find_bucket(backups) == bucket) else { continue };
-            let rank = (2, usize::from(address.starts_with(backups)));
-            found.extend(settings.get("store").map(|table| (rank, table.clone(), SettingLayer::Profile(name))));
+            if let Some(backups) = settings.get("backups").and_then(Value::as_text).map(Path::new)
+                && find_bucket(backups) == bucket
+                && let Some(table) = settings.get("store")
+            {
+                let rank = StoreRank::ProfileWithBucket { covers_address: address.starts_with(backups) };
+                found.push((rank, table.clone(), SettingLayer::Profile(name)));
+            }
         }
-        found.extend(top.map(|table| ((1, 0), table.clone(), layer)));
+
+        if let Some(table) = file.get("store") {
+            found.push((StoreRank::TopOfFile, table.clone(), layer));
+        }
     }
-    let own = profile.filter(|it| it.backups.as_deref().and_then(find_bucket).is_none_or(|own| Some(own) == bucket));
-    if let Some(table) = own.and_then(|profile| profile.store.clone()).map(Value::Record) {
+
+    if let Some(profile) = profile
+        && let Some(table) = profile.store.clone().map(Value::Record)
+    {
+        let has_other_bucket = profile.backups.as_deref().and_then(find_bucket).is_some_and(|own| Some(own) != bucket);
         // What the profile has only inherited keeps its low rank.
-        let is_inherited = found.iter().any(|((rank, _), top, _)| *rank == 1 && *top == table);
-        found.extend((!is_inherited).then_some(((3, 0), table, SettingLayer::Flags)));
+        let is_inherited = found.iter().any(|(rank, top, _)| *rank == StoreRank::TopOfFile && *top == table);
+        if !has_other_bucket && !is_inherited {
+            found.push((StoreRank::OwnProfile, table, SettingLayer::Flags));
+        }
     }
-    let best = found.into_iter().min_by_key(|(rank, ..)| std::cmp::Reverse(*rank));
-    let (_, table, layer) = best.unwrap_or(((0, 0), Value::Record(Record::new()), SettingLayer::Flags));
+
+    // Of equal ones, the first counts.
+    let (table, layer) = match found.into_iter().min_by_key(|(rank, ..)| std::cmp::Reverse(*rank)) {
+        Some((_, table, layer)) => (table, layer),
+        None => (Value::Record(Record::new()), SettingLayer::Flags),
+    };
     read_store(&table, dirs).map_err(|error| error.in_part("the object storage settings", layer))
 }
 
@@ -226,6 +260,7 @@ pub fn find_identity_files(profile: Option<&Profile>, dirs: &CallerDirs) -> Resu
     let files = read_config_files(dirs)?;
     let tables = files.iter().flat_map(|(_, file)| list_profiles(file).map(|(_, settings)| settings).chain([file]));
     let named = tables.filter_map(|table| Some(dirs.absolute_path(table.get("identity")?.as_text()?)));
+
     let mut paths: Vec<_> = profile.and_then(|profile| profile.identity.clone()).into_iter().chain(named).collect();
     paths.sort();
     paths.dedup();

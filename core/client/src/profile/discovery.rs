@@ -49,6 +49,7 @@ struct ServiceRecord {
 /// No such records exist, no DNS server responded, or the profile requires TLS and no endpoint has it.
 pub async fn discover_endpoints(mut profile: Profile) -> Result<Profile> {
     let Some(discovery) = profile.discovery.take() else { return Ok(profile) };
+
     let servers = discovery.server.map_or_else(system_servers, |server| vec![server]);
     let suffix = discovery.service_name.as_ref().map(|name| format!("-{name}")).unwrap_or_default();
     let ask = |service: &str| {
@@ -56,6 +57,7 @@ pub async fn discover_endpoints(mut profile: Profile) -> Result<Profile> {
         look_up_records(&servers, name, profile.limits.for_connecting())
     };
     let (with_tls, without) = tokio::join!(ask("etcd-client-ssl"), ask("etcd-client"));
+
     let (endpoints, reason) = merge_lookups(&discovery, with_tls, without);
     if !endpoints.is_empty() {
         tracing::debug!(domain = discovery.domain, ?endpoints, "discovered");
@@ -107,15 +109,15 @@ fn system_servers() -> Vec<SocketAddr> {
 /// Queries the DNS servers in turn until one responds.
 async fn look_up_records(servers: &[SocketAddr], name: String, timeout: Duration) -> io::Result<Vec<ServiceRecord>> {
     let attempts = ROUNDS * u32::try_from(servers.len()).unwrap_or(u32::MAX).max(1);
-    let mut last = io::Error::new(io::ErrorKind::TimedOut, "no DNS server responded");
+    let mut last_error = io::Error::new(io::ErrorKind::TimedOut, "no DNS server responded");
     for server in servers.iter().cycle().take(servers.len() * ROUNDS as usize) {
         match tokio::time::timeout(timeout / attempts, query_server(*server, &name)).await {
             Ok(Ok(records)) => return Ok(records),
-            Ok(Err(error)) => last = error,
+            Ok(Err(error)) => last_error = error,
             Err(_) => {}
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<ServiceRecord>> {
@@ -132,12 +134,13 @@ async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<ServiceR
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
     socket.send(&query).await?;
+
     let mut answer = vec![0; MAX_RESPONSE_SIZE];
     loop {
         let length = socket.recv(&mut answer).await?;
         let bytes = answer.get(..length).unwrap_or_default();
         // Skip late responses to other queries.
-        let Ok(packet) = Packet::parse(bytes).map_err(invalid) else { continue };
+        let Ok(packet) = Packet::parse(bytes) else { continue };
         if packet.id() != number {
             continue;
         }
@@ -146,6 +149,8 @@ async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<ServiceR
         }
         return read_records(&packet);
     }
+
+    // The response was too large for UDP.
     let mut stream = TcpStream::connect(server).await?;
     stream.write_u16(u16::try_from(query.len()).unwrap_or_default()).await?;
     stream.write_all(&query).await?;
@@ -159,6 +164,7 @@ fn read_records(packet: &Packet<'_>) -> io::Result<Vec<ServiceRecord>> {
     if !matches!(packet.rcode(), RCODE::NoError | RCODE::NameError) {
         return Err(io::Error::other(format!("the DNS server responded with {:?}", packet.rcode())));
     }
+
     let records = packet.answers.iter().filter_map(|answer| match &answer.rdata {
         RData::SRV(record) => Some(ServiceRecord {
             priority: record.priority,

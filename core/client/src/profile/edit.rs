@@ -76,6 +76,7 @@ impl ProfileDraft {
         // An inline table of all profiles must not be lost. It cannot be extended, which the caller reports.
         let profiles = document.get("profiles")?.as_table()?;
         let own = || profiles.iter().filter(|(name, _)| normalize_name(name) == self.name).map(|(_, item)| item);
+
         let headings: Vec<_> = own().flat_map(list_tables).filter_map(find_heading).collect();
         let removed = if headings.is_empty() {
             own().flat_map(list_spans).collect()
@@ -91,22 +92,25 @@ impl ProfileDraft {
         let (name, mut kept) = self.find_own(old).unwrap_or_else(|| (self.name.clone(), Table::new()));
         let (headings, removed) = self.locate_own(old).unwrap_or_default();
         let table = format!("profiles.{}", format_key(&name));
+
         let mut text = if self.is_default { format!("profile = {}\n", Toml::from(name)) } else { String::new() };
         let mut span = 0..0;
         for (line, with_ending) in old.lines().zip(old.split_inclusive('\n')) {
             span = span.end..span.end + with_ending.len();
-            if !removed.iter().any(|it| it.start < span.end && span.start < it.end) {
+            if !removed.iter().any(|range| range.start < span.end && span.start < range.end) {
                 text.extend([line, "\n"]);
             }
             if headings.iter().any(|offset| span.contains(offset)) {
                 text += &format_settings(&self.settings);
             }
         }
+
         if headings.is_empty() {
             kept.retain(|key, _| !self.replaces(key));
             let settings = format_settings(&self.settings) + &format_settings(&Vec::from_iter(kept));
             append_table(&mut text, &format!("[{table}]\n{settings}"));
         }
+
         if !self.common.is_empty() {
             append_table(&mut text, &format!("[{table}.hosts]\n{}", format_settings(&self.common)));
         }
@@ -132,7 +136,9 @@ fn find_heading(table: &toml_edit::Table) -> Option<usize> {
 pub(super) fn list_spans(item: &Item) -> Vec<Range<usize>> {
     let mut spans = Vec::from_iter(item.as_value().and_then(toml_edit::Value::span));
     for table in list_tables(item) {
-        spans.extend(find_heading(table).map(|offset| offset..offset + 1));
+        if let Some(offset) = find_heading(table) {
+            spans.push(offset..offset + 1);
+        }
         spans.extend(table.iter().flat_map(|(_, inner)| list_spans(inner)));
     }
     spans
@@ -140,7 +146,10 @@ pub(super) fn list_spans(item: &Item) -> Vec<Range<usize>> {
 
 fn append_table(text: &mut String, table: &str) {
     text.truncate(text.trim_end_matches('\n').len());
-    text.extend([if text.is_empty() { "" } else { "\n\n" }, table]);
+    if !text.is_empty() {
+        text.push_str("\n\n");
+    }
+    text.push_str(table);
 }
 
 pub(super) fn format_key(key: &str) -> String {
@@ -167,6 +176,7 @@ impl EditedConfig {
         };
         let old = decode_text(&bytes).map_err(unreadable)?;
         parse_file(path, &old)?;
+
         let text = change(&old);
         text.parse::<Table>().map_err(|_| ProfilesNotTables(path.to_owned()))?;
         let text = if bytes.contains(&b'\r') { text.replace('\n', "\r\n") } else { text };
@@ -228,6 +238,7 @@ pub fn create_private_file(path: &Path, content: impl AsRef<[u8]>) -> Result<New
     let directory = path.parent().unwrap_or(path);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
     created.map_err(|source| FileWriteError::from_io("create", directory, source))?;
+
     let mut file = NewFile::create(path, true)?;
     file.write(content.as_ref())?;
     Ok(file)

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 use std::time::Duration;
 
+use itertools::Itertools;
+
 use super::statefulset::{MemberPod, StatefulSetHosts};
 use crate::args::{Args, BadArgument, complete_args};
 use crate::error::find_similar_name;
@@ -202,10 +204,13 @@ impl CommandLine {
         if words.first().is_none_or(String::is_empty) {
             return Err(BadArgument::invalid(argument, "is empty", format!("specify a command such as '{example}'")));
         }
+
         let line = CommandLine { words };
         let Some(field) = line.fields().into_iter().find(|field| !known.contains(field)) else { return Ok(line) };
-        let near = find_similar_name(field, known).map(|near| format!("did you mean {{{near}}}?"));
-        let help = near.unwrap_or_else(|| format!("the valid placeholders are {{{}}}", known.join("}, {")));
+        let help = match find_similar_name(field, known) {
+            Some(near) => format!("did you mean {{{near}}}?"),
+            None => format!("the valid placeholders are {{{}}}", known.join("}, {")),
+        };
         Err(BadArgument::invalid(argument, format!("has the unknown placeholder {{{field}}}"), help))
     }
 
@@ -238,11 +243,13 @@ impl CommandLine {
                 }
                 continue;
             }
+
             let mut filled = String::new();
             let mut rest = word.as_str();
             while let Some((before, field, after)) = split_at_field(rest) {
                 filled += before;
-                filled += &if field == "start" { quoted().collect::<Vec<_>>().join(" ") } else { find_field(field) };
+                let value = if field == "start" { quoted().join(" ") } else { find_field(field) };
+                filled += &value;
                 rest = after;
             }
             words.push(filled + rest);
@@ -253,7 +260,8 @@ impl CommandLine {
 
 /// Splits a word at its first field, into the text before it, its name and the rest. Other braces, as in `awk '{print $1}'`, are text.
 fn split_at_field(word: &str) -> Option<(&str, &str, &str)> {
-    let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    let is_name =
+        |name: &str| !name.is_empty() && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
     word.match_indices('{').find_map(|(at, _)| {
         let (before, rest) = word.split_at(at);
         let (name, after) = rest.get(1..)?.split_once('}')?;
@@ -266,22 +274,22 @@ type HostsError = (String, BadArgument);
 
 /// Reads `hosts` of a profile.
 pub(super) fn read_hosts(hosts: &Value, profile: Option<&str>) -> Result<HostsConfig, HostsError> {
-    let all = || "hosts".to_owned();
-    let mut record = read_record(hosts).map_err(|error| (all(), error.for_argument("hosts")))?;
+    let at_top = |error: BadArgument| ("hosts".to_owned(), error);
+    let mut record = read_record(hosts).map_err(|error| at_top(error.for_argument("hosts")))?;
     let members = record.remove("members").unwrap_or_default();
-    let common = read_settings(record.clone()).map_err(|error| (all(), error))?;
+    let common = read_settings(record.clone()).map_err(at_top)?;
     if common.driver == Some(DriverKind::Sandbox) {
-        return read_sandbox(common, &members, profile).map_err(|error| (all(), error));
+        return read_sandbox(common, &members, profile).map_err(at_top);
     }
+
     let members = match members {
         Value::Null => Record::new(),
-        other => self::read_record(&other).map_err(|error| (all(), error.for_argument("members")))?,
+        other => read_record(&other).map_err(|error| at_top(error.for_argument("members")))?,
     };
     if common.driver == Some(DriverKind::StatefulSet) {
         let pods = read_members(&record, &members, MemberPod::read)?;
-        return Ok(HostsConfig::StatefulSet(
-            StatefulSetHosts::read(common, pods).map_err(|error| (all(), error))?.into(),
-        ));
+        let set = StatefulSetHosts::read(common, pods).map_err(at_top)?;
+        return Ok(HostsConfig::StatefulSet(Box::new(set)));
     }
     read_members(&record, &members, |_, settings| build_member_host(settings)).map(HostsConfig::Members)
 }
@@ -307,13 +315,11 @@ fn read_sandbox(common: HostSettings, members: &Value, profile: Option<&str>) ->
         let help = "remove the members setting; a sandbox defines its own members";
         return Err(BadArgument::invalid("members", "cannot be combined with the sandbox driver", help));
     }
-    let name = common.sandbox.or_else(|| profile.map(str::to_owned)).ok_or_else(|| {
-        BadArgument::invalid(
-            "sandbox",
-            "is missing, and the profile has no name",
-            "set sandbox to the name of the sandbox",
-        )
-    })?;
+
+    let Some(name) = common.sandbox.or_else(|| profile.map(str::to_owned)) else {
+        let help = "set sandbox to the name of the sandbox";
+        return Err(BadArgument::invalid("sandbox", "is missing, and the profile has no name", help));
+    };
     Ok(HostsConfig::Sandbox { name })
 }
 
@@ -341,6 +347,7 @@ fn read_settings(record: Record) -> Result<HostSettings, BadArgument> {
 fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> {
     let HostSettings { driver, host, unit, data_dir, wal_dir, env_file, drop_in_dir, manifest, .. } = settings;
     let HostSettings { log, peer_urls, file_check, sudo, start, stop, state, config_file, .. } = settings;
+
     let runs = match driver {
         None => {
             return Err(missing_setting(
@@ -387,6 +394,7 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
             file_check: file_check.map_or(FILE_CHECK, ElapsedTime::to_duration),
         },
     };
+
     let data_dir = check_remote_path("data_dir", data_dir)?;
     let data_dir = data_dir
         .ok_or_else(|| missing_setting("data_dir", "set data_dir to etcd's --data-dir, such as /var/lib/etcd"))?;
@@ -396,6 +404,7 @@ fn build_member_host(settings: HostSettings) -> Result<MemberHost, BadArgument> 
         let help = "set wal_dir to etcd's --wal-dir, or remove the setting if etcd does not use that flag";
         return Err(BadArgument::invalid("wal_dir", "is the same as data_dir", help));
     }
+
     let host = host.map(check_ssh_destination).transpose()?;
     let peer_urls = check_peer_urls(&peer_urls)?;
     let log = check_remote_path("log", log)?;
@@ -407,6 +416,7 @@ fn read_command(task: &str, text: Option<String>) -> Result<CommandLine, BadArgu
     let example = format!("/usr/local/bin/etcd-member {task} {{name}}");
     let text = text.ok_or_else(|| missing_setting(task, &format!("set {task} to a command such as '{example}'")))?;
     let line = CommandLine::parse(task, &text, &["data_dir", "name", "start", "task"], &example)?;
+
     let program = line.program();
     let is_operator = |word: &&String| {
         ["&&", "||", "|", "&", ";"].contains(&word.as_str()) || word.trim_start_matches('2').starts_with('>')
@@ -438,8 +448,9 @@ pub(super) fn missing_setting(name: &str, help: &str) -> BadArgument {
 
 /// Checks an SSH destination. It becomes one argument of ssh, where a leading dash would make it a flag.
 pub fn check_ssh_destination(host: String) -> Result<String, BadArgument> {
-    let odd = |letter: char| letter.is_whitespace() || letter.is_control() || matches!(letter, '\'' | '"' | '\\' | '`');
-    if host.is_empty() || host.starts_with('-') || host.contains(odd) {
+    let is_forbidden =
+        |letter: char| letter.is_whitespace() || letter.is_control() || matches!(letter, '\'' | '"' | '\\' | '`');
+    if host.is_empty() || host.starts_with('-') || host.contains(is_forbidden) {
         let help = "set host to user@host, a host name, or a name from the SSH configuration";
         return Err(BadArgument::invalid("host", format!("is {host:?}, which is not a valid SSH destination"), help));
     }
@@ -460,11 +471,8 @@ fn check_unit_name(unit: String) -> Result<String, BadArgument> {
 pub(super) fn check_remote_path(name: &str, path: Option<String>) -> Result<Option<String>, BadArgument> {
     let Some(path) = path else { return Ok(None) };
     let trimmed = path.trim_end_matches('/');
-    let steps = || trimmed.split('/').skip(1);
-    if !trimmed.starts_with('/')
-        || steps().any(|step| matches!(step, "" | "." | ".."))
-        || trimmed.contains(char::is_control)
-    {
+    let has_odd_step = trimmed.split('/').skip(1).any(|step| matches!(step, "" | "." | ".."));
+    if !trimmed.starts_with('/') || has_odd_step || trimmed.contains(char::is_control) {
         let help = "use an absolute path on the member's host";
         return Err(BadArgument::invalid(name, format!("is {path:?}, which is not an absolute path"), help));
     }

@@ -13,8 +13,8 @@ use unicode_normalization::UnicodeNormalization;
 use super::backups::{self, CLUSTER_SETTINGS, INHERITED_SETTINGS, STORES};
 use super::summary::{FLAG_SOURCE, SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
 use super::{
-    ConnectionSettings, DefaultLimit, DnsDiscovery, Profile, SecretText, TimeLimits, TlsSettings, UserCredentials,
-    hosts,
+    ConnectionSettings, DefaultLimit, DnsDiscovery, EffectiveSetting, Profile, SecretText, TimeLimits, TlsSettings,
+    UserCredentials, hosts,
 };
 use crate::args::{Args, BadArgument, complete_args};
 use crate::caller_dirs::{CallerDirs, is_bucket_url};
@@ -80,12 +80,16 @@ impl<'a> KnownProfiles<'a> {
     pub fn resolve(&self, name: &str) -> Result<Profile> {
         let mut flags = self.layers.flags.clone();
         flags.insert("profile", name);
+
         // Pass on only this profile; otherwise every profile would get a summary of all the others.
         let profiles = self.layers.shell.as_ref().and_then(|shell| shell.get("profiles")?.as_record());
         let own = profiles.into_iter().flat_map(Record::iter).filter(|(known, _)| normalize_name(known) == name);
         let own = Value::Record(own.map(|(known, settings)| (known.to_owned(), settings.clone())).collect());
         let mut shell = self.layers.shell.as_ref().map(|shell| select_settings(shell, |name| name != "profiles"));
-        shell.iter_mut().for_each(|shell| shell.insert("profiles", own.clone()));
+        if let Some(shell) = &mut shell {
+            shell.insert("profiles", own);
+        }
+
         resolve_with_files(SettingLayers { flags, env: self.layers.env, shell }, &self.files, self.dirs)
     }
 }
@@ -99,6 +103,7 @@ pub(super) fn resolve_with_files(
     let mut name = None;
     let mut switches = TransportSwitches::default();
     let mut sources = SettingSources::default();
+
     let shell = layers.shell.unwrap_or_default();
     let stored = std::iter::once((SettingLayer::Shell, &shell));
     let stored = stored.chain(files.iter().map(|(path, file)| (SettingLayer::File(path), file)));
@@ -115,14 +120,14 @@ pub(super) fn resolve_with_files(
             _ => select_settings(settings, |name| !["profiles", STORES].contains(&name)),
         };
         let mut settings = normalize_layer(settings, layer, dirs)?;
+
         let chosen = settings.get("profile").and_then(Value::as_text).map(normalize_name);
         let own: Vec<String> = settings.iter().map(|(name, _)| name.to_owned()).collect();
         if let Some(chosen) = &chosen {
-            fill_missing(
-                &mut settings,
-                normalize_layer(load_profile(chosen, &shell, files, dirs)?, SettingLayer::Profile(chosen), dirs)?,
-            );
+            let of_profile = load_profile(chosen, &shell, files, dirs)?;
+            fill_missing(&mut settings, normalize_layer(of_profile, SettingLayer::Profile(chosen), dirs)?);
         }
+
         let overrides_endpoints = has_endpoints(&merged);
         if overrides_endpoints {
             settings = settings_for_endpoints(merged.get("endpoints").unwrap_or(&Value::Null), settings);
@@ -132,11 +137,16 @@ pub(super) fn resolve_with_files(
             Some(chosen) if !own.iter().any(|own| own == name) => SettingLayer::Profile(chosen).name_source(name),
             _ => layer.name_source(name),
         });
+
         if chosen.is_some() {
-            name = chosen.filter(|_| !overrides_endpoints);
+            if !overrides_endpoints {
+                name = chosen;
+            }
             break;
         }
     }
+
+    // Some settings also come from the layers after the one that has selected a profile.
     for (layer, settings) in stored {
         let inherited = select_settings(settings, |name| INHERITED_SETTINGS.contains(&name));
         fill_missing(&mut merged, normalize_layer(inherited, layer, dirs)?);
@@ -144,26 +154,31 @@ pub(super) fn resolve_with_files(
     }
     apply_password_variable(&mut merged, (layers.env)(PASSWORD));
     sources.add_new(&merged, |_| (format!("the variable {PASSWORD}"), SettingOrigin::Caller));
+
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
     if let Some(hosts::HostsConfig::StatefulSet(set)) = &mut profile.hosts {
         set.kubectl.set_caller(dirs, profile.limits);
         set.forwards = crate::kubectl::PodForwards::share(&set.kubectl);
     }
-    // A cluster with authentication needs `--user`. Credentials from elsewhere are meant for the default endpoint.
-    let has_user_flag = settings.iter().any(|setting| setting.name == "user" && setting.is_flag());
-    let is_general = |name: &str| match name {
-        "timeout" | "connect_timeout" | "allow_plaintext_credentials" => true,
-        "user" | "password" | "password_file" => has_user_flag,
-        _ => INHERITED_SETTINGS.contains(&name),
-    };
-    profile.allows_discovery = !profile.tls.is_set() && settings.iter().all(|setting| is_general(&setting.name));
+    profile.allows_discovery = !profile.tls.is_set() && are_all_general(&settings);
     profile.settings = complete_settings(settings, &profile);
     if profile.find_flag("cluster_id").is_some() {
         profile.chosen_cluster = profile.cluster_id;
     }
     profile.shell_profiles = summarize_layer(&shell, &SettingLayer::Shell.name_source("profiles").0, dirs);
     Ok(profile)
+}
+
+/// Returns true if no setting describes a particular cluster.
+fn are_all_general(settings: &[EffectiveSetting]) -> bool {
+    // A cluster with authentication needs `--user`. Credentials from elsewhere are meant for the default endpoint.
+    let has_user_flag = settings.iter().any(|setting| setting.name == "user" && setting.is_flag());
+    settings.iter().all(|setting| match setting.name.as_str() {
+        "timeout" | "connect_timeout" | "allow_plaintext_credentials" => true,
+        "user" | "password" | "password_file" => has_user_flag,
+        name => INHERITED_SETTINGS.contains(&name),
+    })
 }
 
 /// Returns true if the settings name endpoints or DNS records.
@@ -178,6 +193,7 @@ fn fill_missing(settings: &mut Record, mut more: Record) {
             more.remove(name);
         }
     }
+
     for (key, value) in without_other_password(settings, more) {
         if settings.get(&key).is_none() && value != Value::Null {
             settings.insert(key, value);
@@ -197,10 +213,12 @@ pub fn profile_names(shell: Option<&Record>, dirs: &CallerDirs) -> Result<Vec<St
             names.extend(profiles.iter().map(|(name, _)| normalize_name(name)));
         }
     }
+
     if let Ok(directories) = std::fs::read_dir(dirs.sandbox_dir()) {
         let with_profile = directories.flatten().filter(|directory| directory.path().join(SANDBOX_PROFILE).is_file());
         names.extend(with_profile.map(|directory| directory.file_name().to_string_lossy().into_owned()));
     }
+
     names.sort();
     names.dedup();
     Ok(names)
@@ -240,7 +258,7 @@ impl SettingLayer<'_> {
 }
 
 fn select_settings(layer: &Record, is_wanted: impl Fn(&str) -> bool) -> Record {
-    layer.iter().filter(|(name, _)| is_wanted(name)).map(|(n, v)| (n.to_owned(), v.clone())).collect()
+    layer.iter().filter(|(name, _)| is_wanted(name)).map(|(name, value)| (name.to_owned(), value.clone())).collect()
 }
 
 /// Normalizes accented letters, which can be one character or two.
@@ -261,6 +279,7 @@ fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], dirs: &
             None => {}
         }
     }
+
     // The name becomes part of a path, so it must be a valid sandbox name.
     if is_valid_sandbox_name(name) {
         let path = dirs.sandbox_dir().join(name).join(SANDBOX_PROFILE);
@@ -268,6 +287,7 @@ fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], dirs: &
             return read_file(&path);
         }
     }
+
     // The profile may be in a file that this user cannot read.
     read_file(&dirs.system_config)?;
     let known = profile_names(Some(shell), dirs)?;
@@ -280,16 +300,19 @@ fn load_profile(name: &str, shell: &Record, files: &[(PathBuf, Record)], dirs: &
 pub fn is_valid_sandbox_name(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= 64
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+        && name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_' | '.'))
 }
 
 /// Reads the user's file, then the system's. The latter is skipped if only root or a service may read it.
 pub fn read_config_files(dirs: &CallerDirs) -> Result<Vec<(PathBuf, Record)>> {
+    let mut paths = vec![dirs.config_file()];
     let is_denied =
-        |path: &Path| matches!(std::fs::File::open(path), Err(error) if error.kind() == ErrorKind::PermissionDenied);
-    let system = Some(dirs.system_config.clone()).filter(|path| !is_denied(path));
-    std::iter::once(dirs.config_file()).chain(system).map(|path| Ok((path.clone(), read_file(&path)?))).collect()
+        std::fs::File::open(&dirs.system_config).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    if !is_denied {
+        paths.push(dirs.system_config.clone());
+    }
+    paths.into_iter().map(|path| Ok((path.clone(), read_file(&path)?))).collect()
 }
 
 const MAX_CONFIG_MIB: u64 = 16;
@@ -307,12 +330,14 @@ pub(super) fn parse_file(path: &Path, text: &str) -> Result<Record> {
     // The parser's full message quotes the line, which may contain a password. Only the line number is reported.
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         let line = error.span().map_or(1, |span| text.get(..span.start).unwrap_or_default().split('\n').count());
-        let problem = match text.lines().nth(line - 1).is_some_and(|it| it.contains('\u{a0}')) {
-            true => "the line has a no-break space (U+00A0) in place of a space",
-            false => error.message(),
+        let problem = if text.lines().nth(line - 1).is_some_and(|content| content.contains('\u{a0}')) {
+            "the line has a no-break space (U+00A0) in place of a space"
+        } else {
+            error.message()
         };
         Error::from(ProfileError::NotToml { path: path.to_owned(), line, problem: problem.to_owned() })
     })?;
+
     let directory = path.parent().unwrap_or(Path::new("/"));
     Ok(table.into_iter().map(|(name, value)| (name.clone(), from_toml(&name, value, directory))).collect())
 }
@@ -339,25 +364,29 @@ fn from_toml(name: &str, value: toml::Value, directory: &Path) -> Value {
         toml::Value::Table(labels) if name == "labels" && labels.values().all(toml::Value::is_str) => {
             Value::Record(labels.into_iter().map(|(name, text)| (name, from_toml("", text, directory))).collect())
         }
-        toml::Value::Table(fields) => {
-            Value::Record(fields.into_iter().map(|(name, v)| (name.clone(), from_toml(&name, v, directory))).collect())
-        }
+        toml::Value::Table(fields) => Value::Record(
+            fields.into_iter().map(|(name, value)| (name.clone(), from_toml(&name, value, directory))).collect(),
+        ),
     }
 }
 
 /// Checks one layer and makes its paths absolute. Errors name the layer.
 pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: &CallerDirs) -> Result<Record> {
+    // The settings that are no parameters are taken out, and checked on their own.
     let maintenance = backups::take_settings(&mut layer, which, dirs)?;
     let secrets = ["password", TOKEN].map(|name| (name, layer.remove(name)));
     let [hosts, backups, metrics] =
         ["hosts", BACKUPS, METRICS].map(|name| layer.remove(name).filter(|value| *value != Value::Null));
+
+    // A default must not hide the value of a less local layer.
     let set_names: Vec<String> =
-        layer.iter().filter(|(_, v)| **v != Value::Null).map(|(name, _)| name.to_owned()).collect();
+        layer.iter().filter(|(_, value)| **value != Value::Null).map(|(name, _)| name.to_owned()).collect();
     let whole = complete_args(&[ConnectionSettings::PARAMS], layer, &|path| dirs.absolute_path(path))
-        .map_err(|e| e.in_layer(which))?;
+        .map_err(|error| error.in_layer(which))?;
     let settings = ConnectionSettings::read(whole.clone()).map_err(|error| error.in_layer(which))?;
     check_settings(&settings).map_err(|error| error.in_layer(which))?;
-    let mut kept: Record = whole.into_iter().filter(|(name, _)| set_names.iter().any(|g| g == name)).collect();
+    let mut kept: Record = whole.into_iter().filter(|(name, _)| set_names.iter().any(|given| given == name)).collect();
+
     for (name, secret) in secrets {
         match secret {
             None | Some(Value::Null) => {}
@@ -368,6 +397,7 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: 
         }
     }
     keep_one_password(&mut kept);
+
     if let Some(endpoints) = kept.get("endpoints") {
         let absolute = |entry: &Value| match entry {
             Value::Text(list) => Value::Text(with_absolute_sockets(list, |path| dirs.absolute_path(path))),
@@ -379,13 +409,15 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: 
         };
         kept.insert("endpoints", endpoints);
     }
+
     if let Some(hosts) = hosts {
         // The profile's name, the default for `sandbox`, is known only after all layers are merged.
         hosts::read_hosts(&hosts, Some("")).map_err(|(part, error)| error.in_part(&part, which))?;
         kept.insert("hosts", hosts);
     }
     if let Some(backups) = backups {
-        let directory = read_backups(&backups, &|path| dirs.absolute_path(path)).map_err(|e| e.in_layer(which))?;
+        let directory =
+            read_backups(&backups, &|path| dirs.absolute_path(path)).map_err(|error| error.in_layer(which))?;
         kept.insert(BACKUPS, Value::Text(directory.to_string_lossy().into_owned()));
     }
     if let Some(metrics) = metrics {
@@ -422,9 +454,10 @@ impl LayerContext for BadArgument {
     }
 
     fn in_part(self, part: &str, layer: SettingLayer<'_>) -> Error {
-        let origin = layer
-            .describe_source(self.argument_name())
-            .map_or_else(|| part.to_owned(), |origin| format!("{origin}, under {part}"));
+        let origin = match layer.describe_source(self.argument_name()) {
+            Some(origin) => format!("{origin}, under {part}"),
+            None => part.to_owned(),
+        };
         ProfileError::InvalidLayer { origin, source: self }.into()
     }
 }
@@ -436,6 +469,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
     let hosts = merged.remove("hosts");
     let backups = merged.remove(BACKUPS).and_then(|directory| directory.as_text().map(PathBuf::from));
     let metrics = merged.remove(METRICS).map(|metrics| read_metrics(&metrics)).transpose()?.unwrap_or_default();
+
     let whole = complete_args(&[ConnectionSettings::PARAMS], merged, &|path| PathBuf::from(path))?;
     let settings = ConnectionSettings::read(whole)?;
     let ConnectionSettings {
@@ -450,6 +484,7 @@ fn build_profile(mut merged: Record, name: Option<String>, switches: TransportSw
         by_default: switches.tls_by_default,
         in_memory: BTreeMap::new(),
     };
+
     let mut parsed = Endpoint::parse_list(&endpoints, tls.is_set())?;
     let discovery = settings.discovery_srv.map(|domain| DnsDiscovery {
         domain,
@@ -503,15 +538,19 @@ const ENDPOINT_SETTINGS: [&str; 4] = ["hosts", "allow_plaintext_credentials", BA
 /// The others usually do, because users select a single member of the same cluster this way. If the endpoints have no TLS but
 /// the settings imply TLS, they belong to another cluster, and only the timeouts remain.
 fn settings_for_endpoints(endpoints: &Value, settings: Record) -> Record {
-    let endpoints = endpoints.as_list().unwrap_or(std::slice::from_ref(endpoints)).iter().filter_map(Value::as_text);
-    let endpoints: Vec<String> = endpoints.map(str::to_owned).collect();
-    let endpoints = Endpoint::parse_list(&endpoints, true).unwrap_or_default();
+    let entries = endpoints.as_list().unwrap_or(std::slice::from_ref(endpoints));
+    let texts: Vec<String> = entries.iter().filter_map(Value::as_text).map(str::to_owned).collect();
+    let endpoints = Endpoint::parse_list(&texts, true).unwrap_or_default();
     let is_other_cluster = !endpoints.is_empty()
         && endpoints.iter().all(|endpoint| !endpoint.uses_tls())
         && TLS_SETTINGS.iter().any(|name| settings.get(name).is_some());
-    let applies = |name: &str| match is_other_cluster {
-        true => name.ends_with("timeout") || INHERITED_SETTINGS.contains(&name),
-        false => !ENDPOINT_SETTINGS.contains(&name) && !CLUSTER_SETTINGS.contains(&name),
+
+    let applies = |name: &str| {
+        if is_other_cluster {
+            name.ends_with("timeout") || INHERITED_SETTINGS.contains(&name)
+        } else {
+            !ENDPOINT_SETTINGS.contains(&name) && !CLUSTER_SETTINGS.contains(&name)
+        }
     };
     settings.into_iter().filter(|(name, _)| applies(name)).collect()
 }
@@ -561,6 +600,7 @@ pub(super) fn read_environment(env: &dyn Fn(&str) -> Option<String>) -> Result<(
     if let Some(profile) = read_variable("ETCDSH_PROFILE") {
         return Ok(([("profile", Value::Text(profile))].into_iter().collect(), TransportSwitches::default()));
     }
+
     let is_on = |variable: &'static str, default: bool| {
         read_variable(variable).map_or(Ok(default), |text| parse_bool(variable, &text))
     };
@@ -569,6 +609,7 @@ pub(super) fn read_environment(env: &dyn Fn(&str) -> Option<String>) -> Result<(
         skips_verify: is_on("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", false)?,
         insecure_discovery: is_on("ETCDCTL_INSECURE_DISCOVERY", true)?,
     };
+
     let settings =
         VARIABLES.iter().filter_map(|(variable, setting)| Some((*setting, Value::Text(read_variable(variable)?))));
     Ok((settings.collect(), switches))
@@ -592,8 +633,8 @@ fn parse_bool(variable: &str, text: &str) -> Result<bool> {
 
 /// Returns the variable that sets a setting.
 pub(super) fn find_variable(setting: Option<&str>) -> Option<&'static str> {
-    let of = VARIABLES.iter().chain([&("ETCDSH_PROFILE", "profile")]);
-    of.filter(|(_, known)| Some(*known) == setting).map(|(variable, _)| *variable).next()
+    let mut variables = VARIABLES.iter().chain([&("ETCDSH_PROFILE", "profile")]);
+    variables.find(|(_, known)| Some(*known) == setting).map(|(variable, _)| *variable)
 }
 
 // User and password of a connection. The password comes from `user`, a file or `ETCDCTL_PASSWORD`.
@@ -612,6 +653,7 @@ fn keep_one_password(layer: &mut Record) {
             layer.remove(name);
         }
     }
+
     let both = layer.get("user").and_then(Value::as_text).and_then(|user| user.split_once(':'));
     if let Some((name, password)) = both.map(|(name, password)| (name.to_owned(), password.to_owned())) {
         layer.remove("password_file");
@@ -630,6 +672,7 @@ fn without_other_password(settings: &Record, mut more: Record) -> Record {
             more.remove(name);
         }
     }
+
     if settings.get(TOKEN).is_some() {
         more.remove("user");
     }
@@ -683,6 +726,7 @@ fn read_credentials(
     if name.is_empty() {
         return Err(BadArgument::invalid("user", "has no name", "pass `--user` as NAME or NAME:PASSWORD").into());
     }
+
     let password = match (file, password) {
         (Some(file), _) => {
             let unreadable = |source| ProfileError::Unreadable { path: file.to_owned(), source };
@@ -718,13 +762,15 @@ pub(super) fn read_backups(value: &Value, absolute: &dyn Fn(&str) -> PathBuf) ->
 pub(super) fn read_metrics(value: &Value) -> Result<BTreeMap<String, Endpoint>, BadArgument> {
     let help = "set metrics to a record of member names and URLs, such as { infra1 = \"http://10.0.0.1:2381\" }";
     let members = value.as_record().ok_or_else(|| BadArgument::invalid(METRICS, "is not a record", help))?;
-    let read = |(name, url): (&str, &Value)| {
+
+    let mut endpoints = BTreeMap::new();
+    for (name, url) in members.iter() {
         let url = url.as_text().ok_or_else(|| BadArgument::invalid(METRICS, format!("has no URL for {name}"), help))?;
         let url = url.trim_end_matches('/').trim_end_matches("/metrics");
         let endpoint = Endpoint::parse(url, false).map_err(|error| error.for_argument(METRICS))?;
-        Ok((name.to_owned(), endpoint))
-    };
-    members.iter().map(read).collect()
+        endpoints.insert(name.to_owned(), endpoint);
+    }
+    Ok(endpoints)
 }
 
 /// Error in the connection settings.

@@ -45,6 +45,7 @@ impl MemberPod {
         if !is_object_name(&pod) {
             return Err(BadArgument::invalid("pod", "is not the name of a pod", "use a name such as etcd-0"));
         }
+
         let data_dir = check_remote_path("data_dir", settings.data_dir)?;
         let default_wal = data_dir.as_ref().map(|data| format!("{data}/member/wal"));
         let wal_dir = check_remote_path("wal_dir", settings.wal_dir)?.filter(|wal| Some(wal) != default_wal.as_ref());
@@ -54,7 +55,9 @@ impl MemberPod {
 
 /// Names become arguments of kubectl.
 fn is_object_name(name: &str) -> bool {
-    !name.is_empty() && !name.starts_with('-') && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+    !name.is_empty()
+        && !name.starts_with('-')
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter))
 }
 
 /// Splits a value such as `NAMESPACE/NAME`, which `form` names.
@@ -110,9 +113,11 @@ impl StatefulSetHosts {
         let set = settings.statefulset.ok_or_else(|| missing_setting("statefulset", help))?;
         let (namespace, name) = split_object_path("statefulset", &set, "NAMESPACE/NAME")?;
         let context = settings.context.ok_or_else(|| missing_setting("context", help))?;
-        let read_secret = |setting, text: Option<String>| {
-            text.map(|text| split_object_path(setting, &text, "NAME/KEY").map(|(name, key)| SecretKey { name, key }))
-                .transpose()
+
+        let read_secret = |setting, text: Option<String>| -> Result<_, BadArgument> {
+            let Some(text) = text else { return Ok(None) };
+            let (name, key) = split_object_path(setting, &text, "NAME/KEY")?;
+            Ok(Some(SecretKey { name, key }))
         };
         Ok(StatefulSetHosts {
             kubectl: Kubectl::new(context, namespace, settings.kubeconfig),
@@ -133,7 +138,8 @@ impl StatefulSetHosts {
     /// Returns the pod whose DNS name an endpoint has. The name of a Service leads to no particular one.
     pub fn find_pod<'e>(&self, endpoint: &'e Endpoint) -> Option<&'e str> {
         let label = endpoint.host().split('.').next()?;
-        label.strip_prefix(&self.name)?.strip_prefix('-')?.parse::<u32>().ok().map(|_| label)
+        let ordinal = label.strip_prefix(&self.name)?.strip_prefix('-')?;
+        if ordinal.parse::<u32>().is_ok() { Some(label) } else { None }
     }
 
     /// Returns a file name that no other StatefulSet has.
@@ -147,11 +153,13 @@ impl StatefulSetHosts {
     /// Reads the Secrets and starts the forwards, so that neither counts against the timeout of a request.
     pub(super) async fn prepare(&self, profile: &mut Profile) -> Result<()> {
         let endpoints = profile.endpoints.clone();
-        let starts =
-            endpoints.iter().filter_map(|it| Some(self.forwards.open(&self.kubectl, self.find_pod(it)?, it.port())));
+        let starts = endpoints
+            .iter()
+            .filter_map(|endpoint| Some(self.forwards.open(&self.kubectl, self.find_pod(endpoint)?, endpoint.port())));
         let (read, mut started) = join(self.add_secrets(profile), join_all(starts)).await;
         read?;
-        let have_all_failed = started.iter().all(|it| matches!(it, Err(ForwardFailure::Failed(_))));
+
+        let have_all_failed = started.iter().all(|result| matches!(result, Err(ForwardFailure::Failed(_))));
         match started.pop() {
             Some(Err(ForwardFailure::Failed(error))) if have_all_failed => Err(Error::from(error)),
             _ => Ok(()),
@@ -161,12 +169,17 @@ impl StatefulSetHosts {
     /// Files and users that the caller names take precedence.
     async fn add_secrets(&self, profile: &mut Profile) -> Result<()> {
         let has_login = profile.user.is_some() || profile.token.is_some() || profile.lacks_password;
-        let password = self.password_secret.as_ref().filter(|_| !has_login);
+        let password = if has_login { None } else { self.password_secret.as_ref() };
         let tls = &mut profile.tls;
         let mut files = Vec::new();
         for (path, secret) in [&mut tls.cacert, &mut tls.cert, &mut tls.key].into_iter().zip(&self.tls_secrets) {
-            files.extend(secret.as_ref().filter(|_| path.is_none()).map(|secret| (path, secret)));
+            if path.is_none()
+                && let Some(secret) = secret
+            {
+                files.push((path, secret));
+            }
         }
+
         let wanted: Vec<_> = files.iter().map(|(_, secret)| *secret).chain(password).collect();
         let secrets = self.kubectl.read_secrets(&wanted).await?;
         for (path, secret) in files {

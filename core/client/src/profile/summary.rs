@@ -1,5 +1,7 @@
 //! Settings as they are shown: each profile in short, and the settings in force with their sources.
 
+use itertools::Itertools;
+
 use super::hosts::HostsConfig;
 use super::layers::{SettingLayer, TOKEN, normalize_layer, normalize_name, read_config_files, read_file};
 use super::{Profile, SANDBOX_PROFILE};
@@ -39,6 +41,7 @@ pub fn describe_profiles(shell: &[ProfileSummary], dirs: &CallerDirs) -> Result<
             found.push(summarize_profile(&name, settings, "sandbox", dirs));
         }
     }
+
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found.dedup_by(|later, first| later.name == first.name);
     Ok(found)
@@ -65,8 +68,8 @@ fn summarize_profile(name: &str, settings: Result<Value>, source: &str, dirs: &C
 }
 
 fn list_endpoints(settings: &Record) -> Vec<String> {
-    let found = ["endpoints", "discovery_srv"].iter().find_map(|name| settings.get(name));
-    let texts = found.map(|found| found.as_list().unwrap_or(std::slice::from_ref(found))).unwrap_or_default();
+    let Some(found) = settings.get("endpoints").or(settings.get("discovery_srv")) else { return Vec::new() };
+    let texts = found.as_list().unwrap_or(std::slice::from_ref(found));
     texts
         .iter()
         .filter_map(Value::as_text)
@@ -141,22 +144,25 @@ pub(super) fn complete_settings(mut settings: Vec<EffectiveSetting>, profile: &P
     if let Some(hosts) = settings.iter_mut().find(|setting| setting.name == "hosts") {
         hosts.value = match &profile.clone().enable_read_only_hosts().hosts {
             Some(HostsConfig::Sandbox { name }) => format!("sandbox {name}"),
-            Some(HostsConfig::Members(members)) => members.keys().cloned().collect::<Vec<_>>().join(", "),
+            Some(HostsConfig::Members(members)) => members.keys().join(", "),
             Some(HostsConfig::StatefulSet(set)) => {
                 format!("StatefulSet {}/{} in the context {}", set.kubectl.namespace, set.name, set.kubectl.context)
             }
             None => String::new(),
         };
     }
-    let endpoints = profile.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let defaults = [
-        ("endpoints", endpoints, profile.assumed),
-        ("password", "(missing)".to_owned(), profile.lacks_password),
-        ("timeout", ElapsedTime::from(profile.limits.for_request()).to_string(), true),
-        ("connect_timeout", ElapsedTime::from(profile.limits.for_connecting()).to_string(), true),
-    ];
-    for (name, value, applies) in defaults {
-        if applies && !settings.iter().any(|setting| setting.name == name) {
+
+    let mut defaults = Vec::new();
+    if profile.assumed {
+        defaults.push(("endpoints", profile.endpoints.iter().join(", ")));
+    }
+    if profile.lacks_password {
+        defaults.push(("password", "(missing)".to_owned()));
+    }
+    defaults.push(("timeout", ElapsedTime::from(profile.limits.for_request()).to_string()));
+    defaults.push(("connect_timeout", ElapsedTime::from(profile.limits.for_connecting()).to_string()));
+    for (name, value) in defaults {
+        if !settings.iter().any(|setting| setting.name == name) {
             settings.push(EffectiveSetting {
                 name: name.to_owned(),
                 value,
@@ -165,6 +171,7 @@ pub(super) fn complete_settings(mut settings: Vec<EffectiveSetting>, profile: &P
             });
         }
     }
+
     let params = super::ConnectionSettings::PARAMS;
     settings.sort_by_key(|setting| params.iter().position(|param| param.name == setting.name).unwrap_or(params.len()));
     settings
@@ -176,11 +183,8 @@ fn to_text(value: &Value) -> String {
         Value::Bool(flag) => flag.to_string(),
         Value::Int(number) => number.to_string(),
         Value::Elapsed(span) => ElapsedTime(*span).to_string(),
-        Value::List(items) => items.iter().map(to_text).collect::<Vec<_>>().join(", "),
-        Value::Record(fields) => {
-            let field = |(name, value): (&str, &Value)| format!("{name}: {}", to_text(value));
-            fields.iter().map(field).collect::<Vec<_>>().join(", ")
-        }
+        Value::List(items) => items.iter().map(to_text).join(", "),
+        Value::Record(fields) => fields.iter().map(|(name, value)| format!("{name}: {}", to_text(value))).join(", "),
         _ => String::new(),
     }
 }

@@ -1,9 +1,10 @@
 //! Authentication: the user's token, and which endpoint accepts which one.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
+use parking_lot::RwLock;
 use tracing::Instrument;
 
 use super::call::CallLogEntry;
@@ -24,40 +25,46 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 impl Node {
     /// Gets a token if there is none, and returns its generation. Any endpoint can issue one, but this endpoint may accept only its own.
     pub(super) async fn ensure_token(&self, deadline: Instant) -> Result<u64, RpcError> {
-        let authenticate = async {
-            let Some(user) = self.token.user() else { return Ok(None) };
-            let Some(cluster) = self.cluster.upgrade() else {
-                return self.request_token(user, deadline).await.map_err(|error| vec![error]);
-            };
-            let mut endpoints = cluster.known_endpoints();
-            if !endpoints.contains(self.endpoint()) {
-                endpoints.push(self.endpoint().clone());
-            }
-            if self.token.has_rejected_token() {
-                endpoints.sort_by_key(|endpoint| endpoint != self.endpoint());
-            }
-            loop {
-                let nodes = endpoints.iter().filter_map(|endpoint| cluster.node(endpoint).ok()).map(Ok);
-                let ask = |node: std::sync::Arc<Node>| async move { node.request_token(user, deadline).await };
-                let is_final = |error: &RpcError| {
-                    is_user_error(&cluster.profile, error.code())
-                        || error.code() == codes::UNAUTHENTICATED && self.token.has_rejected_token()
-                };
-                let failed =
-                    match try_in_order(nodes.collect::<Vec<_>>().into_iter(), LOGIN_HEDGE_DELAY, ask, is_final).await {
-                        Ok(token) => return Ok(token),
-                        Err(failed) => failed,
-                    };
-                // Authentication goes through raft, so it fails during an election, but only temporarily.
-                let has_no_leader = self.select_error(&failed).code() == codes::NO_LEADER;
-                if !has_no_leader || Instant::now() + RETRY_INTERVAL >= deadline {
-                    return Err(failed);
-                }
-                sleep(RETRY_INTERVAL).await;
-            }
-        };
         // The future is large, and is rarely needed.
-        self.token.ensure_token(Box::pin(authenticate)).await.map_err(|failed| self.select_error(&failed))
+        let authenticate = Box::pin(self.authenticate(deadline));
+        self.token.ensure_token(authenticate).await.map_err(|failed| self.select_error(&failed))
+    }
+
+    /// Requests a token from one endpoint after another.
+    async fn authenticate(&self, deadline: Instant) -> Result<Option<HeaderValue>, Vec<RpcError>> {
+        let Some(user) = self.token.user() else { return Ok(None) };
+        let Some(cluster) = self.cluster.upgrade() else {
+            return self.request_token(user, deadline).await.map_err(|error| vec![error]);
+        };
+
+        let mut endpoints = cluster.known_endpoints();
+        if !endpoints.contains(self.endpoint()) {
+            endpoints.push(self.endpoint().clone());
+        }
+        if self.token.has_rejected_token() {
+            endpoints.sort_by_key(|endpoint| endpoint != self.endpoint());
+        }
+
+        loop {
+            let nodes = endpoints.iter().filter_map(|endpoint| cluster.node(endpoint).ok()).map(Ok);
+            let ask = |node: std::sync::Arc<Node>| async move { node.request_token(user, deadline).await };
+            let is_final = |error: &RpcError| {
+                is_user_error(&cluster.profile, error.code())
+                    || error.code() == codes::UNAUTHENTICATED && self.token.has_rejected_token()
+            };
+            let failed =
+                match try_in_order(nodes.collect::<Vec<_>>().into_iter(), LOGIN_HEDGE_DELAY, ask, is_final).await {
+                    Ok(token) => return Ok(token),
+                    Err(failed) => failed,
+                };
+
+            // Authentication goes through raft, so it fails during an election, but only temporarily.
+            let has_no_leader = self.select_error(&failed).code() == codes::NO_LEADER;
+            if !has_no_leader || Instant::now() + RETRY_INTERVAL >= deadline {
+                return Err(failed);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Ends only if this endpoint cannot answer a call with the token, after it has got one of its own or has refused the password.
@@ -66,7 +73,9 @@ impl Node {
     /// server/auth/simple_token.go). Within one cluster, a later login has a higher index. A member of a restored cluster has a lower one,
     /// and would look unresponsive.
     pub(super) async fn replace_foreign_token(&self, generation: u64, deadline: Instant) -> Result<(), RpcError> {
-        if let Some((user, index)) = self.token.user().zip(self.token.find_unproven_index()) {
+        if let Some(user) = self.token.user()
+            && let Some(index) = self.token.unproven_index()
+        {
             sleep(LOGIN_HEDGE_DELAY.min(deadline.saturating_duration_since(Instant::now()) / 3)).await;
             match self.request_token(user, deadline).await {
                 Ok(Some(own)) if parse_token_index(&own).is_some_and(|own| own < index) => {
@@ -120,6 +129,7 @@ impl Node {
         };
         let done = ask.instrument(entry.span.clone()).await;
         entry.set_outcome(&done);
+
         match done {
             Ok(answer) => {
                 let token = HeaderValue::from_str(answer.token());
@@ -174,26 +184,29 @@ impl SharedToken {
     pub(super) fn new(user: Option<UserCredentials>, fixed: Option<&SecretText>) -> Self {
         // The profile has checked that the token is a valid header value.
         let mut fixed = fixed.and_then(|token| HeaderValue::from_str(token.expose_secret()).ok());
-        fixed.iter_mut().for_each(|token| token.set_sensitive(true));
+        if let Some(token) = &mut fixed {
+            token.set_sensitive(true);
+        }
         SharedToken { user, fixed, newest: RwLock::default(), asking: SingleFlight::default() }
     }
 
     /// Drops all tokens. The next call authenticates again.
     pub(super) fn drop_tokens(&self) {
-        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.write();
         newest.given_up = newest.token.generation;
     }
 
     /// Drops the tokens that servers have issued, but remembers if authentication is disabled. Asking again would count as a
     /// failed request in etcd's metrics, and a server rejects a call once it needs a token.
     pub(super) fn drop_issued_tokens(&self) {
-        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
-        let kept = u64::from(newest.token.header.is_none());
-        newest.given_up = newest.given_up.max(newest.token.generation.saturating_sub(kept));
+        let mut newest = self.newest.write();
+        let AuthToken { generation, ref header } = newest.token;
+        let last_issued = if header.is_some() { generation } else { generation.saturating_sub(1) };
+        newest.given_up = newest.given_up.max(last_issued);
     }
 
     fn replace_token(&self, header: Option<HeaderValue>) {
-        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.write();
         newest.token = AuthToken { generation: newest.token.generation + 1, header };
     }
 }
@@ -228,7 +241,7 @@ impl EndpointToken {
             return self.shared.fixed.clone();
         }
         self.user()?;
-        self.state.read().unwrap_or_else(PoisonError::into_inner).token.header.clone()
+        self.state.read().token.header.clone()
     }
 
     /// Gets a token if there is none, and returns its generation. The endpoints share an attempt, and the errors of all servers that it asked.
@@ -239,6 +252,7 @@ impl EndpointToken {
         if self.user().is_none() {
             return Ok(0);
         }
+
         let make = async {
             self.shared.replace_token(authenticate.await?);
             Ok(self.choose_token().unwrap_or_default())
@@ -248,19 +262,22 @@ impl EndpointToken {
 
     /// Records that the endpoint rejected a token. Returns true if another one can be requested.
     pub(super) fn mark_rejected(&self, generation: u64) -> bool {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         state.refused = state.refused.max(generation);
         self.user().is_some()
     }
 
     fn mark_proven(&self, generation: u64) {
-        self.state.write().unwrap_or_else(PoisonError::into_inner).proven = generation;
+        self.state.write().proven = generation;
     }
 
     /// Returns the raft index of the endpoint's token, unless it is known to be from the endpoint's cluster.
-    fn find_unproven_index(&self) -> Option<u64> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        parse_token_index(state.token.header.as_ref().filter(|_| state.proven != state.token.generation)?)
+    fn unproven_index(&self) -> Option<u64> {
+        let state = self.state.read();
+        if state.proven == state.token.generation {
+            return None;
+        }
+        parse_token_index(state.token.header.as_ref()?)
     }
 
     fn replace_with_own(&self, generation: u64, own: HeaderValue) {
@@ -271,18 +288,18 @@ impl EndpointToken {
 
     /// Returns true if the endpoint has rejected a token. It may reject other endpoints' tokens too.
     fn has_rejected_token(&self) -> bool {
-        self.state.read().unwrap_or_else(PoisonError::into_inner).refused > 0
+        self.state.read().refused > 0
     }
 
     /// Keeps the endpoint's token while it is accepted, otherwise uses the newest. Returns `None` if that was rejected too.
     fn choose_token(&self) -> Option<u64> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        let newest = self.shared.newest.read().unwrap_or_else(PoisonError::into_inner);
-        let bad = state.refused.max(newest.given_up);
-        if state.token.generation <= bad {
+        let mut state = self.state.write();
+        let newest = self.shared.newest.read();
+        let last_unusable = state.refused.max(newest.given_up);
+        if state.token.generation <= last_unusable {
             state.token = newest.token.clone();
         }
-        Some(state.token.generation).filter(|generation| *generation > bad)
+        if state.token.generation > last_unusable { Some(state.token.generation) } else { None }
     }
 }
 
@@ -311,12 +328,12 @@ mod tests {
     async fn only_an_unproven_simple_token_may_be_foreign() {
         let token = EndpointToken::new(&shared());
         let first = token.ensure_token(answer("abc.57")).await.unwrap();
-        assert_eq!(token.find_unproven_index(), Some(57));
+        assert_eq!(token.unproven_index(), Some(57));
         token.replace_with_own(first, HeaderValue::from_static("def.6"));
         let second = token.ensure_token(unasked()).await.unwrap();
-        assert_eq!(token.find_unproven_index(), Some(6));
+        assert_eq!(token.unproven_index(), Some(6));
         token.mark_proven(second);
-        assert_eq!((token.find_unproven_index(), parse_token_index(&HeaderValue::from_static("a.1.2"))), (None, None));
+        assert_eq!((token.unproven_index(), parse_token_index(&HeaderValue::from_static("a.1.2"))), (None, None));
     }
 
     #[tokio::test]

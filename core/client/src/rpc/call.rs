@@ -72,10 +72,9 @@ impl Node {
     ) -> Result<(T, OpenStream), RpcError> {
         let send = || send().map_ok(|answer| Box::new(answer) as BoxedResponse).boxed();
         let (answer, opened) = self.run_call(method, kind, deadline, &send).await?;
-        Ok((
-            *answer.downcast().map_err(|_| self.invalid_response("the response type does not match the request"))?,
-            opened,
-        ))
+        let answer =
+            answer.downcast().map_err(|_| self.invalid_response("the response type does not match the request"))?;
+        Ok((*answer, opened))
     }
 
     /// Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's future.
@@ -108,12 +107,14 @@ impl Node {
         if timeout.is_zero() {
             return Err(RpcError::never_sent(self.endpoint(), RpcFailure::NoTimeLeft));
         }
+
         let mut repeated = false;
         let mut renewed = 0;
         loop {
             let token = self.prepare_within(deadline, timeout, "a token", self.ensure_token(deadline)).await;
             let generation = token.map_err(|error| error.into_authentication_failure(self.endpoint()))?;
             let connection = self.connect_within(deadline, timeout).await?;
+
             let done = {
                 let call = pin!(self.call_once(method, deadline, timeout, &connection, send()));
                 // A change that is only slow must not be sent twice.
@@ -133,12 +134,14 @@ impl Node {
                 Ok(answer) => return Ok((answer, connection)),
                 Err(error) => error,
             };
+
             // Servers drop tokens when they restart or when users change. A call with a rejected token was not applied, so even
             // a change may be sent again: first with a token from another endpoint, then with one from this endpoint.
             if renewed < 2 && is_token_rejected(&error) && self.token.mark_rejected(generation) {
                 renewed += 1;
                 continue;
             }
+
             let lost = matches!(error.failure(), RpcFailure::ConnectionLost { .. });
             if lost {
                 // hyper may notice the closed connection only later.
@@ -251,7 +254,10 @@ impl CallLogEntry {
 
     /// Records the outcome.
     pub(super) fn set_outcome<T>(&mut self, done: &Result<T, RpcError>) {
-        self.outcome = done.as_ref().err().map_or("ok", ErrorInfo::code);
+        self.outcome = match done {
+            Ok(_) => "ok",
+            Err(error) => error.code(),
+        };
     }
 }
 

@@ -83,7 +83,9 @@ impl CertificateFacts {
     /// Returns whether its extended key usage, if it has one, allows a client to present it.
     pub fn is_for_clients(&self) -> bool {
         let Ok((_, parsed)) = X509Certificate::from_der(&self.der) else { return false };
-        parsed.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.client_auth || it.value.any))
+        parsed
+            .extended_key_usage()
+            .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth || usage.value.any))
     }
 
     /// Returns the common name, which etcd takes for the name of a user.
@@ -207,15 +209,17 @@ impl TlsFile<'_> {
         if let Some(text) = self.tls.in_memory.get(self.path) {
             return Ok(Zeroizing::new(text.expose_secret().into()));
         }
+
         let mut bytes = Zeroizing::new(Vec::new());
-        let read = std::fs::File::open(self.path).and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes));
-        match read {
-            Ok(length) if u64::try_from(length).is_ok_and(|length| length <= MAX_FILE_SIZE) => {
-                self.check_is_text(&bytes).map(|()| to_utf8(&bytes))
-            }
-            Ok(_) => Err(self.file_error(TlsFileProblem::TooLarge { is_key: self.setting == "key" })),
-            Err(source) => Err(TlsFileError { source: Some(source), ..self.file_error(TlsFileProblem::Unreadable) }),
+        let length = std::fs::File::open(self.path)
+            .and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes))
+            .map_err(|source| TlsFileError { source: Some(source), ..self.file_error(TlsFileProblem::Unreadable) })?;
+        if length as u64 > MAX_FILE_SIZE {
+            return Err(self.file_error(TlsFileProblem::TooLarge { is_key: self.setting == "key" }));
         }
+
+        self.check_is_text(&bytes)?;
+        Ok(to_utf8(&bytes))
     }
 
     /// Reads all certificates. Every one must be valid.
@@ -230,13 +234,13 @@ impl TlsFile<'_> {
                 _ => return Err(self.file_error(TlsFileProblem::BadCertificate { number })),
             }
         }
-        match found.is_empty() {
-            true if !bytes.windows(11).any(|part| part == b"-----BEGIN ") => {
-                Err(self.file_error(TlsFileProblem::NotPem { is_key: false }))
-            }
-            true => Err(self.file_error(TlsFileProblem::NoCertificate)),
-            false => Ok(found),
+
+        if found.is_empty() {
+            let is_pem = bytes.windows(11).any(|part| part == b"-----BEGIN ");
+            let problem = if is_pem { TlsFileProblem::NoCertificate } else { TlsFileProblem::NotPem { is_key: false } };
+            return Err(self.file_error(problem));
         }
+        Ok(found)
     }
 
     fn read_private_key(&self) -> Result<PrivateKeyDer<'static>, TlsFileError> {
@@ -245,6 +249,7 @@ impl TlsFile<'_> {
         if contains(b"-----BEGIN ENCRYPTED PRIVATE KEY-----") || contains(b"Proc-Type: 4,ENCRYPTED") {
             return Err(self.file_error(TlsFileProblem::EncryptedKey { path: self.path.display().to_string() }));
         }
+
         PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| match error {
             rustls_pki_types::pem::Error::NoItemsFound if contains(b"-----BEGIN ") => {
                 self.file_error(TlsFileProblem::NoKey)
@@ -256,16 +261,17 @@ impl TlsFile<'_> {
     /// Checks the validity period of a certificate at a Unix time.
     fn check_validity(&self, certificate: &CertificateDer<'_>, now: i64) -> Result<(), TlsFileError> {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Ok(()) };
-        let from = parsed.validity().not_before.timestamp();
-        let on = parsed.validity().not_after.timestamp();
-        if now > on {
-            return Err(
-                self.file_error(TlsFileProblem::Expired { on: format_unix_time(on), is_ca: self.setting == "cacert" })
-            );
+        let not_before = parsed.validity().not_before.timestamp();
+        let not_after = parsed.validity().not_after.timestamp();
+
+        if now > not_after {
+            let problem = TlsFileProblem::Expired { on: format_unix_time(not_after), is_ca: self.setting == "cacert" };
+            return Err(self.file_error(problem));
         }
-        if now < from {
-            return Err(self
-                .file_error(TlsFileProblem::NotYetValid { from: format_unix_time(from), now: format_unix_time(now) }));
+        if now < not_before {
+            let problem =
+                TlsFileProblem::NotYetValid { from: format_unix_time(not_before), now: format_unix_time(now) };
+            return Err(self.file_error(problem));
         }
         Ok(())
     }
@@ -279,11 +285,15 @@ pub(super) fn read_ca_file(
 ) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), TlsFileError> {
     let file = TlsFile { setting: "cacert", path, tls };
     let certificates = file.read_certificates()?;
+
     // A bundle may contain an expired CA beside the new one, so only a bundle of expired CAs is an error. rustls does not check this.
     let dates: Vec<_> = certificates.iter().map(|certificate| file.check_validity(certificate, now)).collect();
-    if dates.iter().all(Result::is_err) {
-        dates.into_iter().collect::<Result<(), _>>()?;
+    if dates.iter().all(Result::is_err)
+        && let Some(Err(first)) = dates.into_iter().next()
+    {
+        return Err(first);
     }
+
     let mut roots = RootCertStore::empty();
     for (index, certificate) in certificates.iter().enumerate() {
         roots
@@ -299,21 +309,15 @@ pub(super) fn read_client_certificate(
     provider: &CryptoProvider,
     now: i64,
 ) -> Result<Option<Arc<CertifiedKey>>, TlsFileError> {
-    let (cert, key) =
-        match (tls.cert.as_deref(), tls.key.as_deref()) {
-            (None, None) => return Ok(None),
-            (Some(path), None) => {
-                return Err(TlsFile { setting: "cert", path, tls }
-                    .file_error(TlsFileProblem::MissingPartner { setting: "key" }));
-            }
-            (None, Some(path)) => {
-                return Err(TlsFile { setting: "key", path, tls }
-                    .file_error(TlsFileProblem::MissingPartner { setting: "cert" }));
-            }
-            (Some(cert), Some(key)) => {
-                (TlsFile { setting: "cert", path: cert, tls }, TlsFile { setting: "key", path: key, tls })
-            }
-        };
+    let cert = tls.cert.as_deref().map(|path| TlsFile { setting: "cert", path, tls });
+    let key = tls.key.as_deref().map(|path| TlsFile { setting: "key", path, tls });
+    let (cert, key) = match (cert, key) {
+        (None, None) => return Ok(None),
+        (Some(cert), None) => return Err(cert.file_error(TlsFileProblem::MissingPartner { setting: "key" })),
+        (None, Some(key)) => return Err(key.file_error(TlsFileProblem::MissingPartner { setting: "cert" })),
+        (Some(cert), Some(key)) => (cert, key),
+    };
+
     let chain = cert.read_certificates()?;
     let signer = provider
         .key_provider
@@ -322,6 +326,7 @@ pub(super) fn read_client_certificate(
     if let Some(leaf) = chain.first() {
         cert.check_validity(leaf, now)?;
     }
+
     let identity = CertifiedKey::new(chain, signer);
     match identity.keys_match() {
         Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) => {
@@ -349,9 +354,9 @@ impl TlsSettings {
     }
 
     fn read_facts(&self, setting: &'static str, path: Option<&Path>) -> Vec<CertificateFacts> {
-        let path = path.filter(|path| self.can_read_again(path));
-        let certificates = path.and_then(|path| TlsFile { setting, path, tls: self }.read_certificates().ok());
-        certificates.iter().flatten().filter_map(CertificateFacts::from_der).collect()
+        let Some(path) = path.filter(|path| self.can_read_again(path)) else { return Vec::new() };
+        let certificates = TlsFile { setting, path, tls: self }.read_certificates().unwrap_or_default();
+        certificates.iter().filter_map(CertificateFacts::from_der).collect()
     }
 }
 
@@ -383,6 +388,7 @@ impl Cluster {
         let dialer = &self.context.dialer;
         let failed = |failure| RpcError::never_sent(endpoint, failure);
         let (stream, deadline) = dialer.open_socket(endpoint).await.map_err(failed)?;
+
         let timeout = dialer.timeout;
         let timed_out = |_| failed(RpcFailure::HandshakeTimeout { waiting_for: "the TLS handshake", timeout });
         let read = timeout_at(deadline, read_chain(endpoint, stream)).await.map_err(timed_out)?;
@@ -416,6 +422,7 @@ async fn read_chain(endpoint: &Endpoint, mut stream: SocketStream) -> io::Result
     config.alpn_protocols.push(b"http/1.1".to_vec());
     let name = parse_server_name(endpoint.host()).ok_or_else(|| io::Error::other("the host name is invalid"))?;
     let mut client = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+
     let mut received = vec![0; 16 << 10];
     loop {
         while client.wants_write() {
@@ -423,11 +430,13 @@ async fn read_chain(endpoint: &Endpoint, mut stream: SocketStream) -> io::Result
             client.write_tls(&mut message)?;
             stream.write_all(&message).await?;
         }
+
         let length = stream.read(&mut received).await?;
         let mut rest = received.get(..length).unwrap_or_default();
         if rest.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         while !rest.is_empty() {
             client.read_tls(&mut rest)?;
             let step = client.process_new_packets();

@@ -5,13 +5,13 @@
 //! reverse, so the record of that rebuild decides first.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcd_client::proto::{PbMemberListResponse, PbResponseHeader};
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::error::{PROFILE_SOURCE, RpcError, RpcFailure};
 use super::node::{Node, read_member};
@@ -81,15 +81,18 @@ impl ClusterIdentity {
     }
 
     fn lock_current(&self) -> MutexGuard<'_, Option<KnownCluster>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     /// Checks the cluster ID of a response.
     pub(super) fn check_cluster_id(&self, endpoint: &Endpoint, found: ClusterId) -> Result<(), RpcError> {
         let mismatch = |known: String, expected| Err(RpcError::cluster_mismatch(endpoint, found, known, expected));
-        if let Some(pinned) = self.pinned.filter(|pinned| *pinned != found) {
+        if let Some(pinned) = self.pinned
+            && pinned != found
+        {
             return mismatch(PROFILE_SOURCE.to_owned(), pinned);
         }
+
         let mut current = self.lock_current();
         match &mut *current {
             Some(known) if known.id == found => known.answered = Instant::now(),
@@ -139,7 +142,7 @@ struct ServerIdentity {
 impl Cluster {
     /// Makes further calls prefer a cluster to those that it has replaced.
     pub fn set_successor_lookup(&self, lookup: SuccessorLookup) {
-        *self.context.successors.lock().unwrap_or_else(PoisonError::into_inner) = Some(lookup);
+        *self.context.successors.lock() = Some(lookup);
     }
 
     /// Returns the cluster that has replaced one, unless the call has chosen the replaced one.
@@ -148,7 +151,7 @@ impl Cluster {
             return None;
         }
 
-        let lookup = self.context.successors.lock().unwrap_or_else(PoisonError::into_inner);
+        let lookup = self.context.successors.lock();
         lookup.as_ref()?(id, revision)
     }
 
@@ -166,14 +169,14 @@ impl Cluster {
         let nodes = endpoints.iter().filter_map(|endpoint| self.node(endpoint).ok());
         let asked = nodes.map(|node| async move { node.identity_of_server(self, deadline).await });
         let servers: Vec<ServerIdentity> = join_all(asked).await.into_iter().flatten().collect();
-        let lists = self.select_among_servers(endpoints, &servers)?;
+        let selected = self.select_among_servers(endpoints, &servers)?;
 
         let mut others = UnselectedServers::default();
-        for server in servers.iter().filter(|server| server.cluster_id != lists.cluster_id) {
+        for server in servers.iter().filter(|server| server.cluster_id != selected.cluster_id) {
             let endpoint = server.endpoint.clone();
-            if let Some(member) = lists.find_displaced(server) {
+            if let Some(member) = selected.find_displaced(server) {
                 others.strays.push(StrayServer { member: member.id, endpoint, cluster_id: server.cluster_id });
-            } else if server.successor == Some(lists.cluster_id) {
+            } else if server.successor == Some(selected.cluster_id) {
                 others.replaced.push(endpoint);
             }
         }
@@ -189,18 +192,21 @@ impl Cluster {
         let nodes = seeds.iter().filter_map(|endpoint| self.node(endpoint).ok());
         let mut asked: FuturesUnordered<_> =
             nodes.map(|node| async move { node.identity_of_server(self, deadline).await }).collect();
+
         let mut servers: Vec<ServerIdentity> = Vec::new();
         while !is_conclusive(seeds, &servers) {
             let lacks_candidate = servers.iter().all(|server| server.successor.is_some());
             let next = if lacks_candidate { asked.next().await } else { next_within(HEDGE_DELAY, asked.next()).await };
             match next {
-                Some(answer) => servers.extend(answer),
+                Some(Some(server)) => servers.push(server),
+                Some(None) => {}
                 None => break,
             }
         }
         if servers.is_empty() {
             return Ok(false);
         }
+
         let before = self.cluster_id();
         let meant = self.select_among_servers(seeds, &servers)?.cluster_id;
         Ok(before.is_some_and(|before| before != meant))
@@ -213,32 +219,36 @@ impl Cluster {
         servers: &'s [ServerIdentity],
     ) -> Result<&'s ServerIdentity> {
         let identity = &self.context.identity;
-        // Known members may belong to a cluster that the endpoints reached only briefly, so the profile's endpoints decide.
-        let is_seed = |server: &&ServerIdentity| self.seed_endpoints().contains(&server.endpoint);
-        let at_seeds = || servers.iter().filter(is_seed).cloned().collect::<Vec<_>>();
-        let chosen = || {
-            choose_successor(&at_seeds()).or_else(|| choose_cluster(servers)).or_else(|| choose_cluster(&at_seeds()))
-        };
-        let meant = identity.pinned.or_else(chosen);
+        let meant = identity.pinned.or_else(|| self.choose_unpinned(servers));
         let own = servers.iter().filter(|server| Some(server.cluster_id) == meant);
-        let Some(lists) = own.max_by_key(|server| (server.has_leader, server.members.len())) else {
+        let Some(selected) = own.max_by_key(|server| (server.has_leader, server.members.len())) else {
             return Err(mismatch_error(servers));
         };
-        let meant = lists.cluster_id;
-        let known = identity.current_cluster();
+        let meant = selected.cluster_id;
+
         // If only a stray server responds, but the previous cluster responded recently, that cluster is still the intended one.
         let mut unresponsive =
             endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
-        if let Some(known) = known.filter(|known| known.id != meant && known.is_recent())
+        if let Some(known) = identity.current_cluster()
+            && known.id != meant
+            && known.is_recent()
             && self.find_successor(known.id, known.revision) != Some(meant)
-            && unresponsive.any(|endpoint| !lists.has_address(endpoint))
+            && unresponsive.any(|endpoint| !selected.has_address(endpoint))
         {
-            let at = known.endpoint.to_string();
-            let expected = known.id;
-            return Err(RpcError::cluster_mismatch(&lists.endpoint, meant, at, expected).into());
+            return Err(
+                RpcError::cluster_mismatch(&selected.endpoint, meant, known.endpoint.to_string(), known.id).into()
+            );
         }
-        identity.switch_to(meant, &lists.endpoint);
-        Ok(lists)
+
+        identity.switch_to(meant, &selected.endpoint);
+        Ok(selected)
+    }
+
+    fn choose_unpinned(&self, servers: &[ServerIdentity]) -> Option<ClusterId> {
+        // Known members may belong to a cluster that the endpoints reached only briefly, so the profile's endpoints decide.
+        let at_seeds: Vec<_> =
+            servers.iter().filter(|server| self.seed_endpoints().contains(&server.endpoint)).cloned().collect();
+        choose_successor(&at_seeds).or_else(|| choose_cluster(servers)).or_else(|| choose_cluster(&at_seeds))
     }
 }
 
@@ -249,7 +259,8 @@ async fn next_within<T>(timeout: Duration, next: impl Future<Output = Option<T>>
 /// Returns true if further responses cannot change the selection: a server with a leader accounts for every endpoint.
 fn is_conclusive(endpoints: &[Endpoint], servers: &[ServerIdentity]) -> bool {
     servers.iter().filter(|server| server.has_leader && server.successor.is_none()).any(|server| {
-        let answered = |at: &Endpoint| servers.iter().any(|o| o.endpoint == *at && o.cluster_id == server.cluster_id);
+        let answered =
+            |at: &Endpoint| servers.iter().any(|other| other.endpoint == *at && other.cluster_id == server.cluster_id);
         endpoints.iter().all(|endpoint| server.has_address(endpoint) || answered(endpoint))
     })
 }
@@ -269,10 +280,11 @@ fn choose_cluster(servers: &[ServerIdentity]) -> Option<ClusterId> {
         others.all(|other| server.find_displaced(other).is_some())
     };
     let complete = || servers.iter().filter(is_complete);
+
     let led: BTreeSet<_> = complete().filter(|server| server.has_leader).map(|server| server.cluster_id).collect();
     let all: BTreeSet<_> = complete().map(|server| server.cluster_id).collect();
     let candidates = if led.is_empty() { all } else { led };
-    candidates.first().copied().filter(|_| candidates.len() == 1)
+    if candidates.len() == 1 { candidates.first().copied() } else { None }
 }
 
 fn mismatch_error(servers: &[ServerIdentity]) -> crate::Error {
@@ -309,12 +321,14 @@ impl Node {
         let status = status.ok();
         let has_leader = status.as_ref().is_some_and(|status| status.leader != 0);
         let revision = status.as_ref().and_then(|status| Some(Revision(status.header.as_ref()?.revision)));
+
         // A list without a header is not from a member: a gRPC proxy generates its own.
         let (header, members) = match list {
             Ok(PbMemberListResponse { header: Some(header), members }) => (Some(header), members),
             _ => (None, Vec::new()),
         };
         let PbResponseHeader { cluster_id, member_id, .. } = header.or_else(|| status?.header)?;
+
         Some(ServerIdentity {
             endpoint: self.endpoint().clone(),
             cluster_id: ClusterId(cluster_id),

@@ -3,8 +3,8 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Uri, header};
 use hyper::body::{Bytes, Frame, Incoming, SizeHint};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tonic::body::Body;
@@ -63,6 +64,7 @@ impl EndpointChannel {
         };
         let origin =
             origin.parse().map_err(|_| RpcError::invalid_response(&endpoint, "the endpoint is not a valid URL"))?;
+
         Ok(EndpointChannel {
             endpoint,
             origin,
@@ -75,7 +77,7 @@ impl EndpointChannel {
 
     /// Returns the open connection, unless it has been idle for too long.
     pub(super) fn reusable_connection(&self, now: Instant) -> Option<Http2Connection> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.lock();
         current.clone().filter(|open| !open.requests.is_closed() && open.monitor.idle_time(now) < IDLE_FOR)
     }
 
@@ -86,7 +88,7 @@ impl EndpointChannel {
         // calls would overflow the stack of a plugin's thread.
         let make = Box::pin(async {
             let connection = self.dialer.connect(&self.endpoint).await?;
-            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection.clone());
+            *self.current.lock() = Some(connection.clone());
             Ok(connection)
         });
         self.connecting.get_or_make(|| self.reusable_connection(Instant::now()), make).await
@@ -94,12 +96,12 @@ impl EndpointChannel {
 
     /// Makes further calls use a new connection. Open calls continue.
     pub(super) fn close_connection(&self) {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.current.lock() = None;
     }
 
     /// Drops a connection that no longer responds. Calls on it may continue, and new calls use another one.
     pub(super) fn drop_connection(&self, connection: &Http2Connection) {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(&current.monitor, &connection.monitor)) {
             *current = None;
         }
@@ -124,6 +126,7 @@ where
         .keep_alive_while_idle(false)
         .handshake(TokioIo::new(MonitoredStream::new(stream, Arc::clone(&monitor))))
         .await?;
+
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "connection ended");
@@ -153,12 +156,13 @@ impl Service<http::Request<Body>> for ChannelService {
             let mut uri = link.origin.clone().into_parts();
             uri.path_and_query = path;
             *request.uri_mut() = Uri::from_parts(uri)?;
+
             let headers = request.headers_mut();
             headers.insert(header::USER_AGENT, HeaderValue::from_static(concat!("etcdsh/", env!("CARGO_PKG_VERSION"))));
-            let token = link.token.token_header();
-            if let Some(token) = token.filter(|_| !authenticates) {
+            if !authenticates && let Some(token) = link.token.token_header() {
                 headers.insert("token", token);
             }
+
             let mut connection = link.connect().await?;
             let mut response = connection.requests.send_request(request).await?;
             remove_unsafe_headers(response.headers_mut());
@@ -222,20 +226,20 @@ impl ConnectionMonitor {
 
     /// Returns the time since the last received byte.
     fn idle_time(&self, now: Instant) -> Duration {
-        let last_read = *self.last_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_read = *self.last_read.lock();
         last_read.map_or(Duration::ZERO, |last_read| now.duration_since(last_read))
     }
 
     /// Returns the error that ended the connection; `UnexpectedEof` if the server closed it.
     pub(super) fn end_error(&self) -> Option<Arc<io::Error>> {
-        self.end.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.end.lock().clone()
     }
 
     /// Waits for the first bytes from the server, or for the end.
     pub(super) async fn first_bytes(&self) -> Result<Vec<u8>, Arc<io::Error>> {
         loop {
             let changed = self.changed.notified();
-            let head = self.head.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let head = self.head.lock().clone();
             if !head.is_empty() {
                 return Ok(head);
             }
@@ -250,11 +254,12 @@ impl ConnectionMonitor {
         if bytes.is_empty() {
             return self.record_end(io::ErrorKind::UnexpectedEof.into());
         }
-        *self.last_read.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+
+        *self.last_read.lock() = Some(Instant::now());
         let before = self.received.fetch_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX), Ordering::Relaxed);
         if before == 0 {
             let head = bytes.get(..HEAD_SIZE).unwrap_or(bytes).to_vec();
-            *self.head.lock().unwrap_or_else(PoisonError::into_inner) = head;
+            *self.head.lock() = head;
             self.changed.notify_waiters();
         }
     }
@@ -267,7 +272,7 @@ impl ConnectionMonitor {
     }
 
     fn record_end(&self, error: io::Error) {
-        self.end.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| Arc::new(error));
+        self.end.lock().get_or_insert_with(|| Arc::new(error));
         self.changed.notify_waiters();
     }
 }
@@ -317,6 +322,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MonitoredStream<S> {
             // A read into an empty buffer returns 0 bytes, which must not count as the end of the stream.
             return Poll::Ready(Ok(()));
         }
+
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf)).map_err(|error| self.monitor.record_error(error))?;
         self.monitor.record_read(buf.filled().get(before..).unwrap_or_default());
@@ -372,18 +378,21 @@ impl<E: Clone> SingleFlight<E> {
         if let Some(found) = ready() {
             return Ok(found);
         }
+
         let asked = Instant::now();
-        let mut last = self.0.lock().await;
+        let mut last_failure = self.0.lock().await;
         if let Some(found) = ready() {
             return Ok(found);
         }
-        match &*last {
-            Some((failed, error)) if *failed > asked => return Err(error.clone()),
-            _ => {}
+        if let Some((failed, error)) = &*last_failure
+            && *failed > asked
+        {
+            return Err(error.clone());
         }
+
         let result = make.await;
         if let Err(error) = &result {
-            *last = Some((Instant::now(), error.clone()));
+            *last_failure = Some((Instant::now(), error.clone()));
         }
         result
     }

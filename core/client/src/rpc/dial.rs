@@ -44,15 +44,19 @@ impl EndpointDialer {
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, RpcError> {
         let attempt = ConnectAttempt { dialer: self, endpoint, deadline: Instant::now() + self.timeout };
         let mut done = attempt.run().await;
+
         // A load balancer may have picked a member that is down. A forward may have led to a deleted pod, and then to a closed port.
         for is_first in [true, false] {
-            if !matches!(done, Err(RpcFailure::ConnectionLost { .. }))
-                || !attempt.has_forward_ended().await && !is_first
-            {
+            if !matches!(done, Err(RpcFailure::ConnectionLost { .. })) {
+                break;
+            }
+            let has_forward_ended = attempt.has_forward_ended().await;
+            if !is_first && !has_forward_ended {
                 break;
             }
             done = attempt.run().await;
         }
+
         match &done {
             Ok(_) => tracing::debug!(%endpoint, "connected"),
             Err(failure) => tracing::debug!(%endpoint, %failure, "not connected"),
@@ -76,24 +80,26 @@ struct ConnectAttempt<'a> {
 
 impl ConnectAttempt<'_> {
     async fn open_socket(&self) -> Result<SocketStream, RpcFailure> {
+        if !self.dialer.profile.connects_directly(self.endpoint) {
+            return Ok(SocketStream::Left(self.connect_forward().await?));
+        }
+
         Ok(match self.endpoint.socket_path() {
-            _ if !self.dialer.profile.connects_directly(self.endpoint) => {
-                SocketStream::Left(self.connect_forward().await?)
-            }
             Some(path) => SocketStream::Right(self.connect_unix(path).await?),
             None => SocketStream::Left(self.connect_tcp(&self.resolve_host().await?).await?),
         })
     }
 
-    fn find_pod(&self) -> Option<(&StatefulSetHosts, &str)> {
+    fn pod(&self) -> Option<(&StatefulSetHosts, &str)> {
         let set = self.dialer.profile.find_statefulset()?;
         Some((set, set.find_pod(self.endpoint)?))
     }
 
     async fn connect_forward(&self) -> Result<TcpStream, RpcFailure> {
         let failed = |why: &str| RpcFailure::ForwardFailed { why: why.to_owned() };
-        let (set, pod) = self.find_pod().ok_or_else(|| failed("the address names no pod of the StatefulSet"))?;
+        let (set, pod) = self.pod().ok_or_else(|| failed("the address names no pod of the StatefulSet"))?;
         let port = self.endpoint.port();
+
         // A forward leads to the pod's loopback address, on which the peer port need not listen.
         let is_client_port = self.dialer.profile.endpoints.iter().any(|endpoint| endpoint.port() == port);
         let local = match timeout_at(self.deadline, set.forwards.open(&set.kubectl, pod, port)).await {
@@ -105,6 +111,7 @@ impl ConnectAttempt<'_> {
             Ok(Err(ForwardFailure::Failed(error))) => return Err(failed(&error.to_string())),
             Err(_) => return Err(failed("kubectl port-forward has not started in time")),
         };
+
         self.connect_tcp(&[(Ipv4Addr::LOCALHOST, local).into()]).await.map_err(|failure| match failure {
             RpcFailure::Unreachable { source } => {
                 RpcFailure::ConnectionLost { during: "when its forward ended", source }
@@ -114,7 +121,7 @@ impl ConnectAttempt<'_> {
     }
 
     async fn has_forward_ended(&self) -> bool {
-        let Some((set, pod)) = self.find_pod() else { return false };
+        let Some((set, pod)) = self.pod() else { return false };
         set.forwards.await_end(pod, self.endpoint.port()).await
     }
 
@@ -144,11 +151,13 @@ impl ConnectAttempt<'_> {
         let waiting_for = "the DNS lookup";
         let timed_out = |_| RpcFailure::ConnectTimeout { waiting_for, timeout: self.dialer.timeout };
         let found = timeout_at(self.deadline, tokio::net::lookup_host((host, port))).await.map_err(timed_out)?;
-        let found = found.map(Iterator::collect).and_then(|addresses: Vec<_>| match addresses.is_empty() {
-            true => Err(io::ErrorKind::NotFound.into()),
-            false => Ok(addresses),
-        });
-        found.map_err(|source| RpcFailure::Dns { host: host.to_owned(), source: source.into() })
+
+        let failed = |source: io::Error| RpcFailure::Dns { host: host.to_owned(), source: source.into() };
+        let addresses: Vec<_> = found.map_err(failed)?.collect();
+        if addresses.is_empty() {
+            return Err(failed(io::ErrorKind::NotFound.into()));
+        }
+        Ok(addresses)
     }
 
     async fn connect_tcp(&self, addresses: &[SocketAddr]) -> Result<TcpStream, RpcFailure> {
@@ -208,6 +217,7 @@ impl ConnectAttempt<'_> {
         let config = setup.connection_config(&asked).map_err(|error| handshake(error.to_string()))?;
         let name = setup.server_name(self.endpoint);
         let name = name.ok_or_else(|| handshake(format!("{:?} is not a valid host name", self.endpoint.host())))?;
+
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let stream = match self.handshake_within("the TLS handshake", connecting).await? {
             Ok(stream) => stream,
@@ -216,6 +226,7 @@ impl ConnectAttempt<'_> {
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
             return Err(RpcFailure::NotEtcd { answered: "TLS without HTTP/2".to_owned() });
         }
+
         // With TLS 1.3, the server verifies the client certificate after the client has finished the handshake.
         let (connection, head) = self.start_http2(stream, monitor).await?;
         match head {

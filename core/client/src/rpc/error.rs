@@ -168,8 +168,10 @@ impl RpcError {
     pub(super) fn into_authentication_failure(self, endpoint: &Endpoint) -> Self {
         let waited = matches!(self.failure(), RpcFailure::Timeout { .. } | RpcFailure::ServerError { .. })
             && [codes::TIMEOUT, codes::NO_LEADER].contains(&self.code());
-        let failure = || RpcFailure::Authentication { why: self.failure().to_string() };
-        if waited { RpcError::never_sent(endpoint, failure()) } else { self }
+        if !waited {
+            return self;
+        }
+        RpcError::never_sent(endpoint, RpcFailure::Authentication { why: self.failure().to_string() })
     }
 
     pub(super) fn failure(&self) -> &RpcFailure {
@@ -205,12 +207,14 @@ fn classify_status(endpoint: &Endpoint, status: &Status, monitor: &ConnectionMon
     if let Some(own) = causes().find_map(|cause| cause.downcast_ref::<RpcError>()) {
         return own.clone();
     }
+
     // A status from the server has no source; one created by the client has.
     if let Some(innermost) = causes().last() {
         let source = monitor.end_error().unwrap_or_else(|| Arc::new(io::Error::other(innermost.to_string())));
         let failure = RpcFailure::ConnectionLost { during: "before the response arrived", source };
         return RpcError::new(endpoint, SendState::Maybe, failure);
     }
+
     let answer = find_server_error(status);
     // The message is untrusted, so it must not imitate other output lines.
     let message = escape_word(status.message());
@@ -221,6 +225,7 @@ fn classify_status(endpoint: &Endpoint, status: &Status, monitor: &ConnectionMon
         codes::PROTOCOL => return RpcError::invalid_response(endpoint, message),
         _ => {}
     }
+
     let sent = if answer.maybe_done { SendState::Maybe } else { SendState::Answered };
     RpcError::new(endpoint, sent, RpcFailure::ServerError { answer, message })
 }

@@ -91,12 +91,14 @@ impl Node {
             let requests = stream::iter([WatchRequest { create_request: Some(create.clone()) }]);
             let mut request = tonic::Request::new(requests.chain(stream::pending()));
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+
             let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
             let mut stream = grpc.streaming(request, path, ProstCodec::default()).await?.into_inner();
             let first = read_response(&mut stream).await?;
             let first = first.ok_or_else(|| EtcdError::WatchError("the watch ended without a response".to_owned()))?;
             Ok((stream, first))
         };
+
         let ((stream, first), opened) = self.open_call("Watch", CallKind::Read, deadline, ask).await?;
         let cluster_id = ClusterId(self.check_header(first.header)?.cluster_id);
         let incoming = ResponseStream::new(self, opened, "the next watch events", Duration::from_secs(u32::MAX.into()));
@@ -136,6 +138,7 @@ impl EventStream {
             let failure = RpcFailure::ConnectionLost { during: "during the watch", source };
             return Err(RpcError::new(node.endpoint(), SendState::Maybe, failure).into());
         };
+
         if answer.canceled {
             return Ok(EventBatch::Compacted(Revision(answer.compact_revision)));
         }

@@ -92,6 +92,7 @@ impl Node {
             #[prost(bytes = "vec", repeated, tag = "1")]
             keys: Vec<Vec<u8>>,
         }
+
         let request = PaddedRange { keys: vec![vec![0; size + (512 << 10)], vec![0]] };
         let answer = self.send_raw_read::<_, PbRangeResponse>(RANGE_PATH, request, MAX_RESPONSE, deadline).await;
         answer.is_err_and(|error| Error::from(error).code() == codes::TOO_LARGE)
@@ -103,6 +104,7 @@ impl Node {
         let revision = self.read_revision(header)?;
         let count = self.check_not_negative("number of keys", count)?;
         let items: Vec<_> = kvs.into_iter().map(to_key_value).collect();
+
         // A reader that continues after a page without progress would never finish.
         if more && items.is_empty() && query.limit != 0 {
             return Err(self.invalid_response(EMPTY_PAGE).into());
@@ -142,14 +144,14 @@ impl Node {
             let first = parts.try_next().await?;
             Ok((parts, first))
         };
+
         let method = if mode == RangeMode::Page { "Range" } else { "RangeStream" };
-        let ((parts, first), connection) = match self
-            .open_call(method, CallKind::Read, Instant::now() + idle, ask)
-            .await
-        {
+        let opened = self.open_call(method, CallKind::Read, Instant::now() + idle, ask).await;
+        let ((parts, first), connection) = match opened {
             Ok(opened) => opened,
             Err(error) => return Err(self.explain_denial(error.into(), KeyAccess::Read, &query.key, &query.end).await),
         };
+
         let incoming = ResponseStream::new(self, connection, "the next keys", idle);
         let from = query.key.clone();
         Ok(RangeParts { incoming, mode, parts, first, revision: None, from, more: false, empty: true })
@@ -234,13 +236,16 @@ impl RangeParts {
                 (Some(_), _) => Ok(None),
             };
         };
-        self.revision = match (self.revision, part.header, self.mode) {
-            (known @ Some(_), None, _) | (known @ None, None, RangeMode::Stream) => known,
-            (_, header, _) => Some(node.read_revision(header)?),
-        };
+
+        let needs_header = self.revision.is_none() && self.mode == RangeMode::Page;
+        if needs_header || part.header.is_some() {
+            self.revision = Some(node.read_revision(part.header)?);
+        }
+
         node.check_not_negative("number of keys", part.count)?;
         let items: Vec<_> = part.kvs.into_iter().map(to_key_value).collect();
         node.check_key_order(&self.from, &items)?;
+
         self.more |= part.more;
         if let Some(last) = items.last() {
             self.empty = false;
@@ -363,6 +368,7 @@ pub async fn list_next_level(
     let key = begun.max(&[0]).to_vec();
     let end = prefix_end(begun);
     let mut query = RangeQuery { key, end, revision: 0, limit: 200, keys_only: true, count_only: false, consistency };
+
     let mut found: Vec<Vec<u8>> = Vec::new();
     while let Ok(page) =
         cluster.read_any(deadline, async |node: Arc<Node>| node.read_range(&query, deadline).await).await
@@ -445,10 +451,13 @@ impl KeyReader {
                 Err(error) if mode == RangeMode::Stream && error.code() == codes::UNSUPPORTED => self.streams = false,
                 Err(error) if error.is_retryable() && self.query.revision > 0 => {
                     // If even a small page fails twice at the same key, further attempts are useless.
-                    let again = failed_at.replace(self.query.key.clone()).as_ref() == Some(&self.query.key);
-                    if !self.page_size.shrink() && again {
+                    let has_failed_here = failed_at.as_ref() == Some(&self.query.key);
+                    let was_large = self.page_size.shrink();
+                    if has_failed_here && !was_large {
                         return Err(error);
                     }
+                    failed_at = Some(self.query.key.clone());
+
                     if !self.is_pinned {
                         let find = || find_reader(&self.cluster, self.query.consistency);
                         self.node = match find().await {
@@ -465,28 +474,31 @@ impl KeyReader {
 
     /// Reads one page, or the rest as a stream. Returns true if more keys follow.
     async fn read_part(&mut self, mode: RangeMode, sink: &mut impl KeySink) -> Result<bool> {
-        let most = match mode {
-            RangeMode::Page => Some(self.page_size.keys),
-            RangeMode::Stream => None,
+        // A response can be interrupted after its last key. A limit of 0 would mean no limit to the server.
+        if self.remaining.is_some_and(|left| left <= 0) {
+            return Ok(false);
+        }
+        self.query.limit = match mode {
+            RangeMode::Page => self.page_size.keys.min(self.remaining.unwrap_or(i64::MAX)),
+            RangeMode::Stream => self.remaining.unwrap_or(0),
         };
-        self.query.limit = match (self.remaining, most) {
-            // A response can be interrupted after its last key. A limit of 0 would mean no limit to the server.
-            (Some(left), _) if left <= 0 => return Ok(false),
-            (Some(left), Some(most)) => left.min(most),
-            (left, most) => left.or(most).unwrap_or(0),
-        };
+
         let start = Instant::now();
         let timeout = self.cluster.limits().for_request();
         let mut parts = self.node.read_range_parts(&self.query, mode, timeout).await?;
         let waited = start.elapsed();
+
         let mut count = 0;
         let mut bytes = 0;
         let mut more = false;
         while let Some(part) = parts.next().await? {
-            if let (0, Some(revision)) = (self.query.revision, part.revision) {
+            if self.query.revision == 0
+                && let Some(revision) = part.revision
+            {
                 self.query.revision = revision.0;
             }
             more = part.more && mode == RangeMode::Page;
+
             let Some(last) = part.items.last() else { continue };
             self.query.key.clone_from(&last.key);
             self.query.key.push(0);
@@ -494,10 +506,12 @@ impl KeyReader {
             if let Some(left) = &mut self.remaining {
                 *left = left.saturating_sub(received);
             }
+
             count += received;
             bytes += part.items.iter().map(|item| item.key.len() + item.value.len() + KEY_OVERHEAD).sum::<usize>();
             sink.accept_keys(part.items).await?;
         }
+
         if mode == RangeMode::Page {
             self.page_size.adapt(waited, i64::try_from(bytes).unwrap_or(i64::MAX) / count.max(1));
         }

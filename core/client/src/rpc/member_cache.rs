@@ -33,14 +33,18 @@ struct MemberCache {
 pub(super) fn build_path(state: &Path, profile: &Profile) -> PathBuf {
     let mut words: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();
     words.sort();
-    words.extend(profile.cluster_id.map(|id| id.to_string()));
-    state.join("members").join(format!("{}.json", to_hex(digest(&SHA256, words.join(",").as_bytes()).as_ref())))
+    if let Some(id) = profile.cluster_id {
+        words.push(id.to_string());
+    }
+
+    let hash = digest(&SHA256, words.join(",").as_bytes());
+    state.join("members").join(format!("{}.json", to_hex(hash.as_ref())))
 }
 
 /// Reads a cache file. A corrupt one is treated as missing.
 fn read_file(path: &Path) -> Option<MemberCache> {
     let cache: MemberCache = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
-    (cache.form == FORMAT_VERSION).then_some(cache)
+    if cache.form == FORMAT_VERSION { Some(cache) } else { None }
 }
 
 pub(super) fn read_cache(path: &Path) -> Option<ClusterMembership> {
@@ -50,8 +54,10 @@ pub(super) fn read_cache(path: &Path) -> Option<ClusterMembership> {
 
 /// Reads the current and the former members of a cluster, the last ones first.
 pub(super) fn read_all_members(path: &Path, cluster: ClusterId) -> Vec<Member> {
-    let cache = read_file(path).filter(|cache| cache.cluster_id == cluster);
-    cache.map(|cache| [cache.members, cache.former].concat()).unwrap_or_default()
+    match read_file(path) {
+        Some(cache) if cache.cluster_id == cluster => [cache.members, cache.former].concat(),
+        _ => Vec::new(),
+    }
 }
 
 /// Updates a cache file. Errors are only logged, because the state directory may be read-only.
@@ -74,10 +80,15 @@ fn write_cache(path: &Path, list: &ClusterMembership) -> io::Result<()> {
     let cache =
         MemberCache { form: FORMAT_VERSION, cluster_id: list.cluster_id, members: list.members.clone(), former };
     let text = serde_json::to_vec(&cache)?;
+
     DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
     let part = path.with_extension(format!("{}.part", random_suffix()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
-    file.write_all(&text).and_then(|()| fs::rename(&part, path)).inspect_err(|_| drop(fs::remove_file(&part)))
+    let written = file.write_all(&text).and_then(|()| fs::rename(&part, path));
+    if written.is_err() {
+        let _ = fs::remove_file(&part);
+    }
+    written
 }
 
 /// Returns true if all endpoints are local ports on which no member runs. Such ports are forwarded, and may later lead

@@ -79,6 +79,7 @@ impl hyper::body::Body for SplitBody {
                 let rest = self.splitter.take_rest().map(Frame::data);
                 return Poll::Ready(rest.or_else(|| self.trailers.take().map(Frame::trailers)).map(Ok));
             }
+
             match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
@@ -131,6 +132,7 @@ impl MessageSplitter {
         if self.raw {
             return self.take_bytes(self.pending_data().len(), false);
         }
+
         let left = match self.left {
             Some(left) => left,
             None => self.begin_message()?,
@@ -151,36 +153,41 @@ impl MessageSplitter {
                 }
             }
         }
+
         // The last field may be incomplete.
         let whole = self.whole;
         if whole > self.pending_data().len() || (whole < left && whole < wanted) {
             return None;
         }
+
         let part = self.take_bytes(whole, true);
         self.whole = 0;
-        self.left = Some(left - whole).filter(|left| *left > 0);
+        self.left = if whole < left { Some(left - whole) } else { None };
         part
     }
 
     /// Reads the prefix of a message, and of the message that it wraps.
     fn begin_message(&mut self) -> Option<usize> {
-        let ([compressed, a, b, c, d], after) = self.pending_data().split_first_chunk::<PREFIX_SIZE>()?;
-        let size = usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])).ok().filter(|_| *compressed == 0);
+        let ([compressed, length @ ..], after) = self.pending_data().split_first_chunk::<PREFIX_SIZE>()?;
+        let size = if *compressed == 0 { usize::try_from(u32::from_be_bytes(*length)).ok() } else { None };
+
         // Sizes of the wrapper and of its content.
         let inside = match (self.cut, size, after.first()) {
             (SplitLevel::Outside | SplitLevel::Changes, size, _) => size.map(|size| (0, size)),
             (SplitLevel::Inside, Some(0), _) => Some((0, 0)),
             (SplitLevel::Inside, Some(size), Some(&WRAPPED)) => match read_field_header(after) {
-                ProtobufField::Sized(head, body) => Some((head, body)).filter(|_| head + body == size),
+                ProtobufField::Sized(head, body) if head + body == size => Some((head, body)),
                 ProtobufField::Incomplete => return None,
-                ProtobufField::Invalid => None,
+                ProtobufField::Sized(..) | ProtobufField::Invalid => None,
             },
             (SplitLevel::Inside, Some(_), None) => return None,
             (SplitLevel::Inside, ..) => None,
         };
+
         self.raw = inside.is_none();
         let (head, left) = inside?;
-        (self.wrapped, self.is_fragment) = (head > 0, false);
+        self.wrapped = head > 0;
+        self.is_fragment = false;
         self.gone += PREFIX_SIZE + head;
         self.left = Some(left);
         self.left
@@ -192,10 +199,12 @@ impl MessageSplitter {
         if bytes.is_empty() && !prefixed {
             return None;
         }
+
         let is_marked = self.cut == SplitLevel::Changes
             && !self.raw
             && (self.is_fragment || self.left.is_some_and(|left| size < left));
         let mark = if is_marked { &FRAGMENT[..] } else { &[] };
+
         let mut part = Vec::with_capacity(2 * PREFIX_SIZE + 1 + size + mark.len());
         if prefixed {
             let length = if self.raw { self.left.unwrap_or_default() } else { size + mark.len() };
@@ -208,6 +217,7 @@ impl MessageSplitter {
             let length = u32::try_from(part.len() - PREFIX_SIZE + length).unwrap_or(u32::MAX);
             part.splice(1..PREFIX_SIZE, length.to_be_bytes());
         }
+
         part.extend_from_slice(bytes);
         part.extend_from_slice(mark);
         self.gone += size;
@@ -240,7 +250,9 @@ fn read_field_header(bytes: &[u8]) -> ProtobufField {
         Ok(None) => return ProtobufField::Incomplete,
         Err(()) => return ProtobufField::Invalid,
     };
+
     let after = read_varint(bytes.get(key_size..).unwrap_or_default());
+    // The low bits are the wire type: 0 is a varint, 1 has 64 bits, 2 has a length, and 5 has 32 bits.
     let (head, body) = match (key & 7, after) {
         (0 | 2, Ok(None)) => return ProtobufField::Incomplete,
         (0, Ok(Some((_, size)))) => (key_size, Ok(size)),

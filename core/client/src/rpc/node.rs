@@ -1,7 +1,7 @@
 //! Client for one endpoint, with its read-only calls.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use etcd_client::proto::{
@@ -10,6 +10,8 @@ use etcd_client::proto::{
 };
 use etcd_client::{AlarmAction, AlarmType, DowngradeOptions, GetOptions};
 use futures_util::FutureExt;
+use itertools::Itertools;
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tower::{BoxError, Service};
 
@@ -141,14 +143,13 @@ impl Node {
         let token = Arc::new(EndpointToken::new(&cluster.token));
         let link = Arc::new(EndpointChannel::new(endpoint, Arc::clone(&cluster.dialer), Arc::clone(&token))?);
         let client = create_client(ChannelService(Arc::clone(&link)), None)?;
-        let identity = Arc::clone(&cluster.identity);
-        let cluster = Arc::downgrade(cluster);
+
         Ok(Node {
             link,
             client,
             token,
-            cluster,
-            identity,
+            cluster: Arc::downgrade(cluster),
+            identity: Arc::clone(&cluster.identity),
             lists_linearizably: OnceLock::new(),
             member: AtomicU64::new(0),
             open_calls: Mutex::default(),
@@ -162,14 +163,18 @@ impl Node {
     /// Returns the name and ID of the member at this endpoint, if known.
     pub(super) fn member_label(&self) -> Option<String> {
         let answered = Some(MemberId(self.member.load(Ordering::Relaxed))).filter(|id| id.0 != 0);
-        let listed = self.cluster.upgrade().and_then(|cluster| cluster.find_member_label(answered, self.endpoint()));
-        listed.or_else(|| answered.map(|id| id.to_string()))
+        if let Some(cluster) = self.cluster.upgrade()
+            && let Some(label) = cluster.find_member_label(answered, self.endpoint())
+        {
+            return Some(label);
+        }
+        answered.map(|id| id.to_string())
     }
 
     /// Counts a call as open until the result is dropped.
     pub(super) fn track_open_call(&self) -> Arc<Instant> {
         let start = Arc::new(Instant::now());
-        let mut calls = self.open_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.open_calls.lock();
         calls.retain(|call| call.strong_count() > 0);
         calls.push(Arc::downgrade(&start));
         start
@@ -177,7 +182,7 @@ impl Node {
 
     /// Reports whether a call has waited for this long.
     pub(super) fn is_late(&self, span: Duration) -> bool {
-        let calls = self.open_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let calls = self.open_calls.lock();
         calls.iter().filter_map(Weak::upgrade).any(|start| start.elapsed() >= span)
     }
 
@@ -200,6 +205,7 @@ impl Node {
         let header = self.check_header(answer.header)?;
         let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         let db_quota = read_quota(&answer.version, answer.db_size_quota);
+
         Ok(StatusResponse {
             cluster_id: ClusterId(header.cluster_id),
             member_id: MemberId(header.member_id),
@@ -230,6 +236,7 @@ impl Node {
             // The server would ignore `linearizable` and return its local list. After a linearizable read, that list is up to date.
             self.probe_read(consistency, deadline).await?;
         }
+
         let answer = self.request_members(linearizable, deadline).await?;
         self.read_membership(answer.header, answer.members, linearizable).map_err(Into::into)
     }
@@ -238,9 +245,11 @@ impl Node {
     pub async fn list_unchecked_members(&self, deadline: Instant) -> Result<ClusterMembership> {
         let answer = self.request_members(false, deadline).await?;
         self.check_not_proxy(answer.header.as_ref(), &answer.members)?;
-        let Some(header) = answer.header.filter(|_| answer.members.len() <= MAX_MEMBERS) else {
-            return Err(self.invalid_response("the member list did not come from an etcd member").into());
+        let header = match answer.header {
+            Some(header) if answer.members.len() <= MAX_MEMBERS => header,
+            _ => return Err(self.invalid_response("the member list did not come from an etcd member").into()),
         };
+
         let mut members: Vec<_> = answer.members.into_iter().map(read_member).collect();
         members.sort_by_key(|member| member.id);
         Ok(ClusterMembership { cluster_id: ClusterId(header.cluster_id), members, linearizable: false })
@@ -265,6 +274,7 @@ impl Node {
         if let Some(known) = self.lists_linearizably.get() {
             return Ok(*known);
         }
+
         let Some(status) = ignore_denial(self.member_status(deadline).await)? else { return Ok(false) };
         let is_old = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."].iter().any(|old| status.version.starts_with(old));
         Ok(*self.lists_linearizably.get_or_init(|| !is_old))
@@ -289,10 +299,11 @@ impl Node {
         if members.is_empty() || members.len() > MAX_MEMBERS {
             return Err(self.invalid_response(format!("the member list has {} members", members.len())));
         }
+
         let mut members: Vec<Member> = members.into_iter().map(read_member).collect();
         members.sort_by_key(|member| member.id);
-        if let Some(twice) = members.iter().zip(members.iter().skip(1)).find(|(a, b)| a.id == b.id) {
-            return Err(self.invalid_response(format!("two members have the ID {}", twice.0.id)));
+        if let Some((twice, _)) = members.iter().tuple_windows().find(|(member, next)| member.id == next.id) {
+            return Err(self.invalid_response(format!("two members have the ID {}", twice.id)));
         }
         Ok(ClusterMembership { cluster_id: ClusterId(header.cluster_id), members, linearizable })
     }
@@ -301,6 +312,7 @@ impl Node {
         let ask = || async { self.client.maintenance_client().alarm(AlarmAction::Get, AlarmType::None, None).await };
         // `.alarms()` casts unchecked numbers into an enum, and an unknown one would be undefined behaviour.
         let answer = self.send_read("Alarm", deadline, ask).await?.0;
+
         // Servers of 3.4 send no header here.
         if answer.header.is_some() {
             self.check_header(answer.header)?;
@@ -308,22 +320,27 @@ impl Node {
         if answer.alarms.len() > MAX_ALARMS {
             return Err(self.invalid_response(format!("the alarm list has {} alarms", answer.alarms.len())).into());
         }
-        let read = |alarm: etcd_client::proto::PbAlarmMember| {
+
+        let mut alarms = Vec::new();
+        for alarm in answer.alarms {
             let kind = match alarm.alarm {
-                0 => return None,
+                0 => continue,
                 1 => AlarmKind::NoSpace,
                 2 => AlarmKind::Corrupt,
                 _ => AlarmKind::Unknown,
             };
-            Some(Alarm { member_id: MemberId(alarm.member_id), kind })
-        };
-        Ok(answer.alarms.into_iter().filter_map(read).collect())
+            alarms.push(Alarm { member_id: MemberId(alarm.member_id), kind });
+        }
+        Ok(alarms)
     }
 
     /// Checks that the member serves reads. `permission_denied` counts as success, because only a working member returns it.
     pub async fn probe_read(&self, consistency: ReadConsistency, deadline: Instant) -> Result<()> {
-        let options = GetOptions::new().with_keys_only();
-        let options = if consistency == ReadConsistency::Serializable { options.with_serializable() } else { options };
+        let mut options = GetOptions::new().with_keys_only();
+        if consistency == ReadConsistency::Serializable {
+            options = options.with_serializable();
+        }
+
         let ask = || async { self.client.kv_client().get("health", Some(options.clone())).await };
         match self.send_read("Range", deadline, ask).await {
             Ok(answer) => Ok(self.check_header(answer.0.header).map(drop)?),
@@ -343,7 +360,8 @@ impl Node {
         match self.send_read("Authenticate", deadline, ask).await {
             Err(error) if error.code() == codes::AUTH_NOT_ENABLED => Ok(false),
             Err(error) if error.code() == codes::UNAUTHENTICATED => Ok(true),
-            answer => Ok(answer.map(|_| true)?),
+            Err(error) => Err(error.into()),
+            Ok(_) => Ok(true),
         }
     }
 
@@ -452,7 +470,8 @@ where
 fn read_quota(version: &str, reported: i64) -> Option<i64> {
     match reported {
         ..0 => Some(NO_QUOTA),
-        0 => Version::parse(version).filter(|version| *version >= Version::new(3, 6, 0)).map(|_| DEFAULT_QUOTA),
+        0 if Version::parse(version).is_some_and(|version| version >= Version::new(3, 6, 0)) => Some(DEFAULT_QUOTA),
+        0 => None,
         quota => Some(quota),
     }
 }
@@ -489,17 +508,17 @@ impl Node {
     /// Returns a lease with its remaining TTL, or `None` if it has expired. The leader serves this request.
     pub async fn lease_status(&self, id: LeaseId, deadline: Instant) -> Result<Option<LiveLease>> {
         let answer = self.ask_lease(id, true, deadline).await?;
-        let granted = answer.granted_ttl;
-        let remaining = answer.ttl;
-        let keys = answer.keys.len() as u64;
         // etcd reports a TTL of -1 for a lease that does not exist.
-        Ok((remaining >= 0).then_some(LiveLease { id, granted, remaining, keys }))
+        if answer.ttl < 0 {
+            return Ok(None);
+        }
+        Ok(Some(LiveLease { id, granted: answer.granted_ttl, remaining: answer.ttl, keys: answer.keys.len() as u64 }))
     }
 
     /// Returns the keys that are attached to a lease, or `None` if it does not exist.
     pub async fn lease_keys(&self, id: LeaseId, deadline: Instant) -> Result<Option<Vec<Vec<u8>>>> {
         let answer = self.ask_lease(id, true, deadline).await?;
-        Ok((answer.ttl >= 0).then_some(answer.keys))
+        Ok(if answer.ttl < 0 { None } else { Some(answer.keys) })
     }
 
     /// Returns the granted TTL of a lease in seconds, or 0 if it does not exist.
@@ -546,6 +565,7 @@ impl Node {
         let request = RoleGetRequest { role: name.to_owned() };
         let answer: PbAuthRoleGetResponse =
             self.send_raw_read("/etcdserverpb.Auth/RoleGet", request, MAX_SMALL_RESPONSE, deadline).await?;
+
         let mut role = RoleRecord { name: name.to_owned(), permissions: Vec::new() };
         for permission in answer.perm {
             let access = u64::try_from(permission.perm_type).ok().and_then(KeyAccess::from_number);

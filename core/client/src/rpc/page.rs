@@ -60,10 +60,12 @@ impl Node {
             let request = self.page_request(path, false).map_err(|error| invalid(error.to_string()))?;
             requests.send_request(request).await
         };
+
         let response = response.map_err(|error| invalid(error.to_string()))?;
         if response.status() != StatusCode::OK {
             return Err(invalid(format!("the server has no such page ({})", response.status())));
         }
+
         let server_time = response.headers().get(header::DATE).and_then(|date| date.to_str().ok()).and_then(parse_date);
         let text = read_body(response.into_body()).await.map_err(invalid)?;
         Ok(HttpPage { text, server_time })
@@ -74,6 +76,7 @@ impl Node {
         let host = uri.authority.as_ref().map(ToString::to_string).unwrap_or_default();
         uri.path_and_query = Some(path.parse()?);
         let uri = Uri::from_parts(uri)?;
+
         let request = Request::builder().method(Method::GET);
         // HTTP/1.1 names the host in a header, and HTTP/2 in the URL.
         let request = if is_http2 { request.uri(uri) } else { request.uri(path).header(header::HOST, host) };

@@ -41,10 +41,14 @@ impl PageSize {
     pub(super) fn adapt(&mut self, took: Duration, key_bytes: i64) {
         self.fastest = self.fastest.min(took);
         self.pages = self.pages.saturating_add(1);
+
+        // How often a time fits into a quarter of the timeout.
         let fit = |time: Duration| self.timeout.as_millis() / 4 / time.as_millis().max(1);
         let slow_growth = if self.keys * 2 < self.failed || self.pages > RETRY_AFTER_PAGES { 2 } else { 1 };
-        let times = fit(took).min(8).max(fit(took.saturating_sub(self.fastest)).min(slow_growth));
-        let keys = match i64::try_from(times) {
+        let by_total_time = fit(took).min(8);
+        let by_extra_time = fit(took.saturating_sub(self.fastest)).min(slow_growth);
+
+        let keys = match i64::try_from(by_total_time.max(by_extra_time)) {
             Ok(times @ 1..) => self.keys * times,
             _ => (self.keys / 2).max(FIRST_PAGE.min(self.keys)),
         };
@@ -55,7 +59,9 @@ impl PageSize {
     pub(super) fn shrink(&mut self) -> bool {
         let was_large = self.keys > FIRST_PAGE;
         if was_large {
-            (self.failed, self.pages, self.keys) = (self.keys, 0, FIRST_PAGE);
+            self.failed = self.keys;
+            self.pages = 0;
+            self.keys = FIRST_PAGE;
         }
         was_large
     }

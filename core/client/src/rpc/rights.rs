@@ -41,10 +41,12 @@ pub fn covers_range(permissions: &[&PermissionRecord], access: KeyAccess, key: &
     if access == KeyAccess::ReadWrite {
         return [KeyAccess::Read, KeyAccess::Write].into_iter().all(|part| covers_range(permissions, part, key, end));
     }
-    let close = |key: &[u8], end: &[u8]| if end.is_empty() { [key, &[0]].concat() } else { end.to_vec() };
+
+    let exclusive_end = |key: &[u8], end: &[u8]| if end.is_empty() { [key, &[0]].concat() } else { end.to_vec() };
     let mut fitting: Vec<_> =
-        permissions.iter().filter(|p| [access, KeyAccess::ReadWrite].contains(&p.access)).collect();
+        permissions.iter().filter(|permission| [access, KeyAccess::ReadWrite].contains(&permission.access)).collect();
     fitting.sort_by_key(|permission| &permission.key);
+
     let mut reached = key.max(&[0]).to_vec();
     for permission in fitting {
         if permission.key > reached {
@@ -53,9 +55,9 @@ pub fn covers_range(permissions: &[&PermissionRecord], access: KeyAccess, key: &
         if permission.range_end == NO_RANGE_END {
             return true;
         }
-        reached = reached.max(close(&permission.key, &permission.range_end));
+        reached = reached.max(exclusive_end(&permission.key, &permission.range_end));
     }
-    end != NO_RANGE_END && reached >= close(key, end)
+    end != NO_RANGE_END && reached >= exclusive_end(key, end)
 }
 
 impl Cluster {
@@ -82,6 +84,7 @@ impl Cluster {
             Err(error) if self.is_for_keys && error.code() == codes::PERMISSION_DENIED => {}
             answer => return answer,
         }
+
         node.probe_read(consistency, deadline).await?;
         let StatusResponse { cluster_id, member_id: id, .. } = node.read_bare_status(deadline).await?;
         let client_urls = vec![node.endpoint().to_string()];
@@ -114,11 +117,13 @@ impl Node {
         if error.code() != codes::PERMISSION_DENIED {
             return error;
         }
+
         let Some((user, roles)) = Box::pin(self.read_own_roles()).await else { return error };
         let permissions: Vec<_> = roles.iter().flat_map(|role| &role.permissions).collect();
         if covers_range(&permissions, access, key, end) {
             return error;
         }
+
         let verb = if covers_range(&permissions, KeyAccess::Read, key, end) { "write" } else { "read" };
         // A grant replaces the access to exactly the same keys.
         let replaces = permissions.iter().any(|permission| permission.covers_exactly(key, end));
@@ -131,8 +136,10 @@ impl Node {
     pub async fn read_own_permissions(&self, deadline: Instant) -> Option<Vec<PermissionRecord>> {
         let (_, roles) = self.read_own_roles().await?;
         let is_enabled = ignore_denial(self.is_auth_enabled(deadline).await).ok()?.unwrap_or(true);
-        let is_limited = is_enabled && roles.iter().all(|role| role.name != "root");
-        is_limited.then(|| roles.into_iter().flat_map(|role| role.permissions).collect())
+        if !is_enabled || roles.iter().any(|role| role.name == "root") {
+            return None;
+        }
+        Some(roles.into_iter().flat_map(|role| role.permissions).collect())
     }
 
     /// Every user may read its own roles.
@@ -140,7 +147,11 @@ impl Node {
         let cluster = self.cluster.upgrade()?;
         let profile = &cluster.profile;
         let deadline = Instant::now() + cluster.profile.limits.for_request();
-        let user = profile.user.as_ref().map(|user| user.name.clone()).or_else(|| find_certificate_user(profile))?;
+        let user = match &profile.user {
+            Some(user) => user.name.clone(),
+            None => find_certificate_user(profile)?,
+        };
+
         let names = self.user_roles(&user, deadline).await.ok()?;
         let roles = try_join_all(names.iter().map(|name| self.role_permissions(name, deadline))).await.ok()?;
         Some((user, roles))

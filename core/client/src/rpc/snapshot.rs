@@ -25,6 +25,7 @@ impl Node {
             let first = stream.message().await?;
             Ok((stream, first))
         };
+
         let ((stream, first), opened) = self.open_call("Snapshot", CallKind::Read, deadline, ask).await?;
         let incoming = ResponseStream::new(self, opened, "the next chunk of the snapshot", idle);
         Ok(SnapshotStream { incoming, stream, first, state: SnapshotProgress::default() })
@@ -81,12 +82,13 @@ impl SnapshotProgress {
     /// Checks a chunk. A server that cannot read its database sends empty chunks endlessly, and etcdctl never returns.
     fn check_chunk(&mut self, message: PbSnapshotResponse) -> Result<SnapshotChunk, String> {
         let PbSnapshotResponse { blob, remaining_bytes: remaining, version, .. } = message;
+        // The server computes a signed number, so a negative one arrives as a huge unsigned one.
+        if i64::try_from(remaining).is_err() {
+            return Err(format!("the remaining size of the snapshot is {} bytes", remaining.cast_signed()));
+        }
+
         let length = u64::try_from(blob.len()).unwrap_or(u64::MAX);
         *self = match *self {
-            // The server computes a signed number, so a negative one arrives as a huge unsigned one.
-            _ if i64::try_from(remaining).is_err() => {
-                return Err(format!("the remaining size of the snapshot is {} bytes", remaining.cast_signed()));
-            }
             SnapshotProgress::Data { remaining: 0 } if remaining == 0 && blob.len() == SHA256 => {
                 SnapshotProgress::Whole
             }

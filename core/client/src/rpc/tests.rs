@@ -178,7 +178,7 @@ async fn ask(
     asked: &Mutex<Vec<usize>>,
 ) -> Result<u32, Vec<&'static str>> {
     let one = |index: usize| async move {
-        asked.lock().unwrap().push(index);
+        asked.lock().push(index);
         let (after, answer) = &answers[index];
         match after {
             Some(0) => {}
@@ -195,7 +195,7 @@ async fn ask(
 async fn first_success_stops_the_search() {
     let asked = Mutex::default();
     assert_eq!(ask(&[(Some(0), Ok(1)), (Some(0), Ok(2))], &asked).await, Ok(1));
-    assert_eq!(*asked.lock().unwrap(), [0]);
+    assert_eq!(*asked.lock(), [0]);
 }
 
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
@@ -204,7 +204,7 @@ async fn next_endpoint_is_tried_after_failure_or_delay() {
     let asked = Mutex::default();
     let start = tokio::time::Instant::now();
     assert_eq!(ask(&[(None, Ok(1)), (Some(0), Err("dead")), (Some(0), Ok(3))], &asked).await, Ok(3));
-    assert_eq!(*asked.lock().unwrap(), [0, 1, 2]);
+    assert_eq!(*asked.lock(), [0, 1, 2]);
     assert_eq!(start.elapsed(), Duration::from_millis(30));
 }
 

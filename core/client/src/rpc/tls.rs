@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -64,6 +65,7 @@ impl TlsSetup {
     pub(super) fn read(tls: &TlsSettings, awaits_renewal: bool) -> Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let pin = tls.pin.as_deref().map(|text| parse_pin(text).ok_or(TlsSettingError::Pin)).transpose()?;
+
         // The file is checked even if the pin makes it unnecessary, so that a wrong path is reported.
         let read_trust = |path: &Path| match ServerTrust::read_file(tls, path) {
             Err(error) if awaits_renewal && error.is_about_dates() => Ok(ServerTrust::File {
@@ -75,6 +77,7 @@ impl TlsSetup {
         };
         let file = tls.cacert.as_deref().map(read_trust).transpose()?;
         let trust = pin.map(ServerTrust::Pin).or(file).unwrap_or(ServerTrust::System);
+
         let identity = match read_client_certificate(tls, &provider, unix_now()) {
             Err(error) if awaits_renewal && error.is_about_dates() => None,
             read => read?,
@@ -82,6 +85,7 @@ impl TlsSetup {
         let parse_name =
             |name: &String| parse_server_name(name).ok_or_else(|| TlsSettingError::ServerName { name: name.clone() });
         let server_name = tls.server_name.as_ref().map(parse_name).transpose()?;
+
         Ok(TlsSetup {
             provider,
             settings: tls.clone(),
@@ -94,8 +98,10 @@ impl TlsSetup {
 
     /// Returns the CAs in the file now. While the file is missing or invalid, the previous ones stay in use.
     fn reload_trust(&self) -> ServerTrust {
-        let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
-        if let (ServerTrust::File { .. }, Some(path)) = (&*trust, find_regular_file(self.settings.cacert.as_deref())) {
+        let mut trust = self.trust.lock();
+        if let ServerTrust::File { .. } = &*trust
+            && let Some(path) = find_regular_file(self.settings.cacert.as_deref())
+        {
             match ServerTrust::read_file(&self.settings, path) {
                 Ok(renewed) => *trust = renewed,
                 Err(error) => tracing::debug!(%error, "the previous CA certificates stay in use"),
@@ -107,8 +113,9 @@ impl TlsSetup {
     /// Returns the client certificate in the files now. A renewal writes two files, and until they match, the previous
     /// pair stays in use.
     fn reload_identity(&self) -> Option<Arc<CertifiedKey>> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
-        let [cert, key] = [&self.settings.cert, &self.settings.key].map(|path| find_regular_file(path.as_deref()));
+        let mut identity = self.identity.lock();
+        let cert = find_regular_file(self.settings.cert.as_deref());
+        let key = find_regular_file(self.settings.key.as_deref());
         if cert.is_some() && key.is_some() {
             match read_client_certificate(&self.settings, &self.provider, unix_now()) {
                 Ok(renewed) => *identity = renewed,
@@ -227,15 +234,22 @@ pub(super) fn check_endpoint(endpoint: &Endpoint, profile: &crate::profile::Prof
     if endpoint.uses_tls() {
         return Ok(());
     }
+
     let tls = &profile.tls;
-    let tls_only = [("server_name", tls.server_name.is_some()), ("tls_pin", tls.pin.is_some())];
-    let tls_only: Vec<_> = tls_only.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
+    let mut tls_only = Vec::new();
+    if tls.server_name.is_some() {
+        tls_only.push("server_name");
+    }
+    if tls.pin.is_some() {
+        tls_only.push("tls_pin");
+    }
     if !tls_only.is_empty() {
         return Err(TlsSettingError::PlainEndpoint { endpoint: endpoint.clone(), settings: tls_only.join(", ") });
     }
     if tls.cacert.is_some() || tls.cert.is_some() || tls.key.is_some() {
         tracing::debug!(%endpoint, "the endpoint does not use TLS: cacert, cert and key are ignored");
     }
+
     let secret = match (&profile.user, &profile.token) {
         (None, None) => return Ok(()),
         (Some(user), _) => format!("the password of {:?}", user.name),
@@ -388,6 +402,7 @@ fn explain_rejection(
     let Error::InvalidCertificate(error) = error else {
         return TlsFailure::Certificate { why: error.to_string(), found: fingerprint_of(leaf) };
     };
+
     let issuer = issuer_name(leaf, intermediates);
     let trusted = trusted.clone();
     match error {
@@ -439,7 +454,8 @@ fn issuer_name(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) 
 pub(super) fn certificate_names(leaf: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = X509Certificate::from_der(leaf) else { return Vec::new() };
     let Ok(Some(found)) = parsed.subject_alternative_name() else { return Vec::new() };
-    let name = |name: &GeneralName<'_>| match name {
+
+    let to_text = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => match (<[u8; 4]>::try_from(*bytes), <[u8; 16]>::try_from(*bytes)) {
             (Ok(four), _) => Some(std::net::Ipv4Addr::from(four).to_string()),
@@ -448,7 +464,7 @@ pub(super) fn certificate_names(leaf: &CertificateDer<'_>) -> Vec<String> {
         },
         _ => None,
     };
-    found.value.general_names.iter().filter_map(name).collect()
+    found.value.general_names.iter().filter_map(to_text).collect()
 }
 
 fn fingerprint_of(certificate: &CertificateDer<'_>) -> String {
@@ -458,7 +474,8 @@ fn fingerprint_of(certificate: &CertificateDer<'_>) -> String {
 /// Parses a SHA-256 in hex, with or without colons, as openssl prints it.
 fn parse_pin(text: &str) -> Option<String> {
     let digits = text.replace(':', "").to_ascii_lowercase();
-    (digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(digits)
+    let is_sha256 = digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if is_sha256 { Some(digits) } else { None }
 }
 
 /// Cause of a failed TLS handshake, on either side.

@@ -54,6 +54,7 @@ impl Node {
                 if error.code() == codes::PERMISSION_DENIED && !self.is_grpc_proxy(Instant::now() + idle).await => {}
             stream => return stream,
         }
+
         let own = if end.is_empty() { WatchScope::Key(key) } else { WatchScope::Range { key, end } };
         let marker = RoundMarker { key: key.to_vec(), ..RoundMarker::default() };
         Ok(KeyChangeStream { marker: Some(marker), ..self.watch_changes(own, from, idle).await? })
@@ -66,14 +67,14 @@ impl Node {
     /// The first response timed out, or the server refused.
     pub async fn watch_changes(
         self: &Arc<Self>,
-        of: WatchScope<'_>,
+        scope: WatchScope<'_>,
         from: Revision,
         idle: Duration,
     ) -> Result<KeyChangeStream> {
         let options = WatchOptions::new().with_start_revision(from.0);
         // A server splits the events of one revision in quadratic time: 100,000 deletions keep it busy for minutes. So
         // only watches that get few events per revision, or large values, ask for parts.
-        let (key, options) = match of {
+        let (key, options) = match scope {
             WatchScope::Key(key) => (key, options.with_fragment()),
             WatchScope::All => (&ZERO_KEY[..], options.with_range(ZERO_KEY).with_fragment()),
             WatchScope::Deletions { key, end } => {
@@ -96,9 +97,14 @@ impl Node {
         from: Revision,
         timeout: Duration,
     ) -> Result<KeyChangeStream> {
-        let options = WatchOptions::new().with_start_revision(from.0).with_progress_notify();
-        let options = if query.end.is_empty() { options } else { options.with_range(query.end.clone()) };
-        let options = if query.previous { options.with_prev_key() } else { options };
+        let mut options = WatchOptions::new().with_start_revision(from.0).with_progress_notify();
+        if !query.end.is_empty() {
+            options = options.with_range(query.end.clone());
+        }
+        if query.previous {
+            options = options.with_prev_key();
+        }
+
         let connect = ConnectOptions::new().with_require_leader(true);
         let stream = self.open_watch(connect, &query.key, &options, from, (timeout, FOREVER)).await?;
         Ok(KeyChangeStream { endless: true, ..stream })
@@ -121,10 +127,11 @@ impl Node {
             require_response(&mut stream).await.map(|first| (stream, first))
         };
         let ((stream, first), opened) = self.open_call("Watch", CallKind::Read, Instant::now() + timeout, ask).await?;
+
         let incoming = ResponseStream::new(self, opened, "the next watch events", idle);
         let cluster_id = ClusterId(first.header.as_ref().map_or(0, |header| header.cluster_id));
         // The response that confirms the watch has no events.
-        let first = Some(first).filter(|first| !first.created || first.canceled);
+        let first = if first.created && !first.canceled { None } else { Some(first) };
         Ok(KeyChangeStream {
             incoming,
             stream,
@@ -224,23 +231,24 @@ impl RoundMarker {
                 self.quiet_rounds = 0;
                 return Ok(Some(PbWatchResponse { header: self.header.take(), ..PbWatchResponse::default() }));
             }
-            if !std::mem::replace(&mut self.is_open, true) {
-                stream
-                    .watch(self.key.clone(), Some(WatchOptions::new().with_start_revision(Self::ALWAYS_COMPACTED)))
-                    .await?;
+            if !self.is_open {
+                self.is_open = true;
+                let options = WatchOptions::new().with_start_revision(Self::ALWAYS_COMPACTED);
+                stream.watch(self.key.clone(), Some(options)).await?;
             }
+
             let Some(answer) = stream.message().await?.map(|message| message.0) else { return Ok(None) };
-            match (answer.created, answer.canceled) {
-                (true, false) => self.header = self.header.or(answer.header),
-                (true, true) if answer.cancel_reason.contains("compacted") => self.is_refused = true,
-                // The watch itself is the first of its stream, with the ID 0.
-                (false, true) if answer.watch_id > 0 => {
-                    (self.is_open, self.quiet_rounds) = (false, self.quiet_rounds + 1)
-                }
-                _ => {
-                    self.quiet_rounds = 0;
-                    return check_cancelled(answer).map(Some);
-                }
+            if answer.created && !answer.canceled {
+                self.header = self.header.or(answer.header);
+            } else if answer.created && answer.cancel_reason.contains("compacted") {
+                self.is_refused = true;
+            } else if !answer.created && answer.canceled && answer.watch_id > 0 {
+                // A marking watch has ended. The watch itself is the first of its stream, with the ID 0.
+                self.is_open = false;
+                self.quiet_rounds += 1;
+            } else {
+                self.quiet_rounds = 0;
+                return check_cancelled(answer).map(Some);
             }
         }
         read_response(stream, Some(wait::MAX_PAUSE)).await
@@ -300,24 +308,26 @@ impl KeyChangeStream {
             (None, None) => self.incoming.next_message(read_response(&mut self.stream, ask_every)).await?,
         };
         let node = &self.incoming.node;
-        let answer = answer.ok_or_else(|| match self.endless {
-            true => {
-                let source = Arc::new(std::io::ErrorKind::UnexpectedEof.into());
-                let failure = RpcFailure::ConnectionLost { during: "during the watch", source };
-                RpcError::new(node.endpoint(), SendState::Maybe, failure)
+        let Some(answer) = answer else {
+            if !self.endless {
+                return Err(node.invalid_response("the watch ended unexpectedly").into());
             }
-            false => node.invalid_response("the watch ended unexpectedly"),
-        })?;
-        let is_part = std::mem::replace(&mut self.is_within, answer.fragment) && answer.header.is_none();
+            let source = Arc::new(std::io::ErrorKind::UnexpectedEof.into());
+            let failure = RpcFailure::ConnectionLost { during: "during the watch", source };
+            return Err(RpcError::new(node.endpoint(), SendState::Maybe, failure).into());
+        };
+
+        let is_part = self.is_within && answer.header.is_none();
+        self.is_within = answer.fragment;
         let reached = if is_part { Revision(0) } else { node.read_revision(answer.header)? };
         if answer.canceled {
-            return Ok(WatchEvent::Compacted(Revision(
-                node.check_not_negative("compacted revision", answer.compact_revision)?,
-            )));
+            let compacted = node.check_not_negative("compacted revision", answer.compact_revision)?;
+            return Ok(WatchEvent::Compacted(Revision(compacted)));
         }
         if answer.events.is_empty() {
             return Ok(WatchEvent::Progress(reached));
         }
+
         let mut changes = Vec::with_capacity(answer.events.len());
         for event in answer.events {
             let change = to_key_change(event)
@@ -373,6 +383,7 @@ impl Node {
             Err(error) if error.code() == codes::COMPACTED => {}
             Err(error) => return Err(error),
         }
+
         let ask = || async {
             let options = WatchOptions::new().with_start_revision(1);
             let mut watch = self.client.watch_client().watch(key, Some(options)).await?;

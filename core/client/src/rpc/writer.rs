@@ -104,6 +104,7 @@ impl ClusterWriter<'_> {
             AlarmKind::Corrupt => AlarmType::Corrupt,
             AlarmKind::Unknown => return Err(Error::internal("an alarm of an unknown kind cannot be disarmed")),
         };
+
         let send = || async {
             let mut options = AlarmOptions::new();
             options.with_member(member.0);
@@ -141,6 +142,7 @@ impl ClusterWriter<'_> {
         let absent = Compare::create_revision(key, CompareOp::Equal, 0);
         let put = Txn::new().when([absent]).and_then([TxnOp::put(key, PROBE_VALUE, None)]);
         self.send_transaction(put, deadline).await?;
+
         let ours = Compare::value(key, CompareOp::Equal, PROBE_VALUE);
         let delete = Txn::new().when([ours]).and_then([TxnOp::delete(key, None)]);
         Ok(self.send_transaction(delete, deadline).await?.1)
@@ -205,25 +207,24 @@ impl ClusterWriter<'_> {
         needs_empty_range: bool,
         deadline: Instant,
     ) -> Result<Option<Revision>> {
-        let mut conditions: Vec<_> = match edits.first().zip(edits.last()).filter(|_| needs_empty_range) {
-            Some((first, last)) => {
-                vec![
-                    Compare::create_revision(&first.key[..], CompareOp::Equal, 0)
-                        .with_range([&last.key[..], &[0]].concat()),
-                ]
-            }
-            None => {
-                edits.iter().map(|it| Compare::mod_revision(&it.key[..], CompareOp::Equal, it.unchanged.0)).collect()
-            }
+        let mut conditions = if needs_empty_range
+            && let Some(first) = edits.first()
+            && let Some(last) = edits.last()
+        {
+            let end = [&last.key[..], &[0]].concat();
+            vec![Compare::create_revision(&first.key[..], CompareOp::Equal, 0).with_range(end)]
+        } else {
+            edits.iter().map(|edit| Compare::mod_revision(&edit.key[..], CompareOp::Equal, edit.unchanged.0)).collect()
         };
         conditions.extend(guards.iter().map(KeyComparison::to_compare));
 
         let build = |KeyEdit { key, value, lease, .. }: &KeyEdit| match value {
             Some(value) => {
-                TxnOp::put(&key[..], &value[..], lease.map(|it| PutOptions::new().with_lease(it.0.cast_signed())))
+                TxnOp::put(&key[..], &value[..], lease.map(|lease| PutOptions::new().with_lease(lease.0.cast_signed())))
             }
             None => TxnOp::delete(&key[..], None),
         };
+
         let txn = Txn::new().when(conditions).and_then(edits.iter().map(build).collect::<Vec<_>>());
         let (answer, revision) = self.send_transaction(txn, deadline).await?;
         Ok(answer.succeeded().then_some(revision))
@@ -263,16 +264,18 @@ impl ClusterWriter<'_> {
             }
         };
         let (unwritten, deletions): (Vec<_>, Vec<_>) = ranges.iter().map(build).unzip();
+
         let txn = Txn::new().when(unwritten).and_then(deletions);
         let (answer, revision) = self.send_transaction(txn, deadline).await?;
         if !answer.succeeded() {
             return Ok(None);
         }
-        let deleted = answer.op_responses().into_iter().filter_map(|response| match response {
+
+        let counts = answer.op_responses().into_iter().filter_map(|response| match response {
             TxnOpResponse::Delete(deleted) => Some(deleted.deleted()),
             _ => None,
         });
-        let deleted = deleted
+        let deleted = counts
             .reduce(i64::saturating_add)
             .ok_or_else(|| self.node.invalid_response("the number of deleted keys is missing"))?;
         Ok(Some((self.node.check_not_negative("number of deleted keys", deleted)?, revision)))
@@ -289,17 +292,19 @@ impl ClusterWriter<'_> {
         let absent = |key: &[u8]| Compare::create_revision(key, CompareOp::Equal, 0);
         let count = |item: &KeyValue| TxnOp::get(item.key.as_slice(), Some(GetOptions::new().with_count_only()));
         let keys = || items.iter().map(|item| item.key.as_slice());
-        let txn = Txn::new();
-        let txn = match (keys().min(), keys().max()) {
-            (Some(first), Some(last)) if needs_empty_range => {
-                let end = [last, &[0]].concat();
-                txn.when([absent(first).with_range(end)]).and_then(items.iter().map(build_put).collect::<Vec<_>>())
-            }
-            _ => txn
-                .when(keys().map(absent).collect::<Vec<_>>())
-                .and_then(items.iter().map(build_put).collect::<Vec<_>>())
-                .or_else(items.iter().map(count).collect::<Vec<_>>()),
+        let puts: Vec<_> = items.iter().map(build_put).collect();
+        let txn = if needs_empty_range
+            && let Some(first) = keys().min()
+            && let Some(last) = keys().max()
+        {
+            let end = [last, &[0]].concat();
+            Txn::new().when([absent(first).with_range(end)]).and_then(puts)
+        } else {
+            let conditions: Vec<_> = keys().map(absent).collect();
+            let counts: Vec<_> = items.iter().map(count).collect();
+            Txn::new().when(conditions).and_then(puts).or_else(counts)
         };
+
         let (answer, revision) = self.send_transaction(txn, deadline).await?;
         if answer.succeeded() {
             return Ok(CreatedKeys::All(revision));
@@ -307,6 +312,7 @@ impl ClusterWriter<'_> {
         if needs_empty_range {
             return Ok(CreatedKeys::RangeInUse);
         }
+
         let existing = answer.op_responses().into_iter().map(|response| match response {
             TxnOpResponse::Get(found) => found.count() > 0,
             _ => false,
@@ -427,11 +433,12 @@ impl ClusterWriter<'_> {
     ) -> Result<()> {
         let needs_password =
             matches!(change, AccessChange::AddUser { no_password: false, .. } | AccessChange::SetUserPassword { .. });
-        let password = match password {
-            _ if !needs_password => "",
-            Some(password) => password.expose_secret(),
-            None => return Err(Error::internal("the change has no password")),
+        let password = if needs_password {
+            password.ok_or_else(|| Error::internal("the change has no password"))?.expose_secret()
+        } else {
+            ""
         };
+
         let send = || change.send_with(self.node.client.auth_client(), password);
         let header = self.node.send_change(change.names().1, deadline, send).await?;
         Ok(self.node.check_header(header).map(drop)?)
@@ -510,6 +517,7 @@ impl LeaseLock<'_> {
         if answer.succeeded() {
             return Ok(None);
         }
+
         let held = answer.op_responses().into_iter().find_map(|response| match response {
             TxnOpResponse::Get(found) => found.kvs().first().map(|kv| (kv.value().to_vec(), kv.mod_revision())),
             _ => None,

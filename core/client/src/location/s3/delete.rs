@@ -29,11 +29,19 @@ impl Bucket {
         if !self.features.bulk_delete.load(Ordering::Relaxed) {
             return Ok(paths);
         }
+
         let keys = paths.iter().map(|path| to_key(path)).collect::<Result<Vec<_>>>()?;
         let results: Vec<_> = self.store.delete_stream(stream::iter(keys).map(Ok).boxed()).collect().await;
         if results.len() == paths.len() {
-            return Ok(paths.into_iter().zip(results).filter(|(_, it)| it.is_err()).map(|(path, _)| path).collect());
+            return Ok(paths
+                .into_iter()
+                .zip(results)
+                .filter(|(_, result)| result.is_err())
+                .map(|(path, _)| path)
+                .collect());
         }
+
+        // The request has failed as a whole.
         let error = results.iter().find_map(|result| result.as_ref().err());
         match error.map(|error| self.classify_error(S3Action::Delete, error)) {
             Some(S3Problem::NotImplemented(_) | S3Problem::Failed(_)) | None => {

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use object_store::Error as S3Error;
 use object_store::client::HttpError;
 
@@ -69,40 +70,62 @@ impl Bucket {
     }
 
     pub(super) fn classify_error(&self, action: S3Action, error: &S3Error) -> S3Problem {
-        let hide =
-            |text: String| self.secrets.iter().fold(text, |text, secret| text.replace(secret.expose_secret(), "***"));
-        let shorten = |text: String| escape_text(&hide(text).chars().take(200).collect::<String>());
         if let Some(cause) = list_causes(error).find_map(|cause| cause.downcast_ref::<HttpError>()) {
-            let problem =
-                if has_cause(cause, ErrorKind::InvalidData) { S3Problem::Tls } else { S3Problem::Unreachable };
-            return problem(shorten(describe_causes(cause)));
+            let reason = self.sanitize(describe_causes(cause));
+            return if has_cause(cause, ErrorKind::InvalidData) {
+                S3Problem::Tls(reason)
+            } else {
+                S3Problem::Unreachable(reason)
+            };
         }
+
         let text = error.to_string();
         let status = find_status(error);
         let code = find_text(&text, "Code");
-        let message = find_text(&text, "Message");
-        // A denial by KMS has the same code, and names the permission at the end of a long message.
-        let kms_permission = ["kms:GenerateDataKey", "kms:Decrypt"].into_iter().find(|name| text.contains(name));
-        let response = [code.clone().or_else(|| find_status_line(error)), message];
-        let response = shorten(response.into_iter().flatten().collect::<Vec<_>>().join(": "));
-        let region = find_text(&text, "Region").or_else(|| self.link.read_region());
-        match (code.as_deref(), status, region) {
-            (Some("RequestTimeTooSkewed"), ..) => S3Problem::Clock,
-            (Some("NoSuchBucket"), ..) => S3Problem::BucketMissing,
-            (Some("InvalidObjectState"), ..) => S3Problem::Archived,
-            _ if is_lock_refusal(error) => S3Problem::Locked(response),
-            _ if is_not_implemented(error) => S3Problem::NotImplemented(response),
-            _ if is_temporary(status.unwrap_or(200), &text) => S3Problem::Unreachable(response),
-            (_, None | Some(301 | 307 | 400), Some(region)) if region != self.region => {
-                S3Problem::Region(shorten(region))
-            }
-            (Some("AccessDenied"), ..) => {
+        match code.as_deref() {
+            Some("RequestTimeTooSkewed") => return S3Problem::Clock,
+            Some("NoSuchBucket") => return S3Problem::BucketMissing,
+            Some("InvalidObjectState") => return S3Problem::Archived,
+            _ => {}
+        }
+
+        let parts = [code.clone().or_else(|| find_status_line(error)), find_text(&text, "Message")];
+        let response = self.sanitize(parts.into_iter().flatten().join(": "));
+        if is_lock_refusal(error) {
+            return S3Problem::Locked(response);
+        }
+        if is_not_implemented(error) {
+            return S3Problem::NotImplemented(response);
+        }
+        if is_temporary(status.unwrap_or(200), &text) {
+            return S3Problem::Unreachable(response);
+        }
+        if matches!(status, None | Some(301 | 307 | 400))
+            && let Some(region) = find_text(&text, "Region").or_else(|| self.link.region())
+            && region != self.region
+        {
+            return S3Problem::Region(self.sanitize(region));
+        }
+
+        match (code.as_deref(), status) {
+            (Some("AccessDenied"), _) => {
+                // A denial by KMS has the same code, and names the permission at the end of a long message.
+                let kms_permission =
+                    ["kms:GenerateDataKey", "kms:Decrypt"].into_iter().find(|name| text.contains(name));
                 S3Problem::PermissionMissing { permission: kms_permission.unwrap_or(action.permission()), response }
             }
-            (_, Some(401 | 403), _) | (Some("ExpiredToken" | "InvalidToken"), ..) => S3Problem::Denied(response),
-            (None, None, _) => S3Problem::Failed(shorten(describe_causes(error))),
+            (_, Some(401 | 403)) | (Some("ExpiredToken" | "InvalidToken"), _) => S3Problem::Denied(response),
+            (None, None) => S3Problem::Failed(self.sanitize(describe_causes(error))),
             _ => S3Problem::Failed(response),
         }
+    }
+
+    /// Hides the secrets in a text from the server, and shortens and escapes it.
+    fn sanitize(&self, mut text: String) -> String {
+        for secret in &self.secrets {
+            text = text.replace(secret.expose_secret(), "***");
+        }
+        escape_text(&text.chars().take(200).collect::<String>())
     }
 
     pub(super) fn report(&self, action: S3Action, path: &Path, source: S3Problem) -> Error {

@@ -1,8 +1,8 @@
 //! Sends the requests of the library, retries them, and records the response details that the library does not expose.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, Utc};
@@ -13,6 +13,7 @@ use object_store::client::{
     HttpService,
 };
 use object_store::{ClientOptions, Error as S3Error};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::error::is_temporary;
 use crate::location::transport::{Transport, has_cause};
@@ -59,17 +60,20 @@ impl S3Link {
     }
 
     fn lock_last_response(&self) -> MutexGuard<'_, Option<ResponseDetails>> {
-        self.0.last_response.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.last_response.lock()
     }
 
     /// Returns the server's time, if it has responded within the last minute.
-    pub(super) fn read_clock(&self) -> Option<DateTime<Utc>> {
+    pub(super) fn server_time(&self) -> Option<DateTime<Utc>> {
         let (date, age) = self.lock_last_response().as_ref().map(|facts| (facts.date, facts.received.elapsed()))?;
-        date.filter(|_| age.as_secs() < 60).map(|date| date + age)
+        if age.as_secs() >= 60 {
+            return None;
+        }
+        Some(date? + age)
     }
 
     /// Returns the region of the bucket, if the last response named it.
-    pub(super) fn read_region(&self) -> Option<String> {
+    pub(super) fn region(&self) -> Option<String> {
         self.lock_last_response().as_ref()?.region.clone()
     }
 
@@ -82,21 +86,27 @@ impl S3Link {
             HttpError::new(if is_tls_failure { HttpErrorKind::Unknown } else { HttpErrorKind::Request }, error)
         });
         let (mut head, body) = response?.into_parts();
-        if checksum.zip(head.headers.get(CHECKSUM_HEADER)).is_some_and(|(sent, confirmed)| sent != confirmed) {
+        if let Some(sent) = checksum
+            && let Some(confirmed) = head.headers.get(CHECKSUM_HEADER)
+            && sent != confirmed
+        {
             return Err(HttpError::new_boxed(
                 HttpErrorKind::Request,
                 "the server returned a different checksum than the one sent".into(),
             ));
         }
+
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         let date = header("date").and_then(|date| Some(DateTime::parse_from_rfc2822(date).ok()?.to_utc()));
         let region = header("x-amz-bucket-region").map(str::to_owned);
         *self.lock_last_response() = Some(ResponseDetails { received: Instant::now(), date, region });
+
         head.extensions.insert(head.headers.clone());
         let body = HttpResponseBody::new(body.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error)));
         if reads_object && head.status.is_success() {
             return Ok((HttpResponse::from_parts(head, body), false));
         }
+
         let body = body.bytes().await?;
         let is_temporary = is_temporary(head.status.as_u16(), &String::from_utf8_lossy(&body));
         Ok((HttpResponse::from_parts(head, body.into()), is_temporary))
@@ -107,12 +117,12 @@ impl S3Link {
         match outcome {
             Ok((_, is_temporary)) => {
                 self.0.timeouts.store(0, Ordering::Relaxed);
-                is_temporary.then_some(SERVER_RETRY_TIME)
+                if *is_temporary { Some(SERVER_RETRY_TIME) } else { None }
             }
             Err(error) if error.kind() == HttpErrorKind::Unknown => None,
             Err(error) if has_cause(error, ErrorKind::TimedOut) => {
                 let timeouts = self.0.timeouts.fetch_add(1, Ordering::Relaxed).saturating_add(1);
-                (timeouts < MAX_TIMEOUTS).then_some(NETWORK_RETRY_TIME)
+                if timeouts < MAX_TIMEOUTS { Some(NETWORK_RETRY_TIME) } else { None }
             }
             Err(_) => Some(NETWORK_RETRY_TIME),
         }
@@ -139,6 +149,7 @@ impl HttpService for S3Link {
                 Some(limit) if failing_for < limit || attempts < MIN_ATTEMPTS => limit.saturating_sub(failing_for),
                 _ => return outcome.map(|(response, _)| response),
             };
+
             // Clients that failed together should not retry together.
             let percent = 50 + u32::try_from(random_number() % 51).unwrap_or_default();
             sleep((pause * percent / 100).min(time_left)).await;

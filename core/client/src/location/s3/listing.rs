@@ -26,11 +26,13 @@ impl Bucket {
         let mut tokens = BTreeSet::new();
         let start = after.map(|name| format!("&start-after={}", encode(&format!("{prefix}{name}"))));
         let mut position = format!("&max-keys={}{}", limit.min(PAGE_SIZE), start.unwrap_or_default());
+
         // Directories and skipped keys count towards the size of a page, so even a small limit may need further pages.
         while files.len() < limit {
             let query = format!("?delimiter=%2F&list-type=2&prefix={}{position}", encode(&prefix));
             let page = self.send_request(Method::GET, &query).await;
             let page = page.map_err(|error| self.explain(S3Action::List, address, &error))?;
+
             for file in self.read_files(&page, &prefix).ok_or_else(|| invalid("expected a list of objects"))? {
                 if after.is_none_or(|after| file.name.as_str() > after) {
                     files.insert(file.name.clone(), file);
@@ -38,19 +40,25 @@ impl Bucket {
             }
             for entry in list_elements(&page, "CommonPrefixes") {
                 let key = find_text(entry, "Prefix").unwrap_or_default();
-                directories.extend(to_name(key.strip_suffix('/').unwrap_or(&key), &prefix));
+                if let Some(name) = to_name(key.strip_suffix('/').unwrap_or(&key), &prefix) {
+                    directories.insert(name);
+                }
             }
+
             let is_truncated = find_text(&page, "IsTruncated").map(|text| text == "true");
             let token = find_text(&page, "NextContinuationToken").filter(|token| !token.is_empty());
             if !is_truncated.unwrap_or(token.is_some()) || files.len() >= limit {
                 break;
             }
-            let token = token.filter(|token| tokens.insert(token.clone()));
-            let token = token.ok_or_else(|| invalid("the list is truncated, but has no new continuation token"))?;
+            let Some(token) = token.filter(|token| !tokens.contains(token)) else {
+                return Err(invalid("the list is truncated, but has no new continuation token"));
+            };
             // Some servers use the last key as the token, and send U+FFFD for a control character in it. Continuing
             // after that character would skip valid keys.
             position = format!("&continuation-token={}", encode(&token.replace(char::REPLACEMENT_CHARACTER, "\u{1f}")));
+            tokens.insert(token);
         }
+
         Ok(Listing { files: files.into_values().take(limit).collect(), directories: directories.into_iter().collect() })
     }
 
@@ -62,6 +70,7 @@ impl Bucket {
         if !is_complete || !(page.contains("</ListBucket") || page.contains("</ListObjects")) {
             return None;
         }
+
         let mut files = Vec::new();
         for entry in entries {
             let Some(name) = to_name(&find_text(entry, "Key")?, prefix) else { continue };
@@ -92,6 +101,7 @@ impl Bucket {
                 };
             }
         };
+
         let is_latest = |entry: &&str| find_text(entry, "IsLatest").as_deref() == Some("true");
         let markers = list_elements(&page, "DeleteMarker").into_iter().filter(is_latest);
         let deleted: BTreeSet<_> = markers.filter_map(|entry| find_text(entry, "Key")).collect();
@@ -106,5 +116,8 @@ fn to_name(key: &str, prefix: &str) -> Option<String> {
     let name = key.strip_prefix(prefix)?;
     let is_invalid =
         |character: char| character.is_control() || ['/', char::REPLACEMENT_CHARACTER].contains(&character);
-    (!["", ".", ".."].contains(&name) && !name.contains(is_invalid)).then(|| name.to_owned())
+    if ["", ".", ".."].contains(&name) || name.contains(is_invalid) {
+        return None;
+    }
+    Some(name.to_owned())
 }

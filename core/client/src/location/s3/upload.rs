@@ -19,6 +19,7 @@ use super::{Bucket, UPLOAD_MARK, encode, encode_key, is_valid_key, to_key, to_pr
 use crate::error::{Error, Result};
 use crate::file::{ABANDONED_AFTER, random_suffix};
 use crate::location::{file_name, report_broken_upload};
+use crate::units::UtcTimestamp;
 
 /// The smallest part that S3 allows.
 const MIN_PART_SIZE: usize = 5 << 20;
@@ -95,9 +96,12 @@ impl BucketUpload {
     }
 
     pub(in crate::location) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
-        if std::mem::replace(&mut self.is_broken, true) {
+        if self.is_broken {
             return Err(report_broken_upload());
         }
+
+        // It stays broken unless this write reaches its end.
+        self.is_broken = true;
         self.size += bytes.len() as u64;
         while !bytes.is_empty() {
             let room = choose_part_size(self.base_part_size, self.next_part()).saturating_sub(self.buffer.len());
@@ -110,6 +114,7 @@ impl BucketUpload {
             self.buffer.extend_from_slice(now);
             bytes = later;
         }
+
         self.is_broken = false;
         Ok(())
     }
@@ -119,6 +124,7 @@ impl BucketUpload {
         let path = self.path.clone();
         let key = to_key(&self.path)?;
         let payload = PutPayload::from(std::mem::take(&mut self.buffer));
+
         let Some(id) = self.id.clone() else {
             let mut part = self.send_first_part(&key, payload.clone()).await;
             // R2 accepts the checksum header on a whole object, but not on a part.
@@ -131,6 +137,7 @@ impl BucketUpload {
             self.record_part(0, part.map_err(|error| bucket.explain(S3Action::Write, &path, &error))?, payload);
             return Ok(());
         };
+
         let number = self.next_part();
         if number >= MAX_PARTS {
             return Err(bucket.report(S3Action::Write, &path, S3Problem::TooLarge));
@@ -169,17 +176,18 @@ impl BucketUpload {
     }
 
     pub(in crate::location) async fn finish(mut self) -> Result<u64> {
-        let finished = self.complete_object().await;
-        if finished.is_err() {
+        if let Err(error) = self.complete_object().await {
             self.abort().await;
+            return Err(error);
         }
-        finished.map(|()| self.size)
+        Ok(self.size)
     }
 
     async fn complete_object(&mut self) -> Result<()> {
         if self.is_broken {
             return Err(report_broken_upload());
         }
+
         let bucket = Arc::clone(&self.bucket);
         let key = to_key(&self.path)?;
         let answer = match self.id.clone() {
@@ -195,12 +203,14 @@ impl BucketUpload {
                 bucket.choose_store(self.sends_checksums).complete_multipart(&key, &id, parts).await.map(drop)
             }
         };
+
         // Check the object rather than the response: a retry fails if the first attempt already completed the upload.
         let answer = answer.map_err(|error| bucket.explain(S3Action::Write, &self.path, &error));
         let found = match bucket.find(&self.path).await {
             Ok(Some(found)) if found.file.size == self.size && found.mark.as_ref() == Some(&self.mark) => return Ok(()),
             found => answer.and(found)?,
         };
+
         let size = found.map_or(0, |found| found.file.size);
         let problem = format!(
             "{} bytes were uploaded, but the stored object {} is missing, incomplete or from another upload ({size} bytes)",
@@ -212,7 +222,9 @@ impl BucketUpload {
 
     pub(in crate::location) async fn abort(&mut self) {
         self.sending.shutdown().await;
-        if let (Some(id), Ok(key)) = (self.id.take(), to_key(&self.path)) {
+        if let Some(id) = self.id.take()
+            && let Ok(key) = to_key(&self.path)
+        {
             let _ = tokio::time::timeout(ABORT_TIMEOUT, self.bucket.store.abort_multipart(&key, &id)).await;
         }
     }
@@ -228,35 +240,18 @@ impl Bucket {
         let prefix = to_prefix(address)?;
         let listed = self.send_request(Method::GET, &format!("?uploads=&prefix={}", encode(&prefix))).await;
         let listed = listed.map_err(|error| self.explain(S3Action::ListUploads, address, &error))?;
-        let limit = self.read_clock(address).await?;
-        let is_stale = |time: DateTime<Utc>| {
-            u64::try_from(limit.0.saturating_sub(to_timestamp(time).0))
-                .is_ok_and(|age| Duration::from_nanos(age) > ABANDONED_AFTER)
-        };
+        let now = self.read_clock(address).await?;
+
         let mut cleared = Vec::new();
-        for upload in list_elements(&listed, "Upload")
-            .into_iter()
-            .filter_map(read_upload)
-            .filter(|upload| is_stale(upload.initiated))
-        {
-            let Some(name) =
-                upload.key.strip_prefix(&prefix).filter(|it| !it.contains('/') && is_valid_key(it) && is_ours(it))
-            else {
+        for upload in list_elements(&listed, "Upload").into_iter().filter_map(read_upload) {
+            let Some(name) = upload.key.strip_prefix(&prefix) else { continue };
+            if !is_stale(upload.initiated, now) || name.contains('/') || !is_valid_key(name) || !is_ours(name) {
                 continue;
-            };
+            }
+
             let path = address.join(name);
             let key = to_key(&path)?;
-            let mut marker = Some(0);
-            let mut has_progress = false;
-            while let Some(after) = marker.filter(|_| !has_progress) {
-                let query =
-                    format!("{}?uploadId={}&part-number-marker={after}", encode_key(&key), encode(&upload.upload_id));
-                let parts = self.list_parts(&path, &query).await?;
-                has_progress = parts.part.iter().any(|part| !is_stale(part.last_modified));
-                marker =
-                    parts.part.last().map(|part| part.part_number).filter(|last| parts.is_truncated && *last > after);
-            }
-            if !has_progress {
+            if !self.has_recent_part(&path, &key, &upload.upload_id, now).await? {
                 match self.store.abort_multipart(&key, &upload.upload_id).await {
                     Ok(()) | Err(S3Error::NotFound { .. }) => cleared.push(name.to_owned()),
                     Err(error) => return Err(self.explain(S3Action::AbortUpload, &path, &error)),
@@ -266,6 +261,22 @@ impl Bucket {
         Ok(cleared)
     }
 
+    async fn has_recent_part(&self, path: &Path, key: &Key, upload_id: &str, now: UtcTimestamp) -> Result<bool> {
+        let mut after = 0;
+        loop {
+            let query = format!("{}?uploadId={}&part-number-marker={after}", encode_key(key), encode(upload_id));
+            let parts = self.list_parts(path, &query).await?;
+            if parts.part.iter().any(|part| !is_stale(part.last_modified, now)) {
+                return Ok(true);
+            }
+
+            match parts.part.last() {
+                Some(last) if parts.is_truncated && last.part_number > after => after = last.part_number,
+                _ => return Ok(false),
+            }
+        }
+    }
+
     async fn list_parts(&self, path: &Path, query: &str) -> Result<PartList> {
         let listed = self.send_request(Method::GET, query).await;
         let listed = listed.map_err(|error| self.explain(S3Action::ListParts, path, &error))?;
@@ -273,6 +284,11 @@ impl Bucket {
             |_| self.report(S3Action::ListParts, path, S3Problem::InvalidResponse("expected a list of parts"));
         quick_xml::de::from_str(&listed).map_err(invalid)
     }
+}
+
+fn is_stale(time: DateTime<Utc>, now: UtcTimestamp) -> bool {
+    let age = now.0.saturating_sub(to_timestamp(time).0);
+    u64::try_from(age).is_ok_and(|age| Duration::from_nanos(age) > ABANDONED_AFTER)
 }
 
 /// Parses one entry, so that an invalid key affects no other.

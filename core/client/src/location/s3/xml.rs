@@ -9,7 +9,8 @@ pub(super) fn list_elements<'x>(xml: &'x str, name: &str) -> Vec<&'x str> {
 
 /// Returns the text of the first element with this name.
 pub(super) fn find_text(xml: &str, name: &str) -> Option<String> {
-    let content = xml.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0;
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    let (content, _) = rest.split_once(&format!("</{name}>"))?;
     Some(unescape(content))
 }
 
