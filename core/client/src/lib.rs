@@ -14,6 +14,7 @@ pub mod location;
 pub mod profile;
 pub mod rpc;
 pub mod signing;
+pub mod transport;
 
 use etcdsh_base::*;
 use etcdsh_storage::format;

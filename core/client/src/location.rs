@@ -1,13 +1,12 @@
 //! A backup location: a directory, or a prefix in a bucket. Both support the same few operations, and files are written
 //! atomically.
 //!
-//! `directory.rs` has the file system calls. The module `s3` contains everything specific to S3 and its library,
-//! `aws_settings.rs` finds the endpoint and the credentials, and `transport.rs` carries the requests.
+//! `directory.rs` has the file system calls. The module `s3` contains everything specific to S3 and its library, and
+//! `aws_settings.rs` finds the endpoint and the credentials.
 
 mod aws_settings;
 mod directory;
 mod s3;
-mod transport;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

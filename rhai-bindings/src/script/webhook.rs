@@ -2,22 +2,14 @@
 //! URL are often its secret, so no message shows them.
 
 use std::fmt;
-use std::sync::Arc;
 
 use etcdsh_core::args::{BadArgument, Kind, Typed};
 use etcdsh_core::error::{CallInterrupted, ErrorInfo, Result, SendState};
+use etcdsh_core::transport::{RequestFailure, send_single_request};
 use etcdsh_core::units::{ElapsedTime, escape_word};
 use etcdsh_core::value::{Record, Value};
-use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING, USER_AGENT};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING};
 use http::{HeaderName, HeaderValue, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
 
 use crate::render::json_value::SerializedValue;
 use crate::render::language::CommandLanguage;
@@ -191,31 +183,29 @@ pub(crate) async fn send_webhook(
     request: WebhookRequest,
     limit: ElapsedTime,
 ) -> Result<WebhookResult> {
-    let deadline = Instant::now() + limit.to_duration();
-    let origin = url.to_string();
-    let too_late = format!("the time limit of {} was exceeded", limit.to_words());
-    let work = async {
-        let socket = timeout_at(deadline, connect(url)).await.unwrap_or_else(|_| Err(too_late.clone()));
-        let socket = socket
-            .map_err(|reason| WebhookError::Unreachable { origin: origin.clone(), reason: escape_word(&reason) })?;
-        let answer = timeout_at(deadline, exchange(socket, request)).await;
-        match answer.map_or(Err(too_late), |answer| answer.map_err(|error| error.to_string())) {
-            Ok((status, body)) if status.is_success() => {
-                Ok(WebhookResult { status: status.as_u16().into(), body: String::from_utf8_lossy(&body).into_owned() })
-            }
-            // The response body is omitted, because many servers repeat the path in it.
-            Ok((status, _)) => Err(WebhookError::Refused { origin, status }),
-            Err(reason) => Err(WebhookError::NoResponse { origin, reason }),
-        }
-    };
     let stop = session.interrupt.stop_token();
-    tokio::select! {
-        done = work => Ok(done?),
-        () = stop.cancelled() => Err(CallInterrupted.into()),
-    }
+    let response = tokio::select! {
+        response = send_single_request(request, limit, MAX_BODY) => response,
+        () = stop.cancelled() => return Err(CallInterrupted.into()),
+    };
+
+    let origin = url.to_string();
+    let error = match response {
+        Ok((status, body)) if status.is_success() => {
+            let body = String::from_utf8_lossy(&body).into_owned();
+            return Ok(WebhookResult { status: status.as_u16().into(), body });
+        }
+        // The response body is omitted, because many servers repeat the path in it.
+        Ok((status, _)) => WebhookError::Refused { origin, status },
+        Err(RequestFailure::NotConnected { reason }) => {
+            WebhookError::Unreachable { origin, reason: escape_word(&reason) }
+        }
+        Err(RequestFailure::NoResponse { reason }) => WebhookError::NoResponse { origin, reason },
+    };
+    Err(error.into())
 }
 
-type WebhookRequest = Request<Full<Bytes>>;
+type WebhookRequest = Request<Vec<u8>>;
 
 /// Builds the request from the arguments of a call.
 pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRequest, BadArgument> {
@@ -230,13 +220,12 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
     if body.len() > MAX_BODY {
         return Err(BadArgument::invalid("body", "is larger than 1 MiB", "send a smaller body, such as a summary"));
     }
-    let request = Request::post(&url.target)
+    let request = Request::post(format!("{url}{}", url.target))
         .header(HOST, url.authority())
-        .header(USER_AGENT, concat!("etcdsh/", env!("CARGO_PKG_VERSION")))
         .header(CONTENT_TYPE, content_type)
         .header(CONTENT_LENGTH, body.len())
         .header(CONNECTION, "close")
-        .body(Full::new(Bytes::from(body)));
+        .body(body);
     let mut request =
         request.map_err(|_| BadArgument::invalid("url", "is not a valid URL", "use the form https://HOST/PATH"))?;
     let invalid = |problem: String| BadArgument::invalid("headers", problem, "pass a map of single-line strings");
@@ -259,53 +248,4 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
 
 fn is_json_document(text: &str) -> bool {
     text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
-}
-
-/// A connection with or without TLS.
-trait WebhookSocket: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> WebhookSocket for T {}
-
-async fn connect(url: &WebhookUrl) -> Result<Box<dyn WebhookSocket>, String> {
-    let host = url.host.trim_matches(['[', ']']);
-    let socket = TcpStream::connect((host, url.port)).await.map_err(|error| error.to_string())?;
-    if !url.is_https {
-        return Ok(Box::new(socket));
-    }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-    let secured = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-    Ok(Box::new(secured.map_err(|error| error.to_string())?))
-}
-
-/// Sends the request, and returns the status and the beginning of the response.
-async fn exchange(socket: Box<dyn WebhookSocket>, request: WebhookRequest) -> hyper::Result<(StatusCode, Vec<u8>)> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-    let answer = async {
-        let mut response = sender.send_request(request).await?;
-        let mut body = Vec::new();
-        // The status says whether the webhook has arrived, so a body that is truncated is not an error.
-        while body.len() < MAX_BODY
-            && let Some(Ok(frame)) = response.frame().await
-        {
-            body.extend(frame.into_data().unwrap_or_default());
-        }
-        body.truncate(MAX_BODY);
-        Ok((response.status(), body))
-    };
-    let connection = async {
-        // An error of the connection is reported by the response future too.
-        let _ = connection.await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        done = answer => done,
-        never = connection => never,
-    }
 }

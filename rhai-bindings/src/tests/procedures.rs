@@ -222,6 +222,17 @@ fn webhook_is_sent_as_json() {
 }
 
 #[rstest]
+#[case("#{}", "user-agent: etcdsh/")]
+#[case(r#"#{ "User-Agent": "mine" }"#, "user-agent: mine\r\n")]
+fn webhook_has_one_user_agent(#[case] headers: &str, #[case] expected: &str) {
+    let (origin, server) = serve_once("HTTP/1.1 204 No Content\r\n\r\n".to_owned());
+    assert_eq!(send_to(&origin, &format!("webhook(url, 1, #{{ headers: {headers} }}).status")), "204");
+
+    let request = server.join().unwrap();
+    assert!(request.contains(expected) && request.matches("user-agent").count() == 1, "{request}");
+}
+
+#[rstest]
 #[case("HTTP/1.1 307 Moved\r\nlocation: /secret2\r\ncontent-length: 0\r\n\r\n", "10min", "redirects are not followed")]
 #[case("HTTP/1.1 503 Busy\r\ncontent-length: 7\r\n\r\n/secret", "10min", r#""retryable":true"#)]
 #[case("no HTTP\r\n\r\n", "10min", r#""sent":"maybe""#)]

@@ -29,12 +29,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncWriteExt;
 
 use super::aws_settings::{AccessKeys, AwsProfile, BucketAccess, Credentials};
-use super::transport::Transport;
 use super::{LocationError, StoredFile, choose_probe_name, file_name};
 use crate::caller_dirs::split_bucket_url;
 use crate::error::{Error, Result};
 use crate::profile::SecretText;
 use crate::rpc::HttpsSetup;
+use crate::transport::Transport;
 use crate::units::UtcTimestamp;
 pub(super) use delete::MAX_DELETED_KEYS;
 use error::{S3Action, S3Problem, STATUS_PREFIX, find_status, is_lock_refusal, is_not_implemented};

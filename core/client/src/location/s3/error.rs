@@ -10,7 +10,7 @@ use object_store::client::HttpError;
 use super::Bucket;
 use super::xml::find_text;
 use crate::error::{Error, ErrorInfo};
-use crate::location::transport::{describe_causes, has_cause, list_causes};
+use crate::transport::{describe_causes, has_cause, list_causes};
 use crate::units::escape_text;
 
 /// The text that the library puts before the status of a response. The type of that error is private.

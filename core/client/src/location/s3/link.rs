@@ -16,8 +16,8 @@ use object_store::{ClientOptions, Error as S3Error};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::error::is_temporary;
-use crate::location::transport::{Transport, has_cause};
 use crate::random::random_number;
+use crate::transport::{Transport, has_cause};
 use crate::wait::sleep;
 
 /// How long a request is retried after its first failure, if the server responds with a temporary error.

@@ -1,4 +1,7 @@
-//! HTTP for object storage: TLS, proxies, and an idle timeout. A request may take any time while it makes progress.
+//! HTTP for object storage and webhooks: TLS, proxies, and an idle timeout. A request may take any time while it makes
+//! progress.
+
+mod single_request;
 
 use std::io;
 use std::pin::Pin;
@@ -20,6 +23,7 @@ use tokio::time::{Instant, Sleep};
 use tower::Service;
 
 use crate::rpc::HttpsSetup;
+pub use single_request::{RequestFailure, send_single_request};
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -29,13 +33,13 @@ const MAX_BUFFERED: usize = 8 << 20;
 const MIN_SPEED: u32 = 128 << 10;
 
 /// Sends requests over connections that it keeps open.
-pub(super) struct Transport<B> {
+pub(crate) struct Transport<B> {
     client: Client<Connector, B>,
     proxies: Arc<Matcher>,
 }
 
 impl<B: Body<Data: Send, Error: Into<BoxedError>> + Send + Unpin + 'static> Transport<B> {
-    pub(super) fn new(tls: HttpsSetup, proxies: Matcher, timeout: Duration) -> Self {
+    pub(crate) fn new(tls: HttpsSetup, proxies: Matcher, timeout: Duration) -> Self {
         let proxies = Arc::new(proxies);
         let connector = Connector { tls: Arc::new(tls), proxies: Arc::clone(&proxies), timeout };
         Transport {
@@ -44,7 +48,7 @@ impl<B: Body<Data: Send, Error: Into<BoxedError>> + Send + Unpin + 'static> Tran
         }
     }
 
-    pub(super) async fn send(&self, mut request: http::Request<B>) -> Result<http::Response<Incoming>, ClientError> {
+    pub(crate) async fn send(&self, mut request: http::Request<B>) -> Result<http::Response<Incoming>, ClientError> {
         // Within a tunnel, the password of the proxy would reach the storage server.
         if request.uri().scheme_str() == Some("http")
             && let Some(proxy) = self.proxies.intercept(request.uri())
@@ -53,9 +57,8 @@ impl<B: Body<Data: Send, Error: Into<BoxedError>> + Send + Unpin + 'static> Tran
             request.headers_mut().insert(PROXY_AUTHORIZATION, password.clone());
         }
 
-        request
-            .headers_mut()
-            .insert(USER_AGENT, HeaderValue::from_static(concat!("etcdsh/", env!("CARGO_PKG_VERSION"))));
+        let user_agent = HeaderValue::from_static(concat!("etcdsh/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().entry(USER_AGENT).or_insert(user_agent);
         self.client.request(request).await
     }
 }
@@ -210,18 +213,18 @@ fn create_timeout_error(timeout: Duration) -> io::Error {
 }
 
 /// Returns an error and its causes.
-pub(super) fn list_causes<'e>(
+pub(crate) fn list_causes<'e>(
     error: &'e (dyn std::error::Error + 'static),
 ) -> impl Iterator<Item = &'e (dyn std::error::Error + 'static)> {
     std::iter::successors(Some(error), |error| error.source())
 }
 
 /// Returns the innermost cause, since the others only name the layers of the libraries.
-pub(super) fn describe_causes(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn describe_causes(error: &(dyn std::error::Error + 'static)) -> String {
     list_causes(error).last().map(ToString::to_string).unwrap_or_default()
 }
 
 /// Returns true if a request failed for this kind of reason.
-pub(super) fn has_cause(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> bool {
+pub(crate) fn has_cause(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> bool {
     list_causes(error).any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == kind))
 }
