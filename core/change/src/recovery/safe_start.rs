@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use etcdsh_base::error::Result;
 use etcdsh_base::units::{escape_word, quote_argument};
+use etcdsh_host::MemberDriver;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
@@ -13,6 +14,7 @@ use etcdsh_observe::state::gather::{gather_about, gather_quickly};
 use etcdsh_observe::state::inference::infer_intended;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
 use etcdsh_observe::view::ClusterView;
+use futures_util::future::join;
 
 use crate::hosts::require_driver;
 
@@ -21,32 +23,40 @@ use crate::hosts::require_driver;
 /// # Errors
 /// The call was interrupted.
 pub async fn refuse_unsafe_start(ctx: &CallContext<'_>, view: &ClusterView, name: &str) -> Result<Option<StepRefusal>> {
+    if can_only_follow(ctx, view, &require_driver(ctx, name)?).await {
+        return Ok(None);
+    }
+
     let gathered = Box::pin(gather_for_start(ctx, view, name)).await;
     ctx.check_cancelled()?;
 
     Ok(match gathered {
-        Ok(evidence) => evidence.and_then(|evidence| check_start(&evidence, name)),
+        Ok(evidence) => check_start(&evidence, name),
         Err(error) => Some(refuse_unchecked(name, &error.to_single_line())),
     })
 }
 
-/// Returns none for a large disk that knows the voters of a serving quorum. It can only follow them, so it is not copied.
-async fn gather_for_start(ctx: &CallContext<'_>, view: &ClusterView, name: &str) -> Result<Option<ClusterEvidence>> {
+/// Returns true if a member has not failed, and its database has the voters of a serving quorum. It can only follow them,
+/// and a copy of the disks would prolong its downtime.
+async fn can_only_follow(ctx: &CallContext<'_>, view: &ClusterView, host: &MemberDriver) -> bool {
+    if !view.accepts_writes() {
+        return false;
+    }
+    let (Ok(stored), None) = join(host.read_stored_state(ctx), host.read_exit_cause(ctx)).await else { return false };
+
+    let stored_voters = stored.members.iter().filter(|member| !member.is_learner).map(|member| member.id);
+    let voters: BTreeSet<_> = view.voters().map(|voter| voter.member.id).collect();
+    voters == stored_voters.collect()
+}
+
+/// A quick look leaves out large disks.
+async fn gather_for_start(ctx: &CallContext<'_>, view: &ClusterView, name: &str) -> Result<ClusterEvidence> {
     if let Ok(gathered) = gather_quickly(ctx, view).await
         && gathered.evidence.members.iter().any(|member| member.name == name && member.disk.is_ok())
     {
-        return Ok(Some(infer_intended(&gathered.facts, None)));
+        return Ok(infer_intended(&gathered.facts, None));
     }
-
-    if view.accepts_writes() {
-        let stored = require_driver(ctx, name)?.read_stored_state(ctx).await?;
-        let stored_voters = stored.members.iter().filter(|member| !member.is_learner).map(|member| member.id);
-        let voters: BTreeSet<_> = view.voters().map(|voter| voter.member.id).collect();
-        if voters == stored_voters.collect() {
-            return Ok(None);
-        }
-    }
-    gather_about(ctx, view, MemberHasher::new(NeededMember::Skip)).await.map(Some)
+    gather_about(ctx, view, MemberHasher::new(NeededMember::Skip)).await
 }
 
 /// Decides from the evidence whether a member may start with its data.
