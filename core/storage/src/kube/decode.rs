@@ -69,29 +69,34 @@ impl MessageDecoder {
     }
 
     fn decode_nested(&mut self, id: TypeId, message: &[u8], depth: usize) -> Result<Record> {
-        let Some(schema) = load_schema().type_of(id).filter(|_| depth <= MAX_DEPTH) else {
+        if depth > MAX_DEPTH {
             return Err(DecodeError::TooDeep);
-        };
+        }
+        let schema = load_schema().type_of(id).ok_or(DecodeError::TooDeep)?;
         self.count_fields(1)?;
+
         let mut stored: Vec<Option<Value>> = vec![None; schema.fields.len()];
         for part in read_fields(message) {
             let part = part?;
-            let known = schema.find_field(part.number);
-            match known.and_then(|at| Some((schema.fields.get(at)?, stored.get_mut(at)?))) {
-                Some((field, value)) => self.add_content(field, value, part.content, depth)?,
-                None => {
-                    self.unknown.insert((id, part.number));
-                }
+            if let Some(position) = schema.find_field(part.number)
+                && let Some(field) = schema.fields.get(position)
+                && let Some(value) = stored.get_mut(position)
+            {
+                self.add_content(field, value, part.content, depth)?;
+            } else {
+                self.unknown.insert((id, part.number));
             }
         }
+
         let mut fields = Vec::with_capacity(stored.len());
         for (field, value) in schema.fields.iter().zip(stored) {
-            match (field.shown, self.choose_value(field, value, depth)?) {
-                (_, None) => {}
-                (ShownRule::Inline, Some(Value::Record(inner))) => fields.extend(inner),
-                (_, Some(value)) => fields.push((Cow::Borrowed(field.name), value)),
+            match self.choose_value(field, value, depth)? {
+                Some(Value::Record(inner)) if field.shown == ShownRule::Inline => fields.extend(inner),
+                Some(value) => fields.push((Cow::Borrowed(field.name), value)),
+                None => {}
             }
         }
+
         self.count_fields(fields.len())?;
         Ok(if schema.has_inline { sort_fields(fields) } else { fields.into_iter().collect() })
     }
@@ -153,34 +158,47 @@ impl MessageDecoder {
                 _ => {}
             }
         }
-        let value = match (value, field.shape, field.kind) {
-            (Some(value), ..) => value,
-            (None, FieldShape::MapOfLists, _) => Value::List(Vec::new()),
-            (None, _, FieldKind::Int | FieldKind::Bool) => self.default_value(field.kind, depth)?,
-            (None, ..) => self.decode_single(field.kind, FieldContent::Bytes(&[]), depth)?,
+
+        let value = if let Some(value) = value {
+            value
+        } else if field.shape == FieldShape::MapOfLists {
+            Value::List(Vec::new())
+        } else if matches!(field.kind, FieldKind::Int | FieldKind::Bool) {
+            self.default_value(field.kind, depth)?
+        } else {
+            self.decode_single(field.kind, FieldContent::Bytes(&[]), depth)?
         };
         Ok((name, value))
     }
 
     /// Returns what the API server shows for a field, or none if it omits the field.
     fn choose_value(&mut self, field: &FieldSchema, stored: Option<Value>, depth: usize) -> Result<Option<Value>> {
-        let value = match (field.shown, stored) {
-            (ShownRule::IfStored | ShownRule::UnlessEmpty, None) => return Ok(None),
-            (_, None) if matches!(field.kind, FieldKind::Bytes) => return Ok(None),
-            (ShownRule::NullIfNotStored, None) => Value::Null,
-            (ShownRule::Always | ShownRule::Inline, None) if field.shape == FieldShape::Single => {
-                self.default_value(field.kind, depth)?
-            }
-            (ShownRule::Always | ShownRule::Inline, None) => Value::Null,
-            (ShownRule::UnlessEmpty, Some(value)) if is_empty(&value) => return Ok(None),
-            (_, Some(value)) => value,
-        };
+        let Some(value) = stored else { return self.choose_missing_value(field, depth) };
+        if field.shown == ShownRule::UnlessEmpty && is_empty(&value) {
+            return Ok(None);
+        }
+
         Ok(Some(match (field.shape, value) {
             (FieldShape::Map | FieldShape::MapOfLists, Value::Record(entries)) => {
                 Value::Record(sort_fields(entries.into_iter().collect()))
             }
             (_, value) => value,
         }))
+    }
+
+    /// Does the same for a field that is not stored.
+    fn choose_missing_value(&mut self, field: &FieldSchema, depth: usize) -> Result<Option<Value>> {
+        if field.kind == FieldKind::Bytes {
+            return Ok(None);
+        }
+
+        match field.shown {
+            ShownRule::IfStored | ShownRule::UnlessEmpty => Ok(None),
+            ShownRule::Always | ShownRule::Inline if field.shape == FieldShape::Single => {
+                self.default_value(field.kind, depth).map(Some)
+            }
+            ShownRule::Always | ShownRule::Inline | ShownRule::NullIfNotStored => Ok(Some(Value::Null)),
+        }
     }
 
     /// Returns the zero value of a Go type as JSON.
@@ -201,6 +219,7 @@ impl MessageDecoder {
             (FieldKind::Int, FieldContent::Number(number)) => return Ok(Value::Int(number.cast_signed())),
             _ => {}
         }
+
         let bytes = expect_bytes(content)?;
         Ok(match kind {
             FieldKind::Text => Value::Text(decode_text(bytes)),
@@ -274,10 +293,11 @@ fn decode_time(message: &[u8], precision: chrono::SecondsFormat) -> Result<Value
     if message.is_empty() {
         return Ok(Value::Null);
     }
+
     let seconds = find_number(message, 1)?.unwrap_or(0);
-    let nanoseconds = find_number(message, 2)?.unwrap_or(0);
-    let time = u32::try_from(nanoseconds).ok().and_then(|rest| chrono::DateTime::from_timestamp(seconds, rest));
-    Ok(Value::Text(time.ok_or(DecodeError::Time)?.to_rfc3339_opts(precision, true)))
+    let nanoseconds = u32::try_from(find_number(message, 2)?.unwrap_or(0)).map_err(|_| DecodeError::Time)?;
+    let time = chrono::DateTime::from_timestamp(seconds, nanoseconds).ok_or(DecodeError::Time)?;
+    Ok(Value::Text(time.to_rfc3339_opts(precision, true)))
 }
 
 #[cfg(test)]

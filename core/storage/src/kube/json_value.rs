@@ -24,7 +24,11 @@ pub(super) fn convert_yaml(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut options = serde_saphyr::Options::default();
     options.duplicate_keys = serde_saphyr::DuplicateKeyPolicy::LastWins;
     let object: serde_json::Value = serde_saphyr::read_with_options(&mut text.as_bytes(), options).next()?.ok()?;
-    (object.get("apiVersion")?.is_string() && object.get("kind")?.is_string()).then(|| object.to_string().into_bytes())
+
+    if !object.get("apiVersion")?.is_string() || !object.get("kind")?.is_string() {
+        return None;
+    }
+    Some(object.to_string().into_bytes())
 }
 
 /// Sorts the fields of a record by name. Of fields with the same name, the last one stays.

@@ -50,14 +50,15 @@ const SHORT_NAMES: [(&str, &str); 30] = [
 ];
 
 static BUILT_IN_KINDS: LazyLock<Vec<BuiltInKind>> = LazyLock::new(|| {
-    let mut kinds: Vec<BuiltInKind> = Vec::new();
     let mut names: Vec<_> = load_schema().iter_kinds().chain(JSON_KINDS).collect();
     names.sort_unstable_by_key(|(_, kind)| *kind);
+
+    let mut kinds: Vec<BuiltInKind> = Vec::new();
     for (api_version, kind) in names {
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        match kinds.last_mut().filter(|last| last.kind == kind) {
-            Some(last) => last.groups.push(group),
-            None => kinds.push(BuiltInKind {
+        match kinds.last_mut() {
+            Some(last) if last.kind == kind => last.groups.push(group),
+            _ => kinds.push(BuiltInKind {
                 kind,
                 plural: plural_of_kind(kind),
                 resource: resource_of_kind(kind),
@@ -79,11 +80,20 @@ struct BuiltInKind {
     groups: Vec<&'static str>,
 }
 
+/// Splits a name such as `deployments.apps` into its first word and its API group.
+fn split_group(name: &str) -> (&str, Option<&str>) {
+    match name.split_once('.') {
+        Some((word, group)) => (word, Some(group)),
+        None => (name, None),
+    }
+}
+
 /// Finds the resource of a built-in kind by one of its names.
 pub fn find_built_in_resource(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
-    let (word, group) = name.split_once('.').map_or((name.as_str(), None), |(word, group)| (word, Some(group)));
+    let (word, group) = split_group(&name);
     let full_name = SHORT_NAMES.iter().find(|(short, _)| *short == word).map(|(_, kind)| *kind);
+
     let fits = |known: &&BuiltInKind| {
         let is_named = Some(known.kind) == full_name || known.kind.eq_ignore_ascii_case(word) || known.plural == word;
         is_named && group.is_none_or(|group| known.groups.contains(&group))
@@ -107,13 +117,16 @@ pub fn find_openshift_resource(name: &str) -> Option<&'static str> {
 
 /// Returns the kind of a resource, or the name of a custom resource, such as `databases.example.com`.
 pub fn name_of_resource(resource: &str) -> String {
-    let known = BUILT_IN_KINDS.iter().find(|known| known.resource == resource).map(|known| known.kind);
-    let known =
-        known.or_else(|| OPENSHIFT_RESOURCES.iter().find(|(_, known)| *known == resource).map(|(kind, _)| *kind));
-    match (known, resource.split_once('/')) {
-        (Some(known), _) => known.to_owned(),
-        (None, Some((group, plural))) => format!("{plural}.{group}"),
-        (None, None) => resource.to_owned(),
+    if let Some(known) = BUILT_IN_KINDS.iter().find(|known| known.resource == resource) {
+        return known.kind.to_owned();
+    }
+    if let Some((kind, _)) = OPENSHIFT_RESOURCES.iter().find(|(_, known)| *known == resource) {
+        return (*kind).to_owned();
+    }
+
+    match resource.split_once('/') {
+        Some((group, plural)) => format!("{plural}.{group}"),
+        None => resource.to_owned(),
     }
 }
 
@@ -177,11 +190,16 @@ impl CustomResource {
     /// Returns whether a name, with or without the group, is one of this resource.
     pub fn has_name(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
-        let (word, given) = name.split_once('.').map_or((name.as_str(), None), |(word, group)| (word, Some(group)));
+        let (word, given_group) = split_group(&name);
+
         // The keys of built-in kinds have no group.
-        let group = self.resource.split_once('/').map(|(group, _)| group);
-        let fits_group = given.is_none_or(|given| group.is_none_or(|group| given == group));
-        fits_group && self.names.iter().any(|known| known == word || *known == plural_of_kind(word))
+        if let Some(given) = given_group
+            && let Some((group, _)) = self.resource.split_once('/')
+            && given != group
+        {
+            return false;
+        }
+        self.names.iter().any(|known| known == word || *known == plural_of_kind(word))
     }
 }
 

@@ -62,10 +62,16 @@ const REMOVED_VERSIONS: [(&str, &[&str], u8); 27] = [
 
 /// Removes everything from an object that a new one gets anyway, or may not have. Returns warnings about the new object.
 pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
-    let [version, kind] = ["apiVersion", "kind"].map(|name| find_text(object, &[name]).unwrap_or_default().to_owned());
-    let mut warnings = Vec::from_iter(describe_removed_version(&version, &kind));
+    let version = find_text(object, &["apiVersion"]).unwrap_or_default().to_owned();
+    let kind = find_text(object, &["kind"]).unwrap_or_default().to_owned();
+    let mut warnings = Vec::new();
+    if let Some(warning) = describe_removed_version(&version, &kind) {
+        warnings.push(warning);
+    }
+
     // A custom resource can have the name of a built-in kind.
-    match (version.split_once('/').map_or("", |(group, _)| group), kind.as_str()) {
+    let group = version.split_once('/').map_or("", |(group, _)| group);
+    match (group, kind.as_str()) {
         ("batch", "Job") if find_field(object, &["spec", "manualSelector"]) != Some(&Value::Bool(true)) => {
             remove_fields(object, &["spec"], &["selector"]);
             remove_fields(object, &["spec", "template", "metadata", "labels"], &JOB_LABELS);
@@ -85,10 +91,15 @@ pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
                  new token".to_owned(),
             );
         }
-        ("", "Service") => warnings.extend(remove_addresses(object)),
+        ("", "Service") => {
+            if let Some(warning) = remove_addresses(object) {
+                warnings.push(warning);
+            }
+        }
         ("apiextensions.k8s.io", "CustomResourceDefinition") => move_unknown_fields_rule(object),
         _ => {}
     }
+
     object.remove("status");
     remove_fields(object, &["metadata"], &SERVER_METADATA);
     warnings
@@ -96,15 +107,17 @@ pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
 
 /// Returns the volume that an object needs, if it is a claim.
 pub fn find_claimed_volume(object: &Record) -> Option<&str> {
-    let is_claim = find_text(object, &["kind"]) == Some("PersistentVolumeClaim");
-    find_text(object, &["spec", "volumeName"]).filter(|volume| is_claim && !volume.is_empty())
+    if find_text(object, &["kind"]) != Some("PersistentVolumeClaim") {
+        return None;
+    }
+    find_text(object, &["spec", "volumeName"]).filter(|volume| !volume.is_empty())
 }
 
 fn describe_removed_version(version: &str, kind: &str) -> Option<String> {
-    let removed = REMOVED_VERSIONS
+    let (.., minor) = REMOVED_VERSIONS
         .iter()
-        .find(|(known, kinds, _)| *known == version && (kinds.is_empty() || kinds.contains(&kind)));
-    let (kind, (.., minor)) = (escape_word(kind), removed?);
+        .find(|(known, kinds, _)| *known == version && (kinds.is_empty() || kinds.contains(&kind)))?;
+    let kind = escape_word(kind);
     Some(format!(
         "Kubernetes 1.{minor} and later do not serve {kind} as {version}: convert the manifest with \
          `kubectl convert -f -` first"
@@ -117,37 +130,44 @@ fn remove_addresses(service: &mut Record) -> Option<String> {
     let mut removed = Vec::new();
     let spec = service.get_record_mut("spec")?;
     let mut remove = |record: &mut Record, name: &str| {
-        let old = record.remove(name).and_then(|old| serde_json::to_string(&old).ok());
-        removed.extend(old.map(|old| format!("{name} {}", escape_word(old.trim_matches('"')))));
+        if let Some(old) = record.remove(name)
+            && let Ok(json) = serde_json::to_string(&old)
+        {
+            removed.push(format!("{name} {}", escape_word(json.trim_matches('"'))));
+        }
     };
+
     if find_text(spec, &["clusterIP"]) != Some("None") {
         remove(spec, "clusterIP");
         spec.remove("clusterIPs");
     }
     remove(spec, "healthCheckNodePort");
-    for port in
-        spec.get_mut("ports").and_then(Value::as_list_mut).into_iter().flatten().filter_map(Value::as_record_mut)
-    {
+    for port in list_records_mut(spec, "ports") {
         if !is_node_port_chosen(&stored, port) {
             remove(port, "nodePort");
         }
     }
-    (!removed.is_empty()).then(|| {
-        format!(
-            "the service gets new values for {}; add any values that clients depend on to the manifest",
-            removed.join(", ")
-        )
-    })
+
+    if removed.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the service gets new values for {}; add any values that clients depend on to the manifest",
+        removed.join(", ")
+    ))
 }
 
 /// Returns whether the author of a service has set a node port, as the records of kubectl or of the API server show.
 fn is_node_port_chosen(service: &Record, port: &Record) -> bool {
-    let applied = find_text(service, &["metadata", "annotations", "kubectl.kubernetes.io/last-applied-configuration"]);
-    if let Some(Ok(Value::Record(applied))) = applied.map(|text| parse_json(text.as_bytes()))
+    let annotation =
+        find_text(service, &["metadata", "annotations", "kubectl.kubernetes.io/last-applied-configuration"]);
+    if let Some(text) = annotation
+        && let Ok(Value::Record(applied)) = parse_json(text.as_bytes())
         && list_records(&applied, &["spec", "ports"]).iter().any(|own| own.get("nodePort") == port.get("nodePort"))
     {
         return true;
     }
+
     let Some(Value::Int(number)) = port.get("port") else { return false };
     let entry = format!(r#"k:{{"port":{number},"protocol":"{}"}}"#, find_text(port, &["protocol"]).unwrap_or("TCP"));
     let managers = list_records(service, &["metadata", "managedFields"]);
@@ -162,9 +182,8 @@ fn move_unknown_fields_rule(definition: &mut Record) {
     if spec.remove("preserveUnknownFields") != Some(Value::Bool(true)) {
         return;
     }
-    for version in
-        spec.get_mut("versions").and_then(Value::as_list_mut).into_iter().flatten().filter_map(Value::as_record_mut)
-    {
+
+    for version in list_records_mut(spec, "versions") {
         let mut schema =
             find_field(version, &["schema", "openAPIV3Schema"]).and_then(Value::as_record).cloned().unwrap_or_default();
         schema.insert("type", "object");
@@ -179,19 +198,16 @@ fn keep_unknown_fields(schema: Value, is_root: bool) -> Value {
     if find_text(&schema, &["type"]) == Some("object") {
         schema.insert("x-kubernetes-preserve-unknown-fields", true);
     }
+
     if let Some(properties) = schema.get_record_mut("properties") {
-        let inner = std::mem::take(properties).into_iter();
-        *properties =
-            inner
-                .map(|(name, inner)| {
-                    if is_root && name == "metadata" {
-                        (name, inner)
-                    } else {
-                        (name, keep_unknown_fields(inner, false))
-                    }
-                })
-                .collect();
+        for (name, mut property) in std::mem::take(properties) {
+            if !(is_root && name == "metadata") {
+                property = keep_unknown_fields(property, false);
+            }
+            properties.push(name, property);
+        }
     }
+
     for name in ["additionalProperties", "items"] {
         if let Some(inner) = schema.get_mut(name) {
             *inner = keep_unknown_fields(std::mem::take(inner), false);
@@ -211,6 +227,11 @@ fn find_text<'r>(record: &'r Record, path: &[&str]) -> Option<&'r str> {
 
 fn list_records<'r>(record: &'r Record, path: &[&str]) -> Vec<&'r Record> {
     find_field(record, path).and_then(Value::as_list).into_iter().flatten().filter_map(Value::as_record).collect()
+}
+
+/// Iterates over the records in a field that is a list.
+pub(super) fn list_records_mut<'r>(record: &'r mut Record, name: &str) -> impl Iterator<Item = &'r mut Record> {
+    record.get_mut(name).and_then(Value::as_list_mut).into_iter().flatten().filter_map(Value::as_record_mut)
 }
 
 fn remove_fields(record: &mut Record, path: &[&str], names: &[&str]) {

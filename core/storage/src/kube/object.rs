@@ -2,6 +2,7 @@
 
 use super::decode::{DecodeError, MessageDecoder, find_bytes};
 use super::json_value::{parse_json, sort_fields};
+use super::manifest::list_records_mut;
 use super::schema::load_schema;
 use super::stored_value::{StoredValue, convert_alternate_encoding, is_corrupt};
 use crate::error::ErrorInfo;
@@ -95,13 +96,14 @@ fn decode_object(value: &[u8], mod_revision: i64) -> Result<KubernetesObject, St
         }
         StoredValue::Unreadable => return Err(StoredObjectError::NotAnObject),
     };
+
     if is_stored_definition(&fields) {
         convert_definition(&mut fields);
     }
     set_claim_phase(&mut fields);
     if let Some(metadata) = fields.get_record_mut("metadata") {
         metadata.insert("resourceVersion", mod_revision.to_string());
-        *metadata = sort_fields(std::mem::take(metadata).into_iter().collect());
+        sort_record(metadata);
     }
     Ok(KubernetesObject { fields, omission })
 }
@@ -117,20 +119,22 @@ fn decode_protobuf(
         Some(id) => {
             let fields = decoder.decode_message(id, message)?;
             let newer = decoder.count_unknown_fields();
-            (fields, (newer > 0).then_some(OmittedFields::Newer(newer)))
+            let omission = if newer > 0 { Some(OmittedFields::Newer(newer)) } else { None };
+            (fields, omission)
         }
         None => {
-            let metadata = find_bytes(message, 1)?.unwrap_or_default();
+            let stored_metadata = find_bytes(message, 1)?.unwrap_or_default();
             let id = schema.metadata_type().ok_or(DecodeError::FieldType)?;
-            let metadata = Value::Record(decoder.decode_message(id, metadata)?);
-            let api_version = api_version.to_owned();
-            let kind = kind.to_owned();
-            ([("metadata", metadata)].into_iter().collect(), Some(OmittedFields::UnknownKind { api_version, kind }))
+            let metadata = Value::Record(decoder.decode_message(id, stored_metadata)?);
+            let omission = OmittedFields::UnknownKind { api_version: api_version.to_owned(), kind: kind.to_owned() };
+            (Record::from_iter([("metadata", metadata)]), Some(omission))
         }
     };
+
     fields.push("apiVersion", api_version.into());
     fields.push("kind", kind.into());
-    Ok((sort_fields(fields.into_iter().collect()), omission))
+    sort_record(&mut fields);
+    Ok((fields, omission))
 }
 
 /// Sets the phase of a new claim, which API servers do not store.
@@ -142,7 +146,7 @@ fn set_claim_phase(object: &mut Record) {
         && status.get("phase").is_none()
     {
         status.insert("phase", "Pending");
-        *status = sort_fields(std::mem::take(status).into_iter().collect());
+        sort_record(status);
     }
 }
 
@@ -176,44 +180,52 @@ fn convert_definition(object: &mut Record) {
     if spec.get("preserveUnknownFields") == Some(&Value::Bool(false)) {
         spec.remove("preserveUnknownFields");
     }
+
     let shared = take_fields(spec, &VERSION_FIELDS);
     let has_versions = spec.get("versions").and_then(Value::as_list).is_some_and(|versions| !versions.is_empty());
-    if let Some(name) = only_version.filter(|_| !has_versions) {
+    if !has_versions && let Some(name) = only_version {
         let version = [("name", name), ("served", Value::Bool(true)), ("storage", Value::Bool(true))];
         spec.insert("versions", Value::List(vec![Value::Record(version.into_iter().collect())]));
     }
-    for version in spec.get_mut("versions").and_then(Value::as_list_mut).into_iter().flatten() {
-        if let Value::Record(version) = version {
-            add_fields(version, shared.clone());
-            rename_column_paths(version);
-        }
+    for version in list_records_mut(spec, "versions") {
+        add_fields(version, shared.clone());
+        rename_column_paths(version);
     }
+
     if let Some(conversion) = spec.get_record_mut("conversion") {
         let webhook = take_fields(conversion, &WEBHOOK_FIELDS);
         if !webhook.is_empty() {
             add_fields(conversion, vec![("webhook", Value::Record(webhook.into_iter().collect()))]);
         }
     }
-    *spec = sort_fields(std::mem::take(spec).into_iter().collect());
+    sort_record(spec);
 }
 
 /// Removes fields of a record, and returns them with their new names.
 fn take_fields(record: &mut Record, names: &[(&'static str, &'static str)]) -> Vec<(&'static str, Value)> {
-    names.iter().filter_map(|(old, new)| Some((*new, record.remove(old)?))).collect()
+    let mut taken = Vec::new();
+    for (old, new) in names {
+        if let Some(value) = record.remove(old) {
+            taken.push((*new, value));
+        }
+    }
+    taken
 }
 
 fn add_fields(record: &mut Record, fields: Vec<(&'static str, Value)>) {
     for (name, value) in fields {
         record.insert(name, value);
     }
+    sort_record(record);
+}
+
+fn sort_record(record: &mut Record) {
     *record = sort_fields(std::mem::take(record).into_iter().collect());
 }
 
 fn rename_column_paths(version: &mut Record) {
-    for column in version.get_mut("additionalPrinterColumns").and_then(Value::as_list_mut).into_iter().flatten() {
-        if let Some(column) = column.as_record_mut()
-            && let Some(path) = column.remove("JSONPath")
-        {
+    for column in list_records_mut(version, "additionalPrinterColumns") {
+        if let Some(path) = column.remove("JSONPath") {
             add_fields(column, vec![("jsonPath", path)]);
         }
     }

@@ -22,6 +22,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use itertools::Itertools;
+
 static SCHEMA: LazyLock<KubernetesSchema> = LazyLock::new(|| KubernetesSchema::parse(include_str!("schema.txt")));
 
 /// Name of the type of all objects' metadata.
@@ -110,15 +112,16 @@ impl KubernetesSchema {
         let ids: HashMap<&str, TypeId> =
             type_lines().map(|line| line.split(' ').next().unwrap_or_default()).zip((0..).map(TypeId)).collect();
         let types = type_lines().map(|line| TypeSchema::parse(line, &ids)).collect();
+
         let mut kinds = HashMap::new();
         for line in text.lines().filter_map(|line| line.strip_prefix("kind ")) {
-            let mut words = line.split(' ');
-            if let (Some(version), Some(kind), Some(id)) =
-                (words.next(), words.next(), words.next().and_then(|name| ids.get(name)))
+            if let Some((version, kind, type_name)) = line.split(' ').next_tuple()
+                && let Some(id) = ids.get(type_name)
             {
                 kinds.insert((version, kind), *id);
             }
         }
+
         KubernetesSchema { kinds, types, metadata: ids.get(METADATA_TYPE).copied() }
     }
 
@@ -148,6 +151,7 @@ impl TypeSchema {
     fn parse(line: &'static str, ids: &HashMap<&str, TypeId>) -> Self {
         let mut fields: Vec<_> = line.split(' ').skip(1).filter_map(|word| parse_field(word, ids)).collect();
         fields.sort_by_key(|(_, field)| field.name);
+
         let highest = fields.iter().map(|(number, _)| *number).max().unwrap_or_default();
         let mut positions = vec![0; highest + 1];
         for ((number, _), position) in fields.iter().zip(1..) {
@@ -155,6 +159,7 @@ impl TypeSchema {
                 *slot = position;
             }
         }
+
         let has_inline = fields.iter().any(|(_, field)| field.shown == ShownRule::Inline);
         TypeSchema { fields: fields.into_iter().map(|(_, field)| field).collect(), positions, has_inline }
     }
@@ -179,13 +184,10 @@ fn parse_field(word: &'static str, ids: &HashMap<&str, TypeId>) -> Option<(usize
         "<" => ShownRule::Inline,
         _ => return None,
     };
-    let (name, kind) = rest.split_once(':').unwrap_or((rest, "string"));
-    let shapes = [("%+", FieldShape::MapOfLists), ("%", FieldShape::Map), ("*", FieldShape::List)];
-    let (shape, kind) = shapes
-        .iter()
-        .find_map(|(sign, shape)| Some((*shape, kind.strip_prefix(sign)?)))
-        .unwrap_or((FieldShape::Single, kind));
-    let kind = match kind {
+
+    let (name, field_type) = rest.split_once(':').unwrap_or((rest, "string"));
+    let (shape, kind_name) = split_shape(field_type);
+    let kind = match kind_name {
         "string" => FieldKind::Text,
         "bool" => FieldKind::Bool,
         "int" => FieldKind::Int,
@@ -197,7 +199,18 @@ fn parse_field(word: &'static str, ids: &HashMap<&str, TypeId>) -> Option<(usize
         "raw" => FieldKind::RawJson,
         name => FieldKind::Message(*ids.get(name)?),
     };
+
     Some((number.parse().ok()?, FieldSchema { name, shown, shape, kind }))
+}
+
+/// Splits a type such as `*string` into its shape and the name of its kind.
+fn split_shape(field_type: &str) -> (FieldShape, &str) {
+    for (sign, shape) in [("%+", FieldShape::MapOfLists), ("%", FieldShape::Map), ("*", FieldShape::List)] {
+        if let Some(kind) = field_type.strip_prefix(sign) {
+            return (shape, kind);
+        }
+    }
+    (FieldShape::Single, field_type)
 }
 
 #[cfg(test)]

@@ -73,16 +73,21 @@ impl<'k> KubernetesKey<'k> {
         if key == COMPACTION_KEY {
             return Some(KubernetesKey::ServerData);
         }
+
         let is_hash = |hash: &[u8]| !hash.is_empty() && hash.iter().all(u8::is_ascii_hexdigit);
         if key.strip_prefix(BOOTSTRAP_PREFIX).is_some_and(is_hash) {
             return Some(KubernetesKey::BootstrapData);
         }
+
         KNOWN_PREFIXES.iter().find_map(|prefix| Self::parse_below(prefix, key))
     }
 
     /// Parses a key below a storage prefix. Returns none for any other key.
     pub fn parse_below(prefix: &str, key: &'k [u8]) -> Option<Self> {
-        key.strip_prefix(prefix.as_bytes())?.strip_prefix(b"/")?;
+        if !key.strip_prefix(prefix.as_bytes())?.starts_with(b"/") {
+            return None;
+        }
+
         Some(match ObjectKey::parse_below(prefix, key) {
             Some(object) if SERVER_RESOURCES.contains(&object.resource) => KubernetesKey::ServerData,
             Some(object) => KubernetesKey::Object(object),
@@ -99,15 +104,19 @@ impl<'k> ObjectKey<'k> {
 
     /// Parses the part of a key after the prefix.
     fn parse_path(path: &'k str) -> Option<Self> {
-        let (first, _) = path.split_once('/')?;
-        let length = if first.contains('.') || matches!(first, "services" | "oauth") {
-            first.len() + 1 + path.get(first.len() + 1..)?.find('/')?
-        } else {
-            first.len()
+        let (mut resource, mut rest) = path.split_once('/')?;
+        let has_two_parts = resource.contains('.') || matches!(resource, "services" | "oauth");
+        if has_two_parts {
+            let (second, after) = rest.split_once('/')?;
+            resource = path.get(..resource.len() + 1 + second.len())?;
+            rest = after;
+        }
+
+        let (namespace, name) = match rest.split_once('/') {
+            Some((namespace, name)) => (Some(namespace), name),
+            None => (None, rest),
         };
-        let (resource, rest) = path.split_at_checked(length)?;
-        let rest = rest.strip_prefix('/')?;
-        let (namespace, name) = rest.split_once('/').map_or((None, rest), |(space, name)| (Some(space), name));
+
         let is_whole = !resource.ends_with('/') && namespace != Some("") && !name.is_empty() && !name.contains('/');
         is_whole.then_some(ObjectKey { resource, namespace, name })
     }
@@ -125,6 +134,7 @@ pub fn plural_of_kind(kind: &str) -> String {
     if plural.ends_with("endpoints") {
         return plural;
     }
+
     if plural.ends_with('s') {
         plural.push('e');
     } else if plural.ends_with('y') {
@@ -137,8 +147,10 @@ pub fn plural_of_kind(kind: &str) -> String {
 
 /// Returns the resource of a built-in kind as in its keys.
 pub fn resource_of_kind(kind: &str) -> String {
-    let special = SPECIAL_RESOURCES.iter().find(|(known, _)| *known == kind);
-    special.map_or_else(|| plural_of_kind(kind), |(_, resource)| (*resource).to_owned())
+    match SPECIAL_RESOURCES.iter().find(|(known, _)| *known == kind) {
+        Some((_, resource)) => (*resource).to_owned(),
+        None => plural_of_kind(kind),
+    }
 }
 
 /// Returns a prefix as the API server uses it: with a slash at its beginning and none at its end.

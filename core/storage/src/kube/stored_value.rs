@@ -56,18 +56,21 @@ impl<'v> StoredValue<'v> {
     pub fn parse(value: &'v [u8]) -> Self {
         if let Some(rest) = value.strip_prefix(ENCRYPTION_PREFIX) {
             // Only the provider and its version are certain, because the name of the key may have colons.
-            let provider = rest.split(|byte| *byte == b':').next().and_then(|name| std::str::from_utf8(name).ok());
-            let is_word = |name: &&str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
-            return provider
-                .filter(is_word)
-                .map_or(StoredValue::Unreadable, |provider| StoredValue::Encrypted { provider });
+            let name = rest.split(|byte| *byte == b':').next().unwrap_or_default();
+            let is_word = !name.is_empty() && name.iter().all(u8::is_ascii_alphanumeric);
+            return match std::str::from_utf8(name) {
+                Ok(provider) if is_word => StoredValue::Encrypted { provider },
+                _ => StoredValue::Unreadable,
+            };
         }
+
         if let Some(envelope) = value.strip_prefix(PROTOBUF_PREFIX) {
             return open_envelope(envelope).unwrap_or(StoredValue::Unreadable);
         }
         if value.starts_with(CBOR_PREFIX) {
             return StoredValue::Cbor;
         }
+
         let is_json = value.trim_ascii_start().starts_with(b"{");
         if is_json { StoredValue::Json(value) } else { StoredValue::Unreadable }
     }
@@ -95,9 +98,11 @@ pub fn convert_alternate_encoding(value: &[u8]) -> Option<(&'static str, Vec<u8>
     if !lacks_usual_form(value) {
         return None;
     }
+
     // Go skips line ends and unused bits.
     let digits: Vec<u8> = value.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
-    match GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true)).decode(digits) {
+    let decoder = GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+    match decoder.decode(digits) {
         Ok(inner) if lacks_usual_form(&inner) => Some(("base64", convert_yaml(&inner)?)),
         Ok(inner) => Some(("base64", inner)),
         Err(_) => Some(("yaml", convert_yaml(value)?)),
@@ -106,9 +111,13 @@ pub fn convert_alternate_encoding(value: &[u8]) -> Option<(&'static str, Vec<u8>
 
 /// Returns the name of the storage format of any value.
 pub fn describe_storage_format(value: &[u8]) -> String {
-    match lacks_usual_form(value) {
-        true => convert_alternate_encoding(value).map_or(UNREADABLE, |(name, _)| name).to_owned(),
-        false => StoredValue::parse(value).format_name().into_owned(),
+    if !lacks_usual_form(value) {
+        return StoredValue::parse(value).format_name().into_owned();
+    }
+
+    match convert_alternate_encoding(value) {
+        Some((name, _)) => name.to_owned(),
+        None => UNREADABLE.to_owned(),
     }
 }
 
@@ -135,7 +144,11 @@ const UNREADABLE: &str = "unreadable";
 
 fn open_envelope(envelope: &[u8]) -> Option<StoredValue<'_>> {
     let type_meta = find_bytes(envelope, 1).ok()??;
-    let text = |number| std::str::from_utf8(find_bytes(type_meta, number).ok()??).ok().filter(|text| !text.is_empty());
+    let text = |number| {
+        let Ok(Some(bytes)) = find_bytes(type_meta, number) else { return None };
+        std::str::from_utf8(bytes).ok().filter(|text| !text.is_empty())
+    };
+
     Some(StoredValue::Protobuf {
         api_version: text(1)?,
         kind: text(2)?,
@@ -228,19 +241,26 @@ fn read_object_meta(message: &[u8], metadata: &mut ObjectMetadata) -> Result<(),
             8 => metadata.created = read_time(bytes)?,
             9 => metadata.deleting = read_time(bytes)?,
             11 => {
-                let text = |number| find_bytes(bytes, number).map(|text| text.map(decode_text).unwrap_or_default());
-                metadata.labels.insert(text(1)?, text(2)?);
+                metadata.labels.insert(read_text(bytes, 1)?, read_text(bytes, 2)?);
             }
             13 => {
-                let text = |number| find_bytes(bytes, number).map(|text| text.map(decode_text).unwrap_or_default());
                 let controller = find_number(bytes, 6)?.map(|flag| flag != 0);
-                metadata.owners.push(ObjectOwner { kind: text(1)?, name: text(3)?, uid: text(4)?, controller });
+                metadata.owners.push(ObjectOwner {
+                    kind: read_text(bytes, 1)?,
+                    name: read_text(bytes, 3)?,
+                    uid: read_text(bytes, 4)?,
+                    controller,
+                });
             }
             14 => metadata.finalizers.push(decode_text(bytes)),
             _ => {}
         }
     }
     Ok(())
+}
+
+fn read_text(message: &[u8], number: u32) -> Result<String, DecodeError> {
+    Ok(find_bytes(message, number)?.map(decode_text).unwrap_or_default())
 }
 
 fn read_time(message: &[u8]) -> Result<Option<UtcTimestamp>, DecodeError> {
@@ -282,12 +302,13 @@ struct JsonNamespaceSpec {
 
 fn read_json(text: &[u8]) -> Option<ObjectMetadata> {
     let JsonObject { api_version, kind, metadata } = serde_json::from_slice(text).ok()?;
-    let time = |text: String| parse_time(&Value::Text(text)).map(UtcTimestamp);
     let mut finalizers = metadata.finalizers.unwrap_or_default();
     if kind == "Namespace" && api_version == "v1" {
         let namespace: JsonNamespace = serde_json::from_slice(text).ok()?;
         finalizers.extend(namespace.spec.and_then(|spec| spec.finalizers).unwrap_or_default());
     }
+
+    let time = |text: String| parse_time(&Value::Text(text)).map(UtcTimestamp);
     Some(ObjectMetadata {
         api_version,
         kind,
