@@ -18,6 +18,8 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
+
 use crate::args::BadArgument;
 use crate::error::{ErrorInfo, Result};
 use crate::file::to_hex;
@@ -134,7 +136,8 @@ pub fn restore_data_dir(image: &BoltFile, spec: &RestoreSpec) -> Result<Restored
     let cluster = plan_cluster(spec)?;
     check_store(image)?;
     check_has_hash(image, spec.skip_hash_check)?;
-    let difference = plan_changes(image, &cluster, spec).or_else(|error| {
+
+    let planned = plan_changes(image, &cluster, spec).or_else(|error| {
         // A wrong SHA-256 explains all other errors.
         if !spec.skip_hash_check {
             let (sum, ()) = hash_during(image, trailer::hashed_length(image), |_| ());
@@ -142,33 +145,37 @@ pub fn restore_data_dir(image: &BoltFile, spec: &RestoreSpec) -> Result<Restored
         }
         Err(error)
     })?;
+
     let builder = DataDirBuilder::prepare(&spec.data_dir, spec.wal_dir.as_deref(), image.active_meta().data_length())?;
     let db = builder.snap_dir().join("db");
     let (sum, size) = builder.write_file(&db, |file| {
-        let sum = write_database(image, &difference, spec, file, &db)?;
+        let sum = write_database(image, &planned, spec, file, &db)?;
         let size = file.metadata().map_err(io_error("read", &db, "data_dir"))?.len();
         Ok((sum, size))
     })?;
     image.check_unchanged()?;
+
     let wal = builder.wal_dir().join(FIRST_WAL_NAME);
     builder.write_file(&wal, |file| write_wal(file, &cluster).map_err(io_error("write", &wal, "data_dir")))?;
+
     let snap = new_snap_file(&cluster);
     let path = builder.snap_dir().join(snap.file_name());
     builder
         .write_file(&path, |mut file| file.write_all(&snap.to_bytes()).map_err(io_error("write", &path, "data_dir")))?;
     builder.finish_data_dir()?;
+
     let member = spec.data_dir.join("member");
     Ok(RestoredMember {
         member: cluster.local,
         cluster: cluster.id,
         members: cluster.members,
-        members_before: difference.members_before,
-        revision_before: difference.revision_before,
-        revision: difference.revision_after,
+        members_before: planned.members_before,
+        revision_before: planned.revision_before,
+        revision: planned.revision_after,
         sha256: to_hex(&sum),
-        alarms_kept: difference.alarms_kept,
-        alarms_dropped: difference.alarms_dropped,
-        was_full: difference.was_full,
+        alarms_kept: planned.alarms_kept,
+        alarms_dropped: planned.alarms_dropped,
+        was_full: planned.was_full,
         data_dir: spec.data_dir.clone(),
         wal_dir: spec.wal_dir.clone().unwrap_or_else(|| member.join("wal")),
         db: member.join("snap/db"),
@@ -191,17 +198,17 @@ pub fn check_free_space(directory: &Path, members: usize, size: u64) -> Result<(
 /// # Errors
 /// The file has none.
 pub fn check_has_hash(image: &BoltFile, skip_hash_check: bool) -> Result<()> {
-    match trailer::get_stored_hash(image) {
-        Err(problem) if !skip_hash_check => {
-            // A member's own file has no SHA-256, and may be accepted. A file that was truncated or extended must not
-            // be.
-            let harmless = problem.is_harmless();
-            let error = crate::Error::from(problem);
-            let advice = "pass `--skip-hash-check` to use the file anyway";
-            Err(if harmless { error.with_help(advice).for_argument("skip_hash_check") } else { error })
-        }
-        _ => Ok(()),
+    let Err(problem) = trailer::get_stored_hash(image) else { return Ok(()) };
+    if skip_hash_check {
+        return Ok(());
     }
+
+    // A member's own file has no SHA-256, and may be accepted. A file that was truncated or extended must not be.
+    if !problem.is_harmless() {
+        return Err(problem.into());
+    }
+    let advice = "pass `--skip-hash-check` to use the file anyway";
+    Err(crate::Error::from(problem).with_help(advice).for_argument("skip_hash_check"))
 }
 
 /// Checks the options without reading any file, and returns the new cluster.
@@ -215,19 +222,23 @@ pub fn plan_cluster(spec: &RestoreSpec) -> Result<NewCluster> {
         &spec.initial_cluster_token,
         &spec.initial_advertise_peer_urls,
     )?;
+
     let both = "pass `--bump-revision` with a number above 0 and `--mark-compacted`, or neither";
     let invalid = |name, problem: &str| Err(BadArgument::invalid(name, problem, both).into());
-    match (spec.bump_revision, spec.mark_compacted) {
-        (Some(0), _) => return invalid("bump_revision", "is 0, which has no effect"),
-        (Some(_), false) => {
-            return invalid("mark_compacted", "is required with a revision bump, so that watchers resynchronize");
-        }
-        (None, true) => return invalid("mark_compacted", "requires `--bump-revision`"),
-        (Some(_), true) | (None, false) => {}
+    if spec.bump_revision == Some(0) {
+        return invalid("bump_revision", "is 0, which has no effect");
     }
-    if let Some(version) = spec.target_version.filter(|version| !TARGET_VERSIONS.contains(version)) {
-        let problem =
-            format!("is {version}, but only {} are supported", TARGET_VERSIONS.map(|v| v.to_string()).join(", "));
+    if spec.bump_revision.is_some() && !spec.mark_compacted {
+        return invalid("mark_compacted", "is required with a revision bump, so that watchers resynchronize");
+    }
+    if spec.bump_revision.is_none() && spec.mark_compacted {
+        return invalid("mark_compacted", "requires `--bump-revision`");
+    }
+
+    if let Some(version) = spec.target_version
+        && !TARGET_VERSIONS.contains(&version)
+    {
+        let problem = format!("is {version}, but only {} are supported", TARGET_VERSIONS.iter().join(", "));
         let help = "for etcd 3.4, pass `--target-version 3.5`";
         return Err(BadArgument::invalid("target_version", problem, help).into());
     }
@@ -238,38 +249,43 @@ pub fn plan_cluster(spec: &RestoreSpec) -> Result<NewCluster> {
 /// would not start with corrupt ones. If the SHA-256 is not checked, so are the revisions: etcd would start with half of the keys missing.
 fn write_database(
     image: &BoltFile,
-    difference: &RestoreChanges,
+    planned: &RestoreChanges,
     spec: &RestoreSpec,
     file: &File,
     path: &Path,
 ) -> Result<[u8; 32]> {
-    let changes = &difference.changes;
-    let skip = spec.skip_hash_check;
-    let to = || BufWriter::with_capacity(BUFFER_SIZE, file);
+    let changes = &planned.changes;
+    let skips_hash = spec.skip_hash_check;
+    let buffered_file = || BufWriter::with_capacity(BUFFER_SIZE, file);
     let rewrite_all = |gate: &ReadGate| -> FileResult<()> {
-        if skip {
+        if skips_hash {
             check_completeness(image, gate)?;
         }
-        let out = BoltWriter::new(to(), path, image.active_meta().page_size)?;
+        let out = BoltWriter::new(buffered_file(), path, image.active_meta().page_size)?;
         rewrite_database(image, Some(gate), changes, out).map(|_| ())
     };
+
     let length = trailer::hashed_length(image);
-    let (sum, done) = match (spec.rewrite, skip) {
-        (true, _) => hash_during(image, length, rewrite_all),
-        (false, true) => hash_during(image, length, |gate: &ReadGate| check_completeness(image, gate)),
-        (false, false) => copy::copy_with_hash_during(image, file, path, |gate| check_page_structure(image, gate)),
+    let (sum, done) = if spec.rewrite {
+        hash_during(image, length, rewrite_all)
+    } else if skips_hash {
+        hash_during(image, length, |gate| check_completeness(image, gate))
+    } else {
+        copy::copy_with_hash_during(image, file, path, |gate| check_page_structure(image, gate))
     };
+
     let sum = sum?;
     // A wrong SHA-256 explains all other errors.
-    if !skip {
+    if !skips_hash {
         trailer::check_hash(image, &sum)?;
     }
     done?;
+
     if !spec.rewrite {
-        if skip {
+        if skips_hash {
             copy::copy_without_hash(image, file, path)?;
         }
-        patch_database(image, changes, to(), path)?;
+        patch_database(image, changes, buffered_file(), path)?;
     }
     Ok(sum)
 }
@@ -318,6 +334,7 @@ fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> R
     let mut meta = read_rows(image, b"meta", &mut |row| records.add_bucket_row(image, b"meta", row))?;
     let before = read_revision_range(image, &records.applied)?.newest_revision();
     let mut changes = BoltChanges::default();
+
     let after = match spec.bump_revision {
         Some(bump) => raise_revision(before, bump)?,
         None => before,
@@ -327,26 +344,30 @@ fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> R
         meta.insert(b"scheduledCompactRev".to_vec(), key.clone());
         changes.appended = Some(AppendedRow { bucket: mvcc::KEY_BUCKET.to_vec(), key, value: Vec::new() });
     }
-    let members = cluster.members.len() as u64;
-    meta.insert(b"consistent_index".to_vec(), members.to_be_bytes().to_vec());
+
+    let last_index = cluster.members.len() as u64;
+    meta.insert(b"consistent_index".to_vec(), last_index.to_be_bytes().to_vec());
     meta.insert(b"term".to_vec(), RESTORED_TERM.to_be_bytes().to_vec());
+
     if let Some(version) = spec.target_version {
         let text = version.to_string().into_bytes();
-        let mut rest = read_rows(image, b"cluster", &mut |_| Ok(()))?;
-        rest.insert(b"clusterVersion".to_vec(), text.clone());
-        rest.remove(&b"downgrade"[..]);
-        changes.buckets.insert(b"cluster".to_vec(), rest);
+        let mut cluster_rows = read_rows(image, b"cluster", &mut |_| Ok(()))?;
+        cluster_rows.insert(b"clusterVersion".to_vec(), text.clone());
+        cluster_rows.remove(&b"downgrade"[..]);
+        changes.buckets.insert(b"cluster".to_vec(), cluster_rows);
         if version == LAST_UNMARKED_VERSION {
             meta.remove(&b"storageVersion"[..]);
         } else {
             meta.insert(b"storageVersion".to_vec(), text);
         }
     }
+
     if spec.without_auth {
         let mut auth = read_rows(image, b"auth", &mut |_| Ok(()))?;
         auth.insert(b"authEnabled".to_vec(), vec![0]);
         changes.buckets.insert(b"auth".to_vec(), auth);
     }
+
     let alarms = read_rows(image, b"alarm", &mut |_| Ok(()))?;
     let was_full = alarms.keys().any(|key| read_alarm(key).is_ok_and(|alarm| alarm.kind == AlarmKind::NoSpace));
     let is_kept = |key: &[u8]| match spec.kept_alarms {
@@ -362,13 +383,15 @@ fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> R
     if alarms_dropped > 0 {
         changes.buckets.insert(b"alarm".to_vec(), kept);
     }
-    let member = |member: &Member| {
+
+    let to_row = |member: &Member| {
         (member.id.to_string().into_bytes(), crate::format::schema::encode_member(member).into_bytes())
     };
     let members_before = read_rows(image, b"members", &mut |_| Ok(()))?.len();
-    changes.buckets.insert(b"members".to_vec(), cluster.members.iter().map(member).collect());
+    changes.buckets.insert(b"members".to_vec(), cluster.members.iter().map(to_row).collect());
     changes.buckets.insert(b"members_removed".to_vec(), BucketRows::new());
     changes.buckets.insert(b"meta".to_vec(), meta);
+
     Ok(RestoreChanges {
         changes,
         revision_before: before,
@@ -386,8 +409,13 @@ fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> R
 /// # Errors
 /// The result exceeds the highest revision.
 pub fn raise_revision(revision: i64, bump: u64) -> Result<i64, RestoreError> {
-    let above = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
-    above.filter(|above| *above <= MAX_REVISION).ok_or(RestoreError::BumpTooHigh { revision, bump })
+    if let Ok(step) = i64::try_from(bump)
+        && let Some(raised) = revision.checked_add(step)
+        && raised <= MAX_REVISION
+    {
+        return Ok(raised);
+    }
+    Err(RestoreError::BumpTooHigh { revision, bump })
 }
 
 /// Reads all rows of a small bucket. A missing bucket is empty.
@@ -399,6 +427,7 @@ pub(crate) fn read_rows(
     let Some(bucket) = image.find_bucket(name)? else { return Ok(BucketRows::new()) };
     let mut seen = PageSet::new(image.active_meta().pages);
     let mut walk = TreeWalk::new(image, &bucket, &mut seen, None);
+
     let mut rows = BucketRows::new();
     let mut bytes = 0_usize;
     while let Some(row) = walk.next_row()? {
@@ -457,6 +486,7 @@ fn encode_wal(cluster: &NewCluster) -> Vec<u8> {
             data: &data,
         }));
     }
+
     let vote = cluster.members.first().map_or(0, |member: &Member| member.id.0);
     writer.push_record(&RecordContent::HardState(HardState { term: RESTORED_TERM, vote, commit: last }));
     writer.push_record(&RecordContent::Snapshot(WalSnapshotRecord {

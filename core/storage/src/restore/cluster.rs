@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use itertools::Itertools;
 
 use crate::args::BadArgument;
 use crate::id::{ClusterId, MemberId};
@@ -48,13 +49,15 @@ impl NewCluster {
                         often comes from an unset variable";
             return Err(BadArgument::invalid(TOKEN_ARGUMENT, "is empty", help));
         }
+
         let urls = parse_members(cluster)?;
         let Some(own) = urls.get(name) else {
-            let names = urls.keys().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
+            let names = urls.keys().map(|name| format!("{name:?}")).join(", ");
             let problem = format!("is {name:?}, but the members in `--initial-cluster` are {names}");
             return Err(BadArgument::invalid(NAME_ARGUMENT, problem, "pass the name of one of the listed members"));
         };
         check_advertised(name, own, advertised)?;
+
         let mut members = Vec::new();
         let mut local = MemberId(0);
         for (member, urls) in &urls {
@@ -66,6 +69,7 @@ impl NewCluster {
             let name = member.clone();
             members.push(Member { id, name, peer_urls, client_urls: Vec::new(), is_learner: false });
         }
+
         members.sort_by_key(|member| member.id);
         check_ids(&members)?;
         Ok(NewCluster { id: Self::compute_id(&members), members, local })
@@ -87,18 +91,21 @@ fn parse_members(cluster: &[(String, String)]) -> Result<BTreeMap<String, BTreeS
             "write each member as NAME=URL, for example infra1=https://host:2380",
         )
     };
+
     let mut members: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut owners: BTreeMap<String, &str> = BTreeMap::new();
     for (name, text) in cluster {
         if name.is_empty() || name.contains([',', '=']) || name.chars().any(char::is_control) {
             return Err(invalid(format!("contains the name {name:?}, which etcd does not accept")));
         }
+
         let url = normalize_peer_url(text).map_err(|problem| invalid(format!("contains {text:?}, which {problem}")))?;
         if let Some(owner) = owners.insert(url.clone(), name) {
             return Err(invalid(format!("contains {url} twice: for {owner} and {name}")));
         }
         members.entry(name.clone()).or_default().insert(url);
     }
+
     if members.is_empty() { Err(invalid("is empty".to_owned())) } else { Ok(members) }
 }
 
@@ -108,8 +115,7 @@ fn check_advertised(name: &str, own: &BTreeSet<String>, advertised: &[String]) -
     let help = "pass the same peer URLs for this member in both options";
     let mut urls = BTreeSet::new();
     for text in advertised {
-        let url = normalize_peer_url(text);
-        let url = url.map_err(|problem| {
+        let url = normalize_peer_url(text).map_err(|problem| {
             BadArgument::invalid(ADVERTISED_ARGUMENT, format!("contains {text:?}, which {problem}"), help)
         })?;
         urls.insert(url);
@@ -117,25 +123,24 @@ fn check_advertised(name: &str, own: &BTreeSet<String>, advertised: &[String]) -
     if urls == *own {
         return Ok(());
     }
-    let list = |urls: &BTreeSet<String>| match urls.len() {
-        0 => "no URLs".to_owned(),
-        _ => urls.iter().map(String::as_str).collect::<Vec<_>>().join(", "),
-    };
+
+    let list = |urls: &BTreeSet<String>| if urls.is_empty() { "no URLs".to_owned() } else { urls.iter().join(", ") };
     let problem = format!("lists {}, but `--initial-cluster` lists {} for {name:?}", list(&urls), list(own));
     Err(BadArgument::invalid(ADVERTISED_ARGUMENT, problem, help))
 }
 
 fn check_ids(members: &[Member]) -> Result<(), BadArgument> {
-    let another = "pass a different `--initial-cluster-token`, because member IDs are derived from the token";
+    let help = "pass a different `--initial-cluster-token`, because member IDs are derived from the token";
     if let Some(member) = members.iter().find(|member| member.id.0 == 0) {
         let problem = format!("results in the invalid member ID 0 for {:?}", member.name);
-        return Err(BadArgument::invalid(CLUSTER_ARGUMENT, problem, another));
+        return Err(BadArgument::invalid(CLUSTER_ARGUMENT, problem, help));
     }
-    for (one, other) in members.iter().zip(members.iter().skip(1)) {
+
+    for (one, other) in members.iter().tuple_windows() {
         if one.id == other.id {
             let problem =
                 format!("results in the same member ID {} for both {:?} and {:?}", one.id, one.name, other.name);
-            return Err(BadArgument::invalid(CLUSTER_ARGUMENT, problem, another));
+            return Err(BadArgument::invalid(CLUSTER_ARGUMENT, problem, help));
         }
     }
     Ok(())
@@ -165,12 +170,13 @@ fn normalize_peer_url(text: &str) -> Result<String, &'static str> {
             check_port(port)?;
         }
         "unix" | "unixs" => {
-            let is_unreserved = |c: char| c.is_ascii_alphanumeric() || "-._~/".contains(c);
+            let is_unreserved = |letter: char| letter.is_ascii_alphanumeric() || "-._~/".contains(letter);
             let (socket, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            match split_host_port(socket) {
-                Some((host, port)) => check_host(host).and_then(|()| check_port(port))?,
-                None if socket.is_empty() => {}
-                None => check_host(socket)?,
+            if let Some((host, port)) = split_host_port(socket) {
+                check_host(host)?;
+                check_port(port)?;
+            } else if !socket.is_empty() {
+                check_host(socket)?;
             }
             if rest.is_empty() || !path.chars().all(is_unreserved) {
                 return Err("has a socket path that etcd might normalize differently");
@@ -184,22 +190,22 @@ fn normalize_peer_url(text: &str) -> Result<String, &'static str> {
 /// Splits host and port. An IPv6 address has its colons in brackets.
 fn split_host_port(text: &str) -> Option<(&str, &str)> {
     let (host, port) = text.rsplit_once(':')?;
-    (!port.contains(']')).then_some((host, port))
+    if port.contains(']') { None } else { Some((host, port)) }
 }
 
 fn check_host(host: &str) -> Result<(), &'static str> {
     let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let good = match address {
+    let is_valid = match address {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)),
+        None => !host.is_empty() && host.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter)),
     };
-    if good { Ok(()) } else { Err("has an invalid host") }
+    if is_valid { Ok(()) } else { Err("has an invalid host") }
 }
 
 fn check_port(port: &str) -> Result<(), &'static str> {
-    let digits = port.bytes().all(|byte| byte.is_ascii_digit());
-    let good = digits && port.parse::<u16>().is_ok_and(|port| port > 0);
-    if good { Ok(()) } else { Err("has a port outside the range 1 to 65535") }
+    let has_only_digits = port.bytes().all(|byte| byte.is_ascii_digit());
+    let is_valid = has_only_digits && port.parse::<u16>().is_ok_and(|port| port > 0);
+    if is_valid { Ok(()) } else { Err("has a port outside the range 1 to 65535") }
 }
 
 #[cfg(test)]

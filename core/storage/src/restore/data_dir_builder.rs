@@ -59,21 +59,27 @@ impl DataDirBuilder {
     /// Checks that the data directory can be created, removes the remains of a failed restore, and creates the
     /// temporary directories.
     pub(super) fn prepare(data_dir: &Path, wal_dir: Option<&Path>, size: u64) -> Result<Self> {
-        let within = |wal: &&Path| wal.starts_with(data_dir);
-        if wal_dir.filter(within).is_some_and(|wal| parent_dir(wal) != data_dir || wal == data_dir.join("member")) {
+        if let Some(wal) = wal_dir
+            && wal.starts_with(data_dir)
+            && (parent_dir(wal) != data_dir || wal == data_dir.join("member"))
+        {
             return Err(RestoreError::WalWithin { path: data_dir.to_owned() }.into());
         }
-        let created_dirs =
-            data_dir.ancestors().take_while(|directory| !directory.as_os_str().is_empty() && !directory.exists());
-        let created_dirs = created_dirs.map(Path::to_owned).collect();
+
+        let created_dirs = data_dir
+            .ancestors()
+            .take_while(|directory| !directory.as_os_str().is_empty() && !directory.exists())
+            .map(Path::to_owned)
+            .collect();
         create_dir(data_dir).map_err(io_error("create", data_dir, DATA_DIR))?;
         let locked = File::open(data_dir).map_err(io_error("open", data_dir, DATA_DIR))?;
         // On a file system without locks, no other process holds one.
         if let Err(TryLockError::WouldBlock) = locked.try_lock() {
             return Err(RestoreError::Busy { path: data_dir.to_owned() }.into());
         }
+
         let nonce = random_suffix();
-        let built = data_dir.join([TEMPORARY_PREFIX, nonce.as_str()].concat());
+        let temporary_dir = data_dir.join([TEMPORARY_PREFIX, nonce.as_str()].concat());
         let wal = wal_dir.map(|final_dir| WalDirBuilder {
             final_dir: final_dir.to_owned(),
             temporary_dir: temporary_wal_dir(final_dir, &nonce),
@@ -84,16 +90,20 @@ impl DataDirBuilder {
             data_dir: data_dir.to_owned(),
             locked_dir: locked,
             created_dirs,
-            temporary_dir: built,
+            temporary_dir,
             wal,
             is_finished: false,
         };
+
         for leftover in find_leftovers(data_dir, wal_dir)? {
             remove_leftover(&leftover, wal_dir);
         }
-        if let Some(wal) = wal_dir.filter(|wal| wal.symlink_metadata().is_ok()) {
+        if let Some(wal) = wal_dir
+            && wal.symlink_metadata().is_ok()
+        {
             return Err(RestoreError::WalExists { path: wal.to_owned() }.into());
         }
+
         builder.make_dirs(size)?;
         Ok(builder)
     }
@@ -101,19 +111,23 @@ impl DataDirBuilder {
     fn make_dirs(&self, size: u64) -> Result<()> {
         let needed = size.saturating_add(if self.wal.is_none() { WAL_SIZE } else { 0 });
         check_free_space(&self.locked_dir, &self.data_dir, needed).map_err(|error| error.for_argument(DATA_DIR))?;
+
         for directory in [self.temporary_dir.clone(), self.temporary_dir.join("member"), self.snap_dir()] {
             create_dir(&directory).map_err(io_error("create", &directory, DATA_DIR))?;
         }
+
         let wal_dir = self.wal_dir();
         let Some(wal) = &self.wal else {
             return create_dir(&wal_dir).map_err(io_error("create", &wal_dir, DATA_DIR));
         };
+
         create_dir(&wal_dir).map_err(io_error("create", &wal.final_dir, WAL_DIR))?;
         let directory = File::open(&wal_dir).map_err(io_error("open", &wal.final_dir, WAL_DIR))?;
         check_free_space(&directory, &wal.final_dir, WAL_SIZE).map_err(|error| error.for_argument(WAL_DIR))?;
+
         let identity = DirIdentity::from_path(&wal_dir).map_err(io_error("read", &wal.final_dir, WAL_DIR))?.to_string();
-        self.write_file(&self.temporary_dir.join(WAL_IDENTITY_FILE), |file| {
-            (&mut &*file).write_all(identity.as_bytes()).map_err(io_error("write", &self.temporary_dir, DATA_DIR))
+        self.write_file(&self.temporary_dir.join(WAL_IDENTITY_FILE), |mut file| {
+            file.write_all(identity.as_bytes()).map_err(io_error("write", &self.temporary_dir, DATA_DIR))
         })
     }
 
@@ -124,7 +138,10 @@ impl DataDirBuilder {
 
     /// Returns the directory of the WAL.
     pub(super) fn wal_dir(&self) -> PathBuf {
-        self.wal.as_ref().map_or_else(|| self.temporary_dir.join("member/wal"), |wal| wal.temporary_dir.clone())
+        match &self.wal {
+            Some(wal) => wal.temporary_dir.clone(),
+            None => self.temporary_dir.join("member/wal"),
+        }
     }
 
     /// Creates a file, fills it with `write`, and flushes it.
@@ -132,6 +149,7 @@ impl DataDirBuilder {
         let argument = if path.starts_with(&self.temporary_dir) { DATA_DIR } else { WAL_DIR };
         let opened = OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).open(path);
         let file = opened.map_err(io_error("create", path, argument))?;
+
         let written = write(&file)?;
         file.sync_all().map_err(io_error("flush", path, argument))?;
         Ok(written)
@@ -151,9 +169,10 @@ impl DataDirBuilder {
         {
             sync_dir(directory).map_err(io_error("flush", directory, DATA_DIR))?;
         }
-        for made in &self.created_dirs {
-            sync_dir(parent_dir(made)).map_err(io_error("flush", made, DATA_DIR))?;
+        for created in &self.created_dirs {
+            sync_dir(parent_dir(created)).map_err(io_error("flush", created, DATA_DIR))?;
         }
+
         let Some(wal) = &mut self.wal else { return Ok(()) };
         rename_to_free_name(&wal.temporary_dir, &wal.final_dir).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => RestoreError::WalExists { path: wal.final_dir.clone() }.into(),
@@ -171,6 +190,7 @@ impl DataDirBuilder {
             _ => io_error("rename", &member, DATA_DIR)(error),
         })?;
         self.is_finished = true;
+
         // The file with the identity of the WAL directory is no longer needed, and does no harm.
         let _ = std::fs::remove_dir_all(&self.temporary_dir);
         sync_dir(&self.data_dir).map_err(|source| FileWriteError::DirNotSynced { path: member, source }.into())
@@ -191,11 +211,12 @@ impl Drop for DataDirBuilder {
                 let _ = std::fs::remove_dir_all(if wal.is_renamed { &wal.final_dir } else { &wal.temporary_dir });
             }
             let _ = std::fs::remove_dir_all(&self.temporary_dir);
-            for made in &self.created_dirs {
+            for created in &self.created_dirs {
                 // This fails if the directory is not empty.
-                let _ = std::fs::remove_dir(made);
+                let _ = std::fs::remove_dir(created);
             }
         }
+
         // Closing is not enough: a child process that another thread is just starting still holds the descriptor.
         let _ = self.locked_dir.unlock();
     }
@@ -224,22 +245,24 @@ impl std::fmt::Display for DirIdentity {
 /// Returns the remains of a failed restore, and checks that the data directory is empty otherwise. A WAL directory is
 /// allowed here, and checked later.
 fn find_leftovers(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf>> {
-    let wal = |name: &OsStr| {
-        let temporary_dir = wal_dir.map(|wal| temporary_wal_dir(wal, ""));
-        let prefix = temporary_dir.as_deref().and_then(Path::file_name).map(OsStr::as_encoded_bytes);
-        let is_temporary = prefix.is_some_and(|prefix| name.as_encoded_bytes().starts_with(prefix));
-        wal_dir.is_some_and(|wal| parent_dir(wal) == data_dir && (wal.file_name() == Some(name) || is_temporary))
-    };
+    let inner_wal_dir = wal_dir.filter(|wal| parent_dir(wal) == data_dir);
     let mut leftovers = Vec::new();
     let mut others = Vec::new();
     for entry in std::fs::read_dir(data_dir).map_err(io_error("read", data_dir, DATA_DIR))? {
         let name = entry.map_err(io_error("read", data_dir, DATA_DIR))?.file_name();
-        if name.to_str().and_then(|name| name.strip_prefix(TEMPORARY_PREFIX)).is_some_and(is_random_suffix) {
+        let is_leftover =
+            name.to_str().and_then(|name| name.strip_prefix(TEMPORARY_PREFIX)).is_some_and(is_random_suffix);
+        let is_allowed = inner_wal_dir.is_some_and(|wal| is_name_of_wal_dir(&name, wal))
+            || name.as_encoded_bytes().starts_with(ARCHIVED_PREFIX)
+            || name == LOST_AND_FOUND;
+
+        if is_leftover {
             leftovers.push(data_dir.join(name));
-        } else if !wal(&name) && !name.as_encoded_bytes().starts_with(ARCHIVED_PREFIX) && name != LOST_AND_FOUND {
+        } else if !is_allowed {
             others.push(name.to_string_lossy().into_owned());
         }
     }
+
     others.sort();
     match others.first() {
         Some(name) => Err(not_empty_error(data_dir, name)),
@@ -247,26 +270,38 @@ fn find_leftovers(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf
     }
 }
 
+/// Returns whether a name is that of a WAL directory, or of one of its temporary directories.
+fn is_name_of_wal_dir(name: &OsStr, wal_dir: &Path) -> bool {
+    let without_nonce = temporary_wal_dir(wal_dir, "");
+    let is_temporary =
+        without_nonce.file_name().is_some_and(|prefix| name.as_encoded_bytes().starts_with(prefix.as_encoded_bytes()));
+    wal_dir.file_name() == Some(name) || is_temporary
+}
+
 /// Removes the remains of a failed restore. What cannot be removed does no harm, because each restore uses new names.
 fn remove_leftover(leftover: &Path, wal_dir: Option<&Path>) {
     let name = leftover.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let nonce = name.strip_prefix(TEMPORARY_PREFIX).unwrap_or_default();
     let recorded = std::fs::read_to_string(leftover.join(WAL_IDENTITY_FILE)).ok();
+
     if let Some(final_dir) = wal_dir {
-        let temporary_dir = temporary_wal_dir(final_dir, nonce);
         let is_own = DirIdentity::from_path(final_dir).is_ok_and(|identity| Some(identity.to_string()) == recorded);
-        for directory in [Some(final_dir).filter(|_| is_own), Some(&temporary_dir)].into_iter().flatten() {
-            if has_only_first_wal_file(directory) {
-                let _ = std::fs::remove_dir_all(directory);
-            }
+        if is_own && has_only_first_wal_file(final_dir) {
+            let _ = std::fs::remove_dir_all(final_dir);
+        }
+
+        let temporary_dir = temporary_wal_dir(final_dir, nonce);
+        if has_only_first_wal_file(&temporary_dir) {
+            let _ = std::fs::remove_dir_all(&temporary_dir);
         }
     }
+
     let _ = std::fs::remove_dir_all(leftover);
 }
 
 fn has_only_first_wal_file(directory: &Path) -> bool {
-    let entries = std::fs::read_dir(directory).map(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())));
-    entries.is_ok_and(|mut entries| entries.all(|name| name.is_ok_and(|name| name == FIRST_WAL_NAME)))
+    let Ok(mut entries) = std::fs::read_dir(directory) else { return false };
+    entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == FIRST_WAL_NAME))
 }
 
 /// Returns the temporary directory of a WAL directory.

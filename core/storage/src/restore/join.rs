@@ -18,9 +18,9 @@ pub fn create_join_dir(data_dir: &Path, owner: WalMetadata) -> Result<()> {
     let builder = DataDirBuilder::prepare(data_dir, None, 0)?;
     let path = builder.wal_dir().join(FIRST_WAL_NAME);
     builder.write_file(&path, |mut file| {
+        file.write_all(&begin_wal(owner).take_bytes()).map_err(io_error("write", &path, "data_dir"))?;
         // etcd recognises a record that a power failure has cut off by the zeros after it.
-        let written = file.write_all(&begin_wal(owner).take_bytes()).and_then(|()| file.set_len(WAL_SIZE));
-        written.map_err(io_error("write", &path, "data_dir"))
+        file.set_len(WAL_SIZE).map_err(io_error("write", &path, "data_dir"))
     })?;
     builder.finish_data_dir()
 }
