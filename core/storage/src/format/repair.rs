@@ -101,17 +101,23 @@ impl DiskSurvey {
         let mut transactions = Vec::new();
         if let Some(path) = database {
             transactions = BoltFile::open_transactions(path, control)?;
-            damage.extend(BoltFile::open(path).err().map(|problem| problem.to_string()));
+            if let Err(problem) = BoltFile::open(path) {
+                damage.push(problem.to_string());
+            }
         } else {
             damage.push("the database is missing".to_owned());
         }
+
         let mut scan = WalScan::default();
         match wal {
             Some(directory) => scan = WalScan::read(directory, control)?,
             None => damage.push("the WAL is missing".to_owned()),
         }
-        scan.end = scan.end.max(snapshot.as_ref().map_or(0, |snapshot| snapshot.index));
+        if let Some(snapshot) = &snapshot {
+            scan.end = scan.end.max(snapshot.index);
+        }
         damage.extend(scan.damage.iter().cloned());
+
         Ok(DiskSurvey { logged_end: scan.end, wal: scan, damage, seen_revision: 0, transactions, snapshot })
     }
 
@@ -127,6 +133,7 @@ impl DiskSurvey {
         if let Some(base) = found? {
             return Ok(Some(base));
         }
+
         // A state from a change log has the Raft index of its base snapshot.
         if let Some(backup) = backup
             && !is_extracted(backup)
@@ -134,6 +141,7 @@ impl DiskSurvey {
         {
             return Ok(Some(base));
         }
+
         if !self.wal.continues(0) {
             return Ok(None);
         }
@@ -144,7 +152,10 @@ impl DiskSurvey {
     fn find_complete_transaction(&mut self, transactions: &[BoltFile], copy: &Path) -> Result<Option<RepairBase>> {
         for (image, method) in transactions.iter().zip([RepairMethod::Database, RepairMethod::PreviousTransaction]) {
             let Some(mut base) = self.check_base(image, method)? else { continue };
-            if !BoltFile::open(image.path()).is_ok_and(|whole| whole.active_meta() == image.active_meta()) {
+
+            let opens_at_this_transaction =
+                BoltFile::open(image.path()).is_ok_and(|whole| whole.active_meta() == image.active_meta());
+            if !opens_at_this_transaction {
                 member_files::copy_transaction(image, copy)?;
                 base.database = copy.to_owned();
             }
@@ -158,6 +169,7 @@ impl DiskSurvey {
         let checked = check_file(image)?;
         let applied = checked.records.applied.consistent_index.unwrap_or(0);
         let revision = checked.span.newest_revision();
+
         let mut problems = Vec::new();
         for finding in &checked.findings {
             if finding.severity == CorruptionSeverity::Error
@@ -166,11 +178,13 @@ impl DiskSurvey {
                 problems.push(finding.problem.to_string());
             }
         }
+
         let mut is_usable = checked.is_valid();
         if is_usable && let Some(mismatch) = self.find_mismatch(image, &checked)? {
             problems.push(format!("{}: {mismatch}", image.path().display()));
             is_usable = false;
         }
+
         if let Some(snapshot) = &self.snapshot
             && method == RepairMethod::Database
             && checked.is_valid()
@@ -181,28 +195,30 @@ impl DiskSurvey {
                 snapshot.index
             ));
         }
+
         if method == RepairMethod::PreviousTransaction {
             // An unfinished transaction may have reused a page of the leases.
-            is_usable = is_usable && (checked.stats.leased == 0 || read_leases(image, |_| true)?.orphaned_keys == 0);
+            if is_usable && checked.stats.leased != 0 {
+                is_usable = read_leases(image, |_| true)?.orphaned_keys == 0;
+            }
         } else if image.active_meta().root != 0 {
             self.damage.extend(problems);
         }
+
         if is_usable {
-            let database = image.path().to_owned();
-            let losses = RepairLosses::default();
             return Ok(Some(RepairBase {
                 method,
-                database,
+                database: image.path().to_owned(),
                 after: applied,
                 revision,
                 records: checked.records,
-                losses,
+                losses: RepairLosses::default(),
             }));
         }
+
         // An older base must not hide that the WAL has lost its end.
-        if !self.is_foreign(&checked.records)
-            && checked.findings.iter().all(|it| it.problem.code() != codes::ROW_DAMAGED)
-        {
+        let has_damaged_rows = checked.findings.iter().any(|finding| finding.problem.code() == codes::ROW_DAMAGED);
+        if !self.is_foreign(&checked.records) && !has_damaged_rows {
             self.wal.end = self.wal.end.max(applied);
             self.seen_revision = self.seen_revision.max(revision);
         }
@@ -249,6 +265,7 @@ impl DiskSurvey {
         if self.is_foreign(&base.records) {
             base = salvage::write_readable_rows(None, &base.database)?;
         }
+
         let mut has_own_index = true;
         for backup in backups {
             let checked = check_file(backup)?;
@@ -260,13 +277,16 @@ impl DiskSurvey {
                 has_own_index = !is_extracted(backup);
             }
         }
+
         // If the last rows are lost, the WAL may still have their writes.
         let search = LastPut::read(&BoltFile::open(&base.database)?)?.search(&self.wal, base.after)?;
         if base.losses.from_revision.is_some() || search.is_contradicted || !has_own_index {
             base.after = search.entry.unwrap_or(base.after);
             base.losses.from_revision = Some(base.revision);
         }
-        if !self.wal.continues(base.after) || base.losses.revisions.is_empty() && base.losses.buckets.is_empty() {
+
+        let has_located_losses = !base.losses.revisions.is_empty() || !base.losses.buckets.is_empty();
+        if !self.wal.continues(base.after) || !has_located_losses {
             base.losses.from_revision.get_or_insert(base.revision + 1);
         }
         Ok(base)

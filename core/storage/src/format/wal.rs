@@ -66,6 +66,7 @@ fn list_segments(directory: &Path) -> Result<Vec<WalSegment>> {
             segments.push(WalSegment { sequence, index, path });
         }
     }
+
     segments.sort();
     if segments.is_empty() {
         return Err(StorageError::new(FileLocation::for_file(directory), WalError::NoSegments));
@@ -76,11 +77,14 @@ fn list_segments(directory: &Path) -> Result<Vec<WalSegment>> {
 /// Parses a file name with two hex numbers and this ending.
 pub fn parse_file_name(name: &str, ending: &str) -> Option<(u64, u64)> {
     let (first, second) = name.strip_suffix(ending)?.split_once('-')?;
-    let number = |text: &str| {
-        let is_hex = text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_hex.then(|| u64::from_str_radix(text, 16).ok()).flatten()
-    };
-    Some((number(first)?, number(second)?))
+    Some((parse_hex(first)?, parse_hex(second)?))
+}
+
+fn parse_hex(text: &str) -> Option<u64> {
+    if text.len() != DIGITS || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    u64::from_str_radix(text, 16).ok()
 }
 
 // One WAL record in its frame.
@@ -122,8 +126,12 @@ impl RecordFrame {
     /// Decodes a frame. `None` is the end of the data.
     pub(super) fn read(bytes: [u8; FRAME_SIZE]) -> Option<Self> {
         let field = u64::from_le_bytes(bytes);
+        if field == 0 {
+            return None;
+        }
+
         let padding = if field >> 63 == 1 { field >> 56 & 0x7 } else { 0 };
-        (field != 0).then_some(RecordFrame { length: field & LENGTH_BITS, padding })
+        Some(RecordFrame { length: field & LENGTH_BITS, padding })
     }
 
     /// Creates the frame of a record with this length.
@@ -148,20 +156,21 @@ pub(super) struct RawRecord<'r> {
 
 impl<'r> RawRecord<'r> {
     pub(super) fn read(record: &'r [u8]) -> Result<Self, WalError> {
+        Self::decode(record).map_err(decode_error("the record"))
+    }
+
+    fn decode(record: &'r [u8]) -> Result<Self, ProtobufError> {
         let mut raw = RawRecord { kind: 0, crc: 0, data: &[] };
-        let mut read = || -> Result<(), ProtobufError> {
-            for field in read_fields(record) {
-                let field = field?;
-                match field.number {
-                    1 => raw.kind = field.as_u64()?,
-                    2 => raw.crc = u32::try_from(field.as_u64()?).map_err(|_| ProtobufError::TooLong)?,
-                    3 => raw.data = field.as_bytes()?,
-                    _ => {}
-                }
+        for field in read_fields(record) {
+            let field = field?;
+            match field.number {
+                1 => raw.kind = field.as_u64()?,
+                2 => raw.crc = u32::try_from(field.as_u64()?).map_err(|_| ProtobufError::TooLong)?,
+                3 => raw.data = field.as_bytes()?,
+                _ => {}
             }
-            Ok(())
-        };
-        read().map_err(decode_error("the record")).map(|()| raw)
+        }
+        Ok(raw)
     }
 }
 
@@ -233,7 +242,8 @@ impl WalReader {
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let segments = list_segments(directory)?;
         // The checksums start at 0 in the very first file.
-        let crc = segments.first().filter(|first| first.sequence == 0).map(|_| 0);
+        let has_first_file = segments.first().is_some_and(|first| first.sequence == 0);
+        let crc = if has_first_file { Some(0) } else { None };
         Ok(WalReader { segments, next_segment: 0, open_segment: None, crc, metadata: None, record: Vec::new() })
     }
 
@@ -244,7 +254,8 @@ impl WalReader {
     fn open_after(directory: &Path, index: u64) -> Result<Self> {
         let log = Self::open(directory)?;
         let next = log.segments.iter().rposition(|segment| segment.index <= index.saturating_add(1)).unwrap_or(0);
-        Ok(WalReader { next_segment: next, crc: log.crc.filter(|_| next == 0), ..log })
+        let crc = if next == 0 { log.crc } else { None };
+        Ok(WalReader { next_segment: next, crc, ..log })
     }
 
     /// Returns the WAL files, in order.
@@ -257,34 +268,49 @@ impl WalReader {
     /// # Errors
     /// The WAL is corrupt. Later calls return `None`.
     pub(crate) fn next_record(&mut self) -> Result<Option<WalRecord<'_>>> {
-        let found = match self.read_next() {
-            Ok(found) => found,
+        let (segment, offset, length) = match self.read_next() {
+            Ok(Some(position)) => position,
+            Ok(None) => return Ok(None),
             Err(problem) => {
-                (self.open_segment, self.next_segment) = (None, self.segments.len());
+                self.open_segment = None;
+                self.next_segment = self.segments.len();
                 return Err(problem);
             }
         };
-        let Some((segment, offset, length)) = found else { return Ok(None) };
+
         let read = RawRecord::read(&self.record).and_then(RecordContent::parse);
         let item = read.map_err(|cause| StorageError::new(record_location(&self.segments, segment, offset), cause))?;
         Ok(Some(WalRecord { segment, offset, length, item }))
+    }
+
+    /// Opens the next file. Returns `false` after the last one.
+    fn open_next_segment(&mut self) -> Result<bool> {
+        let Some(segment) = self.segments.get(self.next_segment) else { return Ok(false) };
+        if self.next_segment > 0
+            && let Some(previous) = self.segments.get(self.next_segment - 1)
+        {
+            let wanted = previous.sequence.saturating_add(1);
+            if segment.sequence != wanted {
+                let cause = WalError::MissingSegment { wanted, found: segment.sequence };
+                return Err(StorageError::new(record_location(&self.segments, self.next_segment, 0), cause));
+            }
+        }
+
+        self.open_segment = Some(OpenSegment::new(segment)?);
+        self.next_segment += 1;
+        Ok(true)
     }
 
     /// Reads the next record, and checks its checksum. Returns the file index, offset and length.
     fn read_next(&mut self) -> Result<Option<(usize, u64, u64)>> {
         loop {
             let Some(open) = &mut self.open_segment else {
-                let Some(segment) = self.segments.get(self.next_segment) else { return Ok(None) };
-                let before = self.next_segment.checked_sub(1).and_then(|before| self.segments.get(before));
-                let wanted = before.map_or(segment.sequence, |before| before.sequence.saturating_add(1));
-                if segment.sequence != wanted {
-                    let cause = WalError::MissingSegment { wanted, found: segment.sequence };
-                    return Err(StorageError::new(record_location(&self.segments, self.next_segment, 0), cause));
+                if !self.open_next_segment()? {
+                    return Ok(None);
                 }
-                self.open_segment = Some(OpenSegment::new(segment)?);
-                self.next_segment += 1;
                 continue;
             };
+
             let segment = self.next_segment.saturating_sub(1);
             let offset = open.offset;
             let is_last = self.next_segment == self.segments.len();
@@ -292,13 +318,13 @@ impl WalReader {
             let failed = |source| {
                 StorageError::new(record_location(&self.segments, segment, offset), StorageFileError::Read(source))
             };
+
             let rest = open.length.saturating_sub(offset);
             if (1..FRAME_SIZE as u64).contains(&rest) {
-                return Err(problem(if is_last {
-                    classify_early_end(open.length)
-                } else {
-                    WalError::Length { length: FRAME_SIZE as u64, left: rest }
-                }));
+                if is_last {
+                    return Err(problem(classify_early_end(open.length)));
+                }
+                return Err(problem(WalError::Length { length: FRAME_SIZE as u64, left: rest }));
             }
             let Some(frame) = open.read_frame().map_err(failed)? else {
                 // etcd renames a file after writing its head. If the last of several files is empty, etcd starts without it.
@@ -308,23 +334,23 @@ impl WalReader {
                 self.open_segment = None;
                 continue;
             };
+
             let left = rest.saturating_sub(FRAME_SIZE as u64);
             let length = frame.length.saturating_add(frame.padding);
             if length > left {
-                let is_cut = is_last && length <= MAX_RECORD_SIZE;
-                return Err(problem(if is_cut {
-                    classify_early_end(open.length)
-                } else {
-                    WalError::Length { length, left }
-                }));
+                if is_last && length <= MAX_RECORD_SIZE {
+                    return Err(problem(classify_early_end(open.length)));
+                }
+                return Err(problem(WalError::Length { length, left }));
             }
             if length > MAX_RECORD_SIZE {
                 return Err(problem(WalError::TooLong { length, most: MAX_RECORD_SIZE }));
             }
+
             open.read_record(&mut self.record, frame).map_err(failed)?;
             if let Err(cause) = check_record(&self.record, open.records, &mut self.crc, &mut self.metadata) {
-                let torn = is_last && has_zero_sector(&self.record, offset.saturating_add(FRAME_SIZE as u64));
-                return Err(problem(if torn { WalError::Torn } else { cause }));
+                let is_torn = is_last && has_zero_sector(&self.record, offset.saturating_add(FRAME_SIZE as u64));
+                return Err(problem(if is_torn { WalError::Torn } else { cause }));
             }
             open.records += 1;
             return Ok(Some((segment, offset, length.saturating_add(FRAME_SIZE as u64))));
@@ -338,6 +364,7 @@ impl OpenSegment {
         if !std::fs::metadata(&segment.path).map_err(failed)?.is_file() {
             return Err(StorageError::new(FileLocation::for_file(&segment.path), StorageFileError::NotAFile));
         }
+
         let file = File::open(&segment.path).map_err(failed)?;
         let length = file.metadata().map_err(failed)?.len();
         Ok(OpenSegment { file: BufReader::with_capacity(READ_SIZE, file), records: 0, offset: 0, length })
@@ -357,6 +384,7 @@ impl OpenSegment {
         let size = |length: u64| usize::try_from(length).unwrap_or(usize::MAX);
         record.resize(size(frame.length), 0);
         self.file.read_exact(record)?;
+
         let mut padding = [0; FRAME_SIZE];
         self.file.read_exact(padding.get_mut(..size(frame.padding)).unwrap_or_default())?;
         self.offset += FRAME_SIZE as u64 + frame.length + frame.padding;
@@ -374,23 +402,30 @@ fn check_record(
 ) -> Result<(), WalError> {
     let raw = RawRecord::read(record)?;
     let item = RecordContent::parse(raw);
-    let found = crc.map(|crc| crc32c::crc32c_append(crc, raw.data));
-    match (before, &item) {
-        (0, Ok(RecordContent::Checksum(_))) | (1, Ok(RecordContent::Metadata(_)) | Err(_)) | (2.., _) => {}
-        _ => return Err(WalError::InvalidHead),
+    let is_in_place = match before {
+        0 => matches!(item, Ok(RecordContent::Checksum(_))),
+        1 => matches!(item, Ok(RecordContent::Metadata(_)) | Err(_)),
+        _ => true,
+    };
+    if !is_in_place {
+        return Err(WalError::InvalidHead);
     }
-    if let Some(found) = found.filter(|found| *found != raw.crc) {
-        return Err(WalError::Checksum { expected: raw.crc, found });
+
+    if let Some(previous) = *crc {
+        let found = crc32c::crc32c_append(previous, raw.data);
+        if found != raw.crc {
+            return Err(WalError::Checksum { expected: raw.crc, found });
+        }
     }
     *crc = Some(raw.crc);
-    match item? {
-        RecordContent::Metadata(found) if metadata.is_some_and(|known| known != found) => Err(WalError::MemberMismatch),
-        RecordContent::Metadata(found) => {
-            *metadata = Some(found);
-            Ok(())
+
+    if let RecordContent::Metadata(found) = item? {
+        if metadata.is_some_and(|known| known != found) {
+            return Err(WalError::MemberMismatch);
         }
-        _ => Ok(()),
+        *metadata = Some(found);
     }
+    Ok(())
 }
 
 fn record_location(segments: &[WalSegment], segment: usize, offset: u64) -> FileLocation {
@@ -457,16 +492,18 @@ impl WalSummary {
                     EntryKind::ConfChangeV2 => "member_changes",
                 };
                 add_usage(&mut self.entries, what, record.length);
+
                 // Entries in a snapshot that the leader sent are missing in the WAL.
                 let snapshot_index = self.snapshots.last().map_or(0, |snapshot| snapshot.index);
-                match self.last {
-                    Some(last) if entry.index > last.max(snapshot_index).saturating_add(1) => {
-                        return Err(WalError::MissingEntries { last, found: entry.index });
-                    }
-                    _ => {}
+                if let Some(last) = self.last
+                    && entry.index > last.max(snapshot_index).saturating_add(1)
+                {
+                    return Err(WalError::MissingEntries { last, found: entry.index });
                 }
+
                 self.first.get_or_insert(entry.index);
-                (self.last, self.last_term) = (Some(entry.index), entry.term);
+                self.last = Some(entry.index);
+                self.last_term = entry.term;
             }
         }
         Ok(())
@@ -497,20 +534,21 @@ pub fn summarize_wal(directory: &Path) -> Result<WalSummary> {
         entries: BTreeMap::new(),
         read_error: None,
     };
+
     loop {
-        let added = match log.next_record() {
+        let record = match log.next_record() {
             Ok(None) => return Ok(summary),
-            Ok(Some(record)) => summary.add_record(&record).map_err(|cause| (record.segment, record.offset, cause)),
+            Ok(Some(record)) => record,
             Err(problem) if problem.stops_reading() => return Err(problem),
             Err(problem) => {
                 summary.read_error = Some(problem);
                 return Ok(summary);
             }
         };
-        if let Err((segment, offset, cause)) = added {
-            let file =
-                log.segments().get(segment).map(|segment| FileLocation::for_file(&segment.path)).unwrap_or_default();
-            summary.read_error = Some(StorageError::new(file.at_offset(offset), cause));
+
+        if let Err(cause) = summary.add_record(&record) {
+            let location = record_location(&summary.segments, record.segment, record.offset);
+            summary.read_error = Some(StorageError::new(location, cause));
             return Ok(summary);
         }
     }
@@ -522,10 +560,10 @@ pub fn summarize_wal(directory: &Path) -> Result<WalSummary> {
 /// The directory has no WAL files, or they cannot be read.
 pub fn collect_entries<T>(
     directory: &Path,
-    behind: u64,
+    after: u64,
     mut take: impl FnMut(&WalEntry<'_>) -> Option<T>,
 ) -> Result<Vec<(u64, T)>> {
-    let mut log = WalReader::open_after(directory, behind)?;
+    let mut log = WalReader::open_after(directory, after)?;
     let mut found: Vec<(u64, T)> = Vec::new();
     loop {
         let record = match log.next_record() {
@@ -534,10 +572,14 @@ pub fn collect_entries<T>(
             Ok(None) | Err(_) => return Ok(found),
         };
         let RecordContent::Entry(entry) = &record.item else { continue };
+
         // An entry replaces previous ones with the same or a higher index.
         found.truncate(found.partition_point(|(index, _)| *index < entry.index));
-        let value = take(entry).filter(|_| entry.index > behind);
-        found.extend(value.map(|value| (entry.index, value)));
+        if let Some(value) = take(entry)
+            && entry.index > after
+        {
+            found.push((entry.index, value));
+        }
     }
 }
 
@@ -556,9 +598,13 @@ pub fn count_unapplied_writes(directory: &Path, applied: u64) -> Result<usize> {
 /// # Errors
 /// The errors of [`collect_entries`].
 pub fn list_unapplied_writes(directory: &Path, applied: u64, keys: &[&str]) -> Result<Vec<bool>> {
-    let is_missing = |entry: &WalEntry<'_>| entry.kind == EntryKind::Normal && is_data_write(entry.data);
-    let found = collect_entries(directory, applied, |it| is_missing(it).then(|| !writes_only(it.data, keys)))?;
-    Ok(found.into_iter().map(|(_, is_other)| is_other).collect())
+    let found = collect_entries(directory, applied, |entry| {
+        if entry.kind != EntryKind::Normal || !is_data_write(entry.data) {
+            return None;
+        }
+        Some(!writes_only(entry.data, keys))
+    })?;
+    Ok(found.into_iter().map(|(_, writes_other_keys)| writes_other_keys).collect())
 }
 
 // Writes the beginning of a WAL file like etcd. The rest of the file is zeros.
@@ -580,8 +626,12 @@ impl WalWriter {
     /// Appends a record of any type.
     pub(crate) fn push_raw_record(&mut self, kind: u64, data: Option<&[u8]>) {
         self.crc = crc32c::crc32c_append(self.crc, data.unwrap_or_default());
-        let record = MessageWriter::default().with_number(1, kind).with_number(2, u64::from(self.crc));
-        let record = data.map_or_else(|| record.clone(), |data| record.clone().with_bytes(3, data)).into_bytes();
+        let mut message = MessageWriter::default().with_number(1, kind).with_number(2, u64::from(self.crc));
+        if let Some(data) = data {
+            message = message.with_bytes(3, data);
+        }
+        let record = message.into_bytes();
+
         self.bytes.extend(RecordFrame::for_record(record.len()).to_bytes());
         self.bytes.extend(record);
         self.bytes.resize(self.bytes.len().next_multiple_of(FRAME_SIZE), 0);

@@ -34,38 +34,48 @@ impl ClusterIdentity {
         let stored: BTreeSet<MemberId> = records.members.iter().map(|member| member.id).collect();
         let v2 = snapshot.and_then(|snapshot| V2Store::parse(&snapshot.store).ok()).unwrap_or_default();
         let v2_index = snapshot.map_or(0, |snapshot| snapshot.index);
+
         // Up to 3.5, etcd takes the members from the v2 store, and those in the database may be outdated.
         let mut after = applied;
-        let mut first = records.members.as_slice();
+        let mut initial_members = records.members.as_slice();
         if !v2.members.is_empty() && (wal.continues(v2_index) || v2_index >= applied || stored.is_empty()) {
             after = v2_index;
-            first = &v2.members;
+            initial_members = &v2.members;
         } else if stored.is_empty() {
             after = 0;
         }
-        let is_known = !first.is_empty() || wal.list_gaps(0).is_empty();
-        let mut members: BTreeMap<_, _> = first.iter().map(|member| (member.id, member.clone())).collect();
+        let is_known = !initial_members.is_empty() || wal.list_gaps(0).is_empty();
+
+        let mut members: BTreeMap<_, _> = initial_members.iter().map(|member| (member.id, member.clone())).collect();
         let mut removed: BTreeSet<MemberId> = records.removed.iter().chain(&v2.removed).copied().collect();
         let mut version = records.cluster_version.as_deref().or(v2.cluster_version.as_deref()).and_then(Version::parse);
         let mut has_v2_data = v2.user_nodes + v2.auth_nodes > 0;
         wal.for_each_entry(applied.min(v2_index), &mut |entry| {
             version = read_cluster_version(entry).or(version);
             has_v2_data |= entry.index > v2_index && is_v2_write(entry);
+
             let Ok(Some(change)) = entry.decode_change() else { return Ok(()) };
             let is_removal = change.kind == ConfChangeKind::Remove;
             // Without a commit, the other member may still count.
-            if is_known && entry.index > after && (!is_removal || entry.index <= wal.commit.max(applied)) {
-                removed.extend(is_removal.then_some(change.member));
+            let is_uncommitted_removal = is_removal && entry.index > wal.commit.max(applied);
+            if is_known && entry.index > after && !is_uncommitted_removal {
+                if is_removal {
+                    removed.insert(change.member);
+                }
                 apply_member_change(&mut members, change, &stored);
             }
             Ok(())
         })?;
+
         for known in records.members.iter().filter(|member| !member.name.is_empty()) {
-            if let Some(member) = members.get_mut(&known.id).filter(|it| it.name.is_empty() || applied >= after) {
+            if let Some(member) = members.get_mut(&known.id)
+                && (member.name.is_empty() || applied >= after)
+            {
                 member.name.clone_from(&known.name);
                 member.client_urls.clone_from(&known.client_urls);
             }
         }
+
         Ok(ClusterIdentity {
             removed: removed.into_iter().filter(|id| !members.contains_key(id)).collect(),
             members: members.into_values().collect(),
@@ -83,21 +93,27 @@ impl ClusterIdentity {
 pub fn apply_member_change(members: &mut BTreeMap<MemberId, Member>, change: ConfChange, stored: &BTreeSet<MemberId>) {
     let ConfChange { kind, member: id, attributes, .. } = change;
     let urls = attributes.as_ref().map(|attributes| attributes.peer_urls.clone()).unwrap_or_default();
+
     // The maximum number of learners is a server setting. Learners in the database were accepted.
-    let is_full = kind == ConfChangeKind::AddLearner && !stored.contains(&id);
-    let refuses = |other: &Member| {
-        other.id != id && (is_full && other.is_learner || other.peer_urls.iter().any(|url| urls.contains(url)))
-    };
-    if members.values().any(refuses) {
-        return;
+    let adds_unknown_learner = kind == ConfChangeKind::AddLearner && !stored.contains(&id);
+    for other in members.values().filter(|other| other.id != id) {
+        let shares_url = other.peer_urls.iter().any(|url| urls.contains(url));
+        if shares_url || (adds_unknown_learner && other.is_learner) {
+            return;
+        }
     }
-    match (kind, members.get_mut(&id), attributes) {
-        (ConfChangeKind::Remove, ..) => drop(members.remove(&id)),
-        (ConfChangeKind::Update, Some(member), _) => member.peer_urls = urls,
+
+    match (kind, members.get_mut(&id)) {
+        (ConfChangeKind::Remove, _) => {
+            members.remove(&id);
+        }
+        (ConfChangeKind::Update, Some(member)) => member.peer_urls = urls,
         // Adding an existing learner promotes it.
-        (ConfChangeKind::Add, Some(member), _) => member.is_learner = false,
-        (ConfChangeKind::Add | ConfChangeKind::AddLearner, None, Some(attributes)) => {
-            drop(members.insert(id, attributes))
+        (ConfChangeKind::Add, Some(member)) => member.is_learner = false,
+        (ConfChangeKind::Add | ConfChangeKind::AddLearner, None) => {
+            if let Some(attributes) = attributes {
+                members.insert(id, attributes);
+            }
         }
         _ => {}
     }

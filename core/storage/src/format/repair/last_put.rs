@@ -40,6 +40,7 @@ impl LastPut {
             }
             true
         })?;
+
         let records = ClusterRecords::read_unchecked(image)?;
         let is_compacted = records.applied.compacted_range().compacted_revision() > Some(revision);
         let rejects_puts = records.auth_enabled == Some(true) || !records.alarms.is_empty();
@@ -50,6 +51,7 @@ impl LastPut {
     pub(super) fn search(&self, wal: &WalScan, applied: u64) -> Result<PutSearch> {
         // An unreadable entry may have written the row, so only the entries after the last one prove anything.
         let last_gap = wal.list_gaps(0).iter().rfind(|gap| *gap.start() <= applied).map_or(0, |gap| *gap.end());
+
         let mut last_before = None;
         let mut first_after = None;
         let mut has_other_put = false;
@@ -58,9 +60,12 @@ impl LastPut {
             if entry.kind != EntryKind::Normal {
                 return Ok(());
             }
+
             let is_match = may_put(entry.data, &self.key, &self.value);
             if entry.index > applied {
-                first_after = first_after.or(is_match.then_some(entry.index));
+                if is_match && first_after.is_none() {
+                    first_after = Some(entry.index);
+                }
             } else if is_match {
                 last_before = Some(entry.index);
                 lacks_put = false;
@@ -72,6 +77,7 @@ impl LastPut {
             }
             Ok(())
         })?;
+
         let is_behind = lacks_put && !self.rejects_puts;
         let is_ahead = last_before.is_none() && first_after.is_some() && (has_other_put || wal.continues(0));
         Ok(PutSearch {

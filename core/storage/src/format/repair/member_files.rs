@@ -31,6 +31,7 @@ impl NewMemberFiles {
     /// Adapts the database in a directory `snap`, and writes the `.snap` file. Returns the first records of the WAL.
     pub(super) fn write_snap_dir(&self, directory: &Path) -> Result<WalWriter> {
         let ClusterIdentity { members, removed, index, term, .. } = &self.identity;
+
         let image = BoltFile::open(&directory.join("db"))?;
         let mut changes = plan_identity(&image, &self.identity)?;
         if let Some(main) = self.raised_revision {
@@ -40,11 +41,13 @@ impl NewMemberFiles {
             changes.appended = Some(AppendedRow { bucket: KEY_BUCKET.to_vec(), key, value: Vec::new() });
         }
         patch_file(&image, &changes, image.path())?;
+
         let conf_state = ConfState { voters: vec![self.owner.member], ..ConfState::default() };
         let store = encode_store(members, removed).into_bytes();
         let snap = SnapFile { term: *term, index: *index, conf_state: conf_state.clone(), store };
         let path = directory.join(snap.file_name());
         create_file(&path)?.write_all(&snap.to_bytes()).map_err(write_error(&path))?;
+
         let mut wal = WalWriter::default();
         wal.push_record(&RecordContent::Checksum(0));
         wal.push_record(&RecordContent::Metadata(self.owner));
@@ -62,23 +65,27 @@ pub(super) fn plan_identity(image: &BoltFile, identity: &ClusterIdentity) -> Res
     let mut meta = read_rows(image, b"meta", &mut |_| Ok(()))?;
     meta.insert(b"consistent_index".to_vec(), identity.index.to_be_bytes().to_vec());
     meta.insert(b"term".to_vec(), identity.term.to_be_bytes().to_vec());
+
     let list_ids = |is_learner: bool| -> Vec<u64> {
-        identity.members.iter().filter(|it| it.is_learner == is_learner).map(|member| member.id.0).collect()
+        identity.members.iter().filter(|member| member.is_learner == is_learner).map(|member| member.id.0).collect()
     };
     let conf_state = serde_json::json!({ "voters": list_ids(false), "learners": list_ids(true), "auto_leave": false });
     meta.insert(b"confState".to_vec(), conf_state.to_string().into_bytes());
+
     // A newer etcd may have applied the WAL, and the member's own must still start.
     if let Some(version) = identity.version {
         let mut cluster = read_rows(image, b"cluster", &mut |_| Ok(()))?;
         cluster.insert(b"clusterVersion".to_vec(), version.to_string().into_bytes());
         changes.buckets.insert(b"cluster".to_vec(), cluster);
+
         meta.insert(b"storageVersion".to_vec(), version.to_string().into_bytes());
-        for (key, since) in [("term", 5), ("confState", 5), ("storageVersion", 6)] {
-            if version < Version::new(3, since, 0) {
+        for (key, first_minor) in [("term", 5), ("confState", 5), ("storageVersion", 6)] {
+            if version < Version::new(3, first_minor, 0) {
                 meta.remove(key.as_bytes());
             }
         }
     }
+
     let to_key = |id: MemberId| id.to_string().into_bytes();
     let members = identity.members.iter().map(|member| (to_key(member.id), encode_member(member).into_bytes()));
     let removed = identity.removed.iter().map(|id| (to_key(*id), b"removed".to_vec()));

@@ -49,6 +49,7 @@ impl ReplayDir {
     pub fn create(directory: &Path, base: &BoltFile, is_temporary: bool) -> Result<Self> {
         let replay = ReplayDir(directory.to_owned());
         create_dir(&replay.locate("snap"))?;
+
         let database = replay.database();
         if !is_temporary || std::fs::rename(base.path(), &database).is_err() {
             check_free_space(&create_file(&database)?, directory, base.active_meta().data_length())?;
@@ -71,6 +72,7 @@ impl ReplayDir {
     /// A file cannot be read or written.
     pub fn write_requests(&self, from: &WalScan, entries: &RangeInclusive<u64>) -> Result<u64> {
         let applied = read_applied_state(&BoltFile::open(&self.database())?)?.consistent_index.unwrap_or(0);
+
         // A member without peers never uses its peer URL.
         let peer_urls = vec!["http://127.0.0.1:1".to_owned()];
         let member =
@@ -78,6 +80,7 @@ impl ReplayDir {
         let identity = ClusterIdentity { members: vec![member], index: 1, term: 1, ..ClusterIdentity::default() };
         let owner = WalMetadata { member: COPY_ID, cluster: ClusterId(1) };
         let mut wal = NewMemberFiles { owner, identity, raised_revision: None }.write_snap_dir(&self.locate("snap"))?;
+
         create_dir(&self.locate("wal"))?;
         let path = self.locate("wal").join(FIRST_WAL_NAME);
         let mut file = BufWriter::new(create_file(&path)?);
@@ -87,6 +90,7 @@ impl ReplayDir {
             wal.push_record(&RecordContent::Entry(WalEntry { kind: EntryKind::Normal, term: 1, index, data }));
             file.write_all(&wal.take_bytes()).map_err(write_error(&path))
         };
+
         from.for_each_entry(entries.start().saturating_sub(1), &mut |entry| {
             // Applied entries are repeated for rows of keys that were lost. The users and roles already have them.
             let is_repeated = entry.index <= applied && request_name(entry.data).starts_with("auth");
@@ -95,9 +99,11 @@ impl ReplayDir {
             }
             Ok(())
         })?;
+
         append(&encode_last_request())?;
         wal.push_record(&RecordContent::HardState(HardState { term: 1, vote: 0, commit: index }));
-        file.write_all(&wal.take_bytes()).and_then(|()| file.flush()).map_err(write_error(&path))?;
+        file.write_all(&wal.take_bytes()).map_err(write_error(&path))?;
+        file.flush().map_err(write_error(&path))?;
         Ok(index - 1)
     }
 
@@ -113,6 +119,7 @@ impl ReplayDir {
         if alarms.len() == count {
             return Err(Error::internal("etcd has not applied all writes of the WAL"));
         }
+
         let changes = BoltChanges { buckets: [(b"alarm".to_vec(), alarms)].into(), appended: None };
         Ok(patch_file(&image, &changes, image.path())?)
     }
@@ -129,28 +136,37 @@ impl ReplayDir {
     ) -> Result<SavedDatabase> {
         let path = self.database();
         let image = BoltFile::open(&path)?;
-        let changes = identity.map(|identity| plan_identity(&image, identity)).transpose()?;
-        patch_file(&image, &changes.unwrap_or_default(), &path)?;
+        let changes = match identity {
+            Some(identity) => plan_identity(&image, identity)?,
+            None => BoltChanges::default(),
+        };
+        patch_file(&image, &changes, &path)?;
+
         let checked = check_file(&open_store(&path, control)?)?;
-        if let Some(found) = checked.findings.into_iter().find(|it| it.severity == CorruptionSeverity::Error) {
+        if let Some(found) = checked.findings.into_iter().find(|finding| finding.severity == CorruptionSeverity::Error)
+        {
             return Err(found.problem.into());
         }
+
         let digits = &checked.stats.sha256;
         let parse_byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
         let sha256: Vec<u8> = (0..digits.len()).step_by(2).filter_map(parse_byte).collect();
-        let save = || {
-            let mut file = File::options().append(true).open(&path)?;
-            file.write_all(&sha256)?;
-            file.sync_all()?;
-            if std::fs::rename(&path, to).is_err() {
-                std::fs::copy(&path, to)?;
-                File::open(to)?.sync_all()?;
-            }
-            to.parent().map_or(Ok(()), sync_dir)
-        };
-        save().map_err(write_error(to))?;
+        append_hash_and_move(&path, &sha256, to).map_err(write_error(to))?;
         Ok(SavedDatabase { revision: checked.span.newest_revision(), keys: checked.stats.keys })
     }
+}
+
+/// Completes a snapshot, and stores it durably at a path that may be on another disk.
+fn append_hash_and_move(path: &Path, sha256: &[u8], to: &Path) -> std::io::Result<()> {
+    let mut file = File::options().append(true).open(path)?;
+    file.write_all(sha256)?;
+    file.sync_all()?;
+
+    if std::fs::rename(path, to).is_err() {
+        std::fs::copy(path, to)?;
+        File::open(to)?.sync_all()?;
+    }
+    to.parent().map_or(Ok(()), sync_dir)
 }
 
 /// Encodes the request that raises the alarm. Source: etcd's `AlarmRequest` and `InternalRaftRequest`.

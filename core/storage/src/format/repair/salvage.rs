@@ -26,6 +26,7 @@ const FIRST_REVISION: MvccRevision = MvccRevision { main: 1, sub: 0 };
 pub(super) fn write_readable_rows(image: Option<&BoltFile>, to: &Path) -> Result<RepairBase> {
     let out = BoltWriter::new(BufWriter::new(create_file(to)?), to, DEFAULT_PAGE_SIZE)?;
     let mut database = DatabaseBuilder::new(out);
+
     let mut losses = RepairLosses::default();
     let mut last = FIRST_REVISION;
     database.write_bucket(KEY_BUCKET, |push| -> Result<()> {
@@ -34,6 +35,7 @@ pub(super) fn write_readable_rows(image: Option<&BoltFile>, to: &Path) -> Result
         }
         Ok(())
     })?;
+
     let mut records = ClusterRecords::default();
     let mut meta = BucketRows::new();
     for name in ETCD_BUCKETS.into_iter().filter(|name| *name != KEY_BUCKET) {
@@ -41,10 +43,17 @@ pub(super) fn write_readable_rows(image: Option<&BoltFile>, to: &Path) -> Result
         database.write_bucket(name, |push| {
             let Some(image) = image else { return Ok(()) };
             let mut take = |row: Option<BoltRow<'_>>| {
-                match row.filter(|row| records.add_row(name, row.key, row.value).is_ok()) {
-                    Some(row) if name == b"meta" => drop(meta.insert(row.key.to_vec(), row.value.to_vec())),
-                    Some(row) => push(row.key, row.value)?,
-                    None => is_whole = false,
+                if let Some(row) = row
+                    && records.add_row(name, row.key, row.value).is_ok()
+                {
+                    if name == b"meta" {
+                        // This bucket is written last, with the compacted revision.
+                        meta.insert(row.key.to_vec(), row.value.to_vec());
+                    } else {
+                        push(row.key, row.value)?;
+                    }
+                } else {
+                    is_whole = false;
                 }
                 Ok(())
             };
@@ -54,6 +63,7 @@ pub(super) fn write_readable_rows(image: Option<&BoltFile>, to: &Path) -> Result
             losses.buckets.push(escape_name(name));
         }
     }
+
     let mut compacted = records.applied.compacted_range().compacted_revision().unwrap_or(0);
     // No reader may take the remaining rows for the whole history.
     if let Some(&(_, lost)) = losses.revisions.last() {
@@ -62,6 +72,7 @@ pub(super) fn write_readable_rows(image: Option<&BoltFile>, to: &Path) -> Result
     }
     database.write_bucket(b"meta", |push| meta.iter().try_for_each(|(key, value)| push(key, value)))?;
     database.finish(0)?;
+
     let after = records.applied.consistent_index.unwrap_or(0);
     let revision = last.main.max(compacted);
     Ok(RepairBase { method: RepairMethod::ReadableKeys, database: to.to_owned(), after, revision, records, losses })
@@ -74,7 +85,11 @@ fn walk_bucket(
     take: &mut dyn FnMut(Option<BoltRow<'_>>) -> Result<()>,
 ) -> Result<PageSet> {
     let mut leaves = PageSet::new(image.active_meta().pages);
-    let Ok(Some(bucket)) = image.find_bucket(name) else { return take(None).map(|()| leaves) };
+    let Ok(Some(bucket)) = image.find_bucket(name) else {
+        take(None)?;
+        return Ok(leaves);
+    };
+
     let mut visited = leaves.clone();
     let mut walk = TreeWalk::new(image, &bucket, &mut visited, None);
     let mut last_key = Vec::new();
@@ -99,7 +114,8 @@ fn is_plausible(bucket: &[u8], row: &BoltRow<'_>) -> bool {
 /// Returns the revision of a valid row of the bucket `key`.
 fn parse_revision(key: &[u8], value: &[u8]) -> Option<MvccRevision> {
     let row = RowKey::parse(key).ok()?;
-    row.parse_value(value).is_ok().then_some(row.rev)
+    row.parse_value(value).ok()?;
+    Some(row.rev)
 }
 
 /// Copies the rows of keys, and returns the last revision.
@@ -108,22 +124,31 @@ fn copy_keys(image: &BoltFile, push: RowPusher<'_>, losses: &mut RepairLosses) -
     let spare = SpareLeaves::find(image, in_tree)?;
     let compacted = read_compactions(image).ok().and_then(|range| range.compacted_revision()).unwrap_or(1);
     let mut out = KeyRowWriter { push, last: FIRST_REVISION, compacted, lost: &mut losses.revisions };
+
     let mut is_in_hole = false;
     walk_bucket(image, KEY_BUCKET, &mut |row| {
-        let Some((row, revision)) = row.and_then(|row| Some((row, RowKey::parse(row.key).ok()?.rev))) else {
+        let Some(row) = row else {
             is_in_hole = true;
             return Ok(());
         };
-        if is_in_hole || revision.main > compacted && !out.is_next(revision) {
+        let Ok(RowKey { rev: revision, .. }) = RowKey::parse(row.key) else {
+            is_in_hole = true;
+            return Ok(());
+        };
+
+        let skips_revisions = revision.main > compacted && !out.is_next(revision);
+        if is_in_hole || skips_revisions {
             spare.fill_hole(&mut out, revision)?;
             // Only a later row of the same transaction shows that none of it is missing.
             if revision.sub == 0 || !out.is_next(revision) {
                 out.record_loss(revision);
             }
         }
+
         is_in_hole = false;
         out.push_row(revision, row.key, row.value)
     })?;
+
     if is_in_hole {
         spare.fill_hole(&mut out, MvccRevision { main: i64::MAX, sub: 0 })?;
         losses.from_revision = Some(out.last.main);
@@ -190,8 +215,11 @@ impl<'i> SpareLeaves<'i> {
                 }
                 true
             })?;
-            leaves.extend(leaf);
+            if let Some(leaf) = leaf {
+                leaves.push(leaf);
+            }
         }
+
         leaves.sort_by_key(|leaf| leaf.first);
         Ok(SpareLeaves { image, in_tree, leaves })
     }
@@ -204,14 +232,21 @@ impl<'i> SpareLeaves<'i> {
         let mut leaves = self.leaves.iter().filter(|leaf| leaf.last > start && leaf.first < end).peekable();
         while let Some(leaf) = leaves.next() {
             visit_free_leaf(self.image, &self.in_tree, &mut window, leaf.page, &mut |key, value| {
-                if let Some(revision) = parse_revision(key, value).filter(|it| out.last < *it && *it < end) {
+                if let Some(revision) = parse_revision(key, value)
+                    && out.last < revision
+                    && revision < end
+                {
                     rows.insert(revision, (key.to_vec(), value.to_vec()));
                 }
                 true
             })?;
-            let later = rows.split_off(&leaves.peek().map_or(end, |next| next.first));
+
+            // No remaining leaf has a row before the start of the next one.
+            let next_start = leaves.peek().map_or(end, |next| next.first);
+            let later = rows.split_off(&next_start);
             for (revision, (key, value)) in std::mem::replace(&mut rows, later) {
-                if revision.main <= out.compacted + 1 && out.compacted > 1 || !out.is_next(revision) {
+                let follows_compacted_rows = revision.main <= out.compacted + 1 && out.compacted > 1;
+                if follows_compacted_rows || !out.is_next(revision) {
                     out.record_loss(revision);
                 }
                 out.push_row(revision, &key, &value)?;

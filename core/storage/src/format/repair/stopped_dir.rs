@@ -43,17 +43,20 @@ impl StoppedDataDir {
     /// # Errors
     /// It has no files of etcd, cannot be read, or is in use.
     pub fn lock(directory: &Path, wal_dir: Option<&Path>) -> Result<Self> {
-        let has_member = list_files(directory).map_err(read_error(directory))?.iter().any(|it| it.ends_with("member"));
+        let has_member =
+            list_files(directory).map_err(read_error(directory))?.iter().any(|path| path.ends_with("member"));
         let member = if has_member { directory.join("member") } else { directory.to_owned() };
         let member = member.canonicalize().map_err(read_error(&member))?;
         let own = File::open(&member).map_err(read_error(&member))?;
         if !member.join("snap").is_dir() && !member.join("wal").is_dir() {
             return Err(DataDirError::NoFiles { path: directory.to_owned() }.into());
         }
+
         if let Err(TryLockError::WouldBlock) = own.try_lock() {
             return Err(DataDirError::Busy { path: directory.to_owned() }.into());
         }
         let mut locks = vec![LockedFile(own)];
+
         let database = member.join("snap/db");
         if database.try_exists().map_err(read_error(&database))? {
             let file = File::open(&database).map_err(read_error(&database))?;
@@ -62,8 +65,15 @@ impl StoppedDataDir {
             }
             locks.push(LockedFile(file));
         }
-        let mut separate_wal = wal_dir.map(|path| path.canonicalize().map_err(read_error(path))).transpose()?;
-        separate_wal.take_if(|path| *path == member.join("wal"));
+
+        let mut separate_wal = None;
+        if let Some(given) = wal_dir {
+            let path = given.canonicalize().map_err(read_error(given))?;
+            if path != member.join("wal") {
+                separate_wal = Some(path);
+            }
+        }
+
         let mut stopped = StoppedDataDir { member, separate_wal, wal_modified: None, _locks: locks };
         stopped.wal_modified = stopped.check_wal_unused()?;
         Ok(stopped)
@@ -75,7 +85,7 @@ impl StoppedDataDir {
 
     /// Returns the WAL directory, if it has files.
     pub fn find_wal(&self) -> Option<PathBuf> {
-        self.wal_modified.map(|_| self.wal_dir())
+        if self.wal_modified.is_some() { Some(self.wal_dir()) } else { None }
     }
 
     /// Checks that no etcd holds the WAL, as one whose database was deleted does. Returns the time of its last write.
@@ -84,6 +94,7 @@ impl StoppedDataDir {
         if !directory.exists() {
             return Ok(None);
         }
+
         let Some(last) = list_wal_files(&directory).map_err(read_error(&directory))?.pop() else { return Ok(None) };
         let file = File::open(&last).map_err(read_error(&last))?;
         if let Err(Errno::AGAIN | Errno::ACCESS) = rustix::fs::fcntl_lock(&file, FlockOperation::NonBlockingLockShared)
@@ -101,21 +112,26 @@ impl StoppedDataDir {
         let failed = write_error(&self.member);
         let old = File::open(&self.member).map_err(&failed)?;
         check_free_space(&old, &self.member, snapshot.file_length().saturating_add(WAL_SIZE))?;
+
         let staging = StagingDir::create_beside(&self.member)?;
         let new = staging.path().join("member");
         create_dir(&new.join("snap"))?;
         copy_transaction(snapshot, &new.join("snap/db"))?;
         let wal = files.write_snap_dir(&new.join("snap"))?.take_bytes();
+
         let mut wal_file = new.join(PENDING_WAL);
         if self.separate_wal.is_none() {
             create_dir(&new.join("wal"))?;
             wal_file = new.join("wal").join(FIRST_WAL_NAME);
         }
         create_file(&wal_file)?.write_all(&wal).map_err(&failed)?;
-        old.metadata().and_then(|owner| hand_over(&new, &owner)).map_err(&failed)?;
+        let owner = old.metadata().map_err(&failed)?;
+        hand_over(&new, &owner).map_err(&failed)?;
+
         if self.check_wal_unused()? != self.wal_modified {
             return Err(StorageError::new(FileLocation::for_file(&self.wal_dir()), StorageFileError::Changed).into());
         }
+
         let suffix = format!("aside-{}", chrono::Utc::now().format("%Y%m%dT%H%M%S%.6f"));
         self.archive_separate_wal(&staging.path().join("wal"), &suffix).map_err(&failed)?;
         let archive = self.member.with_file_name(format!("member.{suffix}"));
@@ -131,6 +147,7 @@ impl StoppedDataDir {
             std::fs::copy(&file, staged.join(file.file_name().unwrap_or_default()))?;
         }
         hand_over(staged, &self.member.metadata()?)?;
+
         let mut archive = self.member.join("wal");
         if archive.symlink_metadata().is_ok() {
             archive.set_extension(suffix);
@@ -140,17 +157,16 @@ impl StoppedDataDir {
 
     /// Finds the new files of a repair that was killed after it had installed their WAL.
     pub fn find_interrupted_install(&self) -> Option<PathBuf> {
+        let first_wal = File::open(self.separate_wal.as_ref()?.join(FIRST_WAL_NAME)).ok()?;
         let mut installed = Vec::new();
-        File::open(self.separate_wal.as_ref()?.join(FIRST_WAL_NAME))
-            .ok()?
-            .take(4096)
-            .read_to_end(&mut installed)
-            .ok()?;
+        first_wal.take(4096).read_to_end(&mut installed).ok()?;
+
         let is_pending = |path: &PathBuf| {
             let pending = std::fs::read(path.join(PENDING_WAL)).unwrap_or_default();
             let rest = installed.strip_prefix(pending.as_slice());
             !pending.is_empty() && rest.is_some_and(|rest| rest.iter().all(|byte| *byte == 0))
         };
+
         // After the exchange, the copy is in `member`, and nothing is left to do.
         if is_pending(&self.member) {
             return None;
@@ -163,22 +179,28 @@ impl StoppedDataDir {
     /// # Errors
     /// The disk cannot be written.
     pub fn finish_install(&self, archive: &Path) -> Result<()> {
-        let finish = || {
-            if let Some(directory) = &self.separate_wal {
-                let part = directory.join("repaired.tmp");
-                std::fs::copy(archive.join(PENDING_WAL), &part)?;
-                hand_over(&part, &archive.metadata()?)?;
-                rename_durably(&part, &directory.join(FIRST_WAL_NAME))?;
-                list_wal_files(directory)?.iter().skip(1).try_for_each(std::fs::remove_file)?;
-                sync_dir(directory)?;
+        self.exchange_files(archive)
+            .map_err(|source| DataDirError::NotInstalled { path: self.member.clone(), source }.into())
+    }
+
+    fn exchange_files(&self, archive: &Path) -> io::Result<()> {
+        if let Some(directory) = &self.separate_wal {
+            let part = directory.join("repaired.tmp");
+            std::fs::copy(archive.join(PENDING_WAL), &part)?;
+            hand_over(&part, &archive.metadata()?)?;
+            rename_durably(&part, &directory.join(FIRST_WAL_NAME))?;
+
+            for old in list_wal_files(directory)?.iter().skip(1) {
+                std::fs::remove_file(old)?;
             }
-            exchange_dirs(archive, &self.member)?;
-            if self.separate_wal.is_some() {
-                std::fs::remove_file(self.member.join(PENDING_WAL))?;
-            }
-            Ok(())
-        };
-        finish().map_err(|source| DataDirError::NotInstalled { path: self.member.clone(), source }.into())
+            sync_dir(directory)?;
+        }
+
+        exchange_dirs(archive, &self.member)?;
+        if self.separate_wal.is_some() {
+            std::fs::remove_file(self.member.join(PENDING_WAL))?;
+        }
+        Ok(())
     }
 }
 
@@ -206,8 +228,11 @@ fn hand_over(path: &Path, old: &Metadata) -> io::Result<()> {
     let mut mode = old.mode() & 0o660;
     if path.is_dir() {
         mode = old.mode();
-        list_files(path)?.iter().try_for_each(|file| hand_over(file, old))?;
+        for file in list_files(path)? {
+            hand_over(&file, old)?;
+        }
     }
+
     std::os::unix::fs::chown(path, Some(old.uid()), Some(old.gid()))?;
     std::fs::set_permissions(path, Permissions::from_mode(mode))?;
     File::open(path)?.sync_all()

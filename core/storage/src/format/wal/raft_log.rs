@@ -45,9 +45,8 @@ pub struct RaftLog {
 
 /// Returns true if an entry decides what the store contains. An alarm or a compaction makes later requests fail.
 pub(in crate::format) fn is_store_request(entry: &WalEntry<'_>) -> bool {
-    is_write(entry)
-        || entry.kind == EntryKind::Normal
-            && matches!(request_name(entry.data), "alarm" | "compaction" | "lease_checkpoint")
+    let is_normal = entry.kind == EntryKind::Normal;
+    is_write(entry) || (is_normal && matches!(request_name(entry.data), "alarm" | "compaction" | "lease_checkpoint"))
 }
 
 pub(in crate::format) fn is_write(entry: &WalEntry<'_>) -> bool {
@@ -78,19 +77,24 @@ impl RaftLog {
                     RecordContent::HardState(state) => log.commit = state.commit,
                     RecordContent::Snapshot(snapshot) => snapshots.push((snapshot.index, snapshot.term)),
                     RecordContent::Entry(entry) => {
-                        log.add_entry(entry, snapshots.last().map_or(0, |(index, _)| *index))
+                        let snapshot_index = snapshots.last().map_or(0, |(index, _)| *index);
+                        log.add_entry(entry, snapshot_index);
                     }
                     RecordContent::Checksum(_) => {}
                 },
             }
         }
+
         // Only a restore writes a snapshot before the first election.
         log.is_restored = snapshots.iter().any(|&(index, term)| index > 0 && term == 1);
+
         // A snapshot from the leader replaces the entries.
         if let Some(&(index, term)) = snapshots.iter().rfind(|(index, _)| *index <= log.commit)
             && (index > log.last_index() || log.get(index).is_some_and(|entry| entry.term != term))
         {
-            (log.start, log.last_term, log.entries) = (index, term, Vec::new());
+            log.start = index;
+            log.last_term = term;
+            log.entries = Vec::new();
         }
         if log.commit > log.last_index() && log.entries.is_empty() {
             log.start = log.commit;
@@ -102,7 +106,9 @@ impl RaftLog {
     pub fn truncate(&mut self, last: u64) {
         self.entries.truncate(usize::try_from(last.saturating_sub(self.start)).unwrap_or(usize::MAX));
         self.changes.retain(|(index, _)| *index <= last);
-        self.last_term = self.entries.last().map_or(self.last_term, |entry| entry.term);
+        if let Some(entry) = self.entries.last() {
+            self.last_term = entry.term;
+        }
     }
 
     fn add_entry(&mut self, entry: &WalEntry<'_>, snapshot: u64) {
@@ -112,16 +118,26 @@ impl RaftLog {
                 Some(format!("entries are missing: entry {} follows entry {}", entry.index, self.last_index()));
             return;
         }
-        match before.checked_sub(self.start).filter(|_| before <= self.last_index()) {
-            Some(kept) => self.entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX)),
-            None => (self.start, self.entries) = (before, Vec::new()),
+
+        // An entry replaces previous ones with the same or a higher index.
+        if (self.start..=self.last_index()).contains(&before) {
+            self.entries.truncate(usize::try_from(before - self.start).unwrap_or(usize::MAX));
+        } else {
+            self.start = before;
+            self.entries = Vec::new();
         }
+
         self.changes.truncate(self.changes.partition_point(|(index, _)| *index < entry.index));
-        self.changes.extend(entry.decode_change().ok().flatten().map(|change| (entry.index, change)));
+        if let Ok(Some(change)) = entry.decode_change() {
+            self.changes.push((entry.index, change));
+        }
+
         // The members of a new cluster write its first membership changes themselves, each in its own way.
         let checksum = if entry.kind == EntryKind::Normal { crc32c::crc32c(entry.data) } else { 0 };
         self.entries.push(LogEntry { term: entry.term, checksum, is_write: is_write(entry) });
-        self.v2_write = is_v2_write(entry).then_some(entry.index).or(self.v2_write);
+        if is_v2_write(entry) {
+            self.v2_write = Some(entry.index);
+        }
         self.last_term = entry.term;
     }
 
@@ -154,23 +170,37 @@ pub fn read_store_requests(directory: &Path, after: u64) -> Result<Vec<Vec<u8>>>
 /// # Errors
 /// The WAL or the database cannot be read.
 pub fn find_applied_lease_change(directory: &Path, after: u64, database: &BoltFile) -> Result<Option<u64>> {
-    let read = |entry: &WalEntry<'_>| read_lease_change(entry.data).filter(|_| entry.kind == EntryKind::Normal);
+    let read =
+        |entry: &WalEntry<'_>| if entry.kind == EntryKind::Normal { read_lease_change(entry.data) } else { None };
     if collect_entries(directory, after, read)?.is_empty() {
         return Ok(None);
     }
+
     // Only the first grant or revocation of an ID has an effect.
-    let first: HashMap<_, _> =
-        collect_entries(directory, 0, read)?.into_iter().rev().map(|(index, change)| (change, index)).collect();
+    let mut first_indexes = HashMap::new();
+    for (index, change) in collect_entries(directory, 0, read)? {
+        first_indexes.entry(change).or_insert(index);
+    }
+
     let mut stored = HashSet::new();
     for_each_lease(database, |lease| {
         stored.insert(lease.id.0);
         Ok(true)
     })?;
-    let is_applied = |(id, is_grant): (u64, bool)| match is_grant {
-        true => stored.contains(&id),
-        false => !stored.contains(&id) && first.get(&(id, true)).is_some_and(|grant| *grant <= after),
-    };
-    Ok(first.iter().filter(|(change, index)| **index > after && is_applied(**change)).map(|(_, index)| *index).max())
+
+    let mut last_applied = None;
+    for (&(id, is_grant), &index) in &first_indexes {
+        let is_applied = if is_grant {
+            stored.contains(&id)
+        } else {
+            let was_granted = first_indexes.get(&(id, true)).is_some_and(|grant| *grant <= after);
+            was_granted && !stored.contains(&id)
+        };
+        if index > after && is_applied {
+            last_applied = last_applied.max(Some(index));
+        }
+    }
+    Ok(last_applied)
 }
 
 #[cfg(test)]

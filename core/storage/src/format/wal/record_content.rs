@@ -123,9 +123,11 @@ pub fn find_metadata(head: &[u8]) -> Option<WalMetadata> {
         let (frame, after) = rest.split_first_chunk::<FRAME_SIZE>()?;
         let RecordFrame { length, padding } = RecordFrame::read(*frame)?;
         let record = after.get(..usize::try_from(length).ok()?)?;
+
         if let RecordContent::Metadata(found) = RecordContent::parse(RawRecord::read(record).ok()?).ok()? {
             // Protobuf may omit a field that is zero, and no valid ID is zero.
-            return Some(found).filter(|found| found.member.0 != 0 && found.cluster.0 != 0);
+            let has_ids = found.member.0 != 0 && found.cluster.0 != 0;
+            return has_ids.then_some(found);
         }
         rest = after.get(usize::try_from(length.checked_add(padding)?).ok()?..)?;
     }
@@ -164,9 +166,11 @@ impl<'r> RecordContent<'r> {
             }
             RecordContent::Checksum(_) => return (4, None),
             RecordContent::Snapshot(WalSnapshotRecord { index, term, conf_state }) => {
-                let message = message.with_number(1, *index).with_number(2, *term);
-                let state = conf_state.as_ref().map(write_conf_state);
-                (5, state.map_or_else(|| message.clone(), |state| message.clone().with_bytes(3, &state)))
+                let mut message = message.with_number(1, *index).with_number(2, *term);
+                if let Some(state) = conf_state {
+                    message = message.with_bytes(3, &write_conf_state(state));
+                }
+                (5, message)
             }
         };
         (kind, Some(message.into_bytes()))
@@ -211,6 +215,7 @@ impl WalEntry<'_> {
         if self.kind != EntryKind::ConfChange {
             return Ok(None);
         }
+
         let mut request = 0;
         let mut kind = 0;
         let mut member = 0;
@@ -225,6 +230,7 @@ impl WalEntry<'_> {
             }
             Ok(())
         })?;
+
         let kind = match kind {
             0 => ConfChangeKind::Add,
             1 => ConfChangeKind::Remove,
@@ -252,7 +258,8 @@ fn decode_metadata(data: &[u8]) -> Result<WalMetadata, WalError> {
 }
 
 fn decode_entry(data: &[u8]) -> Result<WalEntry<'_>, WalError> {
-    let (mut kind, mut entry) = (0, WalEntry { kind: EntryKind::Normal, term: 0, index: 0, data: &[] });
+    let mut kind = 0;
+    let mut entry = WalEntry { kind: EntryKind::Normal, term: 0, index: 0, data: &[] };
     decode_fields("the entry", data, |field| {
         match field.number {
             1 => kind = field.as_u64()?,
@@ -263,6 +270,7 @@ fn decode_entry(data: &[u8]) -> Result<WalEntry<'_>, WalError> {
         }
         Ok(())
     })?;
+
     entry.kind = match kind {
         0 => EntryKind::Normal,
         1 => EntryKind::ConfChange,
@@ -357,26 +365,51 @@ const V2_REQUEST: &str = "v2_request";
 const V2_METHOD_FIELD: u32 = 2;
 /// The field with the path of the request.
 const V2_PATH_FIELD: u32 = 3;
+/// The field with its value.
+const V2_VALUE_FIELD: u32 = 4;
 /// The field in which newer versions wrap such a message.
 const WRAPPED_V2_FIELD: u32 = 2;
+
+// The fields of a request.
+const PUT_REQUEST: u32 = 4;
+const DELETE_REQUEST: u32 = 5;
+const TXN_REQUEST: u32 = 6;
+const LEASE_GRANT_REQUEST: u32 = 8;
+const LEASE_REVOKE_REQUEST: u32 = 9;
+const CLUSTER_VERSION_REQUEST: u32 = 1300;
+
+// The fields of a transaction, and of its operations.
+const TXN_COMPARE: u32 = 1;
+const TXN_SUCCESS: u32 = 2;
+const TXN_FAILURE: u32 = 3;
+const PUT_OPERATION: u32 = 2;
+const DELETE_OPERATION: u32 = 3;
+const TXN_OPERATION: u32 = 4;
+
+// The fields of a put or a deletion.
+const KEY_FIELD: u32 = 1;
+const VALUE_FIELD: u32 = 2;
+const RANGE_END_FIELD: u32 = 2;
 
 /// Returns the name of the request in the data of a normal entry.
 pub fn request_name(data: &[u8]) -> &'static str {
     if data.is_empty() {
         return EMPTY_ENTRY;
     }
+
     let mut name = UNKNOWN_REQUEST;
     for field in read_fields(data) {
         let Ok(field) = field else { return UNKNOWN_REQUEST };
         if COMMON_FIELDS.contains(&field.number) || name != UNKNOWN_REQUEST {
             continue;
         }
-        name =
-            REQUEST_NAMES.iter().find(|(number, _)| *number == field.number).map_or(UNKNOWN_REQUEST, |(_, name)| name);
-        if let (V2_METHOD_FIELD, FieldContent::Bytes(b"PUT" | b"POST" | b"GET" | b"DELETE" | b"QGET" | b"SYNC")) =
-            (field.number, field.content)
+
+        if field.number == V2_METHOD_FIELD
+            && let FieldContent::Bytes(b"PUT" | b"POST" | b"GET" | b"DELETE" | b"QGET" | b"SYNC") = field.content
         {
             name = V2_REQUEST;
+        } else if let Some((_, known)) = REQUEST_NAMES.iter().find(|(number, _)| *number == field.number) {
+            name = known;
         }
     }
     name
@@ -391,41 +424,57 @@ pub(super) fn is_data_write(data: &[u8]) -> bool {
     ["put", "delete_range", "txn"].contains(&name) || (name.starts_with("auth_") && !ONLY_READ.contains(&name))
 }
 
+/// Lists the bytes of each field with this number.
 fn list_parts(message: &[u8], number: u32) -> impl Iterator<Item = &[u8]> {
     let parts = read_fields(message).flatten().filter(move |field| field.number == number);
     parts.filter_map(|field| field.as_bytes().ok())
 }
 
+/// Lists the operations of both branches of a transaction.
+fn list_operations(txn: &[u8]) -> impl Iterator<Item = &[u8]> {
+    list_parts(txn, TXN_SUCCESS).chain(list_parts(txn, TXN_FAILURE))
+}
+
+fn find_field(message: &[u8], number: u32) -> Option<MessageField<'_>> {
+    read_fields(message).flatten().find(|field| field.number == number)
+}
+
 /// Lists the keys and values that a request puts, in a transaction if its comparisons hold.
 pub fn list_puts(data: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let of_txn = list_parts(data, 6).flat_map(|txn| list_parts(txn, 2)).flat_map(|operation| list_parts(operation, 2));
+    let of_txn = list_parts(data, TXN_REQUEST)
+        .flat_map(|txn| list_parts(txn, TXN_SUCCESS))
+        .flat_map(|operation| list_parts(operation, PUT_OPERATION));
     let read_part = |put, number| list_parts(put, number).next().unwrap_or_default();
-    list_parts(data, 4).chain(of_txn).map(move |put| (read_part(put, 1), read_part(put, 2)))
+    list_parts(data, PUT_REQUEST).chain(of_txn).map(move |put| (read_part(put, KEY_FIELD), read_part(put, VALUE_FIELD)))
 }
 
 /// Returns whether a request puts this key and value in any branch of its transactions. A put without a value may keep the old one.
 pub fn may_put(data: &[u8], key: &[u8], value: &[u8]) -> bool {
-    let (mut puts, mut txns): (Vec<_>, Vec<_>) = (list_parts(data, 4).collect(), list_parts(data, 6).collect());
+    let mut puts: Vec<_> = list_parts(data, PUT_REQUEST).collect();
+    let mut txns: Vec<_> = list_parts(data, TXN_REQUEST).collect();
     while let Some(txn) = txns.pop() {
-        for operation in list_parts(txn, 2).chain(list_parts(txn, 3)) {
-            puts.extend(list_parts(operation, 2));
-            txns.extend(list_parts(operation, 4));
+        for operation in list_operations(txn) {
+            puts.extend(list_parts(operation, PUT_OPERATION));
+            txns.extend(list_parts(operation, TXN_OPERATION));
         }
     }
-    puts.into_iter().any(|put| list_parts(put, 1).eq([key]) && list_parts(put, 2).all(|own| own == value))
+
+    puts.into_iter()
+        .any(|put| list_parts(put, KEY_FIELD).eq([key]) && list_parts(put, VALUE_FIELD).all(|own| own == value))
 }
 
 /// Returns whether a request puts a key whatever the store contains: it has no comparison, and only puts of a key and a value.
 pub(in crate::format) fn always_puts(data: &[u8]) -> bool {
-    let is_plain = |put: &[u8]| read_fields(put).flatten().all(|field| field.number <= 2);
+    let is_plain = |put: &[u8]| read_fields(put).flatten().all(|field| field.number <= VALUE_FIELD);
     let is_plain_txn = |txn: &[u8]| {
-        list_parts(txn, 1).next().is_none()
-            && list_parts(txn, 2).next().is_some()
-            && list_parts(txn, 2).all(|operation| list_parts(operation, 2).any(is_plain))
+        list_parts(txn, TXN_COMPARE).next().is_none()
+            && list_parts(txn, TXN_SUCCESS).next().is_some()
+            && list_parts(txn, TXN_SUCCESS).all(|operation| list_parts(operation, PUT_OPERATION).any(is_plain))
     };
+
     match request_name(data) {
-        "put" => list_parts(data, 4).any(is_plain),
-        "txn" => list_parts(data, 6).any(is_plain_txn),
+        "put" => list_parts(data, PUT_REQUEST).any(is_plain),
+        "txn" => list_parts(data, TXN_REQUEST).any(is_plain_txn),
         _ => false,
     }
 }
@@ -433,63 +482,67 @@ pub(in crate::format) fn always_puts(data: &[u8]) -> bool {
 /// Returns the cluster version that an entry sets.
 pub(in crate::format) fn read_cluster_version(entry: &WalEntry<'_>) -> Option<Version> {
     let text = match read_v2_request(entry) {
-        Some((b"PUT", b"/0/version")) => list_parts(entry.data, 4).next()?,
-        _ => list_parts(list_parts(entry.data, 1300).next()?, 1).next()?,
+        Some((b"PUT", b"/0/version")) => list_parts(entry.data, V2_VALUE_FIELD).next()?,
+        _ => list_parts(list_parts(entry.data, CLUSTER_VERSION_REQUEST).next()?, 1).next()?,
     };
     Version::parse(std::str::from_utf8(text).ok()?)
 }
 
 /// Returns the ID of the lease that a request grants or revokes, and true for a grant.
 pub(super) fn read_lease_change(data: &[u8]) -> Option<(u64, bool)> {
-    let read_id = |request, number| {
-        read_fields(list_parts(data, request).next()?).flatten().find(|field| field.number == number)?.as_u64().ok()
-    };
-    read_id(8, 2).map(|id| (id, true)).or_else(|| Some((read_id(9, 1)?, false)))
+    const GRANTED_ID_FIELD: u32 = 2;
+    const REVOKED_ID_FIELD: u32 = 1;
+    let read_id = |request, number| find_field(list_parts(data, request).next()?, number)?.as_u64().ok();
+
+    if let Some(id) = read_id(LEASE_GRANT_REQUEST, GRANTED_ID_FIELD) {
+        return Some((id, true));
+    }
+    Some((read_id(LEASE_REVOKE_REQUEST, REVOKED_ID_FIELD)?, false))
 }
 
 /// Returns whether a request can change no other keys than these.
 pub(super) fn writes_only(data: &[u8], keys: &[&str]) -> bool {
-    let has_key = |request: &[u8]| list_parts(request, 1).any(|key| keys.iter().any(|own| own.as_bytes() == key));
-    let deletes_key = |request: &[u8]| has_key(request) && list_parts(request, 2).all(<[u8]>::is_empty);
+    let has_key =
+        |request: &[u8]| list_parts(request, KEY_FIELD).any(|key| keys.iter().any(|own| own.as_bytes() == key));
+    let deletes_key = |request: &[u8]| has_key(request) && list_parts(request, RANGE_END_FIELD).all(<[u8]>::is_empty);
     // An operation of a transaction is a range, a put, a deletion or another transaction.
     let is_own = |operation: &[u8]| {
-        list_parts(operation, 2).all(has_key)
-            && list_parts(operation, 3).all(deletes_key)
-            && list_parts(operation, 4).next().is_none()
+        list_parts(operation, PUT_OPERATION).all(has_key)
+            && list_parts(operation, DELETE_OPERATION).all(deletes_key)
+            && list_parts(operation, TXN_OPERATION).next().is_none()
     };
+
     match request_name(data) {
-        "put" => list_parts(data, 4).all(has_key),
-        "delete_range" => list_parts(data, 5).all(deletes_key),
-        "txn" => list_parts(data, 6).all(|txn| list_parts(txn, 2).chain(list_parts(txn, 3)).all(is_own)),
+        "put" => list_parts(data, PUT_REQUEST).all(has_key),
+        "delete_range" => list_parts(data, DELETE_REQUEST).all(deletes_key),
+        "txn" => list_parts(data, TXN_REQUEST).all(|txn| list_operations(txn).all(is_own)),
         _ => false,
     }
 }
 
 /// Returns the method and the path of a request to the v2 store.
 fn read_v2_request<'e>(entry: &WalEntry<'e>) -> Option<(&'e [u8], &'e [u8])> {
-    let field = |data, number: u32| {
-        read_fields(data)
-            .flatten()
-            .find(|field| field.number == number)
-            .and_then(|field| field.as_bytes().ok())
-            .unwrap_or_default()
-    };
+    if entry.kind != EntryKind::Normal {
+        return None;
+    }
+
+    let read_bytes =
+        |message, number| find_field(message, number).and_then(|field| field.as_bytes().ok()).unwrap_or_default();
     let request = match request_name(entry.data) {
-        _ if entry.kind != EntryKind::Normal => return None,
-        "v2" => field(entry.data, WRAPPED_V2_FIELD),
+        "v2" => read_bytes(entry.data, WRAPPED_V2_FIELD),
         V2_REQUEST => entry.data,
         _ => return None,
     };
-    Some((field(request, V2_METHOD_FIELD), field(request, V2_PATH_FIELD)))
+    Some((read_bytes(request, V2_METHOD_FIELD), read_bytes(request, V2_PATH_FIELD)))
 }
 
 /// Returns whether an entry is a user's request to the v2 API. Up to 3.5, etcd itself wrote member attributes and the cluster
 /// version with such requests. etcd 3.6 understands only those.
 pub fn is_v2_user_request(entry: &WalEntry<'_>) -> bool {
-    read_v2_request(entry).is_some_and(|(method, path)| {
-        let is_members = path.starts_with(b"/0/members/") && path.ends_with(b"/attributes");
-        method != b"PUT" || !(is_members || path == b"/0/version")
-    })
+    let Some((method, path)) = read_v2_request(entry) else { return false };
+    let is_attributes = path.starts_with(b"/0/members/") && path.ends_with(b"/attributes");
+    let is_from_etcd = method == b"PUT" && (is_attributes || path == b"/0/version");
+    !is_from_etcd
 }
 
 /// Returns whether an entry writes a key or a user of the v2 API. A health check of etcd 3.4 only reads there.

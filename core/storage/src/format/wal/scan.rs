@@ -58,25 +58,33 @@ impl WalScan {
         let mut segments = list_segments(directory)?.into_iter().peekable();
         while let Some(segment) = segments.next() {
             let is_last = segments.peek().is_none();
-            if let Some(next) = segments.peek().filter(|next| next.sequence - segment.sequence > 1) {
+            if let Some(next) = segments.peek()
+                && next.sequence - segment.sequence > 1
+            {
                 scan.damage.push(format!("the WAL file before {} is missing", next.path.display()));
             }
             scan.add_segment(segment, is_last)?;
         }
+
         scan.end = scan.end.max(scan.commit);
         Ok(scan)
     }
 
     fn add_segment(&mut self, segment: WalSegment, is_last: bool) -> Result<()> {
         self.end = self.end.max(segment.index.saturating_sub(1));
+
         let mut reader = SegmentScanner::open(&segment.path, u64::MAX)?;
         // The corrupt part since the last valid record.
         let mut corrupt: Option<CorruptPart> = None;
         let mut valid_end = 0;
-        let is_chained = self.segments.last().map_or(0, |(before, _)| before.sequence + 1) == segment.sequence;
+        let expected_sequence = self.segments.last().map_or(0, |(previous, _)| previous.sequence + 1);
+        let is_chained = segment.sequence == expected_sequence;
         while let Some(part) = reader.read_part(&self.control)? {
             match part {
-                ScannedPart::Corrupt(next) => corrupt = Some(corrupt.map_or(next, |first| first.join(next))),
+                ScannedPart::Corrupt(next) => match corrupt {
+                    Some(first) => corrupt = Some(first.join(next)),
+                    None => corrupt = Some(next),
+                },
                 ScannedPart::Valid(content) => {
                     if let Some(part) = corrupt.take() {
                         self.add_corrupt_part(&segment, valid_end, part.entries);
@@ -89,11 +97,15 @@ impl WalScan {
                 }
             }
         }
-        match corrupt {
-            _ if valid_end == 0 => self.add_corrupt_part(&segment, 0, None),
+
+        if valid_end == 0 {
+            self.add_corrupt_part(&segment, 0, None);
+        } else if let Some(part) = corrupt {
             // etcd responds to a request only after its record is on the disk.
-            Some(part) if !(part.is_unwritten && is_last) => self.add_corrupt_part(&segment, valid_end, part.entries),
-            _ => {}
+            let is_unfinished_write = part.is_unwritten && is_last;
+            if !is_unfinished_write {
+                self.add_corrupt_part(&segment, valid_end, part.entries);
+            }
         }
 
         let ends_in_frame = (1..FRAME_SIZE as u64).contains(&(reader.length - valid_end));
@@ -142,6 +154,7 @@ impl WalScan {
         self.term = self.term.max(term);
         self.end = index;
         self.is_end_known = true;
+
         self.runs.truncate(self.runs.partition_point(|run| run.first < index));
         if let Some(run) = self.runs.last_mut() {
             run.last = run.last.min(index - 1);
@@ -169,6 +182,7 @@ impl WalScan {
             }
             next = next.max(run.last + 1);
         }
+
         if next <= self.end {
             gaps.push(next..=self.end);
         }
@@ -227,7 +241,12 @@ impl CorruptPart {
         if next.is_rest {
             return self;
         }
-        CorruptPart { entries: self.entries.zip(next.entries).map(|(first, more)| first + more), ..self }
+
+        let entries = match (self.entries, next.entries) {
+            (Some(first), Some(more)) => Some(first + more),
+            _ => None,
+        };
+        CorruptPart { entries, ..self }
     }
 }
 
@@ -259,6 +278,7 @@ impl SegmentScanner {
         if start + FRAME_SIZE as u64 > self.length {
             return Ok(None);
         }
+
         match self.load_record() {
             Ok(Ok(())) => Ok(Some(self.check_record(start))),
             Ok(Err(part)) => Ok(Some(ScannedPart::Corrupt(part))),
@@ -273,26 +293,30 @@ impl SegmentScanner {
         let mut bytes = [0; FRAME_SIZE];
         self.file.read_exact(&mut bytes)?;
         self.offset += FRAME_SIZE as u64;
-        let unframed = |is_unwritten| CorruptPart { entries: None, is_unwritten, is_rest: false, exceeds_file: false };
+
+        let garbage = CorruptPart { entries: None, is_unwritten: false, is_rest: false, exceeds_file: false };
         let Some(frame) = RecordFrame::read(bytes) else {
             self.skip_zeros()?;
-            return Ok(Err(CorruptPart { is_rest: self.offset >= self.length, ..unframed(true) }));
+            return Ok(Err(CorruptPart { is_unwritten: true, is_rest: self.offset >= self.length, ..garbage }));
         };
+
         let length = usize::try_from(frame.length.min(MAX_RECORD_SIZE)).unwrap_or(0);
         if RecordFrame::for_record(length).to_bytes() != bytes {
-            return Ok(Err(unframed(false)));
+            return Ok(Err(garbage));
         }
         let padded = frame.length + frame.padding;
         if self.offset + padded > self.length {
-            return Ok(Err(CorruptPart { exceeds_file: true, ..unframed(true) }));
+            return Ok(Err(CorruptPart { is_unwritten: true, exceeds_file: true, ..garbage }));
         }
+
         self.record.resize(length.next_multiple_of(FRAME_SIZE), 0);
         self.file.read_exact(&mut self.record)?;
         self.record.truncate(length);
         if !RawRecord::read(&self.record).is_ok_and(|raw| (1..=LAST_RECORD_TYPE).contains(&raw.kind)) {
             self.file.seek_relative(-padded.cast_signed())?;
-            return Ok(Err(unframed(has_zero_sector(&self.record, self.offset))));
+            return Ok(Err(CorruptPart { is_unwritten: has_zero_sector(&self.record, self.offset), ..garbage }));
         }
+
         self.offset += padded;
         Ok(Ok(()))
     }
@@ -321,11 +345,13 @@ impl SegmentScanner {
             // The first record of a file has no data, only the checksum of the earlier files.
             let is_valid = start == 0 || computed == raw.crc || crc32c::crc32c_append(other, raw.data) == raw.crc;
             self.checksums = [raw.crc, computed];
+
             if is_valid && let Ok(content) = RecordContent::parse(raw) {
                 return ScannedPart::Valid(content);
             }
             entries = Some(u64::from(raw.kind == ENTRY_RECORD));
         }
+
         let is_unwritten = has_zero_sector(&self.record, start + FRAME_SIZE as u64);
         ScannedPart::Corrupt(CorruptPart { entries, is_unwritten, is_rest: false, exceeds_file: false })
     }
