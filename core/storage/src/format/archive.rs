@@ -66,11 +66,12 @@ impl ArchiveKind {
         let path = source.path();
         let corrupt = |source| ArchiveError::Corrupt { path: path.to_owned(), source };
         let file = source.open_data()?;
-        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &|error| corrupt(error).into());
+
+        let mut pass_on = |content: &mut dyn Read| read_pieces(content, control, take, &|error| corrupt(error).into());
         match self {
-            ArchiveKind::Gzip => pieces(&mut MultiGzDecoder::new(with_progress(file, control))),
+            ArchiveKind::Gzip => pass_on(&mut MultiGzDecoder::new(with_progress(file, control))),
             ArchiveKind::Zstd => {
-                pieces(&mut zstd::Decoder::with_buffer(with_progress(file, control)).map_err(corrupt)?)
+                pass_on(&mut zstd::Decoder::with_buffer(with_progress(file, control)).map_err(corrupt)?)
             }
             ArchiveKind::Zip => read_zip(path, file, control, take),
         }
@@ -80,30 +81,34 @@ impl ArchiveKind {
 /// Reads the only file of a zip archive, or its only database. RKE stores its cluster state next to the snapshot.
 fn read_zip(path: &Path, file: DataFile, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
     let corrupt = |source| Error::from(ArchiveError::Corrupt { path: path.to_owned(), source });
-    let wrong = |error| corrupt(io::Error::other::<rawzip::Error>(error));
+    let zip_error = |error| corrupt(io::Error::other::<rawzip::Error>(error));
+
     let mut buffer = vec![0; RECOMMENDED_BUFFER_SIZE];
-    let archive = ZipArchive::from_seekable(file, &mut buffer).map_err(wrong)?;
+    let archive = ZipArchive::from_seekable(file, &mut buffer).map_err(zip_error)?;
     let mut entries = archive.entries(&mut buffer);
     let mut files = Vec::new();
-    while let Some(entry) = entries.next_entry().map_err(wrong)? {
+    while let Some(entry) = entries.next_entry().map_err(zip_error)? {
         if !entry.is_dir() {
             files.push((entry.wayfinder(), entry.compression_method()));
         }
     }
+
     let read_entry = |(wayfinder, method), control: &ReadControl, take: ChunkHandler<'_>| {
-        let entry = archive.get_entry(wayfinder).map_err(wrong)?;
+        let entry = archive.get_entry(wayfinder).map_err(zip_error)?;
         let content = with_progress(entry.reader(), control);
-        let mut pieces = |content: &mut dyn Read| read_pieces(content, control, take, &corrupt);
+        let mut pass_on = |content: &mut dyn Read| read_pieces(content, control, take, &corrupt);
         match method {
-            CompressionMethod::STORE => pieces(&mut entry.verifying_reader(content)),
-            CompressionMethod::DEFLATE => pieces(&mut entry.verifying_reader(DeflateDecoder::new(content))),
+            CompressionMethod::STORE => pass_on(&mut entry.verifying_reader(content)),
+            CompressionMethod::DEFLATE => pass_on(&mut entry.verifying_reader(DeflateDecoder::new(content))),
             other => Err(corrupt(io::Error::other(format!("the compression method {other:?} is not supported")))),
         }
     };
+
     let count = files.len();
     if count > 1 {
         files.retain(|file| begins_like_database(|take| read_entry(*file, &ReadControl::default(), take)));
     }
+
     match files.as_slice() {
         [file] => read_entry(*file, control, take),
         _ => Err(ArchiveError::Files { path: path.to_owned(), count, databases: files.len() }.into()),
@@ -188,15 +193,16 @@ impl DatabaseFile {
     /// # Errors
     /// The file cannot be created.
     pub fn create_temporary(shown_path: &Path, directory: &Path, is_secret: bool) -> Result<Self> {
+        if !is_secret {
+            return Ok(Self::from_local(shown_path, LocalFile::create_in(directory)?));
+        }
+
         let has_room = |local: &LocalFile| check_free_space(&local.file, directory, 2 * MIN_FREE_SPACE).is_ok();
-        let local = match LocalFile::create_in(directory) {
-            local if !is_secret => local?,
-            Ok(mut local) if has_room(&local) => {
-                local.key = Some(TemporaryKey::generate().map_err(Error::internal)?);
-                local
-            }
+        let mut local = match LocalFile::create_in(directory) {
+            Ok(local) if has_room(&local) => local,
             _ => return Self::create_in_memory(shown_path),
         };
+        local.key = Some(TemporaryKey::generate().map_err(Error::internal)?);
         Ok(Self::from_local(shown_path, local))
     }
 
@@ -236,6 +242,7 @@ impl DatabaseFile {
             ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, codes::DISK_FULL, CallInterrupted::CODE]
                 .contains(&error.code())
         };
+
         self.clone().read_wrapped(identities, directory, control).inspect_err(|error| {
             if is_corruption(error) {
                 self.mark_corrupt();
@@ -245,7 +252,9 @@ impl DatabaseFile {
 
     /// Makes the next call download the object again, because it may have been corrupted in transit.
     pub fn mark_corrupt(&self) {
-        self.local.iter().for_each(|local| local.is_corrupt.store(true, Ordering::Relaxed));
+        if let Some(local) = &self.local {
+            local.is_corrupt.store(true, Ordering::Relaxed);
+        }
     }
 
     fn read_wrapped(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
@@ -256,23 +265,25 @@ impl DatabaseFile {
 
     /// Adds the keys to a file that can be read in place. Any other is decrypted to a temporary file.
     fn decrypt(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
-        let explain = |error| match encryption::is_corruption(&error) {
-            true => Error::from(DecryptionError::Corrupt { path: self.path.clone() }),
-            false => FileWriteError::from_io("read", &self.path, error).into(),
+        let explain = |error| {
+            if encryption::is_corruption(&error) {
+                Error::from(DecryptionError::Corrupt { path: self.path.clone() })
+            } else {
+                FileWriteError::from_io("read", &self.path, error).into()
+            }
         };
+
         if encryption::has_random_access(&self.read_head()) {
             let (content, length) = DecryptedFile::open(&self.path, self.open_data()?, identities)?;
             let mut head = [0; 4];
-            if length < 4
-                || content
-                    .read_exact_at(&mut head, 0)
-                    .map(|()| ArchiveKind::from_head(&head))
-                    .map_err(explain)?
-                    .is_none()
-            {
+            if length >= 4 {
+                content.read_exact_at(&mut head, 0).map_err(explain)?;
+            }
+            if ArchiveKind::from_head(&head).is_none() {
                 return Ok(DatabaseFile { identities: Some(identities.clone()), ..self });
             }
         }
+
         let mut content = identities.decrypt(&self.path, with_progress(self.open_data()?, control))?;
         self.copy_content(directory, true, |take| read_pieces(&mut content, control, take, &explain))
     }
@@ -288,6 +299,7 @@ impl DatabaseFile {
         let limit = if copy.is_in_memory() { MAX_SIZE_IN_MEMORY } else { MAX_UNPACKED_SIZE };
         let mut file = copy.open_for_writing()?;
         let mut size = 0_u64;
+
         read(&mut |piece| {
             size = size.saturating_add(piece.len() as u64);
             if size > limit {
@@ -333,8 +345,9 @@ impl DatabaseFile {
     /// # Errors
     /// The file cannot be opened.
     pub fn open_for_writing(&self) -> Result<DataFile, FileWriteError> {
-        let file = File::options().read(true).write(true).truncate(true).open(self.data_path());
-        Ok(self.wrap_open_file(file.map_err(|source| FileWriteError::from_io("write", self.storage_path(), source))?))
+        let opened = File::options().read(true).write(true).truncate(true).open(self.data_path());
+        let file = opened.map_err(|source| FileWriteError::from_io("write", self.storage_path(), source))?;
+        Ok(self.wrap_open_file(file))
     }
 
     pub(super) fn wrap_open_file(&self, file: File) -> DataFile {
@@ -348,7 +361,9 @@ impl DatabaseFile {
     fn read_head(&self) -> Vec<u8> {
         let mut head = Vec::new();
         // Opening a pipe would wait for its writer.
-        if let Some(file) = self.data_path().is_file().then(|| self.open_data().ok()).flatten() {
+        if self.data_path().is_file()
+            && let Ok(file) = self.open_data()
+        {
             let _ = file.take(encryption::HEAD_SIZE as u64).read_to_end(&mut head);
         }
         head
@@ -389,18 +404,21 @@ impl LocalFile {
     fn create_in(directory: &Path) -> Result<Self> {
         let failed = |source| FileWriteError::from_io("create", directory, source);
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
-        for left in std::fs::read_dir(directory).map_err(failed)?.flatten().map(|entry| entry.path()) {
-            let is_ours = left.file_name().and_then(|name| name.to_str()).is_some_and(is_random_suffix);
+
+        for leftover in std::fs::read_dir(directory).map_err(failed)?.flatten().map(|entry| entry.path()) {
+            let is_ours = leftover.file_name().and_then(|name| name.to_str()).is_some_and(is_random_suffix);
             // A file is locked before its first byte is written.
-            let was_locked = left.metadata().is_ok_and(|meta| meta.len() > 0) || is_abandoned(&left);
-            if is_ours && was_locked && File::open(&left).is_ok_and(|file| file.try_lock().is_ok()) {
-                let _ = std::fs::remove_file(left);
+            let was_locked = leftover.metadata().is_ok_and(|meta| meta.len() > 0) || is_abandoned(&leftover);
+            if is_ours && was_locked && File::open(&leftover).is_ok_and(|file| file.try_lock().is_ok()) {
+                let _ = std::fs::remove_file(leftover);
             }
         }
+
         #[cfg(target_os = "linux")]
         if let Some(unnamed) = Self::create_unnamed(directory) {
             return Ok(unnamed);
         }
+
         Ok(Self::create_named(directory).map_err(failed)?)
     }
 
@@ -422,7 +440,9 @@ impl LocalFile {
                 .ok()?;
         let mut local = LocalFile::from_descriptor(file.into(), LocalKind::Temporary);
         local.unnamed_in = Some(directory.to_owned());
-        File::open(&local.path).is_ok().then_some(local)
+
+        File::open(&local.path).ok()?;
+        Some(local)
     }
 
     fn from_descriptor(file: File, kind: LocalKind) -> Self {
@@ -444,7 +464,8 @@ impl LocalFile {
 impl Drop for LocalFile {
     fn drop(&mut self) {
         let is_named_temporary = self.kind == LocalKind::Temporary && self.unnamed_in.is_none();
-        if is_named_temporary || self.kind == LocalKind::Kept && *self.is_corrupt.get_mut() {
+        let is_corrupt_copy = self.kind == LocalKind::Kept && *self.is_corrupt.get_mut();
+        if is_named_temporary || is_corrupt_copy {
             // If this fails, a later call removes the file.
             let _ = std::fs::remove_file(&self.path);
         }

@@ -146,12 +146,22 @@ impl<W: Write> ChangeWriter<W> {
             Some(open) if open.fields.len() >= RECORD_SIZE => self.write_events(true)?,
             _ => {}
         }
-        let new = || OpenRevision { time, revision, earlier_events: 0, fields: Vec::new(), events: 0 };
-        let open = self.open.get_or_insert_with(new);
-        let kind =
-            if event.is_deletion { MessageWriter::default().with_number(1, 1) } else { MessageWriter::default() };
+
+        let mut message = MessageWriter::default();
+        if event.is_deletion {
+            message = message.with_number(1, 1);
+        }
+        let encoded = message.with_bytes(2, event.kv).into_bytes();
+
+        let open = self.open.get_or_insert_with(|| OpenRevision {
+            time,
+            revision,
+            earlier_events: 0,
+            fields: Vec::new(),
+            events: 0,
+        });
         let fields = MessageWriter::after_fields(std::mem::take(&mut open.fields));
-        open.fields = fields.with_bytes(EVENT_FIELD, &kind.with_bytes(2, event.kv).into_bytes()).into_bytes();
+        open.fields = fields.with_bytes(EVENT_FIELD, &encoded).into_bytes();
         open.events += 1;
         Ok(())
     }
@@ -162,12 +172,14 @@ impl<W: Write> ChangeWriter<W> {
     /// The output cannot be written.
     pub fn end_revision(&mut self) -> io::Result<()> {
         self.write_events(false)?;
-        (self.open, self.complete_length) = (None, self.length);
+        self.open = None;
+        self.complete_length = self.length;
+
         while let Some((time, LeaseLookup { id, ttl, revision })) = self.held.first().copied() {
-            let numbers = [(1, id), (2, ttl.max(0)), (3, revision)].into_iter();
-            let lookup = numbers.fold(MessageWriter::default(), |message, (field, number)| {
-                message.with_number(field, number.cast_unsigned())
-            });
+            let lookup = MessageWriter::default()
+                .with_number(1, id.cast_unsigned())
+                .with_number(2, ttl.max(0).cast_unsigned())
+                .with_number(3, revision.cast_unsigned());
             self.write_whole_record(&start_record(time).with_bytes(LEASE_FIELD, &lookup.into_bytes()).into_bytes())?;
             self.held.remove(0);
         }
@@ -199,7 +211,8 @@ impl<W: Write> ChangeWriter<W> {
     /// Discards the unfinished revision, and returns [`ChangeWriter::complete_length`]. The caller truncates the output to
     /// that length.
     pub fn abandon_revision(&mut self) -> u64 {
-        (self.open, self.length) = (None, self.complete_length);
+        self.open = None;
+        self.length = self.complete_length;
         self.complete_length
     }
 
@@ -215,11 +228,13 @@ impl<W: Write> ChangeWriter<W> {
     fn write_events(&mut self, is_fragment: bool) -> io::Result<()> {
         let Some(open) = &mut self.open else { return Ok(()) };
         let mut head = start_record(open.time).with_number(REVISION_FIELD, open.revision.cast_unsigned());
-        for (field, number) in [(FRAGMENT_FIELD, u64::from(is_fragment)), (EARLIER_EVENTS_FIELD, open.earlier_events)] {
-            if number != 0 {
-                head = head.with_number(field, number);
-            }
+        if is_fragment {
+            head = head.with_number(FRAGMENT_FIELD, 1);
         }
+        if open.earlier_events != 0 {
+            head = head.with_number(EARLIER_EVENTS_FIELD, open.earlier_events);
+        }
+
         open.earlier_events += std::mem::take(&mut open.events);
         let fields = std::mem::take(&mut open.fields);
         self.write_record(&head.into_bytes(), &fields)
@@ -235,6 +250,7 @@ impl<W: Write> ChangeWriter<W> {
         let checksum = crc32c::crc32c_append(crc32c::crc32c(head), events).to_le_bytes();
         let record = [head, events, &[CHECKSUM_TAG], &checksum].concat();
         let bytes = MessageWriter::default().with_bytes(1, &record).into_bytes();
+
         self.to.write_all(&bytes)?;
         self.length += bytes.len() as u64;
         Ok(())

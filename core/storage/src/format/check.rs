@@ -87,6 +87,7 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
     let (sum, checked) = digest_during(image, length, |gate| check_pages(image, gate));
     let sum = sum?;
     let checked = checked?;
+
     let file_sha256 = to_hex(&hash_to_end(image, sum.clone(), length)?);
     build_report(image, checked, finish_digest(sum), file_sha256)
 }
@@ -98,7 +99,7 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
 /// As for [`check_file`].
 pub fn check_saved_file(image: &BoltFile, saved: &SavedFileInfo) -> Result<FileCheckReport> {
     let (crc, checked) = compute_crc_during(image, |gate| check_pages(image, gate));
-    if (crc?, image.file_length()) != (saved.crc, saved.size) {
+    if crc? != saved.crc || image.file_length() != saved.size {
         drop(checked);
         return check_file(image);
     }
@@ -129,10 +130,12 @@ fn build_report(
         Err(problem) => checker.handle_error(problem)?,
         Ok(()) => {}
     }
+
     let FileChecker { tally, findings, counts, buckets } = checker;
-    let beyond_limit = counts.into_iter().map(|(kind, count)| (kind, count.saturating_sub(MAX_FINDINGS_PER_KIND)));
     let (stats, records, span) = tally.finish(image, &sum);
     image.check_unchanged_content()?;
+
+    let beyond_limit = counts.into_iter().map(|(kind, count)| (kind, count.saturating_sub(MAX_FINDINGS_PER_KIND)));
     let unlisted = beyond_limit.filter(|(_, count)| *count > 0).collect();
     Ok(FileCheckReport { stats, file_sha256, records, span, findings, unlisted, buckets, used_pages: used.count() })
 }
@@ -153,9 +156,10 @@ impl FileChecker {
             counts: BTreeMap::new(),
             buckets: Vec::new(),
         };
-        if let Err(bad) = image.meta_pages().other {
+
+        if let Err(cause) = image.meta_pages().other {
             let location = FileLocation { page: Some(1 - image.meta_pages().page), ..image.file_location() };
-            checker.add_finding(StorageError::new(location, BoltError::OneMeta(bad)));
+            checker.add_finding(StorageError::new(location, BoltError::OneMeta(cause)));
         }
         if let Err(problem) = check_store(image) {
             checker.add_finding(problem);
@@ -213,26 +217,32 @@ pub(super) fn check_no_missing_keys(image: &BoltFile, used: &PageSet, gaps: Revi
     if image.hash_offset().is_some() {
         return Ok(());
     }
+
     let (compacted, newest) = gaps.bounds();
     // etcd creates both buckets together. A program that copies a database bucket by bucket copies `meta` last.
     if newest > compacted && image.find_bucket(b"meta")?.is_none() {
         return Err(StorageError::new(image.file_location(), RowError::IncompleteCopy));
     }
+
     let hasher = RandomState::new();
     let mut keys = HashSet::new();
     visit_free_rows(image, used, |key, value| {
-        let change = RowKey::parse(key).ok().filter(|change| change.rev.main > newest);
-        if let Some(Ok(pair)) = change.map(|change| change.parse_value(value))
+        let Ok(change) = RowKey::parse(key) else { return false };
+        if change.rev.main <= newest {
+            return false;
+        }
+        if let Ok(pair) = change.parse_value(value)
             && (1..=compacted).contains(&pair.created)
             && keys.len() < MAX_SEARCHED_KEYS
         {
             keys.insert(hasher.hash_one(pair.key));
         }
-        change.is_some()
+        true
     })?;
     if keys.is_empty() {
         return Ok(());
     }
+
     let wanted = KeyQuery { revision: Some(compacted), keys_only: true, ..KeyQuery::default() };
     let mut missing = keys.len();
     let is_searched = |key: &[u8]| keys.contains(&hasher.hash_one(key));
@@ -240,6 +250,7 @@ pub(super) fn check_no_missing_keys(image: &BoltFile, used: &PageSet, gaps: Revi
         item?;
         missing = missing.saturating_sub(1);
     }
+
     if missing > 0 {
         Err(StorageError::new(image.file_location(), RowError::MissingKeys { missing, compacted }))
     } else {

@@ -35,24 +35,28 @@ pub(crate) fn copy_with_hash_during<T>(
 fn copy_with_hash(image: &BoltFile, to: &File, path: &Path, gate: &ReadGate) -> Result<[u8; 32]> {
     let failed = |error| StorageError::new(FileLocation::for_file(path), StorageFileError::Write(error));
     std::thread::scope(|scope| {
-        let copier = std::thread::Builder::new().name("copy".to_owned());
         let copying = || {
             let _opening = GateOpener(gate);
             copy_chunks(image, to, path, &|offset| gate.mark_read(offset))
         };
-        let copier = copier.spawn_scoped(scope, copying).map_err(failed)?;
+        let copier =
+            std::thread::Builder::new().name("copy".to_owned()).spawn_scoped(scope, copying).map_err(failed)?;
         let sum = hash_copy(image, to, path, gate);
-        let broken = |_| Err(failed(std::io::Error::other("the thread that copies the file panicked")));
+
         // An error of the copy explains an error of the hash.
-        copier.join().unwrap_or_else(broken)?;
+        let Ok(copied) = copier.join() else {
+            return Err(failed(std::io::Error::other("the thread that copies the file panicked")));
+        };
+        copied?;
         sum
     })
 }
 
 /// Computes the SHA-256 of a copy while it is written, and of the bytes after the data in the source.
 fn hash_copy(image: &BoltFile, copy: &File, path: &Path, gate: &ReadGate) -> Result<[u8; 32]> {
-    let data = image.active_meta().data_length();
+    let data_length = image.active_meta().data_length();
     let end = trailer::hashed_length(image);
+
     let mut sum = Digest::new(&SHA256);
     let mut buffer = vec![0; HASH_CHUNK_SIZE];
     let mut offset = 0;
@@ -60,18 +64,21 @@ fn hash_copy(image: &BoltFile, copy: &File, path: &Path, gate: &ReadGate) -> Res
         if image.read_control().is_stopped() {
             return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
         }
-        let copied = offset < data;
-        let left = if copied { data.min(end) - offset } else { end - offset };
+
+        let is_in_copy = offset < data_length;
+        let left = if is_in_copy { data_length.min(end) - offset } else { end - offset };
         let size = usize::try_from(left).unwrap_or(usize::MAX).min(buffer.len());
         let piece = buffer.get_mut(..size).unwrap_or_default();
         let next = offset + size as u64;
-        if copied {
+
+        if is_in_copy {
             gate.wait_until_read(next);
             copy.read_exact_at(piece, offset)
                 .map_err(|error| StorageError::new(FileLocation::for_file(path), StorageFileError::Read(error)))?;
         } else {
             image.read_sequential(piece, offset)?;
         }
+
         sum.update(piece);
         image.read_control().set_bytes_read(next);
         offset = next;
@@ -88,29 +95,33 @@ pub(crate) fn copy_without_hash(image: &BoltFile, to: &File, path: &Path) -> Res
     copy_chunks(image, to, path, &|_| ())
 }
 
-fn copy_chunks(image: &BoltFile, mut to: &File, path: &Path, passed: &dyn Fn(u64)) -> Result<()> {
+fn copy_chunks(image: &BoltFile, mut to: &File, path: &Path, report_offset: &dyn Fn(u64)) -> Result<()> {
     let failed = |error| StorageError::new(FileLocation::for_file(path), StorageFileError::Write(error));
     let from = image.reopen_file()?;
-    let data = image.active_meta().data_length();
+    let data_length = image.active_meta().data_length();
+
     let mut offset = 0;
-    while offset < data {
+    while offset < data_length {
         if image.read_control().is_stopped() {
             return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
         }
-        let length = COPY_CHUNK_SIZE.min(data - offset);
+
+        let length = COPY_CHUNK_SIZE.min(data_length - offset);
         let copied = match &from {
             Some(from) => std::io::copy(&mut from.take(length), &mut to).map_err(failed)?,
             None => {
                 let mut piece = vec![0; usize::try_from(length).unwrap_or_default()];
                 image.read_sequential(&mut piece, offset)?;
-                std::io::Write::write_all(&mut to, &piece).map(|()| length).map_err(failed)?
+                std::io::Write::write_all(&mut to, &piece).map_err(failed)?;
+                length
             }
         };
         offset += copied;
         if copied != length {
             return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Changed));
         }
-        passed(offset);
+
+        report_offset(offset);
         start_writeback(to, offset - length..offset);
     }
     Ok(())

@@ -23,13 +23,15 @@ pub(super) struct TemporaryKey(Arc<EncryptingKey>);
 impl TemporaryKey {
     pub(super) fn generate() -> io::Result<Self> {
         let mut secret = Zeroizing::new([0; 32]);
-        let key = aws_lc_rs::rand::fill(&mut *secret).and_then(|()| UnboundCipherKey::new(&AES_256, &*secret));
-        key.and_then(EncryptingKey::ctr).map(|key| TemporaryKey(Arc::new(key))).map_err(io::Error::other)
+        aws_lc_rs::rand::fill(&mut *secret).map_err(io::Error::other)?;
+        let unbound = UnboundCipherKey::new(&AES_256, &*secret).map_err(io::Error::other)?;
+        let key = EncryptingKey::ctr(unbound).map_err(io::Error::other)?;
+        Ok(TemporaryKey(Arc::new(key)))
     }
 
     /// Encrypts or decrypts the bytes at an offset.
     fn apply_cipher(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        let block = offset / AES_CTR_IV_LEN as u64;
+        // The cipher can only start at the beginning of a block.
         let skipped = usize::from(offset.to_le_bytes()[0]) % AES_CTR_IV_LEN;
         if skipped > 0 {
             let mut aligned = [&vec![0; skipped], &*bytes].concat();
@@ -37,6 +39,8 @@ impl TemporaryKey {
             bytes.copy_from_slice(aligned.split_at(skipped).1);
             return Ok(());
         }
+
+        let block = offset / AES_CTR_IV_LEN as u64;
         let counter = EncryptionContext::Iv128(u128::from(block).to_be_bytes().into());
         self.0.less_safe_encrypt(bytes, counter).map(drop).map_err(io::Error::other)
     }
@@ -69,7 +73,10 @@ impl DataFile {
 
     /// Converts between the content and the bytes of the file.
     pub(super) fn apply_cipher(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.key.as_ref().map_or(Ok(()), |key| key.apply_cipher(bytes, offset))
+        match &self.key {
+            Some(key) => key.apply_cipher(bytes, offset),
+            None => Ok(()),
+        }
     }
 
     /// Checks that the disk has room for the file to grow from one length to another. A temporary file leaves [`MIN_FREE_SPACE`], or its
@@ -86,7 +93,8 @@ impl DataFile {
 impl FileExt for DataFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let read = self.file.read_at(buffer, offset)?;
-        self.apply_cipher(buffer.split_at_mut(read).0, offset).map(|()| read)
+        self.apply_cipher(buffer.split_at_mut(read).0, offset)?;
+        Ok(read)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
@@ -96,6 +104,7 @@ impl FileExt for DataFile {
                 "the temporary copy would leave too little free space",
             ));
         }
+
         let mut bytes = Cow::from(bytes);
         if self.has_key() {
             self.apply_cipher(bytes.to_mut(), offset)?;
@@ -106,13 +115,17 @@ impl FileExt for DataFile {
 
 impl Read for DataFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.read_at(buffer, self.position).inspect(|read| self.position += *read as u64)
+        let read = self.read_at(buffer, self.position)?;
+        self.position += read as u64;
+        Ok(read)
     }
 }
 
 impl Write for DataFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write_at(bytes, self.position).inspect(|written| self.position += *written as u64)
+        let written = self.write_at(bytes, self.position)?;
+        self.position += written as u64;
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -126,7 +139,8 @@ impl Seek for DataFile {
             SeekFrom::Current(distance) => SeekFrom::Start(self.position.wrapping_add_signed(distance)),
             to => to,
         };
-        self.file.seek(to).inspect(|position| self.position = *position)
+        self.position = self.file.seek(to)?;
+        Ok(self.position)
     }
 }
 

@@ -71,47 +71,51 @@ fn compare_stores_with(
     a: &BoltFile,
     b: &BoltFile,
     options: &DiffOptions,
-    (room, budget): (usize, usize),
+    (candidate_bytes, key_bytes): (usize, usize),
     mut take: impl FnMut(KeyDifference) -> bool,
 ) -> Result<DiffResult> {
     let mut sides = [
         ComparedStore::open_at_revision(a, options.revision_a)?,
         ComparedStore::open_at_revision(b, options.revision_b)?,
     ];
-    let candidates = CandidateKeys::new(room);
-    let joined = run_with_read_ahead(a, |first| {
+
+    let candidates = CandidateKeys::new(candidate_bytes);
+    let (history, candidates) = run_with_read_ahead(a, |first| {
         run_with_read_ahead(b, |second| compare_rows(&mut sides, [first, second], &options.prefix, candidates))
-    });
-    let (history, candidates) = joined?;
+    })?;
     for side in &sides {
         side.image.check_unchanged_content()?;
         if let Some(asked) = side.revision {
             side.span.check_not_future(asked).map_err(|cause| StorageError::new(side.image.file_location(), cause))?;
         }
     }
+
     let mut summary = DifferenceCounter::new(options.grouping.clone());
     if !candidates.is_empty {
         let may_differ = |key: &[u8]| candidates.may_contain(key);
         let [first, second] = sides.each_ref().map(|side| {
             let wanted = KeyQuery { revision: side.revision, ..KeyQuery::with_prefix(&options.prefix) };
-            KeyView::with_filter(side.image, wanted, Some(&may_differ), budget)
+            KeyView::with_filter(side.image, wanted, Some(&may_differ), key_bytes)
         });
-        let mut merge = KeyComparer::new(first?.into_keys());
+
+        let mut comparer = KeyComparer::new(first?.into_keys());
         let mut emit = |difference: KeyDifference| {
             summary.add_difference(&difference);
             take(difference)
         };
+
         let mut continues = true;
         for item in second?.into_keys() {
-            continues = continues && merge.add_key(item?, &mut emit)?;
+            continues = comparer.add_key(item?, &mut emit)?;
             if !continues {
                 break;
             }
         }
         if continues {
-            merge.finish(&mut emit)?;
+            comparer.finish(&mut emit)?;
         }
     }
+
     let [a, b] = sides.map(|side| side.span);
     Ok(DiffResult { a, b, history, summary: summary.finish() })
 }
@@ -199,12 +203,17 @@ impl<A: Iterator<Item = Result<StoredKey>>> KeyComparer<A> {
                 None => Ordering::Greater,
             };
             let first = if order.is_le() { self.first.next().transpose()? } else { None };
-            if order.is_lt() {
-                if !KeyDifference::compare(first, None).is_none_or(&mut emit) {
-                    return Ok(false);
-                }
-            } else {
-                return Ok(KeyDifference::compare(first, Some(item)).is_none_or(&mut emit));
+            if order.is_ge() {
+                return match KeyDifference::compare(first, Some(item)) {
+                    Some(difference) => Ok(emit(difference)),
+                    None => Ok(true),
+                };
+            }
+
+            if let Some(removed) = KeyDifference::compare(first, None)
+                && !emit(removed)
+            {
+                return Ok(false);
             }
         }
     }
@@ -215,7 +224,9 @@ impl<A: Iterator<Item = Result<StoredKey>>> KeyComparer<A> {
     /// The first store cannot be read.
     pub fn finish(self, mut emit: impl FnMut(KeyDifference) -> bool) -> Result<()> {
         for first in self.first {
-            if !KeyDifference::compare(Some(first?), None).is_none_or(&mut emit) {
+            if let Some(removed) = KeyDifference::compare(Some(first?), None)
+                && !emit(removed)
+            {
                 break;
             }
         }
@@ -256,44 +267,41 @@ fn compare_rows(
     let [a, b] = sides;
     let compacted = [a.span.compacted_revision(), b.span.compacted_revision()];
     let finished = [a.span.finished, b.span.finished];
-    let mut joint = RowComparer { history: HistoryComparison::default(), compacted, finished, prefix, candidates };
+    let mut comparer = RowComparer { history: HistoryComparison::default(), compacted, finished, prefix, candidates };
+
     let mut store_a = KeyStore::open(a.image)?;
     let mut store_b = KeyStore::open(b.image)?;
     let mut rows_a = store_a.iter_rows(Some(gates[0]));
     let mut rows_b = store_b.iter_rows(Some(gates[1]));
     let upto_a = a.revision.unwrap_or(i64::MAX);
     let upto_b = b.revision.unwrap_or(i64::MAX);
-    let mut one = next_row_until(&mut rows_a, upto_a, &mut a.span)?;
-    let mut other = next_row_until(&mut rows_b, upto_b, &mut b.span)?;
+
+    let mut row_a = next_row_until(&mut rows_a, upto_a, &mut a.span)?;
+    let mut row_b = next_row_until(&mut rows_b, upto_b, &mut b.span)?;
     loop {
-        let order = match (&one, &other) {
-            (None, None) => return Ok((joint.history, joint.candidates)),
+        let order = match (&row_a, &row_b) {
+            (None, None) => return Ok((comparer.history, comparer.candidates)),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
-            (Some(one), Some(other)) => one.change.rev.cmp(&other.change.rev),
+            (Some(row_a), Some(row_b)) => row_a.change.rev.cmp(&row_b.change.rev),
         };
-        if order.is_eq() {
-            joint.compare_pair(one.as_ref(), other.as_ref())?;
-        } else if order.is_lt() {
-            joint.history.a = joint.count_unmatched(
-                joint.history.a,
-                one.as_ref(),
-                1,
-                known_revision(other.as_ref(), &b.span, upto_b),
-            )?;
-        } else {
-            joint.history.b = joint.count_unmatched(
-                joint.history.b,
-                other.as_ref(),
-                0,
-                known_revision(one.as_ref(), &a.span, upto_a),
-            )?;
+        match order {
+            Ordering::Equal => comparer.compare_pair(row_a.as_ref(), row_b.as_ref())?,
+            Ordering::Less => {
+                let reach = known_revision(row_b.as_ref(), &b.span, upto_b);
+                comparer.history.a = comparer.count_unmatched(comparer.history.a, row_a.as_ref(), 1, reach)?;
+            }
+            Ordering::Greater => {
+                let reach = known_revision(row_a.as_ref(), &a.span, upto_a);
+                comparer.history.b = comparer.count_unmatched(comparer.history.b, row_b.as_ref(), 0, reach)?;
+            }
         }
+
         if order.is_le() {
-            one = next_row_until(&mut rows_a, upto_a, &mut a.span)?;
+            row_a = next_row_until(&mut rows_a, upto_a, &mut a.span)?;
         }
         if order.is_ge() {
-            other = next_row_until(&mut rows_b, upto_b, &mut b.span)?;
+            row_b = next_row_until(&mut rows_b, upto_b, &mut b.span)?;
         }
     }
 }
@@ -303,11 +311,12 @@ fn next_row_until<'r>(
     upto: i64,
     span: &mut StoreRevisionRange,
 ) -> Result<Option<StoreRow<'r>>> {
-    let row = rows.next_row()?;
-    if let Some(row) = &row {
-        span.add_row(row.change.rev);
+    let Some(row) = rows.next_row()? else { return Ok(None) };
+    span.add_row(row.change.rev);
+    if row.change.rev.main > upto {
+        return Ok(None);
     }
-    Ok(row.filter(|row| row.change.rev.main <= upto))
+    Ok(Some(row))
 }
 
 /// Returns the last revision up to which the history of a store is known: that of its current row, or of its last row.
@@ -331,6 +340,7 @@ impl RowComparer<'_> {
             self.history.common += 1;
             return Ok(());
         }
+
         self.set_diverged(one.change.rev);
         self.history.a.rows += 1;
         self.history.b.rows += 1;
@@ -338,32 +348,34 @@ impl RowComparer<'_> {
         self.add_candidate(other)
     }
 
-    /// Counts a row that the other store lacks. `reach` is the last known revision of the other store.
+    /// Counts a row that the other store lacks. `other` is the index of that store, and `reach` its last known revision.
     fn count_unmatched(
         &mut self,
-        mut alone: UnmatchedRows,
+        mut unmatched: UnmatchedRows,
         row: Option<&StoreRow<'_>>,
         other: usize,
         reach: i64,
     ) -> Result<UnmatchedRows> {
-        let Some(row) = row else { return Ok(alone) };
+        let Some(row) = row else { return Ok(unmatched) };
         let main = row.change.rev.main;
-        alone.rows += 1;
+        unmatched.rows += 1;
+
         let compacted = self.compacted.get(other).copied().flatten();
-        let is_before = compacted.is_some_and(|compacted| main <= compacted);
+        let is_compacted_there = compacted.is_some_and(|compacted| main <= compacted);
         // If this store is compacted as far, the row is the newest one of a key that existed then, and the other store would have it too.
         // Tombstones are an exception, because some servers keep them.
-        let own = self.finished.get(1 - other).copied().flatten();
-        if is_before && (row.change.is_tombstone || own < compacted) {
-            alone.compacted += 1;
-        } else if is_before {
+        let own_compacted = self.finished.get(1 - other).copied().flatten();
+        if is_compacted_there && (row.change.is_tombstone || own_compacted < compacted) {
+            unmatched.compacted += 1;
+        } else if is_compacted_there {
             // The other store had the row, and changed the key later, up to its compacted revision.
             self.set_diverged(MvccRevision { main: compacted.unwrap_or(main), sub: 0 });
         } else if main <= reach {
             self.set_diverged(row.change.rev);
         }
+
         self.add_candidate(row)?;
-        Ok(alone)
+        Ok(unmatched)
     }
 
     fn set_diverged(&mut self, rev: MvccRevision) {
@@ -398,7 +410,9 @@ impl CandidateKeys {
 
     fn add_key(&mut self, key: &[u8]) {
         let (at, mask) = self.locate_bit(key);
-        self.bits.get_mut(at).into_iter().for_each(|byte| *byte |= mask);
+        if let Some(byte) = self.bits.get_mut(at) {
+            *byte |= mask;
+        }
         self.is_empty = false;
     }
 

@@ -3,11 +3,12 @@
 
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use age::armor::ArmoredReader;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor};
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use super::data_file::DataFile;
@@ -39,7 +40,9 @@ pub(super) fn has_random_access(head: &[u8]) -> bool {
 /// Returns true if a value of `encrypt_to` is meant as a key, not as the path of a file with keys.
 pub fn is_key(text: &str) -> bool {
     let is_word = || text.trim().bytes().all(|byte| byte.is_ascii_alphanumeric());
-    text.starts_with("age1") && is_word() || text.starts_with("ssh-") && text.contains(' ') || text.starts_with("AGE-")
+    (text.starts_with("age1") && is_word())
+        || (text.starts_with("ssh-") && text.contains(' '))
+        || text.starts_with("AGE-")
 }
 
 /// Returns the lines of a file of keys that are neither blank nor comments, with their numbers.
@@ -63,14 +66,18 @@ impl Recipients {
                 recipients.add_key(entry.trim(), &format!("encryption key {number}"))?;
                 continue;
             }
-            let text = read_text(entry.as_ref());
-            let text =
-                Zeroizing::new(text.map_err(|source| RecipientError::Unreadable { path: entry.into(), source })?);
-            list_key_lines(&text).next().ok_or_else(|| RecipientError::Empty { path: entry.into() })?;
+
+            let text = read_text(entry.as_ref())
+                .map(Zeroizing::new)
+                .map_err(|source| RecipientError::Unreadable { path: entry.into(), source })?;
+            if list_key_lines(&text).next().is_none() {
+                return Err(RecipientError::Empty { path: entry.into() }.into());
+            }
             for (line, key) in list_key_lines(&text) {
                 recipients.add_key(key, &format!("line {line} of {entry}"))?;
             }
         }
+
         if !recipients.is_empty() {
             recipients.start_encryption().map_err(|_| RecipientError::Mixed)?;
         }
@@ -80,20 +87,18 @@ impl Recipients {
     #[expect(deprecated, reason = "the library prefers post-quantum keys, but age-keygen makes the others by default")]
     fn add_key(&mut self, key: &str, location: &str) -> Result<(), RecipientError> {
         let invalid = |problem| RecipientError::Invalid { location: location.to_owned(), problem };
-        let parsed: Arc<dyn age::Recipient + Send + Sync> =
-            match (key.parse::<age::x25519::Recipient>(), key.parse::<age::pq::Recipient>()) {
-                (Ok(classic), _) => Arc::new(classic),
-                (_, Ok(post_quantum)) => Arc::new(post_quantum),
-                _ if key.starts_with(PRIVATE_KEY_PREFIX) => {
-                    return Err(invalid("is a private key, which should not be stored on the host that takes backups"));
-                }
-                _ if key.starts_with("ssh-") => return Err(invalid("is an SSH key, which is not supported")),
-                _ => {
-                    return Err(invalid(
-                        "is not a valid age public key: it is mistyped or truncated, or requires a plugin",
-                    ));
-                }
-            };
+        let parsed: Arc<dyn age::Recipient + Send + Sync> = if let Ok(classic) = key.parse::<age::x25519::Recipient>() {
+            Arc::new(classic)
+        } else if let Ok(post_quantum) = key.parse::<age::pq::Recipient>() {
+            Arc::new(post_quantum)
+        } else if key.starts_with(PRIVATE_KEY_PREFIX) {
+            return Err(invalid("is a private key, which should not be stored on the host that takes backups"));
+        } else if key.starts_with("ssh-") {
+            return Err(invalid("is an SSH key, which is not supported"));
+        } else {
+            return Err(invalid("is not a valid age public key: it is mistyped or truncated, or requires a plugin"));
+        };
+
         if self.0.iter().all(|(known, _)| known != key) {
             self.0.push((key.to_owned(), parsed));
         }
@@ -167,14 +172,20 @@ impl Identities {
             let invalid = |problem: String| DecryptionError::InvalidIdentity { path: path.clone(), problem };
             let text =
                 Zeroizing::new(read_text(path).map_err(|error| invalid(format!("the file cannot be read: {error}")))?);
-            list_key_lines(&text).next().ok_or_else(|| invalid("the file contains no key".to_owned()))?;
+            if list_key_lines(&text).next().is_none() {
+                return Err(invalid("the file contains no key".to_owned()).into());
+            }
+
             for (line, key) in list_key_lines(&text) {
-                identities.0.push(match (key.parse::<age::x25519::Identity>(), key.parse::<age::pq::Identity>()) {
-                    (Ok(classic), _) => Arc::new(classic),
-                    (_, Ok(post_quantum)) => Arc::new(post_quantum),
-                    _ if key.starts_with("age1") => return Err(invalid(format!("line {line} is a public key")).into()),
-                    _ => return Err(invalid(format!("line {line} is not an age private key")).into()),
-                });
+                if let Ok(classic) = key.parse::<age::x25519::Identity>() {
+                    identities.0.push(Arc::new(classic));
+                } else if let Ok(post_quantum) = key.parse::<age::pq::Identity>() {
+                    identities.0.push(Arc::new(post_quantum));
+                } else if key.starts_with("age1") {
+                    return Err(invalid(format!("line {line} is a public key")).into());
+                } else {
+                    return Err(invalid(format!("line {line} is not an age private key")).into());
+                }
             }
         }
         Ok(identities)
@@ -228,14 +239,15 @@ impl DecryptedFile {
         file: DataFile,
         identities: &Identities,
     ) -> Result<(Self, u64), DecryptionError> {
-        let stream = identities.open_stream(BufReader::new(file));
-        let mut stream = stream.map_err(|error| identities.explain_error(shown_path, error))?;
+        let mut stream = identities
+            .open_stream(BufReader::new(file))
+            .map_err(|error| identities.explain_error(shown_path, error))?;
         let length = stream.seek(SeekFrom::End(0)).map_err(|_| DecryptionError::Corrupt { path: shown_path.into() })?;
         Ok((DecryptedFile(Mutex::new(stream)), length))
     }
 
     pub(super) fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let mut stream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stream = self.0.lock();
         stream.seek(SeekFrom::Start(offset))?;
         stream.read_exact(buffer)
     }

@@ -14,6 +14,8 @@
 
 use std::fmt::Write;
 
+use itertools::Itertools;
+
 pub(crate) fn format_string(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     json.push('"');
@@ -35,7 +37,7 @@ pub(crate) fn format_string(text: &str) -> String {
 
 /// Formats a list of strings.
 pub(crate) fn format_strings(texts: &[String]) -> String {
-    format!("[{}]", texts.iter().map(|text| format_string(text)).collect::<Vec<_>>().join(","))
+    format!("[{}]", texts.iter().map(|text| format_string(text)).join(","))
 }
 
 #[cfg(test)]

@@ -53,7 +53,11 @@ fn walk_file(image: &BoltFile) -> impl FnMut(RowTaker<'_>) -> Result<()> {
         let mut walk = |gate: Option<&ReadGate>| {
             for_each_row(image, gate, |row, change, pair| take(row.key, row.value, change, pair))
         };
-        if std::mem::take(&mut is_first) { run_with_read_ahead(image, |gate| walk(Some(gate))) } else { walk(None) }
+        if !is_first {
+            return walk(None);
+        }
+        is_first = false;
+        run_with_read_ahead(image, |gate| walk(Some(gate)))
     }
 }
 
@@ -67,28 +71,40 @@ pub(super) fn hash_rows<E: From<StorageError>>(
     let refused = |cause: RowError| Err(StorageError::new(image.file_location(), cause).into());
     let mut span = read_compactions(image)?;
     let compacted = span.compacted_revision().max(compacted);
-    match revision.zip(compacted) {
-        Some((asked, compacted)) if asked < compacted => return refused(RowError::Compacted { asked, compacted }),
-        _ => {}
+    if let Some(asked) = revision
+        && let Some(compacted) = compacted
+        && asked < compacted
+    {
+        return refused(RowError::Compacted { asked, compacted });
     }
+
     let upto = revision.unwrap_or(i64::MAX);
-    let kept = compacted.map(|compacted| RetainedRows::find_newest_rows(image, walk, upto, compacted)).transpose()?;
-    let mut hash = HashKvHasher { crc: crc32c::crc32c(mvcc::KEY_BUCKET), upto, kept: kept.as_ref(), ordinal: 0 };
+    let kept = match compacted {
+        Some(compacted) => Some(RetainedRows::find_newest_rows(image, walk, upto, compacted)?),
+        None => None,
+    };
+    let mut hasher = HashKvHasher { crc: crc32c::crc32c(mvcc::KEY_BUCKET), upto, kept: kept.as_ref(), ordinal: 0 };
     walk(&mut |key, value, change, _| {
         span.add_row(change.rev);
-        hash.add_row(key, value, change);
+        hasher.add_row(key, value, change);
         true
     })?;
+
     let newest = span.newest_revision();
-    let hash = hash.crc;
-    match (revision, compacted) {
-        (Some(asked), _) if asked > newest => refused(RowError::FutureRevision { asked, newest }),
-        (None, Some(compacted)) if compacted > newest => refused(RowError::Compacted { asked: newest, compacted }),
-        _ => {
-            image.check_unchanged()?;
-            Ok(FileHashKv { hash, revision: revision.unwrap_or(newest), compacted, newest })
-        }
+    if let Some(asked) = revision
+        && asked > newest
+    {
+        return refused(RowError::FutureRevision { asked, newest });
     }
+    if revision.is_none()
+        && let Some(compacted) = compacted
+        && compacted > newest
+    {
+        return refused(RowError::Compacted { asked: newest, compacted });
+    }
+
+    image.check_unchanged()?;
+    Ok(FileHashKv { hash: hasher.crc, revision: revision.unwrap_or(newest), compacted, newest })
 }
 
 /// Rows up to the compacted revision that a compaction would keep, one bit for each row.
@@ -114,11 +130,16 @@ impl RetainedRows {
             }
             let mark = if change.rev.main <= compacted { ordinal } else { ABOVE_COMPACTED };
             ordinal += 1;
-            keys.set_value(pair.key, (!change.is_tombstone).then_some(mark));
+            keys.set_value(pair.key, if change.is_tombstone { None } else { Some(mark) });
             true
         })?;
+
         let mut kept = RetainedRows { compacted, rows: Vec::new(), any_lives: keys.count_keys() > 0 };
-        keys.iter_values().filter(|ordinal| *ordinal != ABOVE_COMPACTED).for_each(|ordinal| kept.insert(ordinal));
+        for mark in keys.iter_values() {
+            if mark != ABOVE_COMPACTED {
+                kept.insert(mark);
+            }
+        }
         Ok(kept)
     }
 
@@ -129,7 +150,7 @@ impl RetainedRows {
     /// Returns whether a compaction keeps the row with this number. It keeps the deletions of its own revision, for watchers.
     pub(super) fn survives(&self, ordinal: u64, change: RowKey) -> bool {
         let main = change.rev.main;
-        main > self.compacted || self.contains(ordinal) || main == self.compacted && change.is_tombstone
+        main > self.compacted || self.contains(ordinal) || (main == self.compacted && change.is_tombstone)
     }
 
     fn insert(&mut self, ordinal: u64) {
@@ -161,9 +182,10 @@ impl HashKvHasher<'_> {
         let ordinal = self.ordinal;
         let main = change.rev.main;
         self.ordinal += 1;
+
         let is_omitted = self.kept.is_some_and(|kept| {
             let by_compaction = main <= kept.compacted && kept.any_lives && !kept.contains(ordinal);
-            by_compaction || main == kept.compacted && change.is_tombstone
+            by_compaction || (main == kept.compacted && change.is_tombstone)
         });
         if main <= self.upto && !is_omitted {
             self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);

@@ -52,6 +52,18 @@ fn hash_creation(pair: &StoredKeyValue<'_>) -> (i64, u32) {
     (pair.created, crc32c::crc32c(pair.key) >> 16)
 }
 
+/// Adds a key to the oldest ones, if it is among them.
+fn track_oldest_key(oldest: &mut BTreeSet<(i64, u32)>, pair: &StoredKeyValue<'_>) {
+    let is_among_oldest =
+        oldest.len() < OLDEST_KEYS || oldest.last().is_some_and(|(created, _)| pair.created < *created);
+    if pair.created > 0 && is_among_oldest {
+        oldest.insert(hash_creation(pair));
+        if oldest.len() > OLDEST_KEYS {
+            oldest.pop_last();
+        }
+    }
+}
+
 /// The rows of a span. Tombstones are omitted, because servers differ in which of them a compaction keeps.
 #[derive(Clone)]
 struct RowSpan {
@@ -72,12 +84,8 @@ impl RowSpan {
     }
 
     fn to_text(&self) -> String {
-        format!(
-            "{}:{}:{}",
-            self.last,
-            self.rows,
-            to_hex(self.hash.clone().finish().as_ref().get(..6).unwrap_or_default())
-        )
+        let hash = to_hex(self.hash.clone().finish().as_ref().get(..6).unwrap_or_default());
+        format!("{}:{}:{}", self.last, self.rows, hash)
     }
 }
 
@@ -103,6 +111,7 @@ impl HistoryDigest {
     pub fn read(image: &BoltFile) -> Result<Self> {
         let range = read_range(image)?;
         let newest = range.newest_revision();
+
         let mut spans = Vec::<RowSpan>::new();
         let mut earlier_rows = 0;
         // `joined` continues the span before `open`, and replaces both if `open` stays too short.
@@ -110,14 +119,8 @@ impl HistoryDigest {
         let mut joined = RowSpan::new(0);
         let mut oldest = BTreeSet::<(i64, u32)>::new();
         for_each_put(image, |revision, sum, pair| {
-            if pair.created > 0
-                && (oldest.len() < OLDEST_KEYS || oldest.last().is_some_and(|last| pair.created < last.0))
-            {
-                oldest.insert(hash_creation(pair));
-                if oldest.len() > OLDEST_KEYS {
-                    oldest.pop_last();
-                }
-            }
+            track_oldest_key(&mut oldest, pair);
+
             let width = open.last - spans.last().map_or(0, |span| span.last);
             let is_full = open.rows >= MIN_SPAN_ROWS && (open.rows * 2 >= earlier_rows || width >= newest - open.last);
             if is_full && revision > open.last {
@@ -125,14 +128,20 @@ impl HistoryDigest {
                 joined = std::mem::replace(&mut open, RowSpan::new(0));
                 spans.push(joined.clone());
             }
+
             open.last = revision;
             open.add_row(revision, sum);
             if !spans.is_empty() && open.rows < MIN_SPAN_ROWS {
                 joined.add_row(revision, sum);
             }
         })?;
-        let last = if open.rows < MIN_SPAN_ROWS && spans.pop().is_some() { joined } else { open };
-        spans.push(RowSpan { last: newest, ..last });
+
+        if open.rows < MIN_SPAN_ROWS && !spans.is_empty() {
+            spans.pop();
+            open = joined;
+        }
+        spans.push(RowSpan { last: newest, ..open });
+
         let compacted = range.compacted_revision().unwrap_or(0);
         let oldest_keys = Some(oldest.iter().map(|(created, hash)| format!("{created}:{hash}")).collect());
         Ok(HistoryDigest { compacted, spans: spans.iter().map(RowSpan::to_text).collect(), oldest_keys })
@@ -140,13 +149,16 @@ impl HistoryDigest {
 
     /// Returns the oldest keys, and the revision before which the store had no others.
     fn list_oldest_keys(&self) -> (BTreeSet<(i64, u32)>, i64) {
-        let oldest: BTreeSet<_> = self.oldest_keys.iter().flatten().filter_map(|text| parse_pair(text)).collect();
-        let complete_before = match (&self.oldest_keys, oldest.last()) {
-            (None, _) => 0,
-            (_, Some((created, _))) if oldest.len() >= OLDEST_KEYS => *created,
-            _ => {
-                self.spans.last().and_then(|text| parse_pair::<u64>(text)).map_or(0, |(last, _)| last.saturating_add(1))
-            }
+        let Some(texts) = &self.oldest_keys else { return (BTreeSet::new(), 0) };
+        let oldest: BTreeSet<_> = texts.iter().filter_map(|text| parse_pair(text)).collect();
+
+        let complete_before = if oldest.len() >= OLDEST_KEYS
+            && let Some((created, _)) = oldest.last()
+        {
+            *created
+        } else {
+            let last_span = self.spans.last().and_then(|text| parse_pair::<u64>(text));
+            last_span.map_or(0, |(last, _)| last.saturating_add(1))
         };
         (oldest, complete_before)
     }
@@ -154,13 +166,16 @@ impl HistoryDigest {
     /// Returns true if the digest of a later store shows that it has another history. This finds less than [`Self::compare_with`].
     #[must_use]
     pub fn is_contradicted_by(&self, later: &HistoryDigest) -> bool {
-        let ((own, complete_before), (other, _)) = (self.list_oldest_keys(), later.list_oldest_keys());
-        let is_new =
-            |key: &(i64, u32)| key.0 < complete_before && later.compacted >= self.compacted && !own.contains(key);
+        let (own_keys, complete_before) = self.list_oldest_keys();
+        let (later_keys, _) = later.list_oldest_keys();
+        let has_unknown_key = later_keys.difference(&own_keys).any(|(created, _)| *created < complete_before);
+        if has_unknown_key && later.compacted >= self.compacted {
+            return true;
+        }
+
         // Without a compaction, the first span is the same in all digests that have a second one.
         let has_first_span = |digest: &HistoryDigest| digest.compacted == 0 && digest.spans.len() > 1;
-        other.iter().any(is_new)
-            || has_first_span(self) && has_first_span(later) && self.spans.first() != later.spans.first()
+        has_first_span(self) && has_first_span(later) && self.spans.first() != later.spans.first()
     }
 
     /// Compares a later store with this history. A digest that cannot be parsed matches no store.
@@ -171,39 +186,52 @@ impl HistoryDigest {
         let own: Vec<(i64, u64)> =
             self.spans.iter().map(|text| parse_pair(text)).collect::<Option<_>>().unwrap_or_default();
         let range = read_range(image)?;
-        let Some(newest) = own.last().map(|(last, _)| *last).filter(|last| *last <= range.newest_revision()) else {
+        let Some(&(newest, _)) = own.last() else { return Ok(HistoryMatch::Differs) };
+        if newest > range.newest_revision() {
             return Ok(HistoryMatch::Differs);
-        };
-        let (oldest, complete_before) = self.list_oldest_keys();
-        let mut later: Vec<_> = own.iter().map(|(last, _)| RowSpan::new(*last)).collect();
+        }
+
         let compacted = range.compacted_revision().unwrap_or(0);
         // In one history, the store that is compacted further has only rows that the other has too. Neither holds while a member has
         // not finished the same compaction.
         let is_subset = range.finished.unwrap_or(0) >= self.compacted;
         let is_superset = compacted < self.compacted;
+
+        // Divide the rows of the later store into the same spans, and look up its oldest keys.
+        let (oldest, complete_before) = self.list_oldest_keys();
+        let mut later: Vec<_> = own.iter().map(|(last, _)| RowSpan::new(*last)).collect();
         let mut same_keys = BTreeSet::<&(i64, u32)>::new();
         let mut is_contradicted = false;
         for_each_put(image, |revision, sum, pair| {
             let at = later.partition_point(|span| span.last < revision);
-            later.get_mut(at).into_iter().for_each(|span| span.add_row(revision, sum));
+            if let Some(span) = later.get_mut(at) {
+                span.add_row(revision, sum);
+            }
+
             if (1..=complete_before).contains(&pair.created) {
-                let known = oldest.get(&hash_creation(pair));
-                same_keys.extend(known);
-                is_contradicted |=
-                    known.is_none() && pair.created < complete_before && (is_subset || revision > self.compacted);
+                if let Some(known) = oldest.get(&hash_creation(pair)) {
+                    same_keys.insert(known);
+                } else if pair.created < complete_before && (is_subset || revision > self.compacted) {
+                    is_contradicted = true;
+                }
             }
         })?;
         is_contradicted |= is_superset && same_keys.len() < oldest.len();
+
         let firsts = std::iter::once(1).chain(own.iter().map(|(last, _)| last.saturating_add(1)));
         let mut found = if same_keys.is_empty() { HistoryMatch::NoEvidence } else { HistoryMatch::SameKeys };
-        for ((first, (last, rows)), (span, text)) in firsts.zip(&own).zip(later.iter().zip(&self.spans)) {
+        for (first, (last, rows), span, text) in itertools::izip!(firsts, &own, &later, &self.spans) {
             if span.to_text() != *text {
-                is_contradicted |= (is_subset || first > self.compacted) && (first > compacted || span.rows >= *rows);
+                // Only a compaction of one of the stores can explain a different span.
+                let may_have_more_rows = !is_subset && first <= self.compacted;
+                let lost_rows_to_compaction = first <= compacted && span.rows < *rows;
+                is_contradicted |= !may_have_more_rows && !lost_rows_to_compaction;
                 is_contradicted |= is_superset && span.rows <= *rows;
             } else if *rows > 0 {
                 found = if *last == newest { HistoryMatch::SameRows } else { HistoryMatch::SomeRows };
             }
         }
+
         Ok(if is_contradicted { HistoryMatch::Differs } else { found })
     }
 }

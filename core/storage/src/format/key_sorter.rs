@@ -67,11 +67,15 @@ impl SortedRun {
     fn push_record(&mut self, key: &[u8], data: &[u8]) {
         let size = HEADER_BYTES + key.len() + data.len();
         if self.blocks.back().is_none_or(|block| block.len() + size > BLOCK_BYTES) {
-            self.blocks.back_mut().into_iter().for_each(Vec::shrink_to_fit);
+            if let Some(full) = self.blocks.back_mut() {
+                full.shrink_to_fit();
+            }
             self.blocks.push_back(Vec::with_capacity(size.max(BLOCK_BYTES)));
         }
+
         if let Some(block) = self.blocks.back_mut() {
-            self.largest_block = self.largest_block.max(RecordSpan::append_to(block, key, data).end);
+            let record = RecordSpan::append_to(block, key, data);
+            self.largest_block = self.largest_block.max(record.end);
         }
         self.records += 1;
         self.bytes += size;
@@ -103,11 +107,15 @@ impl RunCursor {
     fn advance(&mut self, file: Option<&SpillFile>) -> io::Result<bool> {
         if self.record.end >= self.block.len() {
             self.record.end = 0;
-            self.block = match self.run.spilled.pop_front().zip(file) {
-                Some((location, file)) => file.read_block(location)?,
-                None => self.run.blocks.pop_front().unwrap_or_default(),
+            self.block = if let Some(location) = self.run.spilled.pop_front()
+                && let Some(file) = file
+            {
+                file.read_block(location)?
+            } else {
+                self.run.blocks.pop_front().unwrap_or_default()
             };
         }
+
         let next = RecordSpan::read_at(&self.block, self.record.end);
         self.record = next.unwrap_or_default();
         Ok(next.is_some())
@@ -210,10 +218,12 @@ impl KeySorter {
         if self.batch.len() + size_of_val(&*self.records) <= self.budget / BATCHES_PER_BUDGET {
             return Ok(());
         }
+
         self.sort_batch();
         let bytes: usize = self.runs.iter().map(|run| run.bytes.max(BLOCK_BYTES.min(self.budget / 16))).sum();
         let records: usize = self.runs.iter().map(|run| run.records).sum();
-        if bytes > self.budget || !self.has_spilled() && records / 2 > self.wanted_keys {
+        let has_surplus_keys = !self.has_spilled() && records / 2 > self.wanted_keys;
+        if bytes > self.budget || has_surplus_keys {
             self.merge_runs()?;
         }
         Ok(())
@@ -222,11 +232,13 @@ impl KeySorter {
     fn sort_batch(&mut self) {
         let KeySorter { batch, records, .. } = self;
         records.sort_by_key(|record| record.key_in(batch));
+
         let mut run = SortedRun::default();
         for last in records.chunk_by(|one, other| one.key_in(batch) == other.key_in(batch)).filter_map(<[_]>::last) {
             run.push_record(last.key_in(batch), last.data_in(batch));
         }
         self.runs.push(run);
+
         batch.clear();
         records.clear();
     }
@@ -245,18 +257,24 @@ impl KeySorter {
             }
             merger.skip_key(None)?;
         }
+
         // A run stays only if it leaves room for enough records to pay for its next merge.
         if run.bytes <= self.budget / 4 * 3 {
             self.runs.push(run);
             return Ok(());
         }
-        self.file = self.file.take().or_else(|| SpillFile::create_in(&self.directory).ok());
+
+        if self.file.is_none() {
+            self.file = SpillFile::create_in(&self.directory).ok();
+        }
         // A read must work on a host whose disk is full or read-only.
         let Some(file) = &mut self.file else {
-            (self.budget, self.has_failed_to_spill) = (self.budget.saturating_mul(2), true);
+            self.budget = self.budget.saturating_mul(2);
+            self.has_failed_to_spill = true;
             self.runs.push(run);
             return Ok(());
         };
+
         run.spill_blocks(file, 0)?;
         self.spilled_runs.push(run);
         Ok(())
@@ -266,11 +284,12 @@ impl KeySorter {
     fn merge_spilled_runs(&mut self) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
         let largest = self.spilled_runs.iter().map(|run| run.largest_block).max().unwrap_or(1);
-        let most = (self.budget / 2 / largest).max(2);
-        while self.spilled_runs.len() > most {
+        let max_runs = (self.budget / 2 / largest).max(2);
+
+        while self.spilled_runs.len() > max_runs {
             let mut runs = std::mem::take(&mut self.spilled_runs).into_iter();
             while runs.len() > 0 {
-                let mut merger = RunMerger::new(runs.by_ref().take(most), Some(file))?;
+                let mut merger = RunMerger::new(runs.by_ref().take(max_runs), Some(file))?;
                 let mut run = SortedRun::default();
                 while let Some((key, data)) = merger.peek_record() {
                     run.push_record(key, data);
@@ -288,6 +307,7 @@ impl KeySorter {
     pub(super) fn finish(mut self) -> io::Result<(SortedRecords, Option<Vec<u8>>)> {
         self.sort_batch();
         self.merge_spilled_runs()?;
+
         let merger = RunMerger::new(self.spilled_runs.into_iter().chain(self.runs), self.file.as_ref())?;
         let mut sorted = SortedRecords { merger, file: self.file };
         sorted.skip_deletions()?;

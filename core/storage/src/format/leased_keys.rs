@@ -62,19 +62,24 @@ impl LeasedKeys {
                 true
             })?;
         }
+
         leased.keep_patroni_leaders();
         Ok(leased)
     }
 
     /// A tombstone has no lease.
     fn add_restored(&mut self, pair: &StoredKeyValue<'_>) {
-        self.scopes.extend(pair.key.strip_suffix(b"/initialize").map(<[u8]>::to_vec));
+        if let Some(scope) = pair.key.strip_suffix(b"/initialize") {
+            self.scopes.insert(scope.to_vec());
+        }
+
         let key = self.hasher.hash_one(pair.key);
         if pair.lease == 0 {
             self.keys.remove(&key);
             self.leaders.remove(pair.key);
             return;
         }
+
         self.keys.insert(key, KeyContents { restored: self.hasher.hash_one((pair.value, pair.lease)), current: None });
         if pair.key.ends_with(b"/leader") {
             self.leaders.insert(pair.key.to_vec(), LeaderNames { restored: pair.value.to_vec(), current: None });
@@ -83,7 +88,7 @@ impl LeasedKeys {
 
     fn keep_patroni_leaders(&mut self) {
         let is_scope = |scope: &[u8]| {
-            self.scopes.contains(scope) || scope.starts_with(PATRONI_PREFIX) && !scope.ends_with(b"/members")
+            self.scopes.contains(scope) || (scope.starts_with(PATRONI_PREFIX) && !scope.ends_with(b"/members"))
         };
         self.leaders.retain(|key, _| key.strip_suffix(b"/leader").is_some_and(is_scope));
     }
@@ -126,12 +131,14 @@ impl LeasedKeys {
     /// The file is corrupt.
     pub fn group_changes(mut self, snapshot: &BoltFile) -> Result<BTreeMap<Vec<u8>, PrefixChanges>> {
         self.keys.retain(|_, contents| contents.current != Some(contents.restored));
+
         let mut groups = BTreeMap::<Vec<u8>, PrefixChanges>::new();
         for_each_row(snapshot, None, |_, _, pair| {
             if let Some(contents) = self.keys.remove(&self.hasher.hash_one(pair.key)) {
                 let prefix = find_prefix(pair.key);
                 let has_room = groups.len() < MAX_PREFIXES || groups.contains_key(prefix);
                 let group = groups.entry(if has_room { prefix.to_vec() } else { Vec::new() }).or_default();
+
                 if contents.current.is_some() {
                     group.changed += 1;
                 } else {
@@ -151,7 +158,8 @@ impl LeasedKeys {
 /// Returns up to two levels of a key, without its last one.
 fn find_prefix(key: &[u8]) -> &[u8] {
     let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
-    slashes.take(2).last().and_then(|(at, _)| key.get(..=at)).unwrap_or(key)
+    let Some((last_slash, _)) = slashes.take(2).last() else { return key };
+    key.get(..=last_slash).unwrap_or(key)
 }
 
 #[cfg(test)]

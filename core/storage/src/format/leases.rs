@@ -41,35 +41,47 @@ pub fn read_leases(image: &BoltFile, take: impl FnMut(Vec<LeaseKeyCount>) -> boo
 
 fn read_leases_with(
     image: &BoltFile,
-    most: usize,
+    batch_size: usize,
     mut take: impl FnMut(Vec<LeaseKeyCount>) -> bool,
 ) -> Result<LeaseTotals> {
     // A corrupt record is reported before the first batch.
     for_each_lease(image, |_| Ok(true))?;
+
     let mut keys = KeyMap::for_file(image);
     run_with_read_ahead(image, |gate| {
         for_each_row(image, Some(gate), |_, change, pair| {
+            let is_leased = !change.is_tombstone && pair.lease != 0;
             // The file sorts IDs as unsigned numbers.
-            keys.set_value(pair.key, (!change.is_tombstone && pair.lease != 0).then_some(pair.lease.cast_unsigned()));
+            keys.set_value(pair.key, is_leased.then_some(pair.lease.cast_unsigned()));
             true
         })
     })?;
     let leased_keys = keys.count_keys();
     let mut ids = keys.into_sorted_values().peekable();
+
     let mut totals = LeaseTotals::default();
     let mut batch = Vec::new();
-    let mut send = |batch: Vec<_>| image.check_unchanged().map(|()| batch.is_empty() || take(batch));
+    let mut send = |batch: Vec<_>| -> Result<bool> {
+        image.check_unchanged()?;
+        Ok(batch.is_empty() || take(batch))
+    };
     let is_complete = for_each_lease(image, |lease| {
-        if batch.len() == most && !send(std::mem::take(&mut batch))? {
+        if batch.len() == batch_size && !send(std::mem::take(&mut batch))? {
             return Ok(false);
         }
-        let passed = std::iter::from_fn(|| ids.next_if(|id| *id <= lease.id.0));
-        let keys = passed.filter(|id| *id == lease.id.0).count() as u64;
+
+        let mut attached_keys = 0;
+        while let Some(id) = ids.next_if(|id| *id <= lease.id.0) {
+            if id == lease.id.0 {
+                attached_keys += 1;
+            }
+        }
         totals.leases += 1;
-        totals.keys += keys;
-        batch.push(LeaseKeyCount { lease, keys });
+        totals.keys += attached_keys;
+        batch.push(LeaseKeyCount { lease, keys: attached_keys });
         Ok(true)
     })?;
+
     if is_complete {
         totals.orphaned_keys = leased_keys - totals.keys;
         send(batch)?;
@@ -83,8 +95,9 @@ pub(super) fn for_each_lease(image: &BoltFile, mut take: impl FnMut(LeaseRecord)
     let mut visited = PageSet::new(image.active_meta().pages);
     let mut walk = TreeWalk::new(image, &bucket, &mut visited, None);
     while let Some(row) = walk.next_row()? {
-        let location = |cause| StorageError::new(image.row_location(LeaseRecord::BUCKET, &row), cause);
-        if !take(LeaseRecord::parse(row.key, row.value).map_err(location)?)? {
+        let lease = LeaseRecord::parse(row.key, row.value)
+            .map_err(|cause| StorageError::new(image.row_location(LeaseRecord::BUCKET, &row), cause))?;
+        if !take(lease)? {
             return Ok(false);
         }
     }

@@ -10,7 +10,7 @@ use super::check::check_no_missing_keys;
 use super::proto::{ProtobufError, read_fields};
 use super::read_ahead::ReadGate;
 use super::snapshot_stats::read_compactions;
-use super::storage_error::{Result, SALVAGE_HELP, StorageError};
+use super::storage_error::{Result, SALVAGE_HELP, StorageError, escape_name};
 use crate::error::ErrorInfo;
 
 pub(super) use key_map::KeyMap;
@@ -153,16 +153,15 @@ impl RowKey {
     /// # Errors
     /// The key is not a revision.
     pub fn parse(key: &[u8]) -> Result<Self, RowError> {
-        let number = |at: std::ops::Range<usize>| {
-            let bytes = key.get(at).and_then(<[u8]>::first_chunk::<8>);
-            bytes.map(|bytes| u64::from_be_bytes(*bytes).cast_signed())
-        };
-        let mark = key.get(TOMBSTONE_AT);
-        let is_tombstone = key.len() == TOMBSTONE_LENGTH && mark == Some(&b't');
+        let not_a_revision = || RowError::Key(escape_name(key));
+        let is_tombstone = key.len() == TOMBSTONE_LENGTH && key.get(TOMBSTONE_AT) == Some(&b't');
         let is_whole = (key.len() == PUT_LENGTH || is_tombstone) && key.get(SEPARATOR_AT) == Some(&b'_');
-        let (Some(main), Some(sub), true) = (number(MAIN_REVISION), number(SUB_REVISION), is_whole) else {
-            return Err(RowError::Key(crate::format::storage_error::escape_name(key)));
-        };
+        if !is_whole {
+            return Err(not_a_revision());
+        }
+
+        let main = read_number(key, MAIN_REVISION).ok_or_else(not_a_revision)?;
+        let sub = read_number(key, SUB_REVISION).ok_or_else(not_a_revision)?;
         let rev = MvccRevision { main, sub };
         if main < 0 || sub < 0 { Err(RowError::Negative(rev)) } else { Ok(RowKey { rev, is_tombstone }) }
     }
@@ -174,14 +173,16 @@ impl RowKey {
     pub fn parse_value<'v>(&self, value: &'v [u8]) -> Result<StoredKeyValue<'v>, RowError> {
         let rev = self.rev;
         let pair = StoredKeyValue::parse(value).map_err(|source| RowError::Value { rev, source })?;
+
         // `--bump-revision` creates such a row.
         if value.is_empty() && !self.is_tombstone {
             return Ok(pair);
         }
         if self.is_tombstone {
-            let alone = StoredKeyValue { key: pair.key, ..StoredKeyValue::default() };
-            return if pair == alone { Ok(pair) } else { Err(RowError::Tombstone(rev)) };
+            let only_key = StoredKeyValue { key: pair.key, ..StoredKeyValue::default() };
+            return if pair == only_key { Ok(pair) } else { Err(RowError::Tombstone(rev)) };
         }
+
         let StoredKeyValue { created, modified, version, .. } = pair;
         if modified != rev.main {
             return Err(RowError::OtherRevision { rev, found: modified });
@@ -196,6 +197,10 @@ impl RowKey {
         }
         Ok(pair)
     }
+}
+
+fn read_number(key: &[u8], range: std::ops::Range<usize>) -> Option<i64> {
+    Some(i64::from_be_bytes(*key.get(range)?.first_chunk()?))
 }
 
 /// Value of a row.
@@ -242,6 +247,7 @@ impl<'v> StoredKeyValue<'v> {
             0 => 0,
             length => 1 + varint_length(length) + length,
         };
+
         let numbers = number(self.created) + number(self.modified) + number(self.version) + number(self.lease);
         text(self.key) + text(self.value) + numbers
     }
@@ -268,6 +274,7 @@ impl<'i> KeyStore<'i> {
     /// Iterates over the rows in the order of revisions.
     pub(in crate::format) fn iter_rows<'s>(&'s mut self, gate: Option<&'s ReadGate>) -> StoreRows<'s> {
         let walk = self.bucket.as_ref().map(|bucket| TreeWalk::new(self.image, bucket, &mut self.visited, gate));
+
         // A file with a SHA-256 is an exact copy of its member's database. Callers that need the compactions report an
         // error if they cannot be read.
         let gaps = if self.image.hash_offset().is_none() { read_compactions(self.image).ok() } else { None };
@@ -290,29 +297,42 @@ pub(in crate::format) struct StoreRows<'s> {
 impl StoreRows<'_> {
     /// Returns the next row. Only its revision is decoded.
     pub(in crate::format) fn next_row(&mut self) -> Result<Option<StoreRow<'_>>> {
-        let Some(walk) = &mut self.walk else { return self.image.check_nothing_skipped().map(|()| None) };
         let image = self.image;
-        let checks_values = self.image.read_control().skips_corruption();
+        let Some(walk) = &mut self.walk else {
+            image.check_nothing_skipped()?;
+            return Ok(None);
+        };
+
         if self.is_first && walk.is_at_end() {
             self.is_first = false;
-            let whole = self.gaps.map_or(Ok(()), |gaps| check_no_missing_keys(image, walk.visited_pages(), gaps));
-            whole.or_else(|problem| image.read_control().skip_or_fail(problem))?;
-        }
-        let row = walk
-            .next_valid_row(|row| if checks_values { StoreRow::parse(image, *row)?.check_value() } else { Ok(()) })?;
-        let row = row.map(|row| StoreRow::parse(image, row)).transpose()?;
-        if row.is_none() && self.is_empty {
-            image.check_nothing_skipped()?;
-        }
-        self.is_empty = false;
-        if let (Some(gaps), Some(row)) = (&mut self.gaps, &row) {
-            gaps.add_row(row.change.rev);
-            match gaps.check_none_missing(image) {
-                Err(problem) if image.read_control().try_skip(&problem) => self.gaps = None,
-                found => found?,
+            if let Some(gaps) = self.gaps
+                && let Err(problem) = check_no_missing_keys(image, walk.visited_pages(), gaps)
+            {
+                image.read_control().skip_or_fail(problem)?;
             }
         }
-        Ok(row)
+
+        let checks_values = image.read_control().skips_corruption();
+        let check =
+            |row: &BoltRow<'_>| if checks_values { StoreRow::parse(image, *row)?.check_value() } else { Ok(()) };
+        let Some(stored) = walk.next_valid_row(check)? else {
+            if self.is_empty {
+                image.check_nothing_skipped()?;
+            }
+            self.is_empty = false;
+            return Ok(None);
+        };
+        let row = StoreRow::parse(image, stored)?;
+        self.is_empty = false;
+
+        if let Some(gaps) = &mut self.gaps {
+            gaps.add_row(row.change.rev);
+            if let Err(problem) = gaps.check_none_missing(image) {
+                image.read_control().skip_or_fail(problem)?;
+                self.gaps = None;
+            }
+        }
+        Ok(Some(row))
     }
 }
 
@@ -325,9 +345,9 @@ pub(in crate::format) struct StoreRow<'r> {
 
 impl<'r> StoreRow<'r> {
     fn parse(image: &'r BoltFile, row: BoltRow<'r>) -> Result<Self> {
-        let row = StoreRow { image, row, change: RowKey::default() };
-        let change = RowKey::parse(row.row.key).map_err(|cause| row.locate_error(cause))?;
-        Ok(StoreRow { change, ..row })
+        let change =
+            RowKey::parse(row.key).map_err(|cause| StorageError::new(image.row_location(KEY_BUCKET, &row), cause))?;
+        Ok(StoreRow { image, row, change })
     }
 
     /// Decodes its value.
@@ -444,9 +464,14 @@ impl RevisionGaps {
             self.last = rev.main;
             self.next_sub = Some(0);
         }
+
         if let Some(expected) = self.next_sub {
-            self.missing += i64::from(rev.sub != expected);
-            self.next_sub = (rev.sub == expected).then_some(expected + 1);
+            if rev.sub == expected {
+                self.next_sub = Some(expected + 1);
+            } else {
+                self.missing += 1;
+                self.next_sub = None;
+            }
         }
     }
 
@@ -461,8 +486,11 @@ impl RevisionGaps {
     /// Revisions are missing.
     pub(crate) fn check_none_missing(self, image: &BoltFile) -> Result<()> {
         let RevisionGaps { above, last, missing, .. } = self;
-        let cause = || RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
-        if missing > 0 { Err(StorageError::new(image.file_location(), cause())) } else { Ok(()) }
+        if missing > 0 {
+            let cause = RowError::MissingRevisions { missing, above, last, has_sha256: image.hash_offset().is_some() };
+            return Err(StorageError::new(image.file_location(), cause));
+        }
+        Ok(())
     }
 }
 

@@ -34,6 +34,7 @@ impl KeyGrouping {
             rest = rest.get(part + self.separator.len()..).unwrap_or_default();
             depth += 1;
         }
+
         if self.depth > 0 {
             self.depth = self.depth.max(depth);
         }
@@ -49,13 +50,11 @@ impl KeyGrouping {
     /// Returns the prefix of a key: its first parts, each followed by the separator. A separator at the beginning of the key belongs to the
     /// first part. The prefix of a key with fewer parts ends with its last separator.
     pub fn prefix_of<'k>(&self, key: &'k [u8]) -> &'k [u8] {
-        let mut end = 0;
         if self.depth == 0 || self.separator.is_empty() {
             return key.get(..self.below.len()).unwrap_or_default();
         }
-        if key.starts_with(&self.separator) {
-            end = self.separator.len();
-        }
+
+        let mut end = if key.starts_with(&self.separator) { self.separator.len() } else { 0 };
         for _ in 0..self.depth {
             let Some(part) = self.find_separator(key.get(end..).unwrap_or_default()) else { break };
             end += part + self.separator.len();
@@ -105,10 +104,12 @@ impl<T: Default> PrefixGroups<T> {
         if let Some(number) = self.names.get(prefix) {
             return *number;
         }
+
         let bytes = self.bytes.saturating_add(prefix.len());
         if self.names.len() >= self.most || bytes > MAX_PREFIX_BYTES {
             return SHARED_ENTRY;
         }
+
         let number = self.entries.len();
         self.entries.push(T::default());
         self.names.insert(prefix.into(), number);
@@ -124,6 +125,7 @@ impl<T: Default> PrefixGroups<T> {
     pub(super) fn into_entries(self) -> (Vec<(Vec<u8>, T)>, T) {
         let mut names: Vec<_> = self.names.into_iter().collect();
         names.sort_unstable_by_key(|(_, number)| *number);
+
         let mut entries = self.entries.into_iter();
         let rest = entries.next().unwrap_or_default();
         let mut named: Vec<_> = names.into_iter().map(|(name, _)| name.into()).zip(entries).collect();

@@ -98,6 +98,7 @@ impl<'b> Iterator for MessageFields<'b> {
         if self.rest.is_empty() {
             return None;
         }
+
         let field = self.read_field();
         if field.is_err() {
             self.rest = &[];
@@ -111,8 +112,11 @@ impl<'b> MessageFields<'b> {
     fn read_field(&mut self) -> Result<MessageField<'b>, ProtobufError> {
         let tag = self.read_varint()?;
         let number = tag >> WIRE_BITS;
-        let field = u32::try_from(number).ok().filter(|field| (1..=MAX_FIELD_NUMBER).contains(&u64::from(*field)));
-        let field = field.ok_or(ProtobufError::FieldNumber(number))?;
+        let field = match u32::try_from(number) {
+            Ok(field) if (1..=MAX_FIELD_NUMBER).contains(&number) => field,
+            _ => return Err(ProtobufError::FieldNumber(number)),
+        };
+
         let content = match tag & ((1 << WIRE_BITS) - 1) {
             0 => FieldContent::Number(self.read_varint()?),
             1 => self.take_bytes(8).map(|_| FieldContent::Fixed)?,

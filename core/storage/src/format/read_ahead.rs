@@ -5,9 +5,10 @@
 //! waits for each page that is not in the system's page cache until it was read, and then finds it there.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
+use parking_lot::{Condvar, Mutex};
 
 use super::bolt::BoltFile;
 use super::storage_error::{Result, StorageError, StorageFileError};
@@ -58,16 +59,13 @@ impl ReadControl {
         self.skips_corruption
     }
 
-    /// Returns whether a corrupt part is skipped, and records that.
-    pub(super) fn try_skip(&self, problem: &StorageError) -> bool {
-        let is_skipped = self.skips_corruption && !problem.stops_reading();
-        self.has_skipped_corruption.fetch_or(is_skipped, Ordering::Relaxed);
-        is_skipped
-    }
-
-    /// Returns `Ok` if the corrupt part is skipped.
+    /// Returns `Ok` if the corrupt part is skipped, and records that.
     pub(super) fn skip_or_fail(&self, problem: StorageError) -> Result<()> {
-        if self.try_skip(&problem) { Ok(()) } else { Err(problem) }
+        if !self.skips_corruption || problem.stops_reading() {
+            return Err(problem);
+        }
+        self.has_skipped_corruption.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns whether any part was skipped.
@@ -96,14 +94,15 @@ impl ReadGate {
 
     /// Waits until everything before an offset has been read.
     pub(super) fn wait_until_read(&self, end: u64) {
-        let guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let behind = |(): &mut ()| !self.has_read(end);
-        drop(self.progress_signal.wait_while(guard, behind).unwrap_or_else(PoisonError::into_inner));
+        let mut guard = self.lock.lock();
+        while !self.has_read(end) {
+            self.progress_signal.wait(&mut guard);
+        }
     }
 
     /// Records that everything before an offset has been read.
     pub(super) fn mark_read(&self, offset: u64) {
-        let guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.lock.lock();
         self.bytes_read.store(offset, Ordering::Release);
         drop(guard);
         self.progress_signal.notify_all();
@@ -146,7 +145,8 @@ pub(super) fn compute_crc_during<T>(image: &BoltFile, work: impl FnOnce(&ReadGat
     read_during(image, work, |gate| {
         let mut crc = 0;
         let reader = SequentialReader::new(image, image.file_length());
-        reader.read_remaining(gate, |piece| crc = crc32c::crc32c_append(crc, piece)).map(|()| crc)
+        reader.read_remaining(gate, |piece| crc = crc32c::crc32c_append(crc, piece))?;
+        Ok(crc)
     })
 }
 
@@ -158,25 +158,21 @@ pub(super) fn read_during<S: Send, T>(
 ) -> (Result<S>, T) {
     let gate = ReadGate::default();
     std::thread::scope(|scope| {
-        let reader = std::thread::Builder::new().name("read-ahead".to_owned());
         let reading = || {
             let _opening = GateOpener(&gate);
             read(&gate)
         };
-        match reader.spawn_scoped(scope, reading) {
-            Ok(reader) => {
-                let result = work(&gate);
-                let lost = || {
-                    StorageError::new(
-                        image.file_location(),
-                        StorageFileError::Read(std::io::Error::other("the thread that reads the file panicked")),
-                    )
-                };
-                (reader.join().unwrap_or_else(|_| Err(lost())), result)
-            }
+        let Ok(reader) = std::thread::Builder::new().name("read-ahead".to_owned()).spawn_scoped(scope, reading) else {
             // Without a second thread it takes longer, with the same result.
-            Err(_) => (reading(), work(&gate)),
-        }
+            return (reading(), work(&gate));
+        };
+
+        let result = work(&gate);
+        let read_result = reader.join().unwrap_or_else(|_| {
+            let cause = std::io::Error::other("the thread that reads the file panicked");
+            Err(StorageError::new(image.file_location(), StorageFileError::Read(cause)))
+        });
+        (read_result, result)
     })
 }
 
@@ -188,8 +184,10 @@ pub(super) fn run_with_read_ahead<T>(image: &BoltFile, work: impl FnOnce(&ReadGa
     if !image.is_hash_verified() {
         return run_with_hash_check(image, work).map(|(_, result)| result);
     }
+
     let result = work(&ReadGate { bytes_read: u64::MAX.into(), ..ReadGate::default() });
-    image.check_unchanged_content().and(result)
+    image.check_unchanged_content()?;
+    result
 }
 
 /// Runs `work` while the file is read from front to back, and returns the file's SHA-256 with the result of `work`.
@@ -202,13 +200,16 @@ pub(super) fn run_with_hash_check<T>(
     work: impl FnOnce(&ReadGate) -> Result<T>,
 ) -> Result<([u8; 32], T)> {
     let (sum, result) = hash_during(image, trailer::hashed_length(image), work);
+
     // If the reading failed, `work` failed for the same reason. A wrong SHA-256 explains all other errors.
     let sum = sum?;
-    match trailer::check_hash(image, &sum) {
-        Err(problem) if !problem.is_harmless() && !image.read_control().skip_hash_check => return Err(problem),
-        _ => {}
+    if let Err(problem) = trailer::check_hash(image, &sum)
+        && !problem.is_harmless()
+        && !image.read_control().skip_hash_check
+    {
+        return Err(problem);
     }
-    result.map(|result| (sum, result))
+    Ok((sum, result?))
 }
 
 /// Reads the first bytes of a file in order. The system reads ahead by itself; asking it to do so took a third longer.
@@ -241,6 +242,7 @@ impl<'i> SequentialReader<'i> {
         if self.length.saturating_sub(self.offset) <= SHARED_BUFFER_SIZE as u64 {
             return self.read_remaining(gate, take);
         }
+
         std::thread::scope(|scope| {
             let (send_filled, filled) = mpsc::channel();
             let (send_used, used) = mpsc::channel();
@@ -249,6 +251,7 @@ impl<'i> SequentialReader<'i> {
             let Ok(reader) = std::thread::Builder::new().name("read".to_owned()).spawn_scoped(scope, fill) else {
                 return self.read_remaining(gate, take);
             };
+
             for buffer in filled {
                 take(&buffer);
                 // The reader may have reached the end.
@@ -282,10 +285,12 @@ impl<'i> SequentialReader<'i> {
         if image.read_control().is_stopped() {
             return Err(StorageError::new(image.file_location().at_offset(offset), StorageFileError::Stopped));
         }
+
         let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let size = buffer.len().min(left);
         let piece = buffer.get_mut(..size).unwrap_or_default();
         image.read_sequential(piece, offset)?;
+
         self.offset = offset.saturating_add(size as u64);
         image.read_control().set_bytes_read(self.offset);
         Ok(piece)
@@ -307,7 +312,8 @@ pub(super) fn hash_to_end(image: &BoltFile, sum: Digest, offset: u64) -> Result<
 }
 
 fn digest_remaining(mut sum: Digest, reader: SequentialReader<'_>, gate: &ReadGate) -> Result<Digest> {
-    reader.read_concurrently(gate, |piece| sum.update(piece)).map(|()| sum)
+    reader.read_concurrently(gate, |piece| sum.update(piece))?;
+    Ok(sum)
 }
 
 #[cfg(test)]

@@ -84,6 +84,7 @@ impl ClusterRecords {
             self.leases += 1;
             return Ok(());
         }
+
         // Two bytes of a row can take fifty bytes as an element of a list.
         let lists = match bucket {
             b"authUsers" | b"authRoles" => list_overhead(bucket, value),
@@ -94,6 +95,7 @@ impl ClusterRecords {
         if self.record_bytes > MAX_RECORD_BYTES {
             return Err(RecordError::TooMany(MAX_RECORD_BYTES));
         }
+
         match (bucket, key) {
             (b"meta", _) => {
                 self.applied.add_row(key, value)?;
@@ -146,9 +148,9 @@ impl ClusterRecords {
         for bucket in image.read_buckets()?.iter().filter(|bucket| wanted(&bucket.name)) {
             let mut walk = TreeWalk::new(image, bucket, &mut visited, None);
             while let Some(row) = walk.next_row()? {
-                records
-                    .add_bucket_row(image, &bucket.name, &row)
-                    .or_else(|problem| image.read_control().skip_or_fail(problem))?;
+                if let Err(problem) = records.add_bucket_row(image, &bucket.name, &row) {
+                    image.read_control().skip_or_fail(problem)?;
+                }
             }
         }
         Ok(records)
@@ -270,8 +272,10 @@ impl AppliedState {
 }
 
 fn parse_revision(what: &'static str, value: &[u8]) -> Result<i64, RecordError> {
-    let change = RowKey::parse(value).ok().filter(|change| !change.is_tombstone);
-    Ok(change.ok_or(RecordError::Revision { what })?.rev.main)
+    match RowKey::parse(value) {
+        Ok(RowKey { rev, is_tombstone: false }) => Ok(rev.main),
+        _ => Err(RecordError::Revision { what }),
+    }
 }
 
 // The bucket `members`. The key is the member ID in hex. The value is JSON:
@@ -306,14 +310,18 @@ pub(crate) fn decode_member(bytes: &[u8]) -> Result<Member, RecordError> {
 pub(crate) fn encode_member(member: &Member) -> String {
     let list =
         |name: &str, urls: &[String]| format!("{}:{}", go_json::format_string(name), go_json::format_strings(urls));
-    let fields = [
-        Some(format!("\"id\":{}", member.id.0)),
-        Some(list("peerURLs", &member.peer_urls)),
-        member.is_learner.then(|| "\"isLearner\":true".to_owned()),
-        (!member.name.is_empty()).then(|| format!("\"name\":{}", go_json::format_string(&member.name))),
-        (!member.client_urls.is_empty()).then(|| list("clientURLs", &member.client_urls)),
-    ];
-    format!("{{{}}}", fields.into_iter().flatten().collect::<Vec<_>>().join(","))
+
+    let mut fields = vec![format!("\"id\":{}", member.id.0), list("peerURLs", &member.peer_urls)];
+    if member.is_learner {
+        fields.push("\"isLearner\":true".to_owned());
+    }
+    if !member.name.is_empty() {
+        fields.push(format!("\"name\":{}", go_json::format_string(&member.name)));
+    }
+    if !member.client_urls.is_empty() {
+        fields.push(list("clientURLs", &member.client_urls));
+    }
+    format!("{{{}}}", fields.join(","))
 }
 
 /// Decodes a row of the bucket.
@@ -363,18 +371,15 @@ pub struct Alarm {
 pub fn parse_alarm(key: &[u8]) -> Result<Alarm, RecordError> {
     let mut member = 0;
     let mut kind = 0;
-    let mut fields_of = || -> Result<(), ProtobufError> {
-        for field in read_fields(key) {
-            let field = field?;
-            match field.number {
-                1 => member = field.as_u64()?,
-                2 => kind = field.as_u64()?,
-                _ => {}
-            }
+    for_each_field("the alarm", key, |field| {
+        match field.number {
+            1 => member = field_number("the alarm", field)?,
+            2 => kind = field_number("the alarm", field)?,
+            _ => {}
         }
         Ok(())
-    };
-    fields_of().map_err(message_error("the alarm"))?;
+    })?;
+
     let kind = match kind {
         1 => AlarmKind::NoSpace,
         2 => AlarmKind::Corrupt,
@@ -464,22 +469,29 @@ pub fn read_password_hash(image: &BoltFile, user: &str) -> storage_error::Result
     let mut visited = PageSet::new(image.active_meta().pages);
     let mut walk = TreeWalk::new(image, &bucket, &mut visited, None);
     while let Some(row) = walk.next_row()? {
-        if row.key != user.as_bytes() {
-            continue;
+        if row.key == user.as_bytes() {
+            return parse_password_hash(row.key, row.value)
+                .map_err(|problem| StorageError::new(image.row_location(&bucket.name, &row), problem));
         }
-        let mut hash = Zeroizing::new(String::new());
-        let read = for_each_field("the user", row.value, |field| {
-            if field.number == 2 {
-                *hash = parse_text("the password", field_bytes("the user", field)?)?;
-            }
-            Ok(())
-        });
-        // 3.4 stores a password even for a user who may not log in with one.
-        let user = read.and_then(|()| UserRecord::parse(row.key, row.value));
-        let user = user.map_err(|problem| StorageError::new(image.row_location(&bucket.name, &row), problem))?;
-        return Ok(Some(hash).filter(|hash| !hash.is_empty() && !user.no_password));
     }
     Ok(None)
+}
+
+fn parse_password_hash(key: &[u8], value: &[u8]) -> Result<Option<Zeroizing<String>>, RecordError> {
+    let mut hash = Zeroizing::new(String::new());
+    for_each_field("the user", value, |field| {
+        if field.number == 2 {
+            *hash = parse_text("the password", field_bytes("the user", field)?)?;
+        }
+        Ok(())
+    })?;
+
+    // 3.4 stores a password even for a user who may not log in with one.
+    let user = UserRecord::parse(key, value)?;
+    if hash.is_empty() || user.no_password {
+        return Ok(None);
+    }
+    Ok(Some(hash))
 }
 
 /// Returns the memory that the roles of a user or the permissions of a role take in addition to their own bytes.
@@ -501,14 +513,21 @@ impl UserRecord {
                 2 => user.has_password = !field_bytes("the user", field)?.is_empty(),
                 3 => user.roles.push(parse_text("the name of a role", field_bytes("the user", field)?)?),
                 4 => for_each_field("the user", field_bytes("the user", field)?, |option| {
-                    user.no_password |= option.number == 1 && option.as_u64().map_err(message_error("the user"))? != 0;
+                    if option.number == 1 && field_number("the user", option)? != 0 {
+                        user.no_password = true;
+                    }
                     Ok(())
                 })?,
                 _ => {}
             }
             Ok(())
         })?;
-        if user.name.is_empty() { parse_name(key, b"").map(|_| user) } else { Ok(user) }
+
+        // A missing name must match the key too.
+        if user.name.is_empty() {
+            parse_name(key, b"")?;
+        }
+        Ok(user)
     }
 }
 
@@ -523,7 +542,11 @@ impl RoleRecord {
             }
             Ok(())
         })?;
-        if role.name.is_empty() { parse_name(key, b"").map(|_| role) } else { Ok(role) }
+
+        if role.name.is_empty() {
+            parse_name(key, b"")?;
+        }
+        Ok(role)
     }
 }
 
@@ -534,7 +557,7 @@ fn parse_permission(value: &[u8]) -> Result<PermissionRecord, RecordError> {
     for_each_field("the permission", value, |field| {
         match field.number {
             1 => {
-                let found = field.as_u64().map_err(message_error("the permission"))?;
+                let found = field_number("the permission", field)?;
                 access =
                     KeyAccess::from_number(found).ok_or(RecordError::Unknown { what: "the permission type", found })?;
             }
@@ -556,7 +579,11 @@ fn for_each_field<'v>(
 }
 
 fn field_bytes<'v>(what: &'static str, field: MessageField<'v>) -> Result<&'v [u8], RecordError> {
-    field.as_bytes().map_err(|source: ProtobufError| message_error(what)(source))
+    field.as_bytes().map_err(message_error(what))
+}
+
+fn field_number(what: &'static str, field: MessageField<'_>) -> Result<u64, RecordError> {
+    field.as_u64().map_err(message_error(what))
 }
 
 /// Checks that the name in a value is the one in the row's key.
@@ -609,19 +636,16 @@ impl LeaseRecord {
         let mut found = 0;
         let mut ttl = 0;
         let mut remaining = 0;
-        let mut read = || -> Result<(), ProtobufError> {
-            for field in read_fields(value) {
-                let field = field?;
-                match field.number {
-                    1 => found = field.as_u64()?,
-                    2 => ttl = field.as_i64()?,
-                    3 => remaining = field.as_i64()?,
-                    _ => {}
-                }
+        for_each_field("the lease", value, |field| {
+            match field.number {
+                1 => found = field_number("the lease", field)?,
+                2 => ttl = field_number("the lease", field)?.cast_signed(),
+                3 => remaining = field_number("the lease", field)?.cast_signed(),
+                _ => {}
             }
             Ok(())
-        };
-        read().map_err(message_error("the lease"))?;
+        })?;
+
         if found != id.0 {
             return Err(RecordError::Mismatch { key: id.to_string(), found: LeaseId(found).to_string() });
         }
@@ -665,8 +689,8 @@ pub enum RecordError {
 }
 
 fn parse_u64(what: &'static str, bytes: &[u8]) -> Result<u64, RecordError> {
-    let length = |_| RecordError::Length { what, length: bytes.len(), expected: 8 };
-    Ok(u64::from_be_bytes(bytes.try_into().map_err(length)?))
+    let wrong_length = |_| RecordError::Length { what, length: bytes.len(), expected: 8 };
+    Ok(u64::from_be_bytes(bytes.try_into().map_err(wrong_length)?))
 }
 
 fn parse_text(what: &'static str, bytes: &[u8]) -> Result<String, RecordError> {

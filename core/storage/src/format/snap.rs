@@ -66,13 +66,12 @@ pub struct SnapFile {
 impl SnapFile {
     /// Reads the newest valid `.snap` file of a directory, and returns the errors of newer ones.
     pub fn find_newest(directory: &Path) -> (Option<Self>, Vec<(PathBuf, StorageError)>) {
-        let is_snap = |path: &PathBuf| {
-            path.file_name().and_then(|name| name.to_str()).is_some_and(|name| wal::parse_name(name, ".snap").is_some())
-        };
-        let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|file| file.path());
-        let mut files: Vec<_> = files.filter(is_snap).collect();
+        let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        let mut files: Vec<_> =
+            entries.map(|entry| entry.path()).filter(|path| parse_file_name(path).is_some()).collect();
         // The names are term and index as hex digits of equal length, so they sort by age.
         files.sort();
+
         let mut corrupt = Vec::new();
         for file in files.into_iter().rev() {
             match SnapFile::read(&file) {
@@ -89,25 +88,28 @@ impl SnapFile {
     /// The file cannot be read, or is corrupt.
     pub fn read(path: &Path) -> Result<Self> {
         let failed = |source| StorageError::new(FileLocation::for_file(path), StorageFileError::Read(source));
-        let wrong = |cause: SnapFileError| StorageError::new(FileLocation::for_file(path), cause);
+        let corrupt = |cause: SnapFileError| StorageError::new(FileLocation::for_file(path), cause);
+
         let meta = std::fs::metadata(path).map_err(failed)?;
         if !meta.is_file() {
             return Err(StorageError::new(FileLocation::for_file(path), StorageFileError::NotAFile));
         }
+
         let mut bytes = Vec::new();
         let file = std::fs::File::open(path).map_err(failed)?;
         file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes).map_err(failed)?;
         if bytes.len() as u64 > MAX_FILE_SIZE {
-            return Err(wrong(SnapFileError::TooLarge { length: meta.len(), most: MAX_FILE_SIZE }));
+            return Err(corrupt(SnapFileError::TooLarge { length: meta.len(), most: MAX_FILE_SIZE }));
         }
-        let snap = Self::parse(&bytes).map_err(wrong)?;
-        let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| wal::parse_name(name, ".snap"));
-        match name {
-            Some(named) if named != (snap.term, snap.index) => {
-                Err(wrong(SnapFileError::Name { named, held: (snap.term, snap.index) }))
-            }
-            _ => Ok(snap),
+
+        let snap = Self::parse(&bytes).map_err(corrupt)?;
+        let held = (snap.term, snap.index);
+        if let Some(named) = parse_file_name(path)
+            && named != held
+        {
+            return Err(corrupt(SnapFileError::Name { named, held }));
         }
+        Ok(snap)
     }
 
     /// Decodes the content of a file.
@@ -125,6 +127,7 @@ impl SnapFile {
             }
             Ok(())
         })?;
+
         if data.is_empty() || crc == 0 {
             return Err(SnapFileError::Empty);
         }
@@ -132,6 +135,7 @@ impl SnapFile {
         if found != crc {
             return Err(SnapFileError::Checksum { expected: crc, found });
         }
+
         let mut snap = SnapFile::default();
         visit_fields(data, |field| {
             match field.number {
@@ -146,8 +150,11 @@ impl SnapFile {
 
     /// Encodes the content of the file.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let metadata = MessageWriter::default().with_bytes(1, &write_conf_state(&self.conf_state));
-        let metadata = metadata.with_number(2, self.index).with_number(3, self.term).into_bytes();
+        let metadata = MessageWriter::default()
+            .with_bytes(1, &write_conf_state(&self.conf_state))
+            .with_number(2, self.index)
+            .with_number(3, self.term)
+            .into_bytes();
         let data = MessageWriter::default().with_bytes(1, &self.store).with_bytes(2, &metadata).into_bytes();
         MessageWriter::default().with_number(1, u64::from(crc32c::crc32c(&data))).with_bytes(2, &data).into_bytes()
     }
@@ -168,6 +175,11 @@ impl SnapFile {
         }
         Ok(())
     }
+}
+
+/// Returns the term and the index in the name of a `.snap` file.
+fn parse_file_name(path: &Path) -> Option<(u64, u64)> {
+    wal::parse_name(path.file_name()?.to_str()?, ".snap")
 }
 
 fn visit_fields<'b>(
@@ -197,8 +209,12 @@ pub(super) fn read_conf_state(bytes: &[u8]) -> Result<ConfState, ProtobufError> 
 /// Encodes a conf state.
 pub(super) fn write_conf_state(state: &ConfState) -> Vec<u8> {
     let lists = [(1, &state.voters), (2, &state.learners), (3, &state.voters_outgoing), (4, &state.learners_next)];
-    let ids = lists.into_iter().flat_map(|(field, ids)| ids.iter().map(move |id| (field, id.0)));
-    let message = ids.fold(MessageWriter::default(), |message, (field, id)| message.with_number(field, id));
+    let mut message = MessageWriter::default();
+    for (field, ids) in lists {
+        for id in ids {
+            message = message.with_number(field, id.0);
+        }
+    }
     message.with_number(5, u64::from(state.auto_leave)).into_bytes()
 }
 

@@ -57,6 +57,7 @@ pub fn read_snapshot_stats(image: &BoltFile) -> Result<(SnapshotStats, ClusterRe
         tally.check_complete(image, &used).or_else(StorageError::ignore_harmless)?;
         Ok(tally)
     })?;
+
     let (stats, records, _) = tally.finish(image, &sum);
     image.check_unchanged()?;
     Ok((stats, records))
@@ -89,18 +90,25 @@ pub(super) struct StatsCollector {
 
 impl StatsCollector {
     pub(super) fn new(image: &BoltFile, depth: RowCheckLevel) -> Self {
-        let span = StoreRevisionRange::default();
-        let records = ClusterRecords::default();
-        let live = KeyMap::for_file(image);
-        let gaps = read_compactions(image).ok().map(RevisionGaps::after_compaction);
-        StatsCollector { depth, hash: 0, rows: 0, changes: 0, leased: 0, live, span, gaps, records, rancher: None }
+        StatsCollector {
+            depth,
+            hash: 0,
+            rows: 0,
+            changes: 0,
+            leased: 0,
+            live: KeyMap::for_file(image),
+            span: StoreRevisionRange::default(),
+            gaps: read_compactions(image).ok().map(RevisionGaps::after_compaction),
+            records: ClusterRecords::default(),
+            rancher: None,
+        }
     }
 
     /// Checks that no revision and no key is missing, after all rows were read.
     pub(super) fn check_complete(&self, image: &BoltFile, used: &PageSet) -> Result<()> {
-        self.gaps.map_or(Ok(()), |gaps| {
-            gaps.check_none_missing(image).and_then(|()| check_no_missing_keys(image, used, gaps))
-        })
+        let Some(gaps) = self.gaps else { return Ok(()) };
+        gaps.check_none_missing(image)?;
+        check_no_missing_keys(image, used, gaps)
     }
 
     /// Returns the statistics after all rows were read.
@@ -121,6 +129,7 @@ impl StatsCollector {
         if let Some(gaps) = &mut self.gaps {
             gaps.add_row(change.rev);
         }
+
         let pair = match self.depth {
             RowCheckLevel::Readable => {
                 StoredKeyValue::parse(row.value).map_err(|source| mvcc::RowError::Value { rev: change.rev, source })?
@@ -129,7 +138,7 @@ impl StatsCollector {
         };
         self.leased += u64::from(pair.lease != 0);
         self.rancher = self.rancher.max(RancherProduct::from_key(pair.key));
-        self.live.set_value(pair.key, (!change.is_tombstone).then_some(()));
+        self.live.set_value(pair.key, if change.is_tombstone { None } else { Some(()) });
         Ok(())
     }
 }
@@ -142,6 +151,7 @@ impl DatabaseVisitor for StatsCollector {
     fn visit_row(&mut self, image: &BoltFile, bucket: &[u8], row: &BoltRow<'_>) -> Result<()> {
         self.rows += 1;
         self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, row.key), row.value);
+
         // A nested bucket counts with its name alone, and is not a record.
         if row.is_bucket {
             return Ok(());
@@ -168,12 +178,12 @@ pub(crate) fn read_compactions(image: &BoltFile) -> Result<StoreRevisionRange> {
 /// A page or the last row is corrupt.
 pub fn read_revision_range(image: &BoltFile, applied: &AppliedState) -> Result<StoreRevisionRange> {
     let mut span = applied.compacted_range();
-    if let Some(bucket) = image.find_bucket(mvcc::KEY_BUCKET)? {
-        let edge = RightmostPath::read_path(image, &bucket)?;
-        let last = edge.last_key(image)?.map(RowKey::parse).transpose();
-        last.map_err(|cause| StorageError::new(image.file_location(), cause))?
-            .iter()
-            .for_each(|last| span.add_row(last.rev));
+    let Some(bucket) = image.find_bucket(mvcc::KEY_BUCKET)? else { return Ok(span) };
+
+    let rightmost = RightmostPath::read_path(image, &bucket)?;
+    if let Some(key) = rightmost.last_key(image)? {
+        let last = RowKey::parse(key).map_err(|cause| StorageError::new(image.file_location(), cause))?;
+        span.add_row(last.rev);
     }
     Ok(span)
 }
@@ -192,10 +202,12 @@ pub fn read_applied_state(image: &BoltFile) -> Result<AppliedState> {
 /// # Errors
 /// The first corruption that is found.
 pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()> {
-    let mut whole = RevisionGapVisitor(RevisionGaps::after_compaction(read_compactions(image)?));
-    let used = survey_database(image, Some(gate), &mut whole)?;
-    whole.0.check_none_missing(image).or_else(StorageError::ignore_harmless)?;
-    check_no_missing_keys(image, &used, whole.0)
+    let mut visitor = RevisionGapVisitor(RevisionGaps::after_compaction(read_compactions(image)?));
+    let used = survey_database(image, Some(gate), &mut visitor)?;
+
+    let RevisionGapVisitor(gaps) = visitor;
+    gaps.check_none_missing(image).or_else(StorageError::ignore_harmless)?;
+    check_no_missing_keys(image, &used, gaps)
 }
 
 /// Checks, during a sequential read, that no page is corrupt. A matching SHA-256 does not show that: a member hashes whatever its disk
@@ -207,6 +219,7 @@ pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()
 pub(crate) fn check_page_structure(image: &BoltFile, gate: &ReadGate) -> Result<()> {
     let mut visitor = PageStructureVisitor::default();
     let used = survey_database(image, Some(gate), &mut visitor)?;
+
     // A leaf whose length is corrupt extends over pages of the tree.
     let page_size = u64::from(image.active_meta().page_size);
     for (location, page, bytes) in visitor.large_leaves {

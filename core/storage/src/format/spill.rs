@@ -24,6 +24,7 @@ impl SpillFile {
         let mut secret = Zeroizing::new([0; 32]);
         aws_lc_rs::rand::fill(&mut *secret).map_err(io::Error::other)?;
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*secret).map_err(io::Error::other)?);
+
         let file = tempfile::tempfile_in(directory)?;
         check_free_space(&file, directory, 2 * MIN_FREE_SPACE).map_err(|_| io::ErrorKind::StorageFull)?;
         Ok(SpillFile { file, key, length: 0 })
@@ -34,16 +35,20 @@ impl SpillFile {
         check_free_space(&self.file, Path::new(""), MIN_FREE_SPACE).map_err(|_| {
             io::Error::new(io::ErrorKind::StorageFull, format!("less than {} MiB are free", MIN_FREE_SPACE >> 20))
         })?;
+
         let start = self.length;
         block.reserve_exact(AES_256_GCM.tag_len());
         self.key.seal_in_place_append_tag(derive_nonce(start), Aad::empty(), &mut block).map_err(io::Error::other)?;
+
         self.length += block.len() as u64;
-        self.file.write_all_at(&block, start).map(|()| start..self.length)
+        self.file.write_all_at(&block, start)?;
+        Ok(start..self.length)
     }
 
     pub(super) fn read_block(&self, location: Range<u64>) -> io::Result<Vec<u8>> {
         let mut block = vec![0; usize::try_from(location.end - location.start).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut block, location.start)?;
+
         let opened = self.key.open_in_place(derive_nonce(location.start), Aad::empty(), &mut block);
         let length = opened.map_err(|_| io::Error::other("the temporary file is corrupt"))?.len();
         block.truncate(length);

@@ -5,6 +5,8 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
+
 use super::{bolt, changes, mvcc, proto, schema, snap, trailer, wal};
 use crate::error::ErrorInfo;
 
@@ -55,22 +57,25 @@ impl FileLocation {
         let element = self.element.map(|element| format!("element {element}"));
         let offset = self.offset.map(|offset| format!("byte {offset}"));
         let bucket = self.bucket.as_ref().map(|bucket| format!("bucket {bucket}"));
-        [bucket, page, element, offset].into_iter().flatten().collect::<Vec<_>>().join(", ")
+        [bucket, page, element, offset].into_iter().flatten().join(", ")
     }
 }
 
 impl fmt::Display for FileLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let file = self.file.as_ref().map(|file| file.display().to_string());
-        let within = Some(self.describe_position()).filter(|within| !within.is_empty());
-        f.write_str(&file.into_iter().chain(within).collect::<Vec<_>>().join(", "))
+        let position = self.describe_position();
+        match &self.file {
+            Some(file) if position.is_empty() => write!(f, "{}", file.display()),
+            Some(file) => write!(f, "{}, {position}", file.display()),
+            None => f.write_str(&position),
+        }
     }
 }
 
 /// Shows a name from a file as printable ASCII, escaped and truncated after 64 bytes.
 pub fn escape_name(name: &[u8]) -> String {
     const LONGEST: usize = 64;
-    let cut = name.get(..LONGEST).map_or("", |_| "…");
+    let cut = if name.len() >= LONGEST { "…" } else { "" };
     format!("{}{cut}", name.get(..LONGEST).unwrap_or(name).escape_ascii())
 }
 

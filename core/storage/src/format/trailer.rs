@@ -64,15 +64,19 @@ pub(crate) fn hashed_length(image: &BoltFile) -> u64 {
 /// # Errors
 /// The file has none: it is a member's database, or it was truncated or extended.
 pub(crate) fn get_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
+    if let Some(hash) = image.stored_hash() {
+        return Ok(hash);
+    }
+
     let length = image.file_length();
     let page = image.active_meta().page_size;
-    let data = image.active_meta().data_length();
-    image.stored_hash().ok_or_else(|| {
-        let needed = data.saturating_add(SHA256_LENGTH as u64);
-        let whole = length.is_multiple_of(u64::from(page));
-        let cause = if whole { SnapshotHashError::Missing } else { SnapshotHashError::Length { length, page, needed } };
-        StorageError::new(image.file_location(), cause)
-    })
+    let cause = if length.is_multiple_of(u64::from(page)) {
+        SnapshotHashError::Missing
+    } else {
+        let needed = image.active_meta().data_length().saturating_add(SHA256_LENGTH as u64);
+        SnapshotHashError::Length { length, page, needed }
+    };
+    Err(StorageError::new(image.file_location(), cause))
 }
 
 /// Checks that the SHA-256 of the first [`hashed_length`] bytes is the one at the end of the file.
@@ -80,15 +84,16 @@ pub(crate) fn get_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
 /// # Errors
 /// The file has no SHA-256, or it differs.
 pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<()> {
-    let wrong = |cause: SnapshotHashError| Err(StorageError::new(image.file_location(), cause));
+    let fail = |cause: SnapshotHashError| Err(StorageError::new(image.file_location(), cause));
     let expected = get_stored_hash(image)?;
     let data = image.active_meta().data_length();
     let trailer = hashed_length(image);
+
     if expected != *sum {
         image.database_file().mark_corrupt();
-        wrong(SnapshotHashError::Mismatch { expected: to_hex(&expected), found: to_hex(sum) })
+        fail(SnapshotHashError::Mismatch { expected: to_hex(&expected), found: to_hex(sum) })
     } else if trailer != data {
-        wrong(SnapshotHashError::NotAfterData { data, trailer })
+        fail(SnapshotHashError::NotAfterData { data, trailer })
     } else {
         image.mark_hash_verified();
         Ok(())

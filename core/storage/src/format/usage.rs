@@ -79,14 +79,14 @@ const PREFIX_BITS: u32 = 17;
 const _: () = assert!(MAX_PREFIXES < 1 << PREFIX_BITS, "every prefix number must fit in PREFIX_BITS");
 
 impl PackedRowInfo {
-    fn new(row: &BoltRow<'_>, marks: u64, group: usize) -> Self {
+    fn new(row: &BoltRow<'_>, flags: u64, group: usize) -> Self {
         let bytes = row.key.len() + row.value.len();
-        let rest = (row.offset << PREFIX_BITS | group as u64) << FLAG_BITS | marks;
-        PackedRowInfo { size: u32::try_from(bytes).unwrap_or(u32::MAX), packed: rest }
+        let packed = (row.offset << PREFIX_BITS | group as u64) << FLAG_BITS | flags;
+        PackedRowInfo { size: u32::try_from(bytes).unwrap_or(u32::MAX), packed }
     }
 
-    fn has_flag(self, mark: u64) -> bool {
-        self.packed & mark != 0
+    fn has_flag(self, flag: u64) -> bool {
+        self.packed & flag != 0
     }
 
     fn prefix_number(self) -> usize {
@@ -111,14 +111,21 @@ struct PrefixTotals {
 fn measure_usage_with(image: &BoltFile, mut groups: PrefixGroups<PrefixTotals>) -> Result<StoreUsage> {
     let mut keys = KeyMap::for_file(image);
     run_with_read_ahead(image, |gate| read_rows(image, gate, &mut groups, &mut keys))?;
-    keys.iter_values().for_each(|row| count_key(row, &mut groups));
+    for row in keys.iter_values() {
+        count_key(row, &mut groups);
+    }
     // The keys are freed before the names are read.
     drop(keys);
+
     let mut names = KeyNameReader::new(image);
-    let (prefixes, rest) = groups.into_entries();
-    let mut finish = |(prefix, totals)| finish_prefix(prefix, totals, &mut names);
-    let prefixes = prefixes.into_iter().map(&mut finish).collect::<Result<_>>()?;
-    let rest = Some(finish((Vec::new(), rest))?).filter(|rest| rest.usage.rows > 0);
+    let (named, shared) = groups.into_entries();
+    let mut prefixes = Vec::new();
+    for (prefix, totals) in named {
+        prefixes.push(finish_prefix(prefix, totals, &mut names)?);
+    }
+    let others = finish_prefix(Vec::new(), shared, &mut names)?;
+    let rest = if others.usage.rows > 0 { Some(others) } else { None };
+
     image.check_unchanged()?;
     Ok(StoreUsage { prefixes, rest })
 }
@@ -136,21 +143,22 @@ fn read_rows(
         if pair.key.is_empty() || !groups.includes_key(pair.key) {
             continue;
         }
-        let lives = !row.change.is_tombstone;
-        let marks = if !lives {
+
+        let flags = if row.change.is_tombstone {
             0
         } else if pair.lease == 0 {
             EXISTS_FLAG
         } else {
             EXISTS_FLAG | LEASED_FLAG
         };
+
         let group = groups.entry_number(pair.key);
         if let Some(totals) = groups.entry_mut(group) {
             totals.usage.rows += 1;
-            totals.usage.tombstones += u64::from(!lives);
+            totals.usage.tombstones += u64::from(row.change.is_tombstone);
             totals.bytes += (row.row.key.len() + row.row.value.len()) as u64;
         }
-        keys.set_value(pair.key, Some(PackedRowInfo::new(&row.row, marks, group)));
+        keys.set_value(pair.key, Some(PackedRowInfo::new(&row.row, flags, group)));
     }
     Ok(())
 }
@@ -163,6 +171,7 @@ fn count_key(row: PackedRowInfo, groups: &mut PrefixGroups<PrefixTotals>) {
     if !row.has_flag(EXISTS_FLAG) {
         return;
     }
+
     totals.bytes -= size.min(totals.bytes);
     totals.usage.live_keys += 1;
     totals.usage.live_bytes += size;
@@ -174,7 +183,7 @@ fn finish_prefix(prefix: Vec<u8>, totals: PrefixTotals, names: &mut KeyNameReade
     let mut usage = totals.usage;
     usage.old_rows = usage.rows.saturating_sub(usage.live_keys);
     usage.old_bytes = totals.bytes;
-    let largest = totals.largest.map(|spot| names.read_key(spot)).transpose()?;
+    let largest = totals.largest.map(|value| names.read_key(value)).transpose()?;
     Ok(PrefixUsage { prefix, usage, largest })
 }
 
@@ -214,35 +223,44 @@ impl<'i> KeyNameReader<'i> {
         KeyNameReader { image, window: ReadWindow::default(), left: MAX_NAME_BYTES }
     }
 
-    pub(super) fn read_key(&mut self, spot: ValueLocation) -> Result<LargeKey> {
-        let location = || self.image.file_location().at_offset(spot.offset);
+    pub(super) fn read_key(&mut self, value: ValueLocation) -> Result<LargeKey> {
+        let image = self.image;
+        let location = || image.file_location().at_offset(value.offset);
         if self.image.read_control().is_stopped() {
             return Err(StorageError::new(location(), StorageFileError::Stopped));
         }
-        let length = spot.size.saturating_sub(PUT_KEY_LENGTH);
-        let mut load = |length: u32| -> Result<Option<Vec<u8>>> {
-            let range = self.window.load_range(self.image, None, spot.offset, u64::from(length))?;
-            let bytes = self.window.loaded_bytes().get(range).unwrap_or_default();
-            Ok(parse_leading_key(bytes)
-                .or_else(|| StoredKeyValue::parse(bytes).ok().map(|pair| pair.key))
-                .map(<[u8]>::to_vec))
-        };
-        let found = match load(length.min(FIRST_READ_LENGTH))? {
-            None if length > FIRST_READ_LENGTH => load(length)?,
-            found => found,
-        };
+
+        let length = value.size.saturating_sub(PUT_KEY_LENGTH);
+        let mut found = self.read_name(value.offset, length.min(FIRST_READ_LENGTH))?;
+        if found.is_none() && length > FIRST_READ_LENGTH {
+            found = self.read_name(value.offset, length)?;
+        }
+
         // The first read has already decoded this value.
         let key = found.ok_or_else(|| StorageError::new(location(), StorageFileError::Changed))?;
         let is_kept = key.len() <= self.left;
         self.left = self.left.saturating_sub(key.len());
-        Ok(LargeKey { key: Some(key).filter(|_| is_kept), size: u64::from(spot.size) })
+        Ok(LargeKey { key: is_kept.then_some(key), size: u64::from(value.size) })
+    }
+
+    /// Reads the first bytes of a value, and returns the key if it is among them.
+    fn read_name(&mut self, offset: u64, length: u32) -> Result<Option<Vec<u8>>> {
+        let range = self.window.load_range(self.image, None, offset, u64::from(length))?;
+        let bytes = self.window.loaded_bytes().get(range).unwrap_or_default();
+        if let Some(key) = parse_leading_key(bytes) {
+            return Ok(Some(key.to_vec()));
+        }
+        Ok(StoredKeyValue::parse(bytes).ok().map(|pair| pair.key.to_vec()))
     }
 }
 
 /// Returns the key if it is the first field of a value. The end of the value may be missing.
 fn parse_leading_key(value: &[u8]) -> Option<&[u8]> {
     let first = read_fields(value).next()?.ok()?;
-    (first.number == 1).then(|| first.as_bytes().ok()).flatten()
+    if first.number != 1 {
+        return None;
+    }
+    first.as_bytes().ok()
 }
 
 /// Adds up the keys of a live cluster. Older revisions are unknown.
@@ -258,6 +276,7 @@ impl ClusterUsageCounter {
         let size = u64::from(PUT_KEY_LENGTH) + pair.encoded_length();
         let number = self.0.entry_number(pair.key);
         let Some((usage, largest)) = self.0.entry_mut(number) else { return };
+
         usage.live_keys += 1;
         usage.live_bytes += size;
         usage.leased_keys += u64::from(pair.lease != 0);

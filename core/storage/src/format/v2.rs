@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::str::FromStr;
 
+use itertools::Itertools;
 use serde::Deserialize;
 
 use super::snap::SnapFileError;
@@ -86,12 +87,14 @@ impl V2Store {
             auth_nodes: root.children_at(&["2"]).map(|(_, directory)| directory.count_descendants()).sum(),
             ..V2Store::default()
         };
+
         for (name, node) in root.children_at(&["0", "members"]) {
             store.members.push(decode_member(name, node)?);
         }
         for (name, _) in root.children_at(&["0", "removed_members"]) {
             store.removed.push(decode_id("removed_members", name)?);
         }
+
         store.members.sort_by_key(|member| member.id);
         store.removed.sort();
         Ok(store)
@@ -112,24 +115,27 @@ impl V2Node {
         let mut count = 0;
         let mut rest: Vec<&V2Node> = vec![self];
         while let Some(node) = rest.pop() {
-            let children = node.children.iter().flatten();
-            count += children.clone().count() as u64;
-            rest.extend(children.map(|(_, child)| child));
+            for (_, child) in node.children.iter().flatten() {
+                count += 1;
+                rest.push(child);
+            }
         }
         count
     }
 }
 
 fn decode_member(name: &str, node: &V2Node) -> Result<Member, SnapFileError> {
-    let wrong = |what: &str| SnapFileError::Node {
+    let invalid = |what: &str| SnapFileError::Node {
         path: format!("/0/members/{}/{what}", super::storage_error::escape_name(name.as_bytes())),
     };
-    let raft = node.find_node(&["raftAttributes"]).ok_or_else(|| wrong("raftAttributes"))?;
-    let raft: RaftAttributes = serde_json::from_str(&raft.value).map_err(|_| wrong("raftAttributes"))?;
+
+    let raft_node = node.find_node(&["raftAttributes"]).ok_or_else(|| invalid("raftAttributes"))?;
+    let raft: RaftAttributes = serde_json::from_str(&raft_node.value).map_err(|_| invalid("raftAttributes"))?;
     let started: MemberAttributes = match node.find_node(&["attributes"]) {
-        Some(node) => serde_json::from_str(&node.value).map_err(|_| wrong("attributes"))?,
+        Some(node) => serde_json::from_str(&node.value).map_err(|_| invalid("attributes"))?,
         None => MemberAttributes::default(),
     };
+
     Ok(Member {
         id: decode_id("members", name)?,
         name: started.name,
@@ -150,9 +156,12 @@ fn decode_id(directory: &str, name: &str) -> Result<MemberId, SnapFileError> {
 /// # Errors
 /// The WAL cannot be read.
 pub fn is_v2_store_used(store: Option<&V2Store>, after: u64, wal_dir: &Path) -> Result<bool> {
-    let has_nodes = store.is_some_and(|store| store.user_nodes + store.auth_nodes > 0);
-    Ok(has_nodes
-        || !wal::collect_entries(wal_dir, after, |entry| wal::is_v2_user_request(entry).then_some(()))?.is_empty())
+    if store.is_some_and(|store| store.user_nodes + store.auth_nodes > 0) {
+        return Ok(true);
+    }
+
+    let requests = wal::collect_entries(wal_dir, after, |entry| wal::is_v2_user_request(entry).then_some(()))?;
+    Ok(!requests.is_empty())
 }
 
 // Creates the v2 store of a new cluster, byte by byte like a restore of etcd 3.5. The members are added one after another in
@@ -200,24 +209,23 @@ pub(crate) fn encode_store(members: &[Member], removed: &[MemberId]) -> String {
         let urls = go_json::format_string(&format!("{{\"peerURLs\":{}}}", go_json::format_strings(&member.peer_urls)));
         let attributes = encode_node(&format!("{path}/raftAttributes"), number, &urls, "null");
         events.push(encode_event(&path, number, &urls));
-        directories.push((
-            member.id.to_string(),
-            encode_node(&path, number, "\"\"", &encode_children(&[("raftAttributes", attributes)])),
-        ));
+        directories.push((member.id.to_string(), encode_directory(&path, number, &[("raftAttributes", attributes)])));
     }
     directories.sort();
     events.resize(EVENT_CAPACITY.max(count), "null".to_owned());
-    let directories: Vec<(&str, String)> = directories.iter().map(|(id, node)| (id.as_str(), node.clone())).collect();
-    let members = encode_node("/0/members", 1, "\"\"", &encode_children(&directories));
-    let mut children = vec![("members", members)];
+
+    let mut children = vec![("members", encode_directory("/0/members", 1, &directories))];
     if !removed.is_empty() {
-        let ids: Vec<String> = removed.iter().map(MemberId::to_string).collect();
-        let nodes: Vec<_> =
-            ids.iter().map(|id| (&**id, encode_node(&format!("/0/removed_members/{id}"), 1, "\"\"", "null"))).collect();
-        children.push(("removed_members", encode_node("/0/removed_members", 1, "\"\"", &encode_children(&nodes))));
+        let nodes: Vec<_> = removed
+            .iter()
+            .map(|id| (id.to_string(), encode_node(&format!("/0/removed_members/{id}"), 1, "\"\"", "null")))
+            .collect();
+        children.push(("removed_members", encode_directory("/0/removed_members", 1, &nodes)));
     }
-    let zero = encode_node("/0", 0, "\"\"", &encode_children(&children));
-    let root = encode_node("/", 0, "\"\"", &encode_children(&[("0", zero), ("1", encode_node("/1", 0, "\"\"", "{}"))]));
+    let cluster = encode_directory("/0", 0, &children);
+    let user_keys = encode_node("/1", 0, "\"\"", "{}");
+    let root = encode_directory("/", 0, &[("0", cluster), ("1", user_keys)]);
+
     let counters = COUNTERS.map(|name| format!("\"{name}\":{}", if name == CREATE_COUNTER { count } else { 0 }));
     format!(
         "{{\"Root\":{root},\"WatcherHub\":{{\"EventHistory\":{{\"Queue\":{{\"Events\":[{}],\"Size\":{count},\"Front\":0,\
@@ -236,9 +244,11 @@ fn encode_node(path: &str, index: u64, value: &str, children: &str) -> String {
     )
 }
 
-fn encode_children(children: &[(&str, String)]) -> String {
-    let children = children.iter().map(|(name, node)| format!("{}:{node}", go_json::format_string(name)));
-    format!("{{{}}}", children.collect::<Vec<_>>().join(","))
+/// Encodes a node from the names of its children and their JSON.
+fn encode_directory(path: &str, index: u64, children: &[(impl AsRef<str>, String)]) -> String {
+    let fields =
+        children.iter().map(|(name, node)| format!("{}:{node}", go_json::format_string(name.as_ref()))).join(",");
+    encode_node(path, index, "\"\"", &format!("{{{fields}}}"))
 }
 
 fn encode_event(member: &str, index: u64, value: &str) -> String {

@@ -56,12 +56,18 @@ pub struct KeyQuery {
 impl KeyQuery {
     /// Selects all keys with a prefix.
     pub fn with_prefix(prefix: &[u8]) -> Self {
-        let mut end = prefix.to_vec();
-        // The end is the next key after all keys with the prefix. Bytes that cannot be incremented are dropped.
-        while end.pop_if(|last| *last == u8::MAX).is_some() {}
-        let end = end.last_mut().map(|last| *last += 1).map(|()| end);
-        KeyQuery { start: prefix.to_vec(), end, ..KeyQuery::default() }
+        KeyQuery { start: prefix.to_vec(), end: end_of_prefix(prefix), ..KeyQuery::default() }
     }
+}
+
+/// Returns the next key after all keys with a prefix. Bytes that cannot be incremented are dropped.
+fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+    let mut end = prefix.to_vec();
+    while end.last() == Some(&u8::MAX) {
+        end.pop();
+    }
+    *end.last_mut()? += 1;
+    Some(end)
 }
 
 /// A key that exists at the requested revision.
@@ -130,6 +136,7 @@ impl<'i> KeyView<'i> {
             // A future revision is detected after all rows were read.
             span.check_not_compacted(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
         }
+
         let left = wanted.limit.unwrap_or(u64::MAX);
         let next = Some(wanted.start.clone());
         let found = SortedRecords::default();
@@ -151,23 +158,29 @@ impl<'i> KeyView<'i> {
         if (self.left == 0 && !self.is_first) || !self.has_more()? {
             return Ok(None);
         }
+
         let mut page = Vec::new();
         let mut bytes = 0_usize;
         while self.left > 0 && bytes < PAGE_BYTES {
             let Some((key, data)) = self.found.peek_record() else { break };
             let (newest, item) = decode_record(key, data);
             self.found.advance().map_err(|source| self.explain_spill(source))?;
-            let value = if self.wanted.keys_only { 0 } else { newest.length };
-            bytes = bytes.saturating_add(item.key.len() + KEY_OVERHEAD).saturating_add(value);
+
+            let value_bytes = if self.wanted.keys_only { 0 } else { newest.length };
+            bytes = bytes.saturating_add(item.key.len() + KEY_OVERHEAD).saturating_add(value_bytes);
             self.left -= 1;
             page.push((newest, item));
         }
+
         if !self.wanted.keys_only {
             self.read_values(&mut page)?;
         }
         self.image.check_unchanged()?;
-        let page: Vec<StoredKey> = page.into_iter().map(|(_, item)| item).collect();
-        Ok(Some(page).filter(|page| !page.is_empty()))
+
+        if page.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(page.into_iter().map(|(_, item)| item).collect()))
     }
 
     /// Returns whether there are more keys than the limit allows.
@@ -201,6 +214,7 @@ impl<'i> KeyView<'i> {
         let limit = if self.is_first { usize::try_from(self.left).unwrap_or(usize::MAX) } else { usize::MAX };
         let mut sorter =
             KeySorter::new(std::env::temp_dir(), self.budget, limit.saturating_mul(2).saturating_add(SPARE_KEYS));
+
         let image = self.image;
         // A caller with a filter has already read the file.
         let span = if self.is_first && self.key_filter.is_none() {
@@ -211,7 +225,9 @@ impl<'i> KeyView<'i> {
         if let Some(asked) = self.wanted.revision {
             span.check_not_future(asked).map_err(|cause| StorageError::new(image.file_location(), cause))?;
         }
-        (self.is_first, self.span) = (false, span);
+
+        self.is_first = false;
+        self.span = span;
         (self.found, self.next) = sorter.finish().map_err(|source| self.explain_spill(source))?;
         Ok(())
     }
@@ -227,6 +243,7 @@ impl<'i> KeyView<'i> {
         let mut span = self.span;
         let mut data = Vec::new();
         let upto = self.wanted.revision.unwrap_or(i64::MAX);
+
         let mut store = KeyStore::open(self.image)?;
         let mut rows = store.iter_rows(gate);
         while let Some(row) = rows.next_row()? {
@@ -234,14 +251,16 @@ impl<'i> KeyView<'i> {
             if row.change.rev.main > upto {
                 break;
             }
+
             let pair = row.parse_value()?;
             let is_in_range = self.wanted.end.as_deref().is_none_or(|end| pair.key < end) && pair.key >= from;
             let is_wanted =
-                is_in_range && sorter.accepts_key(pair.key) && self.key_filter.is_none_or(|only| only(pair.key));
+                is_in_range && sorter.accepts_key(pair.key) && self.key_filter.is_none_or(|accepts| accepts(pair.key));
             if pair.key.is_empty() || !is_wanted {
                 continue;
             }
             row.check_value()?;
+
             data.clear();
             if !row.change.is_tombstone {
                 encode_record(&row.row, &pair, &mut data);
@@ -258,22 +277,26 @@ impl<'i> KeyView<'i> {
 
     /// Reads the missing values of a page, in the order of their offsets.
     fn read_values(&self, page: &mut [(NewestRow, StoredKey)]) -> Result<()> {
-        let mut page: Vec<_> = page.iter_mut().filter(|(_, item)| item.value.is_none()).collect();
-        page.sort_unstable_by_key(|(newest, _)| newest.offset);
+        let mut missing: Vec<_> = page.iter_mut().filter(|(_, item)| item.value.is_none()).collect();
+        missing.sort_unstable_by_key(|(newest, _)| newest.offset);
+
         let gap = if self.image.is_encrypted() { ENCRYPTED_CHUNK_SIZE as u64 } else { MAX_VALUE_GAP };
         let is_near = |one: NewestRow, next: NewestRow| {
             next.offset <= one.offset + one.length as u64 + gap
                 && one.offset / VALUE_READ_BYTES == next.offset / VALUE_READ_BYTES
         };
+
         let fail_at = |offset, cause| Err(StorageError::new(self.image.file_location().at_offset(offset), cause));
         let mut bytes = Vec::new();
-        for group in page.chunk_by_mut(|one, next| is_near(one.0, next.0)) {
+        for group in missing.chunk_by_mut(|one, next| is_near(one.0, next.0)) {
             let start = group.first().map_or(0, |(first, _)| first.offset);
             if self.image.read_control().is_stopped() {
                 return fail_at(start, StorageFileError::Stopped);
             }
-            bytes.resize(group.iter().map(|(newest, _)| newest.range_from(start).end).max().unwrap_or(0), 0);
+            let length = group.iter().map(|(newest, _)| newest.range_from(start).end).max().unwrap_or(0);
+            bytes.resize(length, 0);
             self.image.read_at(&mut bytes, start)?;
+
             for (newest, item) in group {
                 // The first read has found a valid row of this key here.
                 match StoredKeyValue::parse(bytes.get(newest.range_from(start)).unwrap_or_default()) {
@@ -324,20 +347,30 @@ impl NewestRow {
 
 /// Encodes the location and the metadata of a put for sorting. The value may follow.
 fn encode_record(row: &BoltRow<'_>, pair: &StoredKeyValue<'_>, data: &mut Vec<u8>) {
-    let metadata = [pair.version, pair.created, pair.modified, pair.lease].map(i64::cast_unsigned);
     let mut writer = MessageWriter::after_fields(std::mem::take(data));
-    [row.offset, row.value.len() as u64].into_iter().chain(metadata).for_each(|number| writer.push_varint(number));
+    writer.push_varint(row.offset);
+    writer.push_varint(row.value.len() as u64);
+    for number in [pair.version, pair.created, pair.modified, pair.lease] {
+        writer.push_varint(number.cast_unsigned());
+    }
     *data = writer.into_bytes();
 }
 
 fn decode_record(key: &[u8], mut data: &[u8]) -> (NewestRow, StoredKey) {
-    let [offset, length, metadata @ ..] = [(); 6].map(|()| {
+    let mut next_number = || {
         let (number, rest) = split_varint(data).unwrap_or_default();
         data = rest;
         number
-    });
-    let [version, created, modified, lease] = metadata.map(u64::cast_signed);
-    let value = (!data.is_empty()).then(|| data.to_vec());
+    };
+
+    let offset = next_number();
+    let length = next_number();
+    let version = next_number().cast_signed();
+    let created = next_number().cast_signed();
+    let modified = next_number().cast_signed();
+    let lease = next_number().cast_signed();
+    let value = if data.is_empty() { None } else { Some(data.to_vec()) };
+
     let newest = NewestRow { offset, length: usize::try_from(length).unwrap_or(0) };
     (newest, StoredKey { key: key.to_vec(), value, version, created, modified, lease })
 }
@@ -357,6 +390,7 @@ pub fn select_keys<T>(
     if let Some(asked) = revision {
         span.check_not_compacted(asked).map_err(locate)?;
     }
+
     let mut selected = BTreeMap::new();
     run_with_read_ahead(image, |gate| {
         let mut store = KeyStore::open(image)?;
@@ -366,20 +400,20 @@ pub fn select_keys<T>(
             if row.change.rev.main > upto {
                 break;
             }
+
             let pair = row.parse_value()?;
-            let item = if row.change.is_tombstone { None } else { select(&pair) };
-            match item {
-                Some(item) => {
-                    row.check_value()?;
-                    selected.insert(pair.key.to_vec(), item);
-                }
-                None => {
-                    selected.remove(pair.key);
-                }
+            if !row.change.is_tombstone
+                && let Some(item) = select(&pair)
+            {
+                row.check_value()?;
+                selected.insert(pair.key.to_vec(), item);
+            } else {
+                selected.remove(pair.key);
             }
         }
         Ok(())
     })?;
+
     if let Some(asked) = revision {
         span.check_not_future(asked).map_err(locate)?;
     }
@@ -415,7 +449,7 @@ fn read_key_history_with(
 ) -> Result<()> {
     let mut kept = Vec::new();
     let mut left = budget;
-    let is_all = run_with_read_ahead(image, |gate| {
+    let has_kept_all = run_with_read_ahead(image, |gate| {
         for_each_retained_row(image, key, Some(gate), None, |change, value| {
             kept.push((change, Box::<[u8]>::from(value)));
             left = left.saturating_sub(value.len() + ROW_OVERHEAD);
@@ -423,6 +457,7 @@ fn read_key_history_with(
         })
     })?;
     image.check_unchanged()?;
+
     // The first read has already decoded all values.
     let mut emit = |change: RowKey, value: &[u8]| match StoredKeyValue::parse(value) {
         Ok(pair) => Ok(take(change, pair)),
@@ -434,7 +469,8 @@ fn read_key_history_with(
             return Ok(());
         }
     }
-    if !is_all {
+
+    if !has_kept_all {
         for_each_retained_row(image, key, None, last, emit)?;
     }
     image.check_unchanged()
@@ -445,25 +481,28 @@ fn for_each_retained_row(
     image: &BoltFile,
     key: &[u8],
     gate: Option<&ReadGate>,
-    behind: Option<MvccRevision>,
+    after: Option<MvccRevision>,
     mut take: impl FnMut(RowKey, &[u8]) -> Result<bool>,
 ) -> Result<bool> {
     let compacted = read_compactions(image)?.compacted_revision().unwrap_or(0);
     // A server keeps only the last change up to the compacted revision. An earlier tombstone is gone. A tombstone of that very revision can
     // remain, depending on the server that compacted.
     let is_gone = |change: RowKey| change.is_tombstone && change.rev.main < compacted;
+
     let mut base: Option<(RowKey, Box<[u8]>)> = None;
     let mut store = KeyStore::open(image)?;
     let mut rows = store.iter_rows(gate);
     while let Some(row) = rows.next_row()? {
-        if Some(row.change.rev) <= behind || row.parse_value()?.key != key {
+        if Some(row.change.rev) <= after || row.parse_value()?.key != key {
             continue;
         }
         row.check_value()?;
+
         if row.change.rev.main <= compacted {
-            base = Some((row.change, row.row.value.into())).filter(|(change, _)| !is_gone(*change));
+            base = if is_gone(row.change) { None } else { Some((row.change, row.row.value.into())) };
             continue;
         }
+
         if let Some((change, value)) = base.take()
             && !take(change, &value)?
         {
@@ -473,5 +512,9 @@ fn for_each_retained_row(
             return Ok(false);
         }
     }
-    base.map_or(Ok(true), |(change, value)| take(change, &value))
+
+    match base {
+        Some((change, value)) => take(change, &value),
+        None => Ok(true),
+    }
 }

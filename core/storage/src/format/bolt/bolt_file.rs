@@ -11,8 +11,10 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::page::{META_FLAG, u32_at, u64_at};
 use crate::codes;
@@ -96,6 +98,7 @@ impl PageSource {
         let Some(identities) = source.identities() else {
             return Ok((PageSource { data: open()?, decrypted: None }, stamp.length));
         };
+
         // The file was decrypted successfully when its keys were attached, so a failure here means that it has changed.
         let changed = |_| StorageError::new(FileLocation::for_file(source.path()), StorageFileError::Changed);
         let (decrypted, length) = DecryptedFile::open(source.path(), open()?, identities).map_err(changed)?;
@@ -107,11 +110,14 @@ impl PageSource {
             Some(decrypted) => decrypted.read_exact_at(buffer, offset),
             None => self.data.read_exact_at(buffer, offset),
         };
+
         read.map_err(|source| {
-            let cause = match source.kind() {
-                _ if self.decrypted.is_some() && is_corruption(&source) => StorageFileError::Undecryptable,
-                std::io::ErrorKind::UnexpectedEof => StorageFileError::Changed,
-                _ => StorageFileError::Read(source),
+            let cause = if self.decrypted.is_some() && is_corruption(&source) {
+                StorageFileError::Undecryptable
+            } else if source.kind() == std::io::ErrorKind::UnexpectedEof {
+                StorageFileError::Changed
+            } else {
+                StorageFileError::Read(source)
             };
             StorageError::new(FileLocation::for_file(path).at_offset(offset), cause)
         })
@@ -157,33 +163,31 @@ impl BoltFile {
     /// Opens a member's database as of its last transaction, and as of the one before. Each has only the pages that are left of a
     /// truncated file. Without a valid meta page, the root is page 0, so that every page counts as free.
     pub(in crate::format) fn open_transactions(path: &Path, control: &Arc<ReadControl>) -> Result<Vec<Self>> {
-        let open = |previous: Option<MetaPage>| -> Result<Self> {
-            let mut image =
-                Self::open_with_metas(&DatabaseFile::from(&path), Arc::clone(control), &|metas, length| {
-                    let rootless = MetaPage {
-                        page_size: DEFAULT_PAGE_SIZE,
-                        root: 0,
-                        freelist: None,
-                        pages: MAX_PAGES,
-                        transaction: 0,
-                    };
-                    let mut metas = match metas {
-                        Ok(metas) => metas,
-                        Err(problem) if problem.stops_reading() => return Err(problem),
-                        Err(_) => MetaPages { active: rootless, page: 0, other: Err(MetaPageError::Missing) },
-                    };
-                    metas.active = previous.unwrap_or(metas.active);
-                    metas.active.pages = metas.active.pages.min(length / u64::from(metas.active.page_size));
-                    Ok(metas)
-                })?;
-            image.length = image.active_meta().data_length();
-            Ok(image)
-        };
-        let last = open(None)?;
+        let last = Self::open_transaction(path, control, None)?;
         match last.meta_pages.other {
-            Ok(previous) => Ok(vec![last, open(Some(previous))?]),
+            Ok(previous) => Ok(vec![last, Self::open_transaction(path, control, Some(previous))?]),
             Err(_) => Ok(vec![last]),
         }
+    }
+
+    /// Opens a member's database as of the transaction of `previous`, or else as of its last one.
+    fn open_transaction(path: &Path, control: &Arc<ReadControl>, previous: Option<MetaPage>) -> Result<Self> {
+        let rootless =
+            MetaPage { page_size: DEFAULT_PAGE_SIZE, root: 0, freelist: None, pages: MAX_PAGES, transaction: 0 };
+        let choose = |stored: Result<MetaPages>, length: u64| {
+            let mut metas = match stored {
+                Ok(metas) => metas,
+                Err(problem) if problem.stops_reading() => return Err(problem),
+                Err(_) => MetaPages { active: rootless, page: 0, other: Err(MetaPageError::Missing) },
+            };
+            metas.active = previous.unwrap_or(metas.active);
+            metas.active.pages = metas.active.pages.min(length / u64::from(metas.active.page_size));
+            Ok(metas)
+        };
+
+        let mut image = Self::open_with_metas(&DatabaseFile::from(&path), Arc::clone(control), &choose)?;
+        image.length = image.active_meta().data_length();
+        Ok(image)
     }
 
     /// Opens a file with the meta pages that `choose` returns for the stored ones and the length.
@@ -194,27 +198,32 @@ impl BoltFile {
     ) -> Result<Self> {
         let path = source.path();
         let data = source.data_path();
-        let whole = |cause: StorageFileError| StorageError::new(FileLocation::for_file(path), cause);
-        let failed = |error| whole(StorageFileError::Read(error));
+        let file_error = |cause: StorageFileError| StorageError::new(FileLocation::for_file(path), cause);
+        let failed = |error| file_error(StorageFileError::Read(error));
+
         // Opening a pipe would wait for its writer.
         if !std::fs::metadata(data).map_err(failed)?.is_file() {
-            return Err(whole(StorageFileError::NotAFile));
+            return Err(file_error(StorageFileError::NotAFile));
         }
+
         let file = File::open(data).map_err(failed)?;
         // On a file system without locks, no etcd holds one.
         if let Err(std::fs::TryLockError::WouldBlock) = file.try_lock_shared() {
-            return Err(whole(StorageFileError::InUse));
+            return Err(file_error(StorageFileError::InUse));
         }
         // An etcd that starts now must not wait for a reader. Its writes change the file's modification time, which is checked
         // later.
         let _ = file.unlock();
+
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
-        let ((file, length), (front, _)) = (PageSource::open(source, &stamp)?, PageSource::open(source, &stamp)?);
+        let (file, length) = PageSource::open(source, &stamp)?;
+        let (sequential_file, _) = PageSource::open(source, &stamp)?;
         let metas = choose(read_metas(path, &file, length), length)?;
+
         Ok(BoltFile {
             source: source.clone(),
             file,
-            sequential_file: front,
+            sequential_file,
             file_stamp: stamp,
             length,
             meta_pages: metas,
@@ -228,7 +237,8 @@ impl BoltFile {
     fn read_stored_hash(&self) -> Result<Option<[u8; 32]>> {
         let Some(offset) = self.hash_offset() else { return Ok(None) };
         let mut hash = [0; 32];
-        self.read_at(&mut hash, offset).map(|()| Some(hash))
+        self.read_at(&mut hash, offset)?;
+        Ok(Some(hash))
     }
 
     fn check_length(&self) -> Result<()> {
@@ -320,12 +330,13 @@ impl BoltFile {
     /// Fills the buffer only if that needs no access to the disk, and returns whether it did.
     #[cfg(target_os = "linux")]
     pub(super) fn read_if_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
-        let length = buffer.len();
+        if self.is_encrypted() {
+            return false;
+        }
+
         let flags = rustix::io::ReadWriteFlags::NOWAIT;
-        !self.is_encrypted()
-            && rustix::io::preadv2(&self.file.data.file, &mut [std::io::IoSliceMut::new(buffer)], offset, flags)
-                == Ok(length)
-            && self.file.data.apply_cipher(buffer, offset).is_ok()
+        let read = rustix::io::preadv2(&self.file.data.file, &mut [std::io::IoSliceMut::new(buffer)], offset, flags);
+        read == Ok(buffer.len()) && self.file.data.apply_cipher(buffer, offset).is_ok()
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -335,9 +346,10 @@ impl BoltFile {
 
     /// Opens the file again for a reader that needs its own position. It returns none if the file is encrypted.
     pub(in crate::format) fn reopen_file(&self) -> Result<Option<File>> {
-        (!self.is_encrypted() && !self.file.data.has_key())
-            .then(|| reopen_file(&self.source, &self.file_stamp))
-            .transpose()
+        if self.is_encrypted() || self.file.data.has_key() {
+            return Ok(None);
+        }
+        reopen_file(&self.source, &self.file_stamp).map(Some)
     }
 
     /// Checks that no corrupt part was skipped, so that an empty result is not reported as the content of the file.
@@ -379,11 +391,17 @@ impl BoltFile {
     /// # Errors
     /// The file has changed.
     pub(in crate::format) fn check_unchanged_content(&self) -> Result<()> {
-        let mut confirmed = self.confirmed_stamp.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut confirmed = self.confirmed_stamp.lock();
         let now = self.read_stamp()?;
-        if now != *confirmed && !(self.is_hash_verified() && now.length == confirmed.length && self.has_first_hash()?) {
+        if now == *confirmed {
+            return Ok(());
+        }
+
+        let has_same_content = self.is_hash_verified() && now.length == confirmed.length && self.has_first_hash()?;
+        if !has_same_content {
             return Err(StorageError::new(self.file_location(), StorageFileError::Changed));
         }
+
         *confirmed = now;
         Ok(())
     }
@@ -408,23 +426,31 @@ fn read_metas(path: &Path, file: &PageSource, length: u64) -> Result<MetaPages> 
         file.read_at(path, &mut page, offset)?;
         Ok(MetaPage::parse(&page))
     };
+
     let first = read(0)?;
     let second = match first {
         Ok(meta) => read(u64::from(meta.page_size))?.and_then(|second| check_page_size(second, meta.page_size)),
         Err(_) => find_second_meta(read)?,
     };
+
     MetaPages::choose_active(first, second).map_err(|(first, second)| {
-        let mut head = [0; TAR_MAGIC_OFFSET + 5];
-        let known = head.len().min(usize::try_from(length).unwrap_or(usize::MAX));
-        let archive =
-            file.read_at(path, head.get_mut(..known).unwrap_or_default(), 0).ok().and_then(|()| detect_archive(&head));
-        let cause = match archive {
-            Some(name) => BoltError::Archive(name),
-            None if [first, second].contains(&MetaPageError::BigEndian) => BoltError::BigEndian,
-            None => BoltError::NoMeta { first, second },
+        let cause = if let Some(name) = read_archive_name(path, file, length) {
+            BoltError::Archive(name)
+        } else if [first, second].contains(&MetaPageError::BigEndian) {
+            BoltError::BigEndian
+        } else {
+            BoltError::NoMeta { first, second }
         };
         StorageError::new(FileLocation::for_file(path), cause)
     })
+}
+
+/// Returns the name of the file's archive format, if it has one.
+fn read_archive_name(path: &Path, file: &PageSource, length: u64) -> Option<&'static str> {
+    let mut head = [0; TAR_MAGIC_OFFSET + 5];
+    let available = head.len().min(usize::try_from(length).unwrap_or(usize::MAX));
+    file.read_at(path, head.get_mut(..available).unwrap_or_default(), 0).ok()?;
+    detect_archive(&head)
 }
 
 /// Searches for the second meta page when the first one does not provide the page size.
@@ -434,15 +460,15 @@ fn find_second_meta(
     let sizes = std::iter::successors(Some(*PAGE_SIZES.start()), |size| size.checked_mul(2));
     let mut worst = MetaPageError::Missing;
     for size in sizes.take_while(|size| PAGE_SIZES.contains(size)) {
-        match read(u64::from(size))?.and_then(|meta| check_page_size(meta, size)) {
+        let error = match read(u64::from(size))?.and_then(|meta| check_page_size(meta, size)) {
             Ok(meta) => return Ok(Ok(meta)),
-            // Prefer the error of a page that has the magic number over "no magic number" at the other offsets.
-            Err(bad)
-                if worst == MetaPageError::Missing || bad != MetaPageError::Magic && bad != MetaPageError::Missing =>
-            {
-                worst = bad
-            }
-            Err(_) => {}
+            Err(error) => error,
+        };
+
+        // Prefer the error of a page that has the magic number over "no magic number" at the other offsets.
+        let has_magic = !matches!(error, MetaPageError::Magic | MetaPageError::Missing);
+        if worst == MetaPageError::Missing || has_magic {
+            worst = error;
         }
     }
     Ok(Err(worst))
@@ -566,31 +592,35 @@ impl MetaPage {
     /// # Errors
     /// The page is not a meta page, or is corrupt.
     pub fn parse(page: &[u8]) -> Result<Self, MetaPageError> {
-        let u32_at = |at| u32_at(page, at);
-        let u64_at = |at| u64_at(page, at);
-        let magic = u32_at(MAGIC_OFFSET).ok_or(MetaPageError::Missing)?;
+        let read_u32 = |offset| u32_at(page, offset).ok_or(MetaPageError::Missing);
+        let read_u64 = |offset| u64_at(page, offset).ok_or(MetaPageError::Missing);
+
+        let magic = read_u32(MAGIC_OFFSET)?;
         if magic == MAGIC.swap_bytes() {
             return Err(MetaPageError::BigEndian);
         }
         if magic != MAGIC {
             return Err(MetaPageError::Magic);
         }
-        let version = u32_at(VERSION_OFFSET).ok_or(MetaPageError::Missing)?;
+
+        let version = read_u32(VERSION_OFFSET)?;
         if version != VERSION {
             return Err(MetaPageError::Version(version));
         }
+
         let hashed = page.get(MAGIC_OFFSET..CHECKSUM_OFFSET).ok_or(MetaPageError::Missing)?;
-        if u64_at(CHECKSUM_OFFSET).ok_or(MetaPageError::Missing)? != hash_fnv_1a(hashed) {
+        if read_u64(CHECKSUM_OFFSET)? != hash_fnv_1a(hashed) {
             return Err(MetaPageError::Checksum);
         }
-        let number = |at| u64_at(at).ok_or(MetaPageError::Missing);
+
         let meta = MetaPage {
-            page_size: u32_at(PAGE_SIZE_OFFSET).ok_or(MetaPageError::Missing)?,
-            root: number(ROOT_OFFSET)?,
-            freelist: Some(number(FREELIST_OFFSET)?).filter(|page| *page != NO_FREELIST),
-            pages: number(PAGES_OFFSET)?,
-            transaction: number(TRANSACTION_OFFSET)?,
+            page_size: read_u32(PAGE_SIZE_OFFSET)?,
+            root: read_u64(ROOT_OFFSET)?,
+            freelist: Some(read_u64(FREELIST_OFFSET)?).filter(|page| *page != NO_FREELIST),
+            pages: read_u64(PAGES_OFFSET)?,
+            transaction: read_u64(TRANSACTION_OFFSET)?,
         };
+
         if !meta.page_size.is_power_of_two() || !PAGE_SIZES.contains(&meta.page_size) {
             return Err(MetaPageError::PageSize(meta.page_size));
         }
@@ -636,12 +666,14 @@ pub(super) fn encode_meta_page(meta: &MetaPage, page: u64) -> Vec<u8> {
     bytes.extend(page.to_le_bytes());
     bytes.extend(META_FLAG.to_le_bytes());
     bytes.resize(MAGIC_OFFSET, 0);
+
     for number in [MAGIC, VERSION, meta.page_size, 0] {
         bytes.extend(number.to_le_bytes());
     }
     for number in [meta.root, 0, meta.freelist.unwrap_or(NO_FREELIST), meta.pages, meta.transaction] {
         bytes.extend(number.to_le_bytes());
     }
+
     let sum = hash_fnv_1a(bytes.get(MAGIC_OFFSET..).unwrap_or_default());
     bytes.extend(sum.to_le_bytes());
     bytes

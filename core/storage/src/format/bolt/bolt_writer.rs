@@ -66,14 +66,18 @@ impl<W: Write + Seek> BoltWriter<W> {
     fn append_page(&mut self, draft: &PageBuilder) -> Result<u64> {
         let id = self.next;
         let pages = draft.len().div_ceil(self.size);
-        let zeros = vec![0; pages.saturating_mul(self.size).saturating_sub(draft.len())];
-        let written = u32::try_from(pages.saturating_sub(1)).map_err(|_| io::ErrorKind::FileTooLarge.into());
-        let written = written.and_then(|overflow| draft.encode_head(id, overflow));
-        let written = written.and_then(|head| self.to.write_all(&head));
-        let written = written.and_then(|()| self.to.write_all(draft.data())).and_then(|()| self.to.write_all(&zeros));
-        written.map_err(|error| self.write_error(error))?;
+        self.write_padded(draft, id, pages).map_err(|error| self.write_error(error))?;
         self.next = self.next.saturating_add(pages as u64);
         Ok(id)
+    }
+
+    fn write_padded(&mut self, draft: &PageBuilder, id: u64, pages: usize) -> io::Result<()> {
+        let padding = vec![0; pages.saturating_mul(self.size).saturating_sub(draft.len())];
+        let overflow = u32::try_from(pages.saturating_sub(1)).map_err(|_| io::ErrorKind::FileTooLarge)?;
+
+        self.to.write_all(&draft.encode_head(id, overflow)?)?;
+        self.to.write_all(draft.data())?;
+        self.to.write_all(&padding)
     }
 
     /// Writes the meta pages, which make the file a valid database, and returns the underlying writer.
@@ -89,6 +93,7 @@ impl<W: Write + Seek> BoltWriter<W> {
             bytes.resize(self.size, 0);
             self.to.write_all(&bytes).map_err(|error| self.write_error(error))?;
         }
+
         self.to.flush().map_err(|error| self.write_error(error))?;
         Ok(self.to)
     }
@@ -194,10 +199,9 @@ impl PageBuilder {
 
     /// Appends a child to a branch.
     fn push_child(&mut self, key: &[u8], child: u64) -> io::Result<()> {
-        let low = child & u64::from(u32::MAX);
-        let high = child >> 32;
-        let half = |half| u32::try_from(half).map_err(|_| too_large());
-        self.push_element([0, to_word(key.len())?, half(low)?, half(high)?], key);
+        let low = u32::try_from(child & u64::from(u32::MAX)).map_err(|_| too_large())?;
+        let high = u32::try_from(child >> 32).map_err(|_| too_large())?;
+        self.push_element([0, to_word(key.len())?, low, high], key);
         Ok(())
     }
 
@@ -221,12 +225,13 @@ impl PageBuilder {
         head.extend(self.kind.to_le_bytes());
         head.extend(count.to_le_bytes());
         head.extend(overflow.to_le_bytes());
-        let data = PAGE_HEADER_SIZE + self.elements.len() * ELEMENT_SIZE;
+
+        let data_offset = PAGE_HEADER_SIZE + self.elements.len() * ELEMENT_SIZE;
         let position_at = if self.kind == LEAF_FLAG { LEAF_POSITION_WORD } else { BRANCH_POSITION_WORD };
         for PendingElement { words, start, .. } in &self.elements {
             let mut words = *words;
             if let Some(position) = words.get_mut(position_at) {
-                *position = to_word((data + start).saturating_sub(head.len()))?;
+                *position = to_word((data_offset + start).saturating_sub(head.len()))?;
             }
             head.extend(words.iter().flat_map(|word| word.to_le_bytes()));
         }
@@ -306,13 +311,15 @@ impl TreeWriter {
     /// Completes a tree, and returns its root page.
     pub(super) fn finish_pages<W: Write + Seek>(mut self, out: &mut BoltWriter<W>) -> Result<u64> {
         self.write_leaf(out)?;
+
         let mut depth = 0;
         while let Some(level) = self.levels.get_mut(depth) {
             let children = std::mem::take(&mut level.children);
             let is_top = depth + 1 == self.levels.len();
-            if let ([(_, root)], true) = (children.as_slice(), is_top) {
+            if is_top && let [(_, root)] = children.as_slice() {
                 return Ok(*root);
             }
+
             depth += 1;
             let most = out.fill_size();
             for branch in write_last_branches(out, children, most)? {
@@ -337,6 +344,7 @@ impl TreeWriter {
         let Some(level) = self.levels.get_mut(depth) else { return Ok(()) };
         level.size += ELEMENT_SIZE + child.0.len();
         level.children.push(child);
+
         let Some(full) = level.take_full(out.fill_size()) else { return Ok(()) };
         let branch = write_branch(out, &full)?;
         self.add_child(out, depth + 1, branch)
@@ -349,15 +357,22 @@ impl PendingBranch {
         if self.size.saturating_add(PAGE_HEADER_SIZE) <= fill {
             return None;
         }
+
         let mut size = PAGE_HEADER_SIZE;
-        let fits = |(key, _): &&ChildPage| {
+        let mut fitting = 0;
+        for (key, _) in &self.children {
             size += ELEMENT_SIZE + key.len();
-            size <= fill
-        };
-        let count = self.children.iter().take_while(fits).count().max(MIN_CHILDREN);
+            if size > fill {
+                break;
+            }
+            fitting += 1;
+        }
+
+        let count = MIN_CHILDREN.max(fitting);
         if self.children.len() < count + MIN_CHILDREN {
             return None;
         }
+
         let full: Vec<ChildPage> = self.children.drain(..count).collect();
         self.size -= full.iter().map(|(key, _)| ELEMENT_SIZE + key.len()).sum::<usize>();
         Some(full)
@@ -374,6 +389,7 @@ fn write_last_branches<W: Write + Seek>(
     let length = PAGE_HEADER_SIZE + children.iter().map(|(key, _)| ELEMENT_SIZE + key.len()).sum::<usize>();
     let split = length > most && children.len() >= 2 * MIN_CHILDREN;
     let last = if split { children.split_off(children.len() - MIN_CHILDREN) } else { Vec::new() };
+
     let branches = [children, last].into_iter().filter(|children| !children.is_empty());
     branches.map(|children| write_branch(out, &children)).collect()
 }
@@ -430,25 +446,31 @@ pub fn rewrite_database<W: Write + Seek>(
     let (buckets, _) = image.read_buckets_with(&mut visited, gate, Err)?;
     let mut buckets: BTreeMap<Box<[u8]>, Option<BoltBucket>> =
         buckets.into_iter().map(|bucket| (bucket.name.clone(), Some(bucket))).collect();
-    for name in changes.buckets.keys().chain(changes.appended.as_ref().map(|row| &row.bucket)) {
+    for name in changes.buckets.keys() {
         buckets.entry(name.as_slice().into()).or_default();
     }
+    if let Some(row) = &changes.appended {
+        buckets.entry(row.bucket.as_slice().into()).or_default();
+    }
+
     let mut root = TreeWriter::new();
     for (name, bucket) in &buckets {
         let mut tree = TreeWriter::new();
-        match (changes.buckets.get(&**name), bucket) {
-            (Some(rows), _) => push_all(&mut tree, rows, &mut out)?,
-            (None, Some(bucket)) => copy_bucket(image, gate, bucket, &mut visited, &mut tree, &mut out)?,
-            (None, None) => {}
+        if let Some(rows) = changes.buckets.get(&**name) {
+            push_all(&mut tree, rows, &mut out)?;
+        } else if let Some(bucket) = bucket {
+            copy_bucket(image, gate, bucket, &mut visited, &mut tree, &mut out)?;
         }
         if let Some(row) = changes.find_appended_row(name) {
             tree.push_row(&mut out, &row.key, &row.value, false)?;
         }
+
         let entry = tree.finish_bucket(&mut out)?.encode_entry();
         root.push_row(&mut out, name, &entry, true)?;
     }
-    let root = root.finish_pages(&mut out)?;
-    out.finish(root, image.active_meta().transaction)
+
+    let root_page = root.finish_pages(&mut out)?;
+    out.finish(root_page, image.active_meta().transaction)
 }
 
 /// Receives the next row of a bucket: its key and its value.
@@ -495,9 +517,12 @@ impl<W: Write + Seek> DatabaseBuilder<W> {
     pub(in crate::format) fn finish(self, transaction: u64) -> Result<W> {
         let DatabaseBuilder { mut out, entries } = self;
         let mut root = TreeWriter::new();
-        entries.iter().try_for_each(|(name, entry)| root.push_row(&mut out, name, entry, true))?;
-        let root = root.finish_pages(&mut out)?;
-        out.finish(root, transaction)
+        for (name, entry) in &entries {
+            root.push_row(&mut out, name, entry, true)?;
+        }
+
+        let root_page = root.finish_pages(&mut out)?;
+        out.finish(root_page, transaction)
     }
 }
 
@@ -550,9 +575,11 @@ pub fn patch_database<W: Write + Seek>(image: &BoltFile, changes: &BoltChanges, 
     let buckets = image.read_buckets()?;
     let mut entries: BTreeMap<&[u8], Vec<u8>> =
         buckets.iter().map(|bucket| (&*bucket.name, bucket.root.encode_entry())).collect();
+
     for (name, rows) in &changes.buckets {
         entries.insert(name, write_bucket(rows, &mut out)?.encode_entry());
     }
+
     if let Some(row) = &changes.appended {
         let bucket = buckets.iter().find(|bucket| *bucket.name == *row.bucket);
         let root = match (changes.buckets.get(&row.bucket), bucket) {
@@ -565,12 +592,13 @@ pub fn patch_database<W: Write + Seek>(image: &BoltFile, changes: &BoltChanges, 
         };
         entries.insert(&row.bucket, root.encode_entry());
     }
+
     let mut root = TreeWriter::new();
     for (name, entry) in entries {
         root.push_row(&mut out, name, &entry, true)?;
     }
-    let root = root.finish_pages(&mut out)?;
-    out.finish(root, image.active_meta().transaction)
+    let root_page = root.finish_pages(&mut out)?;
+    out.finish(root_page, image.active_meta().transaction)
 }
 
 /// The pages from the root of a bucket to its last leaf.
@@ -592,24 +620,27 @@ impl RightmostPath {
         let mut page = match &bucket.root {
             BucketRoot::Page(page) => *page,
             BucketRoot::Inline(bytes) => {
-                let header = PageHeader::read(bytes).ok_or(BoltError::BucketEntry("the inline page is too short"));
-                let header =
-                    header.map_err(|cause| StorageError::new(image.file_location().in_bucket(&bucket.name), cause))?;
+                let Some(header) = PageHeader::read(bytes) else {
+                    let cause = BoltError::BucketEntry("the inline page is too short");
+                    return Err(StorageError::new(image.file_location().in_bucket(&bucket.name), cause));
+                };
                 return Ok(RightmostPath { branches: Vec::new(), leaf: bytes.to_vec(), header, page: None });
             }
         };
+
         let mut branches = Vec::new();
         loop {
-            let wrong = |cause| StorageError::new(image.page_location(page).in_bucket(&bucket.name), cause);
-            let (header, bytes) = read_page(image, page, &wrong)?;
+            let page_error = |cause| StorageError::new(image.page_location(page).in_bucket(&bucket.name), cause);
+            let (header, bytes) = read_page(image, page, &page_error)?;
             if header.flags != BRANCH_FLAG {
                 return Ok(RightmostPath { branches, leaf: bytes, header, page: Some(page) });
             }
+
             if branches.len() == MAX_LEVELS {
-                return Err(wrong(BoltError::TooDeep(MAX_LEVELS)));
+                return Err(page_error(BoltError::TooDeep(MAX_LEVELS)));
             }
-            let children = read_children(&bytes, header).map_err(wrong)?;
-            page = children.last().map(|(_, child)| *child).ok_or_else(|| wrong(BoltError::EmptyBranch))?;
+            let children = read_children(&bytes, header).map_err(page_error)?;
+            page = children.last().map(|(_, child)| *child).ok_or_else(|| page_error(BoltError::EmptyBranch))?;
             branches.push(children);
         }
     }
@@ -633,30 +664,40 @@ impl RightmostPath {
     ) -> Result<BucketRoot> {
         let mut draft = PageBuilder::new_leaf();
         // A leaf with overflow pages is large, and is left unchanged.
-        let continues = self.header.overflow > 0;
-        if !continues {
+        let has_overflow = self.header.overflow > 0;
+        if !has_overflow {
             self.copy_leaf(image, &mut draft, out)?;
         }
-        let old = self.page.filter(|_| continues || !draft.has_room(row.key.len() + row.value.len(), out.page_size()));
-        if old.is_some() {
+        let is_full = has_overflow || !draft.has_room(row.key.len() + row.value.len(), out.page_size());
+        let kept_leaf = if is_full { self.page } else { None };
+        if kept_leaf.is_some() {
             draft.clear();
         }
+
         draft.push_row(&row.key, &row.value, false).map_err(|error| out.write_error(error))?;
         if self.page.is_none() && draft.len() <= out.max_inline_size() {
             return draft.encode_inline().map(BucketRoot::Inline).map_err(|error| out.write_error(error));
         }
-        let new = (draft.first_key().into(), out.append_page(&draft)?);
-        let old = old.map(|page| (self.first_key(), page));
-        let mut below: Vec<ChildPage> = old.into_iter().chain([new]).collect();
+
+        let mut below: Vec<ChildPage> = Vec::new();
+        if let Some(page) = kept_leaf {
+            below.push((self.first_key(), page));
+        }
+        below.push((draft.first_key().into(), out.append_page(&draft)?));
+
+        // In each branch, the pages of the level below take the place of the last child.
         for mut children in self.branches.into_iter().rev() {
-            let mut below_it = below.into_iter();
-            if let (Some(last), Some((_, page))) = (children.last_mut(), below_it.next()) {
-                last.1 = page;
+            let mut replacements = below.into_iter();
+            if let Some((_, page)) = replacements.next()
+                && let Some((_, last_child)) = children.last_mut()
+            {
+                *last_child = page;
             }
-            children.extend(below_it);
+            children.extend(replacements);
             let most = out.page_size();
             below = write_last_branches(out, children, most)?;
         }
+
         match below.as_slice() {
             [(_, root)] => Ok(BucketRoot::Page(*root)),
             _ => write_branch(out, &below).map(|(_, root)| BucketRoot::Page(root)),
@@ -684,30 +725,37 @@ impl RightmostPath {
     }
 }
 
-fn read_page(image: &BoltFile, page: u64, wrong: &impl Fn(BoltError) -> StorageError) -> Result<(PageHeader, Vec<u8>)> {
+fn read_page(
+    image: &BoltFile,
+    page: u64,
+    page_error: &impl Fn(BoltError) -> StorageError,
+) -> Result<(PageHeader, Vec<u8>)> {
     let end = image.active_meta().pages;
     if !(2..end).contains(&page) {
-        return Err(wrong(BoltError::OutOfRange { page, end }));
+        return Err(page_error(BoltError::OutOfRange { page, end }));
     }
+
     let size = u64::from(image.active_meta().page_size);
     let read = |bytes: u64| -> Result<Vec<u8>> {
         let mut page_bytes = vec![0; usize::try_from(bytes).unwrap_or(0)];
         image.read_at(&mut page_bytes, page * size).map(|()| page_bytes)
     };
+
     let first = read(size)?;
-    let header = PageHeader::read(&first).ok_or_else(|| wrong(BoltError::TooManyElements { count: 0 }))?;
-    let pages = check_extent(image, page, header).map_err(wrong)?;
+    let header = PageHeader::read(&first).ok_or_else(|| page_error(BoltError::TooManyElements { count: 0 }))?;
+    let pages = check_extent(image, page, header).map_err(page_error)?;
     Ok((header, if pages == 1 { first } else { read(pages * size)? }))
 }
 
 fn read_children(bytes: &[u8], header: PageHeader) -> std::result::Result<Vec<ChildPage>, BoltError> {
     let mut room = PageSpace::after_elements(bytes, header.count);
-    let mut child = |index| {
+    let mut children = Vec::new();
+    for index in 0..header.count {
         let element = BranchElement::read(bytes, index)?;
         room.take_bytes(element.key.len())?;
-        Ok((bytes.get(element.key).unwrap_or_default().into(), element.child))
-    };
-    (0..header.count).map(&mut child).collect()
+        children.push((bytes.get(element.key).unwrap_or_default().into(), element.child));
+    }
+    Ok(children)
 }
 
 #[cfg(test)]

@@ -130,15 +130,20 @@ fn key_value_ranges(
     key: u32,
     value: u32,
 ) -> Result<(Range<usize>, Range<usize>), BoltError> {
-    let out = || BoltError::OutOfPage { position, key, value };
-    let size = |length: u32| usize::try_from(length).map_err(|_| out());
-    let from = element_offset(index).checked_add(size(position)?).ok_or_else(out)?;
-    let middle = from.checked_add(size(key)?).ok_or_else(out)?;
-    let end = middle.checked_add(size(value)?).filter(|end| *end <= page.len()).ok_or_else(out)?;
+    let out_of_page = || BoltError::OutOfPage { position, key, value };
+    let size = |length: u32| usize::try_from(length).map_err(|_| out_of_page());
+
+    let key_start = element_offset(index).checked_add(size(position)?).ok_or_else(out_of_page)?;
+    let key_end = key_start.checked_add(size(key)?).ok_or_else(out_of_page)?;
+    let value_end = key_end.checked_add(size(value)?).ok_or_else(out_of_page)?;
+
+    if value_end > page.len() {
+        return Err(out_of_page());
+    }
     if !(1..=MAX_KEY_SIZE).contains(&key) {
         return Err(BoltError::KeyLength { length: key });
     }
-    Ok((from..middle, middle..end))
+    Ok((key_start..key_end, key_end..value_end))
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
@@ -174,10 +179,10 @@ impl PageSet {
     pub(crate) fn insert_page(&mut self, page: u64) -> bool {
         let Some(word) = self.word_mut(page) else { return false };
         let bit = 1 << (page % 64);
-        let fresh = *word & bit == 0;
+        let is_new = *word & bit == 0;
         *word |= bit;
-        self.count += u64::from(fresh);
-        fresh
+        self.count += u64::from(is_new);
+        is_new
     }
 
     /// Returns whether the set has a page.
@@ -192,7 +197,10 @@ impl PageSet {
     }
 
     fn word_mut(&mut self, page: u64) -> Option<&mut u64> {
-        let index = usize::try_from(page / 64).ok().filter(|_| page < self.end)?;
+        if page >= self.end {
+            return None;
+        }
+        let index = usize::try_from(page / 64).ok()?;
         self.bit_words.get_mut(index)
     }
 }

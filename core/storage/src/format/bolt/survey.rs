@@ -51,14 +51,19 @@ pub trait DatabaseVisitor {
 ///
 /// # Errors
 /// The file cannot be read, or [`DatabaseVisitor::handle_error`] returned an error.
-pub fn survey_database(image: &BoltFile, gate: Option<&ReadGate>, visit: &mut impl DatabaseVisitor) -> Result<PageSet> {
+pub fn survey_database(
+    image: &BoltFile,
+    gate: Option<&ReadGate>,
+    visitor: &mut impl DatabaseVisitor,
+) -> Result<PageSet> {
     let mut visited = PageSet::new(image.active_meta().pages);
     for meta in 0..2 {
         visited.insert_page(meta);
     }
-    let (buckets, _) = image.read_buckets_with(&mut visited, gate, |problem| report_error(visit, problem))?;
+
+    let (buckets, _) = image.read_buckets_with(&mut visited, gate, |problem| report_error(visitor, problem))?;
     for bucket in &buckets {
-        survey_bucket(image, gate, bucket, &mut visited, visit)?;
+        survey_bucket(image, gate, bucket, &mut visited, visitor)?;
     }
     Ok(visited)
 }
@@ -68,33 +73,34 @@ fn survey_bucket(
     gate: Option<&ReadGate>,
     bucket: &BoltBucket,
     visited: &mut PageSet,
-    visit: &mut impl DatabaseVisitor,
+    visitor: &mut impl DatabaseVisitor,
 ) -> Result<()> {
-    visit.visit_bucket(&bucket.name);
+    visitor.visit_bucket(&bucket.name);
+
     let mut walk = TreeWalk::new(image, bucket, visited, gate);
     loop {
         let result = match walk.next_row() {
             Ok(None) => break,
             Ok(Some(row)) if row.is_bucket => {
                 let location = image.row_location(&bucket.name, &row);
-                visit
-                    .visit_row(image, &bucket.name, &BoltRow { value: &[], ..row })
-                    .and(Err(StorageError::new(location, BoltError::NestedBucket)))
+                let visited_key = visitor.visit_row(image, &bucket.name, &BoltRow { value: &[], ..row });
+                visited_key.and(Err(StorageError::new(location, BoltError::NestedBucket)))
             }
-            Ok(Some(row)) => visit.visit_row(image, &bucket.name, &row),
+            Ok(Some(row)) => visitor.visit_row(image, &bucket.name, &row),
             Err(problem) => Err(problem),
         };
         if let Err(problem) = result {
-            report_error(visit, problem)?;
+            report_error(visitor, problem)?;
         }
     }
-    visit.visit_shape(&bucket.name, walk.tree_shape());
+
+    visitor.visit_shape(&bucket.name, walk.tree_shape());
     Ok(())
 }
 
 /// Passes an error to the visitor, unless the file can no longer be read.
-fn report_error(visit: &mut impl DatabaseVisitor, problem: StorageError) -> Result<()> {
-    if problem.stops_reading() { Err(problem) } else { visit.handle_error(problem) }
+fn report_error(visitor: &mut impl DatabaseVisitor, problem: StorageError) -> Result<()> {
+    if problem.stops_reading() { Err(problem) } else { visitor.handle_error(problem) }
 }
 
 // The freelist. etcd writes none, and finds free pages by walking the tree. A file that another bbolt tool wrote to may have
@@ -117,36 +123,41 @@ const ENTRY_SIZE: usize = 8;
 /// Checks the freelist, if there is one, against the pages in use.
 ///
 /// # Errors
-/// The file cannot be read, or `problem` returned an error. It receives each error in the freelist.
+/// The file cannot be read, or `report` returned an error. It receives each error in the freelist.
 pub fn check_freelist(
     image: &BoltFile,
     used: &PageSet,
-    mut problem: impl FnMut(StorageError) -> Result<()>,
+    mut report: impl FnMut(StorageError) -> Result<()>,
 ) -> Result<()> {
-    let (Some(page), end) = (image.active_meta().freelist, image.active_meta().pages) else { return Ok(()) };
-    let at = |page: u64, cause: BoltError| StorageError::new(image.page_location(page), cause);
+    let Some(page) = image.active_meta().freelist else { return Ok(()) };
+    let end = image.active_meta().pages;
+    let error_at = |page: u64, cause: BoltError| StorageError::new(image.page_location(page), cause);
+
     if !(2..end).contains(&page) {
-        return problem(at(image.meta_pages().page, BoltError::Freelist("its page number is outside the file")));
+        return report(error_at(image.meta_pages().page, BoltError::Freelist("its page number is outside the file")));
     }
-    let (entries, own) = match read_freelist_head(image, page)? {
+    let (entries, own_pages) = match read_freelist_head(image, page)? {
         Ok(head) => head,
-        Err(cause) => return problem(at(page, cause)),
+        Err(cause) => return report(error_at(page, cause)),
     };
+
     let mut free = PageSet::new(end);
     read_entries(image, page, entries, |entry| {
         if !(2..end).contains(&entry) {
-            problem(at(page, BoltError::FreeOutOfRange { page: entry, end }))
+            report(error_at(page, BoltError::FreeOutOfRange { page: entry, end }))
         } else if !free.insert_page(entry) {
-            problem(at(entry, BoltError::FreeTwice))
-        } else if used.contains_page(entry) || own.contains(&entry) {
-            problem(at(entry, BoltError::FreeAndUsed))
+            report(error_at(entry, BoltError::FreeTwice))
+        } else if used.contains_page(entry) || own_pages.contains(&entry) {
+            report(error_at(entry, BoltError::FreeAndUsed))
         } else {
             Ok(())
         }
     })?;
-    for lost in (2..end).filter(|page| !free.contains_page(*page) && !used.contains_page(*page) && !own.contains(page))
-    {
-        problem(at(lost, BoltError::LeakedPage))?;
+
+    for candidate in 2..end {
+        if !free.contains_page(candidate) && !used.contains_page(candidate) && !own_pages.contains(&candidate) {
+            report(error_at(candidate, BoltError::LeakedPage))?;
+        }
     }
     Ok(())
 }
@@ -165,6 +176,7 @@ fn read_freelist_head(
     let size = u64::from(image.active_meta().page_size);
     let mut bytes = [0; PAGE_HEADER_SIZE + ENTRY_SIZE];
     image.read_at(&mut bytes, page * size)?;
+
     let Some(header) = PageHeader::read(&bytes) else {
         return Ok(Err(BoltError::Freelist("its page header is missing")));
     };
@@ -172,6 +184,7 @@ fn read_freelist_head(
     if header.id != page || header.flags != FREELIST_FLAG || last >= image.active_meta().pages {
         return Ok(Err(BoltError::Freelist("its page header is invalid")));
     }
+
     let is_count_in_entry = header.count == COUNT_IN_FIRST_ENTRY;
     let count = if is_count_in_entry { u64_at(&bytes, PAGE_HEADER_SIZE).unwrap_or(0) } else { u64::from(header.count) };
     let skipped = (PAGE_HEADER_SIZE + if is_count_in_entry { ENTRY_SIZE } else { 0 }) as u64;
@@ -193,18 +206,17 @@ fn read_entries(
     let mut left = entries.count.saturating_mul(ENTRY_SIZE as u64);
     while left > 0 {
         if image.read_control().is_stopped() {
-            return Err(StorageError::new(
-                image.page_location(page),
-                crate::format::storage_error::StorageFileError::Stopped,
-            ));
+            return Err(StorageError::new(image.page_location(page), StorageFileError::Stopped));
         }
+
         let size = usize::try_from(left).unwrap_or(READ_SIZE).min(READ_SIZE);
         let piece = buffer.get_mut(..size).unwrap_or_default();
         image.read_at(piece, offset)?;
         for at in (0..size).step_by(ENTRY_SIZE) {
             take(u64_at(piece, at).unwrap_or(0))?;
         }
-        (offset, left) = (offset + size as u64, left - size as u64);
+        offset += size as u64;
+        left -= size as u64;
     }
     Ok(())
 }
@@ -241,27 +253,30 @@ pub(in crate::format) fn visit_free_leaf(
     if image.read_control().is_stopped() {
         return Err(StorageError::new(image.page_location(page), StorageFileError::Stopped));
     }
+
     let range = window.load_range(image, None, page * size, size)?;
-    let header = window.loaded_bytes().get(range).and_then(PageHeader::read);
-    let leaf = header.filter(|header| header.flags == LEAF_FLAG);
-    let Some((header, pages)) = leaf.and_then(|header| Some((header, check_extent(image, page, header).ok()?))) else {
+    let Some(header) = window.loaded_bytes().get(range).and_then(PageHeader::read) else { return Ok(page + 1) };
+    if header.flags != LEAF_FLAG {
         return Ok(page + 1);
-    };
+    }
+    let Ok(pages) = check_extent(image, page, header) else { return Ok(page + 1) };
+
     // No page is read twice, even if the headers are wrong.
     let next = page + pages;
     if (page..next).any(|page| used.contains_page(page)) {
         return Ok(next);
     }
+
     let range = window.load_range(image, None, page * size, pages * size)?;
     let span = window.loaded_bytes().get(range).unwrap_or_default();
     let mut room = PageSpace::after_elements(span, header.count);
     for index in (0..header.count).rev() {
         let Ok(element) = LeafElement::read(span, index) else { break };
-        let row = (span.get(element.key.clone()), span.get(element.value.clone()));
-        let (Some(key), Some(value), Ok(())) = (row.0, row.1, room.take_bytes(element.value.end - element.key.start))
-        else {
+        if room.take_bytes(element.value.end - element.key.start).is_err() {
             break;
-        };
+        }
+        let Some(key) = span.get(element.key) else { break };
+        let Some(value) = span.get(element.value) else { break };
         if !take(key, value) {
             break;
         }

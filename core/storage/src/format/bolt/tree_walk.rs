@@ -69,6 +69,7 @@ impl BranchCursor {
         if next.iter().any(|next| *next >= self.count) {
             return self.upper.clone();
         }
+
         let key = |index: u16| self.bytes.get(BranchElement::read(&self.bytes, index).ok()?.key);
         next.into_iter().filter_map(key).max().map(Into::into)
     }
@@ -97,6 +98,7 @@ impl<'w> TreeWalk<'w> {
         let mut walk = Self::over_root(image, visited, gate);
         walk.bucket = Some(bucket.name.clone());
         walk.root = None;
+
         match &bucket.root {
             BucketRoot::Page(page) => walk.root = Some(*page),
             BucketRoot::Inline(bytes) => {
@@ -149,16 +151,21 @@ impl<'w> TreeWalk<'w> {
         check: impl Fn(&BoltRow<'_>) -> Result<()>,
     ) -> Result<Option<BoltRow<'_>>> {
         let found = loop {
-            let found = self.next_element().and_then(|found| match found {
-                Some(found) => check(&self.to_row(&found)).map(|()| Some(found)),
-                None => Ok(None),
-            });
-            match found {
-                Err(problem) if self.image.read_control().try_skip(&problem) => {}
-                found => break found?,
+            match self.next_checked_element(&check) {
+                Ok(found) => break found,
+                Err(problem) => self.image.read_control().skip_or_fail(problem)?,
             }
         };
         Ok(found.map(|found| self.to_row(&found)))
+    }
+
+    fn next_checked_element(
+        &mut self,
+        check: impl Fn(&BoltRow<'_>) -> Result<()>,
+    ) -> Result<Option<(u64, u16, LeafElement)>> {
+        let Some(found) = self.next_element()? else { return Ok(None) };
+        check(&self.to_row(&found))?;
+        Ok(Some(found))
     }
 
     fn to_row(&self, (page, element, found): &(u64, u16, LeafElement)) -> BoltRow<'_> {
@@ -187,49 +194,59 @@ impl<'w> TreeWalk<'w> {
         self.visited
     }
 
+    /// Returns the next element of a leaf, after its page and its index.
     fn next_element(&mut self) -> Result<Option<(u64, u16, LeafElement)>> {
         loop {
-            match &mut self.leaf {
-                Some(leaf) if leaf.next < leaf.count => {
-                    let page = leaf.page;
-                    let element = leaf.next;
-                    leaf.next += 1;
-                    let found =
-                        self.read_element(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
-                    let bytes = found.value.end - found.key.start;
-                    if let Some(leaf) = &mut self.leaf {
-                        let fits = leaf.room.take_bytes(bytes);
-                        leaf.last = Some(found.key.clone());
-                        fits.map_err(|cause| self.error_at(page, Some(element), cause))?;
-                    }
-                    self.shape.rows += 1;
-                    self.shape.bytes += bytes as u64;
-                    return Ok(Some((page, element, found)));
-                }
-                _ => self.leave_leaf(),
+            if let Some(leaf) = &mut self.leaf
+                && leaf.next < leaf.count
+            {
+                let page = leaf.page;
+                let index = leaf.next;
+                leaf.next += 1;
+                let element = self.take_element(index).map_err(|cause| self.error_at(page, Some(index), cause))?;
+                return Ok(Some((page, index, element)));
             }
+            self.leave_leaf();
+
             if let Some(root) = self.root.take() {
                 self.load_page(root, None)?;
-            } else if let Some(level) = self.levels.last_mut() {
-                if level.next < level.count {
-                    let page = level.page;
-                    let element = level.next;
-                    level.next += 1;
-                    let child = self.read_child(element).map_err(|cause| self.error_at(page, Some(element), cause))?;
-                    self.load_page(child, Some((page, element)))?;
-                } else {
-                    self.levels.pop();
-                }
+                continue;
+            }
+
+            // Go down to the next child of the lowest branch, or up if it has none left.
+            let Some(level) = self.levels.last_mut() else { return Ok(None) };
+            if level.next < level.count {
+                let page = level.page;
+                let index = level.next;
+                level.next += 1;
+                let child = self.read_child(index).map_err(|cause| self.error_at(page, Some(index), cause))?;
+                self.load_page(child, Some((page, index)))?;
             } else {
-                return Ok(None);
+                self.levels.pop();
             }
         }
     }
 
+    /// Reads an element of the current leaf, and counts it.
+    fn take_element(&mut self, index: u16) -> Result<LeafElement, BoltError> {
+        let element = self.read_element(index)?;
+        let bytes = element.value.end - element.key.start;
+        if let Some(leaf) = &mut self.leaf {
+            leaf.last = Some(element.key.clone());
+            leaf.room.take_bytes(bytes)?;
+        }
+
+        self.shape.rows += 1;
+        self.shape.bytes += bytes as u64;
+        Ok(element)
+    }
+
     /// Leaves the current leaf. If branches may be corrupt, later rows must be greater than its last row.
     fn leave_leaf(&mut self) {
-        let last = self.leaf.as_ref().filter(|_| self.skips_corruption).and_then(|leaf| leaf.last.clone());
-        if let Some(last) = last.and_then(|last| self.leaf_bytes().get(last)) {
+        if self.skips_corruption
+            && let Some(LeafCursor { last: Some(range), .. }) = &self.leaf
+            && let Some(last) = self.leaf_bytes().get(range.clone())
+        {
             self.bounds.lower = [last, &[0]].concat();
         }
         self.leaf = None;
@@ -246,16 +263,18 @@ impl<'w> TreeWalk<'w> {
         let span = self.leaf_bytes();
         let element = LeafElement::read(span, index)?;
         let key = span.get(element.key.clone()).unwrap_or_default();
+
         let leaf = self.leaf.as_ref();
         match leaf.and_then(|leaf| leaf.last.clone()).and_then(|last| span.get(last)) {
             Some(last) if key <= last => return Err(BoltError::KeyOrder),
             None if key < self.bounds.lower.as_slice() => return Err(BoltError::BelowBranch),
             _ => {}
         }
+
         // The keys of the page are in order, so that checking the last one is enough.
-        let is_last = self.skips_corruption || leaf.is_some_and(|leaf| leaf.next == leaf.count);
+        let needs_check = self.skips_corruption || leaf.is_some_and(|leaf| leaf.next == leaf.count);
         match &self.bounds.upper {
-            Some(upper) if is_last && key >= &**upper => Err(BoltError::AboveBranch),
+            Some(upper) if needs_check && key >= &**upper => Err(BoltError::AboveBranch),
             _ => Ok(element),
         }
     }
@@ -267,20 +286,31 @@ impl<'w> TreeWalk<'w> {
             self.bounds.upper = level.salvage_upper_bound(index);
             return BranchElement::read_child(&level.bytes, index);
         }
+
         let element = BranchElement::read(&level.bytes, index)?;
         level.room.take_bytes(element.key.len())?;
         let key_of = |element: &BranchElement| level.bytes.get(element.key.clone()).unwrap_or_default();
         let key = key_of(&element);
-        let before = index.checked_sub(1).map(|before| BranchElement::read(&level.bytes, before));
-        if before.and_then(Result::ok).is_some_and(|before| key <= key_of(&before)) {
+
+        if index > 0
+            && let Ok(previous) = BranchElement::read(&level.bytes, index - 1)
+            && key <= key_of(&previous)
+        {
             return Err(BoltError::KeyOrder);
         }
         if level.upper.as_deref().is_some_and(|upper| key >= upper) {
             return Err(BoltError::AboveBranch);
         }
-        let after = index.checked_add(1).filter(|after| *after < level.count);
-        let after = after.and_then(|after| BranchElement::read(&level.bytes, after).ok());
-        let upper = after.as_ref().map(|after| key_of(after).into()).or_else(|| level.upper.clone());
+
+        let next_index = index.saturating_add(1);
+        let upper = if next_index < level.count
+            && let Ok(next) = BranchElement::read(&level.bytes, next_index)
+        {
+            Some(key_of(&next).into())
+        } else {
+            level.upper.clone()
+        };
+
         self.bounds.lower.clear();
         self.bounds.lower.extend_from_slice(key);
         self.bounds.upper = upper;
@@ -291,13 +321,16 @@ impl<'w> TreeWalk<'w> {
     fn load_page(&mut self, page: u64, from: Option<(u64, u16)>) -> Result<()> {
         let end = self.image.active_meta().pages;
         if !(2..end).contains(&page) {
-            let location = from
-                .map_or_else(|| self.page_location(0, None), |(page, element)| self.page_location(page, Some(element)));
+            let location = match from {
+                Some((parent, element)) => self.page_location(parent, Some(element)),
+                None => self.page_location(0, None),
+            };
             return Err(StorageError::new(location, BoltError::OutOfRange { page, end }));
         }
         if self.image.read_control().is_stopped() {
             return Err(StorageError::new(self.page_location(page, None), StorageFileError::Stopped));
         }
+
         let depth = self.levels.len() + 1;
         if depth > MAX_LEVELS {
             return Err(self.error_at(page, None, BoltError::TooDeep(MAX_LEVELS)));
@@ -305,18 +338,19 @@ impl<'w> TreeWalk<'w> {
         if !self.visited.insert_page(page) {
             return Err(self.error_at(page, None, BoltError::DuplicateReference));
         }
+
         let size = u64::from(self.image.active_meta().page_size);
         let offset = page * size;
-        let is_leaf = self.leaf_depth == Some(depth);
-        let header = self.read_range(is_leaf, offset, size, PageHeader::read)?;
-        let Some(header) = header else {
+        let expects_leaf = self.leaf_depth == Some(depth);
+        let Some(header) = self.read_range(expects_leaf, offset, size, PageHeader::read)? else {
             return Err(self.error_at(page, None, BoltError::TooManyElements { count: 0 }));
         };
-        let bytes = self.claim_pages(page, header).map_err(|cause| self.error_at(page, None, cause))? * size;
+        let length = self.claim_pages(page, header).map_err(|cause| self.error_at(page, None, cause))? * size;
+
         self.shape.depth = self.shape.depth.max(depth);
         if header.flags == LEAF_FLAG {
-            let gate = self.gate.filter(|_| is_leaf);
-            let span = self.leaves.load_range(self.image, gate, offset, bytes)?;
+            let gate = if expects_leaf { self.gate } else { None };
+            let span = self.leaves.load_range(self.image, gate, offset, length)?;
             self.leaf_depth = Some(depth);
             self.shape.leaf_pages += 1;
             let room = PageSpace::after_elements(
@@ -325,12 +359,13 @@ impl<'w> TreeWalk<'w> {
             );
             self.leaf = Some(LeafCursor { page, span, count: header.count, next: 0, room, last: None });
         } else {
-            let bytes = self.read_range(is_leaf, offset, bytes, <[u8]>::to_vec)?;
+            let bytes = self.read_range(expects_leaf, offset, length, <[u8]>::to_vec)?;
             self.shape.branch_pages += 1;
             let first = BranchElement::read(&bytes, 0).ok().and_then(|first| bytes.get(first.key));
             if !self.skips_corruption && first.is_some_and(|first| first < self.bounds.lower.as_slice()) {
                 return Err(self.error_at(page, Some(0), BoltError::BelowBranch));
             }
+
             let room = PageSpace::after_elements(&bytes, header.count);
             let upper = self.bounds.upper.clone();
             self.levels.push(BranchCursor { page, bytes, count: header.count, next: 0, room, upper });
@@ -341,11 +376,12 @@ impl<'w> TreeWalk<'w> {
     /// Checks a page header, and returns the number of pages that belong to it.
     fn claim_pages(&mut self, page: u64, header: PageHeader) -> Result<u64, BoltError> {
         let pages = check_extent(self.image, page, header)?;
-        for more in page + 1..page + pages {
-            if !self.visited.insert_page(more) {
+        for overflow_page in page + 1..page + pages {
+            if !self.visited.insert_page(overflow_page) {
                 return Err(BoltError::DuplicateReference);
             }
         }
+
         self.shape.overflow_pages += u64::from(header.overflow);
         Ok(pages)
     }
@@ -375,17 +411,20 @@ pub(super) fn check_extent(image: &BoltFile, page: u64, header: PageHeader) -> R
     if header.id != page {
         return Err(BoltError::WrongId { found: header.id });
     }
+
     let most = match header.flags {
         LEAF_FLAG => MAX_PAGE_SIZE,
         BRANCH_FLAG if header.count == 0 => return Err(BoltError::EmptyBranch),
         BRANCH_FLAG => MAX_BRANCH_SIZE,
         found => return Err(BoltError::WrongKind { found }),
     };
+
     let last = page + u64::from(header.overflow);
     let end = image.active_meta().pages;
     if last >= end {
         return Err(BoltError::PastEnd { last, end });
     }
+
     let pages = u64::from(header.overflow) + 1;
     let bytes = pages * u64::from(image.active_meta().page_size);
     if bytes > most {
@@ -449,12 +488,13 @@ impl BoltBucket {
         if !row.is_bucket {
             return Err(BoltError::NotABucket(escape_name(row.key)));
         }
+
         let root = u64_at(row.value, 0).ok_or(BoltError::BucketEntry("the entry is too short"))?;
         let name = row.key.into();
-        let at = row.offset;
         if root != 0 {
-            return Ok(BoltBucket { name, root: BucketRoot::Page(root), entry_offset: at });
+            return Ok(BoltBucket { name, root: BucketRoot::Page(root), entry_offset: row.offset });
         }
+
         let bytes = row.value.get(BUCKET_HEADER..).unwrap_or_default();
         let header = PageHeader::read(bytes).ok_or(BoltError::BucketEntry("the inline page is too short"))?;
         if header.flags != LEAF_FLAG || header.id != 0 || header.overflow != 0 {
@@ -463,21 +503,22 @@ impl BoltBucket {
         if bytes.len() > MAX_INLINE_SIZE {
             return Err(BoltError::BucketEntry("the inline page is too long"));
         }
+
         header.check_fits(bytes.len())?;
-        Ok(BoltBucket { name, root: BucketRoot::Inline(bytes.into()), entry_offset: at })
+        Ok(BoltBucket { name, root: BucketRoot::Inline(bytes.into()), entry_offset: row.offset })
     }
 }
 
 impl BoltFile {
-    /// Reads the buckets in the order of their names. Each error is passed to `problem`, which may end the reading.
+    /// Reads the buckets in the order of their names. Each error is passed to `report`, which may end the reading.
     ///
     /// # Errors
-    /// The errors that `problem` returns.
+    /// The errors that `report` returns.
     pub(super) fn read_buckets_with(
         &self,
         visited: &mut PageSet,
         gate: Option<&ReadGate>,
-        mut problem: impl FnMut(StorageError) -> Result<()>,
+        mut report: impl FnMut(StorageError) -> Result<()>,
     ) -> Result<(Vec<BoltBucket>, TreeShape)> {
         let mut buckets = Vec::new();
         let mut walk = TreeWalk::over_root(self, visited, gate);
@@ -486,17 +527,18 @@ impl BoltFile {
                 Ok(Some(row)) => row,
                 Ok(None) => return Ok((buckets, walk.tree_shape())),
                 Err(error) => {
-                    problem(error)?;
+                    report(error)?;
                     continue;
                 }
             };
             if buckets.len() == MAX_BUCKETS {
-                problem(StorageError::new(self.file_location(), BoltError::TooManyBuckets(MAX_BUCKETS)))?;
+                report(StorageError::new(self.file_location(), BoltError::TooManyBuckets(MAX_BUCKETS)))?;
                 return Ok((buckets, walk.tree_shape()));
             }
+
             match BoltBucket::from_row(&row) {
                 Ok(bucket) => buckets.push(bucket),
-                Err(cause) => problem(StorageError::new(self.row_location(row.key, &row), cause))?,
+                Err(cause) => report(StorageError::new(self.row_location(row.key, &row), cause))?,
             }
         }
     }
@@ -560,22 +602,24 @@ impl ReadWindow {
         offset: u64,
         length: u64,
     ) -> Result<Range<usize>> {
-        let too_large = || {
-            StorageError::new(
-                image.file_location().at_offset(offset),
-                BoltError::TooLarge { bytes: length, most: MAX_PAGE_SIZE },
-            )
+        let needed = match usize::try_from(length) {
+            Ok(needed) if length <= MAX_PAGE_SIZE => needed,
+            _ => {
+                let cause = BoltError::TooLarge { bytes: length, most: MAX_PAGE_SIZE };
+                return Err(StorageError::new(image.file_location().at_offset(offset), cause));
+            }
         };
-        let needed = usize::try_from(length).ok().filter(|_| length <= MAX_PAGE_SIZE).ok_or_else(too_large)?;
         if let Some(range) = self.find_range(offset, needed) {
             return Ok(range);
         }
-        let end = self.start.saturating_add(self.length as u64);
-        let follows = (self.start..=end.saturating_add(MAX_GAP)).contains(&offset) && self.length > 0;
+
+        let loaded_end = self.start.saturating_add(self.length as u64);
+        let follows = (self.start..=loaded_end.saturating_add(MAX_GAP)).contains(&offset) && self.length > 0;
         self.read_ahead =
             if follows { (self.read_ahead * 2).clamp(needed, MAX_READ_AHEAD.max(needed)) } else { needed };
         let rest = usize::try_from(image.active_meta().data_length().saturating_sub(offset)).unwrap_or(usize::MAX);
         let size = self.read_ahead.min(rest).max(needed);
+
         // Memory for a large page is freed when the next one is smaller.
         if size <= MAX_READ_AHEAD && self.bytes.len() > MAX_READ_AHEAD {
             self.bytes = Vec::new();
@@ -583,19 +627,24 @@ impl ReadWindow {
         if self.bytes.len() < size {
             self.bytes.resize(size, 0);
         }
+
         self.length = 0;
         let buffer = self.bytes.get_mut(..size).unwrap_or_default();
         let end = offset.saturating_add(size as u64);
-        match gate.filter(|gate| !gate.has_read(end)) {
-            // Otherwise one page near the end of the file would delay the whole walk until the SHA-256 is done.
-            Some(_) if image.read_if_cached(buffer, offset) => {}
-            Some(gate) => {
+        if let Some(gate) = gate
+            && !gate.has_read(end)
+        {
+            // Without the cache, one page near the end of the file would delay the whole walk until the SHA-256 is done.
+            if !image.read_if_cached(buffer, offset) {
                 gate.wait_until_read(end);
                 image.read_at(buffer, offset)?;
             }
-            None => image.read_at(buffer, offset)?,
+        } else {
+            image.read_at(buffer, offset)?;
         }
-        (self.start, self.length) = (offset, size);
+
+        self.start = offset;
+        self.length = size;
         Ok(0..needed)
     }
 

@@ -127,10 +127,11 @@ impl PastStore<'_> {
         let out =
             BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, &mut to), path, self.base.active_meta().page_size)?;
         let mut database = DatabaseBuilder::new(out);
+
         let mut leases = PastLeases::new(self.base, self.read_base_revision()?)?;
         let mut lookups = Vec::new();
         let mut ordinal = 0;
-        let reached = database.write_bucket(KEY_BUCKET, |push| {
+        let mut snapshot = database.write_bucket(KEY_BUCKET, |push| {
             let mut written = Ok(());
             let take: RowTaker<'_> = &mut |key, value, change, pair| {
                 leases.add_row(change, &pair);
@@ -144,16 +145,19 @@ impl PastStore<'_> {
             written?;
             reached
         })?;
+
         leases.mark_leases_with_keys();
-        leases.apply_lookups(&lookups, reached.revision);
-        let mut snapshot = reached;
+        leases.apply_lookups(&lookups, snapshot.revision);
         database.write_bucket(LeaseRecord::BUCKET, |push| leases.write_rows(push, &mut snapshot))?;
+
         if let Some(retained) = &retained {
             let rows = self.read_compacted_meta(retained.compacted_revision())?;
             database.write_bucket(b"meta", |push| rows.iter().try_for_each(|(key, value)| push(key, value)))?;
         }
         database.copy_other_buckets(self.base)?;
-        drop(database.finish(if is_marked { EXTRACTED_MARK } else { self.base.active_meta().transaction })?);
+
+        let transaction = if is_marked { EXTRACTED_MARK } else { self.base.active_meta().transaction };
+        drop(database.finish(transaction)?);
         self.base.check_unchanged_content()?;
         (snapshot.size, snapshot.sha256) = self.append_hash(&to, path)?;
         Ok(snapshot)
@@ -175,6 +179,7 @@ impl PastStore<'_> {
         if at <= read_applied_state(self.base)?.compacted_range().compacted_revision().unwrap_or(1) {
             return Ok(None);
         }
+
         RetainedRows::find_newest_rows(self.base, &mut |take| self.walk_rows(take, &mut |_| ()).map(drop), at, at)
             .map(Some)
     }
@@ -192,43 +197,52 @@ impl PastStore<'_> {
                 continues
             })
         })?;
+
         if continues { self.walk_changes(take, take_lookup) } else { Ok(PastSnapshot::default()) }
     }
 
     fn walk_changes(&self, take: RowTaker<'_>, take_lookup: &mut dyn FnMut(LeaseLookup)) -> Result<PastSnapshot> {
         let base = self.read_base_revision()?;
         let until = self.until;
-        let reached = PastSnapshot { base_revision: base, revision: base, ..PastSnapshot::default() };
-        let is_done = until == PastLimit::Revision(base);
-        let mut cursor = ChangeCursor { until, reached, is_done, is_stopped: false, take, take_lookup };
         if let PastLimit::Revision(asked) = until
             && asked < base
         {
             return Err(StorageError::new(self.base.file_location(), SegmentError::BeforeBase { base, asked }).into());
         }
+
+        let reached = PastSnapshot { base_revision: base, revision: base, ..PastSnapshot::default() };
+        let is_done = until == PastLimit::Revision(base);
+        let mut cursor = ChangeCursor { until, reached, is_done, is_stopped: false, take, take_lookup };
         for segment in self.segments {
             let is_needed = !cursor.is_done;
-            match self.read_segment(segment, &mut cursor) {
-                Err(error) if is_needed || error.code() == codes::INTERRUPTED => return Err(error),
-                _ if cursor.is_stopped => return Ok(cursor.reached),
-                _ => {}
+            if let Err(error) = self.read_segment(segment, &mut cursor)
+                && (is_needed || error.code() == codes::INTERRUPTED)
+            {
+                return Err(error);
+            }
+            if cursor.is_stopped {
+                return Ok(cursor.reached);
             }
         }
-        match until {
-            PastLimit::Revision(asked) if !cursor.is_done => {
-                let path = self.segments.last().map_or(self.base.path(), |segment| &segment.shown_path);
-                let cause = SegmentError::EndsEarly { last: cursor.reached.revision, asked };
-                Err(StorageError::new(FileLocation::for_file(path), cause).into())
-            }
-            _ => Ok(cursor.reached),
+
+        if let PastLimit::Revision(asked) = until
+            && !cursor.is_done
+        {
+            let path = self.segments.last().map_or(self.base.path(), |segment| &segment.shown_path);
+            let cause = SegmentError::EndsEarly { last: cursor.reached.revision, asked };
+            return Err(StorageError::new(FileLocation::for_file(path), cause).into());
         }
+        Ok(cursor.reached)
     }
 
     /// Reads a segment to its end, even beyond the limit, because its SHA-256 can only be verified at the end.
     fn read_segment(&self, segment: &SegmentFile, cursor: &mut ChangeCursor<'_>) -> Result<()> {
         let location = || FileLocation::for_file(&segment.shown_path);
         let mut reader = segment.open()?;
-        while let Some(record) = reader.next_record()?.filter(|_| !cursor.is_stopped) {
+        while let Some(record) = reader.next_record()? {
+            if cursor.is_stopped {
+                break;
+            }
             if self.base.read_control().is_stopped() {
                 return Err(StorageError::new(location(), StorageFileError::Stopped).into());
             }
@@ -244,6 +258,7 @@ impl PastStore<'_> {
             rows.insert(key.to_vec(), value.to_vec());
             Ok(())
         })?;
+
         for name in ["scheduledCompactRev", "finishedCompactRev"] {
             rows.insert(name.into(), MvccRevision { main: compacted, sub: 0 }.to_row_key());
         }
@@ -253,18 +268,20 @@ impl PastStore<'_> {
     /// Appends the SHA-256 of a database, and returns the new size with the hash. The first pages are written last, so the file is read
     /// again.
     fn append_hash(&self, file: &DataFile, path: &Path) -> Result<(u64, String)> {
-        let wrong = |cause: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), cause));
-        let failed = |error: io::Error| wrong(StorageFileError::Write(error));
+        let file_error = |cause: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), cause));
+        let failed = |error: io::Error| file_error(StorageFileError::Write(error));
+
         let mut digest = Digest::new(&SHA256);
         let mut buffer = vec![0; BUFFER_SIZE];
         let mut size = 0;
         while let read @ 1.. = file.read_at(&mut buffer, size).map_err(failed)? {
             if self.base.read_control().is_stopped() {
-                return Err(wrong(StorageFileError::Stopped));
+                return Err(file_error(StorageFileError::Stopped));
             }
             digest.update(buffer.get(..read).unwrap_or_default());
             size += read as u64;
         }
+
         let sum = digest.finish();
         file.write_all_at(sum.as_ref(), size).map_err(failed)?;
         Ok((size + sum.as_ref().len() as u64, to_hex(sum.as_ref())))
@@ -277,14 +294,19 @@ impl ChangeCursor<'_> {
         record: &ChangeRecord<'_>,
         location: &dyn Fn() -> FileLocation,
     ) -> storage_error::Result<()> {
-        record.lease.into_iter().for_each(&mut self.take_lookup);
-        let (Some(main), last) = (record.revision, self.reached.revision) else { return Ok(()) };
+        if let Some(lookup) = record.lease {
+            (self.take_lookup)(lookup);
+        }
+
+        let Some(main) = record.revision else { return Ok(()) };
+        let last = self.reached.revision;
         if main == last {
             self.reached.time.get_or_insert(record.time);
         }
         if self.is_done || main <= last {
             return Ok(());
         }
+
         // Check for a gap first: the missing revisions may have been received before the limit.
         if main - 1 != last {
             return Err(StorageError::new(location(), SegmentError::Gap { last, found: main }));
@@ -293,21 +315,28 @@ impl ChangeCursor<'_> {
             self.is_done = true;
             return Ok(());
         }
+
         for (sub, event) in (record.earlier_events.cast_signed()..).zip(record.events()) {
             let change = RowKey { rev: MvccRevision { main, sub }, is_tombstone: event.is_deletion };
             let mut key = change.rev.to_row_key();
-            let tombstone = event.is_deletion.then(|| encode_tombstone(event.kv));
-            key.extend(event.is_deletion.then_some(b't'));
+            let mut tombstone = None;
+            if event.is_deletion {
+                key.push(b't');
+                tombstone = Some(encode_tombstone(event.kv));
+            }
             let value = tombstone.as_deref().unwrap_or(event.kv);
             let pair = change.parse_value(value).map_err(|cause: RowError| StorageError::new(location(), cause))?;
+
             self.reached.changes += 1;
             if !(self.take)(&key, value, change, pair) {
                 self.is_stopped = true;
                 return Ok(());
             }
         }
+
         if !record.is_fragment {
-            (self.reached.revision, self.reached.time) = (main, Some(record.time));
+            self.reached.revision = main;
+            self.reached.time = Some(record.time);
             self.is_done = self.until == PastLimit::Revision(main);
         }
         Ok(())
@@ -388,13 +417,16 @@ impl PastLeases {
     }
 
     fn add_row(&mut self, change: RowKey, pair: &StoredKeyValue<'_>) {
-        if change.rev.main > self.base_revision && !std::mem::replace(&mut self.is_after_base, true) {
+        if change.rev.main > self.base_revision && !self.is_after_base {
+            self.is_after_base = true;
             for id in self.keys.iter_values() {
                 self.leases.entry(id.cast_unsigned()).and_modify(|lease| lease.had_keys = true);
             }
         }
+
         if pair.lease == 0 {
-            return self.keys.set_value(pair.key, None);
+            self.keys.set_value(pair.key, None);
+            return;
         }
         self.keys.set_value(pair.key, Some(pair.lease));
         if self.is_after_base {
@@ -418,7 +450,9 @@ impl PastLeases {
                 Some(since) => lookup.revision <= limit && lookup.revision > since.max(self.base_revision),
             };
             if is_better && lease.has_keys {
-                (lease.ttl, lease.remaining, lease.since) = (lookup.ttl, 0, Some(lookup.revision));
+                lease.ttl = lookup.ttl;
+                lease.remaining = 0;
+                lease.since = Some(lookup.revision);
             }
         }
     }
@@ -431,6 +465,7 @@ impl PastLeases {
         for (id, lease) in self.leases.iter().filter(|(_, lease)| lease.has_keys || !lease.had_keys) {
             snapshot.guessed_leases += u64::from(lease.ttl <= 0);
             snapshot.keyless_leases += u64::from(!lease.has_keys);
+
             let ttl = if lease.ttl > 0 { lease.ttl } else { GUESSED_LEASE_TTL };
             let mut row = MessageWriter::default().with_number(1, *id).with_number(2, ttl.cast_unsigned());
             if lease.remaining != 0 {

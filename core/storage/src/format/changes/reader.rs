@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
 use flate2::bufread::MultiGzDecoder;
+use parking_lot::Mutex;
 
 use super::{
     CHECKSUM_TAG, ChangeEvent, EARLIER_EVENTS_FIELD, EVENT_FIELD, FRAGMENT_FIELD, LEASE_FIELD, LeaseLookup, RECORD_TAG,
@@ -57,8 +58,14 @@ pub struct SegmentSummary {
 impl SegmentFile {
     /// Describes a whole file that is not encrypted.
     pub fn new(path: &Path) -> Self {
-        let (path, shown_path) = (path.to_owned(), path.to_owned());
-        SegmentFile { path, shown_path, sha256: None, offset: 0, length: None, identities: Identities::default() }
+        SegmentFile {
+            path: path.to_owned(),
+            shown_path: path.to_owned(),
+            sha256: None,
+            offset: 0,
+            length: None,
+            identities: Identities::default(),
+        }
     }
 
     /// Opens the segment. Its SHA-256 is checked when the reader reaches the end.
@@ -69,9 +76,12 @@ impl SegmentFile {
         let failed = |error| locate_read_error(FileLocation::for_file(&self.shown_path), error);
         let mut file = File::open(&self.path).map_err(failed)?;
         file.seek(SeekFrom::Start(self.offset)).map_err(failed)?;
-        let digest = self.sha256.as_ref().map(|_| Arc::new(Mutex::new(Digest::new(&SHA256))));
-        let stored = DigestReader { from: file.take(self.length.unwrap_or(u64::MAX)), digest: digest.clone() };
+
+        let checksum = self.sha256.clone().map(|expected| (expected, Arc::new(Mutex::new(Digest::new(&SHA256)))));
+        let digest = checksum.as_ref().map(|(_, digest)| Arc::clone(digest));
+        let stored = DigestReader { from: file.take(self.length.unwrap_or(u64::MAX)), digest };
         let mut content: Box<dyn BufRead + '_> = Box::new(BufReader::with_capacity(BUFFER_SIZE, stored));
+
         if is_encrypted(content.fill_buf().map_err(failed)?) {
             let decrypted = self.identities.decrypt(&self.shown_path, content)?;
             content = Box::new(BufReader::with_capacity(BUFFER_SIZE, decrypted));
@@ -79,7 +89,8 @@ impl SegmentFile {
         if content.fill_buf().map_err(failed)?.starts_with(&[0x1f, 0x8b]) {
             content = Box::new(BufReader::with_capacity(BUFFER_SIZE, MultiGzDecoder::new(content)));
         }
-        Ok(ChangeReader { checksum: self.sha256.clone().zip(digest), ..ChangeReader::new(&self.shown_path, content) })
+
+        Ok(ChangeReader { checksum, ..ChangeReader::new(&self.shown_path, content) })
     }
 
     /// Reads the segment up to its end or its first corrupt record. Truncating a torn file to the length in the summary
@@ -98,10 +109,13 @@ impl SegmentFile {
                 Err(error) if error.code() == codes::FILE_UNREADABLE => return Err(error),
                 Err(error) => return Ok(SegmentSummary { corruption: Some(error), ..summary }),
             };
+
             if let Some(revision) = record.revision {
-                summary.revisions = Some((summary.revisions.map_or(revision, |(first, _)| first), revision));
+                let first_revision = summary.revisions.map_or(revision, |(first, _)| first);
+                summary.revisions = Some((first_revision, revision));
             }
-            summary.times = Some((summary.times.map_or(record.time, |(first, _)| first), record.time));
+            let first_time = summary.times.map_or(record.time, |(first, _)| first);
+            summary.times = Some((first_time, record.time));
             summary.events += record.earlier_events + record.event_count;
             summary.complete_length = reader.offset;
         }
@@ -118,7 +132,7 @@ impl<R: Read> Read for DigestReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(buffer)?;
         if let Some(digest) = &self.digest {
-            digest.lock().unwrap_or_else(PoisonError::into_inner).update(buffer.get(..read).unwrap_or_default());
+            digest.lock().update(buffer.get(..read).unwrap_or_default());
         }
         Ok(read)
     }
@@ -161,10 +175,16 @@ impl<'r> ChangeRecord<'r> {
         if crc32c::crc32c(fields).to_le_bytes() != *checksum {
             return Err(SegmentError::Checksum);
         }
-        let time = UtcTimestamp(0);
-        let revision = None;
-        let lease = None;
-        let mut record = Self { time, revision, is_fragment: false, earlier_events: 0, lease, event_count: 0, fields };
+
+        let mut record = Self {
+            time: UtcTimestamp(0),
+            revision: None,
+            is_fragment: false,
+            earlier_events: 0,
+            lease: None,
+            event_count: 0,
+            fields,
+        };
         let mut are_events_valid = true;
         for field in read_fields(fields) {
             let field = field?;
@@ -175,13 +195,16 @@ impl<'r> ChangeRecord<'r> {
                 EARLIER_EVENTS_FIELD => record.earlier_events = field.as_u64()?,
                 LEASE_FIELD => record.lease = Some(parse_lease(field.as_bytes()?)?),
                 EVENT_FIELD => {
-                    let pair = parse_event(field.as_bytes()?)?.map(|event| StoredKeyValue::parse(event.kv));
-                    are_events_valid &= pair.transpose()?.is_some_and(|pair| Some(pair.modified) == record.revision);
+                    are_events_valid &= match parse_event(field.as_bytes()?)? {
+                        Some(event) => Some(StoredKeyValue::parse(event.kv)?.modified) == record.revision,
+                        None => false,
+                    };
                     record.event_count += 1;
                 }
                 _ => {}
             }
         }
+
         let needs_events = record.revision.is_some() || record.is_fragment;
         if !are_events_valid || needs_events != (record.event_count > 0) {
             return Err(SegmentError::Events(record.revision.unwrap_or(0)));
@@ -202,7 +225,11 @@ fn parse_event(message: &[u8]) -> Result<Option<ChangeEvent<'_>>, ProtobufError>
             _ => {}
         }
     }
-    Ok((kind <= 1).then_some(ChangeEvent { is_deletion: kind == 1, kv }))
+
+    if kind > 1 {
+        return Ok(None);
+    }
+    Ok(Some(ChangeEvent { is_deletion: kind == 1, kv }))
 }
 
 fn parse_lease(message: &[u8]) -> Result<LeaseLookup, ProtobufError> {
@@ -229,14 +256,20 @@ struct RevisionOrder {
 
 impl RevisionOrder {
     fn add_record(&mut self, record: &ChangeRecord<'_>) -> Result<(), SegmentError> {
-        match (self.open_events, self.last, record.revision) {
-            (Some(_), last, found) if last != found => return Err(SegmentError::Torn),
-            (None, Some(last), Some(found)) if last.checked_add(1) != Some(found) => {
-                return Err(SegmentError::Gap { last, found });
+        if self.open_events.is_some() {
+            if record.revision != self.last {
+                return Err(SegmentError::Torn);
             }
-            _ if record.earlier_events != self.open_events.unwrap_or(0) => return Err(SegmentError::Torn),
-            _ => {}
+        } else if let Some(last) = self.last
+            && let Some(found) = record.revision
+            && last.checked_add(1) != Some(found)
+        {
+            return Err(SegmentError::Gap { last, found });
         }
+        if record.earlier_events != self.open_events.unwrap_or(0) {
+            return Err(SegmentError::Torn);
+        }
+
         self.last = record.revision.or(self.last);
         self.open_events = record.is_fragment.then_some(record.earlier_events + record.event_count);
         Ok(())
@@ -271,13 +304,16 @@ impl<'s> ChangeReader<'s> {
         let path = self.path;
         let offset = self.offset;
         let location = || FileLocation::for_file(path).at_offset(offset);
-        let wrong = |cause: SegmentError| Error::from(StorageError::new(location(), cause));
-        let Some(length) = self.read_record().map_err(|error| locate_read_error(location(), error))?.map_err(wrong)?
-        else {
-            return self.check_end().map(|()| None).map_err(wrong);
+        let corrupt = |cause: SegmentError| Error::from(StorageError::new(location(), cause));
+
+        let read = self.read_record().map_err(|error| locate_read_error(location(), error))?;
+        let Some(length) = read.map_err(corrupt)? else {
+            self.check_end().map_err(corrupt)?;
+            return Ok(None);
         };
-        let record = ChangeRecord::parse(&self.buffer).map_err(wrong)?;
-        self.order.add_record(&record).map_err(wrong)?;
+
+        let record = ChangeRecord::parse(&self.buffer).map_err(corrupt)?;
+        self.order.add_record(&record).map_err(corrupt)?;
         self.offset += length;
         Ok(Some(record))
     }
@@ -290,31 +326,39 @@ impl<'s> ChangeReader<'s> {
             Some(RECORD_TAG) => {}
             Some(_) => return Ok(Err(SegmentError::NoRecord)),
         }
+
         let mut length = 0_u64;
         let mut bits = 0;
         loop {
             let Some(byte) = head.next().transpose()? else { return Ok(Err(SegmentError::Torn)) };
             length |= u64::from(byte & 0x7f) << bits;
             bits += 7;
-            match byte & 0x80 {
-                0 => break,
-                _ if bits == LENGTH_BITS => return Ok(Err(SegmentError::NoRecord)),
-                _ => {}
+            if byte & 0x80 == 0 {
+                break;
+            }
+            if bits == LENGTH_BITS {
+                return Ok(Err(SegmentError::NoRecord));
             }
         }
+
         // The buffer grows with the bytes that are there, not with a corrupt length.
         self.buffer.clear();
         let read = self.content.by_ref().take(length).read_to_end(&mut self.buffer)? as u64;
-        Ok(if read == length { Ok(Some(1 + u64::from(bits / 7) + length)) } else { Err(SegmentError::Torn) })
+        if read != length {
+            return Ok(Err(SegmentError::Torn));
+        }
+        let head_length = 1 + u64::from(bits / 7);
+        Ok(Ok(Some(head_length + length)))
     }
 
     fn check_end(&self) -> Result<(), SegmentError> {
         if let Some((expected, digest)) = &self.checksum {
-            let found = to_hex(digest.lock().unwrap_or_else(PoisonError::into_inner).clone().finish().as_ref());
+            let found = to_hex(digest.lock().clone().finish().as_ref());
             if found != *expected {
                 return Err(SegmentError::Sha256 { expected: expected.clone(), found });
             }
         }
+
         if self.order.open_events.is_some() { Err(SegmentError::Torn) } else { Ok(()) }
     }
 }

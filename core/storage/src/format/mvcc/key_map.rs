@@ -50,11 +50,13 @@ impl<T: Copy + Default> KeyMap<T> {
         if value.is_none() && self.pending.is_empty() && self.entries.is_empty() {
             return;
         }
+
         let mut hasher = self.hasher.build_hasher();
         hasher.write(key);
         let high = hasher.finish();
         hasher.write_u8(0);
         let [first, second, ..] = hasher.finish().to_le_bytes();
+
         self.pending.push(KeyMapEntry { high, low: u16::from_le_bytes([first, second]), value });
         if self.pending.len() >= MIN_BATCH_SIZE.max(self.entries.len() / ENTRIES_PER_CHANGE) {
             self.merge_changes();
@@ -65,22 +67,31 @@ impl<T: Copy + Default> KeyMap<T> {
     fn merge_changes(&mut self) {
         let KeyMap { pending, entries, .. } = self;
         pending.sort_by_key(KeyMapEntry::fingerprint);
+
+        // The unused entries between those that are still to be merged and those that are done.
         let mut gap = entries.len()..entries.len() + pending.len();
         entries.resize(gap.end, KeyMapEntry::default());
+
         let changes = pending.chunk_by(|one, other| one.fingerprint() == other.fingerprint());
         for change in changes.rev().filter_map(<[_]>::last) {
             let before = entries.get(..gap.start).unwrap_or_default();
             let found = before.iter().rposition(|entry| entry.fingerprint() <= change.fingerprint());
             let is_known =
-                found.and_then(|at| before.get(at)).is_some_and(|it| it.fingerprint() == change.fingerprint());
+                found.and_then(|at| before.get(at)).is_some_and(|entry| entry.fingerprint() == change.fingerprint());
+
+            // Greater entries move behind the gap, and the old entry of this key becomes a part of it.
             let greater = found.map_or(0, |at| at + 1)..gap.start;
             gap = greater.start - usize::from(is_known)..gap.end - greater.len();
             entries.copy_within(greater, gap.end);
-            if let (Some(value), Some(entry)) = (change.value, entries.get_mut(gap.end - 1)) {
+
+            if let Some(value) = change.value
+                && let Some(entry) = entries.get_mut(gap.end - 1)
+            {
                 *entry = KeyMapEntry { high: change.high, low: change.low, value };
                 gap.end -= 1;
             }
         }
+
         entries.drain(gap);
         pending.clear();
     }
