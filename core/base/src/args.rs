@@ -42,8 +42,11 @@ impl Param {
 
     /// Returns the short form of a frequent flag. Each has one meaning in all commands, and `--allow` has none.
     pub fn short_flag(&self) -> Option<char> {
+        if self.positional {
+            return None;
+        }
+
         Some(match self.name {
-            _ if self.positional => return None,
             "dry_run" => 'n',
             "profile" => 'P',
             "endpoints" => 'e',
@@ -94,11 +97,12 @@ pub fn complete_args(
     mut given: Record,
     absolute: &dyn Fn(&str) -> std::path::PathBuf,
 ) -> Result<Record, BadArgument> {
-    let all = || params.iter().flat_map(|group| group.iter());
     if let Some(unknown) = given.iter().find_map(|(name, _)| find_unknown(params, name)) {
         return Err(unknown);
     }
     check_dry_run_not_value(params, &given)?;
+
+    let all = || params.iter().flat_map(|group| group.iter());
     let mut complete = Record::with_capacity(all().count());
     for param in all() {
         complete.push(param.name, resolve_value(param, given.remove(param.name), absolute)?);
@@ -109,12 +113,10 @@ pub fn complete_args(
 /// Returns an error if no parameter has this name.
 fn find_unknown(params: &[&[Param]], name: &str) -> Option<BadArgument> {
     let known: Vec<_> = params.iter().flat_map(|group| group.iter()).map(|param| param.name).collect();
-    let unknown = || BadArgument::Unknown {
-        name: name.to_owned(),
-        suggestion: find_similar_name(name, &known),
-        known: known.clone(),
-    };
-    (!known.contains(&name)).then(unknown)
+    if known.contains(&name) {
+        return None;
+    }
+    Some(BadArgument::Unknown { name: name.to_owned(), suggestion: find_similar_name(name, &known), known })
 }
 
 /// Returns the ID or the name in the row of a member.
@@ -138,10 +140,10 @@ fn resolve_value(
     absolute: &dyn Fn(&str) -> std::path::PathBuf,
 ) -> Result<Value, BadArgument> {
     match given {
-        Some(Value::Null) | None => match (param.default_value(), param.required) {
-            (Some(default), _) => Ok(default),
-            (None, true) => Err(BadArgument::Missing { name: param.name, doc: param.doc }),
-            (None, false) => Ok(absent_value(param.kind)),
+        Some(Value::Null) | None => match param.default_value() {
+            Some(default) => Ok(default),
+            None if param.required => Err(BadArgument::Missing { name: param.name, doc: param.doc }),
+            None => Ok(absent_value(param.kind)),
         },
         Some(Value::Record(row)) if matches!(param.kind, Kind::Member | Kind::List(Kind::Member)) => {
             resolve_member_row(param, &row)
@@ -158,26 +160,27 @@ fn resolve_value(
             paths.collect::<Result<_, _>>().map(Value::List)
         }
         Some(Value::Text(path)) if matches!(param.kind, Kind::Path | Kind::SecretFile | Kind::List(Kind::Path)) => {
-            if path.is_empty() {
-                return Err(BadArgument::invalid(
-                    param.name,
-                    "is an empty path",
-                    "pass the path of a file or directory",
-                ));
-            }
-            if path == "-" {
-                let help = "pass a path (./- for a file named -), or run etcdsh from the command line to use a pipe";
-                return Err(BadArgument::invalid(
-                    param.name,
-                    "is -, but standard input and output are not available here",
-                    help,
-                ));
-            }
+            check_path(param, &path)?;
             Ok(Value::Text(absolute(&path).to_string_lossy().into_owned()))
         }
         Some(Value::Text(text)) if param.takes_seconds() => Ok(Kind::Int.parse_literal(&text)),
         Some(value) => Ok(value),
     }
+}
+
+fn check_path(param: &Param, path: &str) -> Result<(), BadArgument> {
+    if path.is_empty() {
+        return Err(BadArgument::invalid(param.name, "is an empty path", "pass the path of a file or directory"));
+    }
+    if path == "-" {
+        let help = "pass a path (./- for a file named -), or run etcdsh from the command line to use a pipe";
+        return Err(BadArgument::invalid(
+            param.name,
+            "is -, but standard input and output are not available here",
+            help,
+        ));
+    }
+    Ok(())
 }
 
 /// Parameters of an operation without their Rust types, to check a call before it runs.
@@ -200,14 +203,16 @@ impl ParamList {
 
     /// Returns the parameters of `A`, with those of `B` for reading backups.
     pub const fn for_both<A: Args, B: Args>() -> Self {
-        let fits = |name: &str, value: Value| A::fits(name, value.clone()).and_then(|()| B::fits(name, value));
-        ParamList { params: [A::PARAMS, B::PARAMS, A::SHARED_PARAMS], fits, front_end: (&[], NoArgs::fits) }
+        ParamList {
+            params: [A::PARAMS, B::PARAMS, A::SHARED_PARAMS],
+            fits: fits_both::<A, B>,
+            front_end: (&[], NoArgs::fits),
+        }
     }
 
     /// Returns the parameters that `A` and `B` declare.
     pub const fn for_groups<A: Args, B: Args>() -> Self {
-        let fits = |name: &str, value: Value| A::fits(name, value.clone()).and_then(|()| B::fits(name, value));
-        ParamList { params: [A::PARAMS, B::PARAMS, &[]], fits, front_end: (&[], NoArgs::fits) }
+        ParamList { params: [A::PARAMS, B::PARAMS, &[]], fits: fits_both::<A, B>, front_end: (&[], NoArgs::fits) }
     }
 
     /// Adds the parameters of `A`, which the front end takes out of a call before the operation runs.
@@ -248,6 +253,7 @@ impl ParamList {
             let option = self.find_main_option().map(|param| param.name);
             return Err(BadArgument::TooMany { operation, takes, given, option });
         }
+
         for (param, value) in self.positional_params().zip(positional) {
             if named.get(param.name).is_some() {
                 return Err(BadArgument::invalid(
@@ -270,9 +276,9 @@ impl ParamList {
         if let Some(unknown) = find_unknown(&[self.params.as_slice(), &[front_end]].concat(), name) {
             return Err(unknown);
         }
-        let (Some(param), Some(value)) = (self.all_params().find(|param| param.name == name), value) else {
-            return Ok(());
-        };
+
+        let Some(param) = self.all_params().find(|param| param.name == name) else { return Ok(()) };
+        let Some(value) = value else { return Ok(()) };
         let value = resolve_value(param, Some(value), &|path| path.into())?;
         fits_front_end(name, value.clone())
             .and_then(|()| (self.fits)(name, value))
@@ -284,6 +290,11 @@ impl ParamList {
         let lacking = self.all_params().find(|param| param.required && !given.contains(&param.name))?;
         Some(BadArgument::Missing { name: lacking.name, doc: lacking.doc })
     }
+}
+
+fn fits_both<A: Args, B: Args>(name: &str, value: Value) -> Result<(), BadArgument> {
+    A::fits(name, value.clone())?;
+    B::fits(name, value)
 }
 
 fn absent_value(kind: Kind) -> Value {
@@ -485,14 +496,14 @@ impl Kind {
     /// Parses a default or an example as a value of this kind. Text that does not fit stays text.
     pub fn parse_literal(self, text: &str) -> Value {
         let value = Value::from(text);
-        match self {
+        let parsed = match self {
             Kind::Int => text.parse().ok().map(Value::Int),
             Kind::Bool => Some(Value::Bool(text == "true")),
             Kind::Elapsed => parse_elapsed(&value).map(Value::Elapsed),
             Kind::Size => parse_size(&value).map(Value::Size),
             _ => None,
-        }
-        .unwrap_or(value)
+        };
+        parsed.unwrap_or(value)
     }
 }
 
@@ -606,30 +617,32 @@ pub const DRY_RUN: &str = "dry_run";
 /// Returns true if a word is `--dry-run` in any spelling: `--dry_run`, `-dryrun`, or with the long dash that
 /// autocorrection substitutes for two hyphens.
 pub fn is_dry_run_flag(word: &str) -> bool {
-    let is_dash = |c: char| matches!(c, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}');
+    let is_dash = |letter: char| matches!(letter, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}');
     let name = word.split('=').next().unwrap_or_default();
-    let letters = name.chars().filter(|c| !is_dash(*c) && *c != '_').flat_map(char::to_lowercase);
+    let letters = name.chars().filter(|letter| !is_dash(*letter) && *letter != '_').flat_map(char::to_lowercase);
     name.starts_with(is_dash) && letters.eq("dryrun".chars())
 }
 
 /// Refuses `--dry-run` as the value of another option: in `--token --dry-run`, the value of the token is missing.
 fn check_dry_run_not_value(params: &[&[Param]], given: &Record) -> Result<(), BadArgument> {
-    let mut all = params.iter().flat_map(|group| group.iter());
+    let all = params.iter().flat_map(|group| group.iter());
     if !all.clone().any(|param| param.name == DRY_RUN) {
         return Ok(());
     }
+
     let is_flag = |value: &Value| value.as_text().is_some_and(is_dry_run_flag);
-    let is_swallowed = |param: &&Param| match given.get(param.name).filter(|_| !param.positional) {
-        Some(Value::List(items)) => items.iter().any(is_flag),
-        value => value.is_some_and(is_flag),
-    };
-    match all.find(is_swallowed) {
-        Some(param) => {
+    for param in all.filter(|param| !param.positional) {
+        let has_flag_as_value = match given.get(param.name) {
+            Some(Value::List(items)) => items.iter().any(is_flag),
+            Some(value) => is_flag(value),
+            None => false,
+        };
+        if has_flag_as_value {
             let help = "specify a value for the option, or omit the option";
-            Err(BadArgument::invalid(param.name, "has `--dry-run` as its value", help))
+            return Err(BadArgument::invalid(param.name, "has `--dry-run` as its value", help));
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,8 +3,9 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::caller_dirs::CallerDirs;
@@ -49,15 +50,15 @@ pub struct SharedNames(Mutex<BTreeSet<String>>);
 
 impl SharedNames {
     pub fn contains(&self, name: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
+        self.0.lock().contains(name)
     }
 
     pub fn insert(&self, name: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        self.0.lock().insert(name.to_owned());
     }
 
     pub fn replace(&self, names: Vec<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = names.into_iter().collect();
+        *self.0.lock() = names.into_iter().collect();
     }
 }
 

@@ -59,7 +59,15 @@ impl CallerVariables {
 
     /// Returns a variable unchanged. One that cannot be read counts as unset until [`Self::check_reads`].
     pub fn read_exactly(&self, name: &str) -> Option<String> {
-        self.read.as_ref()?(name).map_err(|cause| self.failure.set((name.to_owned(), cause))).ok()?
+        let read = self.read.as_ref()?;
+        match read(name) {
+            Ok(value) => value,
+            Err(cause) => {
+                // Only the first failure is kept.
+                let _ = self.failure.set((name.to_owned(), cause));
+                None
+            }
+        }
     }
 
     /// Must be called before a setting is used that variables have decided.
@@ -67,7 +75,10 @@ impl CallerVariables {
     /// # Errors
     /// A variable could not be read.
     pub fn check_reads(&self) -> Result<()> {
-        self.failure.get().cloned().map_or(Ok(()), |(name, cause)| Err(VariableUnreadable(name, cause).into()))
+        match self.failure.get() {
+            Some((name, cause)) => Err(VariableUnreadable(name.clone(), cause.clone()).into()),
+            None => Ok(()),
+        }
     }
 
     /// Returns a variable without surrounding whitespace, unless it is empty.
@@ -91,24 +102,33 @@ impl CallerDirs {
     pub fn from_env(cwd: PathBuf, var: impl Fn(&str) -> Option<String>) -> Self {
         let var = |name: &str| var(name).filter(|value| !value.is_empty());
         let home = var("HOME").map(PathBuf::from);
-        let base = |name: &str, below_home: &str| {
-            var(name)
-                .map(PathBuf::from)
-                .filter(|path| path.is_absolute())
-                .unwrap_or_else(|| home.as_deref().unwrap_or(&cwd).join(below_home))
+        let xdg_dir = |name: &str, below_home: &str| match var(name).map(PathBuf::from) {
+            Some(path) if path.is_absolute() => path,
+            _ => home.as_deref().unwrap_or(&cwd).join(below_home),
         };
-        let cache = var("ETCDSH_CACHE").map_or_else(|| base("XDG_CACHE_HOME", ".cache").join("etcdsh"), PathBuf::from);
-        let listed = |name: &str| {
+        let search_path = |name: &str| {
             let value = var(name).unwrap_or_default();
             std::env::split_paths(&value).filter(|path| path.is_absolute()).collect::<Vec<_>>()
         };
-        let mut etcd = listed("ETCDSH_ETCD_DIR");
-        etcd.extend(listed("PATH"));
+
+        let cache = match var("ETCDSH_CACHE") {
+            Some(path) => PathBuf::from(path),
+            None => xdg_dir("XDG_CACHE_HOME", ".cache").join("etcdsh"),
+        };
+        let mut etcd = search_path("ETCDSH_ETCD_DIR");
+        etcd.extend(search_path("PATH"));
         etcd.push(cache.join("etcd"));
+
+        let config = xdg_dir("XDG_CONFIG_HOME", ".config").join("etcdsh");
+        let mut programs = search_path("PATH");
+        if programs.is_empty() {
+            programs = default_program_dirs();
+        }
+
         CallerDirs {
-            config: base("XDG_CONFIG_HOME", ".config").join("etcdsh"),
-            programs: Some(listed("PATH")).filter(|found| !found.is_empty()).unwrap_or_else(default_program_dirs),
-            state: base("XDG_STATE_HOME", ".local/state").join("etcdsh"),
+            config,
+            programs,
+            state: xdg_dir("XDG_STATE_HOME", ".local/state").join("etcdsh"),
             system_config: cwd.join(var("ETCDSH_SYSTEM_CONFIG").as_deref().unwrap_or("/etc/etcdsh/config.toml")),
             variables: CallerVariables::default(),
             etcd,
@@ -130,10 +150,11 @@ impl CallerDirs {
             let slash = if key.is_empty() { "" } else { "/" };
             return format!("{}://{bucket}{slash}{key}", scheme.to_ascii_lowercase()).into();
         }
+
         match (&self.home, path.strip_prefix('~')) {
             (Some(home), Some("")) => home.clone(),
             (Some(home), Some(rest)) if rest.starts_with('/') => home.join(rest.trim_start_matches('/')),
-            _ => join_path(&self.cwd, path),
+            _ => self.cwd.join(path),
         }
     }
 
@@ -149,11 +170,13 @@ impl CallerDirs {
 
     /// Returns the caller's own state directory, also during a call with one of the [`SCOPED_STATES`].
     pub fn shared_state(&self) -> &Path {
-        self.state
-            .parent()
-            .filter(|parent| parent.ends_with(SCOPED_STATES))
-            .and_then(Path::parent)
-            .unwrap_or(&self.state)
+        if let Some(scoped) = self.state.parent()
+            && scoped.ends_with(SCOPED_STATES)
+            && let Some(shared) = scoped.parent()
+        {
+            return shared;
+        }
+        &self.state
     }
 }
 
@@ -162,9 +185,13 @@ impl CallerDirs {
 pub fn split_bucket_url(address: &Path) -> Option<(&str, &str, &str)> {
     let (scheme, rest) = address.to_str()?.split_once(":/")?;
     let schemes = ["s3", "s3a", "gs", "gcs", "az", "azure", "swift", "oss", "sftp", "http", "https"];
+    if !schemes.iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
+        return None;
+    }
+
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-    schemes.iter().any(|known| scheme.eq_ignore_ascii_case(known)).then_some((scheme, bucket, key))
+    Some((scheme, bucket, key))
 }
 
 /// Returns true if a path is an object storage URL.
@@ -175,17 +202,15 @@ pub fn is_bucket_url(path: &Path) -> bool {
 /// Returns the default for an unset environment variable. A cron job or a systemd unit may run without `HOME`, but its
 /// journals still belong in the user's home directory, where other calls look for them.
 pub fn default_variable(variable: &str) -> Option<String> {
-    let home = || std::env::home_dir()?.into_os_string().into_string().ok();
-    if variable == "HOME" { home() } else { None }
+    if variable != "HOME" {
+        return None;
+    }
+    std::env::home_dir()?.into_os_string().into_string().ok()
 }
 
 /// Returns the search path for binaries if `PATH` is empty.
 fn default_program_dirs() -> Vec<PathBuf> {
     ["/usr/local/bin", "/usr/bin", "/bin"].map(PathBuf::from).to_vec()
-}
-
-fn join_path(directory: &Path, path: &str) -> PathBuf {
-    directory.join(path)
 }
 
 #[cfg(test)]

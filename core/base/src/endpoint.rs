@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use itertools::Itertools;
 use serde::Serialize;
 
 use crate::args::BadArgument;
@@ -36,6 +37,7 @@ impl Endpoint {
             let shown = if text.contains('@') { "(hidden, because it may contain a password)" } else { text };
             BadArgument::invalid("endpoints", format!("contains {shown:?}, which {problem}"), ENDPOINT_HELP)
         };
+
         if text.is_empty() {
             return Err(BadArgument::invalid("endpoints", "contains an empty entry", ENDPOINT_HELP));
         }
@@ -45,6 +47,7 @@ impl Endpoint {
                 path => Ok(Endpoint { tls: is_tls, address: EndpointAddress::Unix { path: path.to_owned() } }),
             };
         }
+
         let (scheme, rest) = match text.split_once("://") {
             Some((scheme, rest)) => (scheme.to_ascii_lowercase(), rest),
             None => (String::new(), text),
@@ -55,6 +58,7 @@ impl Endpoint {
             "" => tls,
             _ => return Err(invalid("has an unknown scheme")),
         };
+
         if rest.contains('@') {
             return Err(invalid("includes credentials; pass them as `--user NAME:PASSWORD` instead"));
         }
@@ -65,17 +69,21 @@ impl Endpoint {
         if rest.parse::<Ipv6Addr>().is_ok() {
             return Err(invalid("is an IPv6 address without brackets: write [ADDRESS]:2379"));
         }
+
         let authority = http::uri::Authority::from_str(rest).map_err(|_| invalid("is not a valid host and port"))?;
         let host = authority.host();
-        let port = match (authority.port_u16(), rest.get(host.len()..).unwrap_or_default()) {
-            (Some(0), _) => return Err(invalid("has port 0")),
-            (Some(port), _) => port,
-            (None, "") => 2379,
-            (None, _) => return Err(invalid("has an invalid port (expected a number from 1 to 65535)")),
+        let port = match authority.port_u16() {
+            Some(0) => return Err(invalid("has port 0")),
+            Some(port) => port,
+            None if rest.get(host.len()..).is_none_or(str::is_empty) => 2379,
+            None => return Err(invalid("has an invalid port (expected a number from 1 to 65535)")),
         };
+
         // Brackets belong to IPv6 addresses only.
-        let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).filter(|host| !host.contains(':'));
-        let host = inside.unwrap_or(host);
+        let host = match inside_brackets(host) {
+            Some(inside) if !inside.contains(':') => inside,
+            _ => host,
+        };
         if host.is_empty() {
             return Err(invalid("has no host"));
         }
@@ -99,6 +107,7 @@ impl Endpoint {
                 endpoints.push(endpoint);
             }
         }
+
         if endpoints.is_empty() && !entries.is_empty() {
             return Err(BadArgument::invalid("endpoints", "is empty", ENDPOINT_HELP));
         }
@@ -152,7 +161,7 @@ impl Endpoint {
     pub fn is_loopback(&self) -> bool {
         match &self.address {
             EndpointAddress::Tcp { host, .. } => {
-                self.host().parse::<IpAddr>().map_or(host == "localhost", |ip| ip.is_loopback())
+                host == "localhost" || self.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
             }
             EndpointAddress::Unix { .. } => true,
         }
@@ -172,37 +181,50 @@ fn parse_socket_url(text: &str) -> Option<(bool, &str)> {
 
 /// Splits a list of endpoints at any separator that users write.
 fn split_list(list: &str) -> impl Iterator<Item = &str> {
-    let is_between = |c: char| matches!(c, ',' | ';' | '"' | '\'') || c.is_whitespace();
-    strip_brackets(list.trim()).split(is_between).filter(|text| !text.is_empty())
+    let is_separator = |letter: char| matches!(letter, ',' | ';' | '"' | '\'') || letter.is_whitespace();
+    strip_brackets(list.trim()).split(is_separator).filter(|text| !text.is_empty())
 }
 
 fn strip_path(text: &str) -> &str {
-    let authority = text.find("://").map_or(0, |at| at + 3);
-    let end = text.get(authority..).and_then(|rest| rest.find(['/', '?', '#'])).map_or(text.len(), |at| authority + at);
     // A password before an @ may contain these characters. `Endpoint::parse` rejects such a string as a whole.
-    if parse_socket_url(text).is_some() || text.contains('@') { text } else { text.get(..end).unwrap_or(text) }
+    if parse_socket_url(text).is_some() || text.contains('@') {
+        return text;
+    }
+
+    let start = text.find("://").map_or(0, |at| at + 3);
+    let Some(length) = text.get(start..).and_then(|rest| rest.find(['/', '?', '#'])) else { return text };
+    text.get(..start + length).unwrap_or(text)
+}
+
+fn inside_brackets(text: &str) -> Option<&str> {
+    text.strip_prefix('[')?.strip_suffix(']')
 }
 
 /// Removes the brackets around a whole list, but not those of an IPv6 address.
 fn strip_brackets(list: &str) -> &str {
-    let Some(inside) = list.strip_prefix('[').and_then(|list| list.strip_suffix(']')) else { return list };
-    let closes_at_end = match (inside.find('['), inside.find(']')) {
-        (_, None) => true,
-        (open, Some(close)) => open.is_some_and(|open| open < close),
+    let Some(inside) = inside_brackets(list) else { return list };
+    let closes_at_end = match inside.find(']') {
+        Some(close) => inside.find('[').is_some_and(|open| open < close),
+        None => true,
     };
+
     let is_address = inside.split('%').next().is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
     if closes_at_end && !is_address { inside } else { list }
 }
 
 /// Returns a list of endpoints in which the paths of Unix sockets are absolute.
 pub fn with_absolute_sockets(list: &str, absolute: impl Fn(&str) -> PathBuf) -> String {
-    let of_one = |text: &str| match parse_socket_url(text) {
+    if !list.contains("unix") {
+        return list.to_owned();
+    }
+
+    let make_absolute = |text: &str| match parse_socket_url(text) {
         Some((tls, path)) if !path.is_empty() => {
             format!("{}://{}", if tls { "unixs" } else { "unix" }, absolute(path).display())
         }
         _ => text.to_owned(),
     };
-    if list.contains("unix") { split_list(list).map(of_one).collect::<Vec<_>>().join(",") } else { list.to_owned() }
+    split_list(list).map(make_absolute).join(",")
 }
 
 impl fmt::Display for Endpoint {
@@ -240,6 +262,7 @@ pub fn parse_peer_urls(given: &[String]) -> Result<Vec<String>, BadArgument> {
         let help = "use URLs such as https://host:2380, with scheme and port";
         BadArgument::invalid("peer_urls", problem, help)
     };
+
     let mut urls = Vec::new();
     for url in given.iter().flat_map(|entry| entry.split(',')).map(|url| url.trim().trim_end_matches('/')) {
         let (scheme, rest) =
@@ -247,15 +270,18 @@ pub fn parse_peer_urls(given: &[String]) -> Result<Vec<String>, BadArgument> {
         if !matches!(scheme, "http" | "https") {
             return Err(invalid(format!("contains {url:?}, which has the unsupported scheme {scheme:?}")));
         }
+
         // The last colon of an IPv6 address in brackets is inside the brackets unless a port follows.
         let has_port = rest.rsplit_once(':').is_some_and(|(_, port)| !port.is_empty() && !port.contains(']'));
         if Endpoint::parse(url, false).is_err() || !has_port {
             return Err(invalid(format!("contains {url:?}, which is not of the form scheme://host:port")));
         }
+
         if !urls.iter().any(|known| known == url) {
             urls.push(url.to_owned());
         }
     }
+
     if urls.is_empty() { Err(invalid("is empty".to_owned())) } else { Ok(urls) }
 }
 

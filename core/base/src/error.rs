@@ -154,7 +154,7 @@ impl Error {
     #[must_use]
     pub fn mark_not_sent(mut self) -> Self {
         let about_sending = self.0.info.send_state().is_some() || self.code() == CallInterrupted::CODE;
-        self.0.sent = about_sending.then_some(SendState::Never);
+        self.0.sent = if about_sending { Some(SendState::Never) } else { None };
         self
     }
 
@@ -204,7 +204,7 @@ impl Error {
     pub fn help(&self) -> Option<String> {
         let advice = self.0.advice.iter().cloned();
         let help: Vec<String> = self.0.info.help().into_iter().chain(advice).collect();
-        (!help.is_empty()).then(|| help.join("; "))
+        if help.is_empty() { None } else { Some(help.join("; ")) }
     }
 
     /// Returns the advice and a separator, to stand before more advice. Without advice, the string is empty.
@@ -234,13 +234,20 @@ impl Error {
 
     /// Returns the outcome of a change, if the error does not make it clear. Reading operations have none: they can be repeated.
     pub fn outcome_text(&self) -> Option<String> {
-        let sent = match self.send_state().filter(|_| self.0.changes) {
-            Some(SendState::Never) => Some("the request was not sent, so it was not applied"),
-            Some(SendState::Maybe) => Some("the request was sent but got no response, so it may have been applied"),
-            Some(SendState::Answered) | None => None,
+        let outcome = self.0.info.outcome_text();
+        if !self.0.changes {
+            return outcome;
+        }
+
+        let sent = match self.send_state() {
+            Some(SendState::Never) => "the request was not sent, so it was not applied",
+            Some(SendState::Maybe) => "the request was sent but got no response, so it may have been applied",
+            Some(SendState::Answered) | None => return outcome,
         };
-        let lines: Vec<_> = self.0.info.outcome_text().into_iter().chain(sent.map(str::to_owned)).collect();
-        (!lines.is_empty()).then(|| lines.join("\n"))
+        match outcome {
+            Some(outcome) => Some(format!("{outcome}\n{sent}")),
+            None => Some(sent.to_owned()),
+        }
     }
 
     /// Returns true if the same call may succeed when it is retried.
@@ -308,11 +315,11 @@ impl Error {
 
     /// Splits off the front end's own error, if it has this type.
     pub fn split_native<N: Any>(mut self) -> (Option<N>, Error) {
-        let native = self.0.native.take().map(|native| native.downcast::<N>());
-        match native {
-            Some(Ok(native)) => (Some(*native), self),
-            other => {
-                self.0.native = other.and_then(std::result::Result::err);
+        let Some(native) = self.0.native.take() else { return (None, self) };
+        match native.downcast::<N>() {
+            Ok(native) => (Some(*native), self),
+            Err(other) => {
+                self.0.native = Some(other);
                 (None, self)
             }
         }
@@ -360,10 +367,10 @@ pub struct CallInterrupted;
 pub fn find_similar_name(name: &str, known: &[&str]) -> Option<String> {
     let likeness = |known: &&str| strsim::jaro_winkler(name, known);
     let near = known.iter().filter(|known| is_similar(name, known));
-    let nearest = near.max_by(|a, b| likeness(a).total_cmp(&likeness(b)))?;
-    let others = known.iter().filter(|other| *other != nearest);
-    let alone = others.map(&likeness).all(|other| other < likeness(nearest));
-    alone.then(|| (*nearest).to_owned())
+    let nearest = near.max_by(|one, other| likeness(one).total_cmp(&likeness(other)))?;
+
+    let has_rival = known.iter().any(|other| other != nearest && likeness(other) >= likeness(nearest));
+    if has_rival { None } else { Some((*nearest).to_owned()) }
 }
 
 /// Returns true if a name may be a misspelling of another: one letter in four may differ, or one may be the start of the other.

@@ -69,6 +69,7 @@ impl NewFile {
         let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
         };
+
         // The rename would replace a device or pipe, or the link to it. /dev/stdout is such a link, even if it leads to a file.
         let is_stream = path.read_link().is_ok_and(|target| target.starts_with("/proc"));
         if is_stream || path.metadata().is_ok_and(|meta| !meta.is_file()) {
@@ -77,13 +78,14 @@ impl NewFile {
         if !force && path.symlink_metadata().is_ok() {
             return Err(FileWriteError::Exists { path: path.to_owned() }.into());
         }
+
         let mut part_name = name.to_owned();
         part_name.push(format!(".{}.part", random_suffix()));
         let part = directory.join(part_name);
-        let mut options = OpenOptions::new();
         // O_EXCL also refuses to follow a link that another user may have created.
-        let opened = options.write(true).create_new(true).mode(0o600).open(&part);
+        let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
         let file = opened.map_err(|source| FileWriteError::from_io("create", &part, source))?;
+
         // The new file shows the time of its file system, whose clock may differ from this host's.
         if let Ok(now) = file.metadata().and_then(|meta| meta.modified()) {
             delete_abandoned_part_files(parent_directory(path), now);
@@ -107,8 +109,9 @@ impl NewFile {
 
     /// Compresses the snapshot that is written. [`NewFile::finish_snapshot`] ends it.
     pub fn with_compression(mut self) -> Result<Self> {
-        let compressor = self.file.try_clone().map(HashedFile::new).and_then(start_compression);
-        self.compressor = Some(compressor.map_err(|source| self.explain_write(source))?);
+        let file = self.file.try_clone().map_err(|source| self.explain_write(source))?;
+        let compressor = start_compression(HashedFile::new(file)).map_err(|source| self.explain_write(source))?;
+        self.compressor = Some(compressor);
         Ok(self)
     }
 
@@ -195,11 +198,12 @@ impl NewFile {
                 start_writeback(&self.file, self.size - bytes.len() as u64..self.size);
             }
         }
+
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         self.tail.extend_from_slice(bytes);
-        let sure = self.tail.len().saturating_sub(TRAILER_LEN);
-        self.data.update(self.tail.get(..sure).unwrap_or_default());
-        self.tail.drain(..sure);
+        let before_trailer = self.tail.len().saturating_sub(TRAILER_LEN);
+        self.data.update(self.tail.get(..before_trailer).unwrap_or_default());
+        self.tail.drain(..before_trailer);
         Ok(())
     }
 
@@ -218,16 +222,22 @@ impl NewFile {
         if data.as_ref() != self.tail.as_slice() {
             return Err(FileWriteError::Checksum { announced: to_hex(&self.tail), found: to_hex(data.as_ref()) }.into());
         }
-        let compressed =
-            self.compressor.take().map(Compressor::finish).transpose().map_err(|source| self.explain_write(source))?;
+
+        let compressed = match self.compressor.take() {
+            Some(compressor) => Some(compressor.finish().map_err(|source| self.explain_write(source))?),
+            None => None,
+        };
         if let Some(held) = &self.held {
             self.file.write_all(held).map_err(OutputFailed)?;
         } else if self.has_part_file() {
             self.finish()?;
         }
+
         self.data.update(&self.tail);
-        let size = compressed.as_ref().map_or(self.size, |file| file.size);
-        let whole = compressed.map_or_else(|| self.data.clone(), |file| file.sum).finish();
+        let (size, whole) = match compressed {
+            Some(file) => (file.size, file.sum.finish()),
+            None => (self.size, self.data.clone().finish()),
+        };
         Ok(SavedFileInfo { size, sha256: to_hex(whole.as_ref()), data_sha256: to_hex(data.as_ref()), crc: self.crc })
     }
 
@@ -243,8 +253,8 @@ impl NewFile {
     /// Gives the part file its real name, and syncs the directory so that the name survives a crash.
     fn rename_part_file(&mut self) -> Result<()> {
         let flags = if self.force { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
-        let renamed = rustix::fs::renameat_with(CWD, &self.part, CWD, &self.path, flags).map_err(io::Error::from);
-        let renamed = match renamed {
+        let renamed = match rustix::fs::renameat_with(CWD, &self.part, CWD, &self.path, flags).map_err(io::Error::from)
+        {
             // Some file systems do not support NOREPLACE; a hard link also fails if the name exists.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput && !self.force => {
                 match rustix::fs::linkat(CWD, &self.part, CWD, &self.path, AtFlags::empty()) {
@@ -260,6 +270,7 @@ impl NewFile {
             io::ErrorKind::AlreadyExists => FileWriteError::Exists { path: self.path.clone() },
             _ => FileWriteError::from_io("rename", &self.path, source),
         })?;
+
         self.done = true;
         sync_dir(parent_directory(&self.path))
             .map_err(|source| FileWriteError::DirNotSynced { path: self.path.clone(), source }.into())
@@ -288,7 +299,8 @@ impl Drop for PartFileGuard {
 /// Lets the disk write each [`WRITEBACK_SIZE`] that the last write has completed, without waiting. Otherwise the final sync would write the
 /// whole file. A sync in between is no alternative: a mounted bucket would upload the file each time.
 pub fn start_writeback(file: &File, written: Range<u64>) {
-    let [start, end] = [written.start, written.end].map(|offset| offset - offset % WRITEBACK_SIZE);
+    let start = written.start - written.start % WRITEBACK_SIZE;
+    let end = written.end - written.end % WRITEBACK_SIZE;
     if let Some(length) = NonZeroU64::new(end - start) {
         // Linux starts to write the pages, and keeps them in the cache because they are not written yet.
         #[cfg(target_os = "linux")]
@@ -347,12 +359,15 @@ fn parent_directory(path: &Path) -> &Path {
 /// they are local to a host.
 fn delete_abandoned_part_files(directory: &Path, now: SystemTime) {
     for file in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-        let name = file.file_name();
-        let nonce = name.to_str().and_then(|name| name.strip_suffix(".part")?.rsplit_once('.'));
-        if nonce.is_some_and(|(_, nonce)| is_random_suffix(nonce)) && is_abandoned_at(&file.path(), now) {
+        if file.file_name().to_str().is_some_and(is_part_file_name) && is_abandoned_at(&file.path(), now) {
             delete_part_file(&file.path());
         }
     }
+}
+
+fn is_part_file_name(name: &str) -> bool {
+    let Some(stem) = name.strip_suffix(".part") else { return false };
+    stem.rsplit_once('.').is_some_and(|(_, nonce)| is_random_suffix(nonce))
 }
 
 /// Returns true if a file has not changed for so long that it counts as abandoned.
@@ -361,8 +376,8 @@ pub fn is_abandoned(path: &Path) -> bool {
 }
 
 fn is_abandoned_at(path: &Path, now: SystemTime) -> bool {
-    let written = path.symlink_metadata().and_then(|meta| meta.modified());
-    written.is_ok_and(|time| now.duration_since(time).is_ok_and(|age| age > ABANDONED_AFTER))
+    let Ok(modified) = path.symlink_metadata().and_then(|meta| meta.modified()) else { return false };
+    now.duration_since(modified).is_ok_and(|age| age > ABANDONED_AFTER)
 }
 
 /// Directory that ext4 creates at the top of each file system, also of an empty one.
@@ -389,10 +404,12 @@ fn delete_part_file(part: &Path) {
 /// Formats bytes as lower-case hex.
 pub fn to_hex(bytes: &[u8]) -> String {
     use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
+
+    let mut text = String::with_capacity(bytes.len() * 2);
+    for byte in bytes {
         let _ = write!(text, "{byte:02x}");
-        text
-    })
+    }
+    text
 }
 
 // Temporary directories, in which other directories are created.
@@ -410,13 +427,13 @@ impl StagingDir {
     /// Creates a staging dir beside its target, and removes abandoned ones.
     pub fn create_beside(target: &Path) -> Result<Self> {
         reject_bucket_url(target)?;
-        let begin = format!(".{}.tmp-", target.file_name().unwrap_or_default().to_string_lossy());
+        let prefix = format!(".{}.tmp-", target.file_name().unwrap_or_default().to_string_lossy());
         loop {
-            let path = target.with_file_name(format!("{begin}{}", random_suffix()));
+            let path = target.with_file_name(format!("{prefix}{}", random_suffix()));
             let created =
                 Self::create_locked(path).map_err(|source| FileWriteError::from_io("create", target, source))?;
             if let Some(staged) = created {
-                staged.remove_abandoned(&begin);
+                staged.remove_abandoned(&prefix);
                 return Ok(staged);
             }
         }
@@ -438,11 +455,13 @@ impl StagingDir {
     }
 
     /// Removes the staging dirs whose processes have ended. Each stays locked meanwhile, so that no call begins to use it.
-    fn remove_abandoned(&self, begin: &str) {
-        let beside = self.path.parent().and_then(|parent| std::fs::read_dir(parent).ok());
-        for entry in beside.into_iter().flatten().flatten() {
+    fn remove_abandoned(&self, prefix: &str) {
+        let Some(parent) = self.path.parent() else { return };
+        let Ok(entries) = std::fs::read_dir(parent) else { return };
+
+        for entry in entries.flatten() {
             let name = entry.file_name();
-            if name.to_str().and_then(|name| name.strip_prefix(begin)).is_some_and(is_random_suffix)
+            if name.to_str().and_then(|name| name.strip_prefix(prefix)).is_some_and(is_random_suffix)
                 && entry.path() != self.path
                 && let Ok(directory) = File::open(entry.path())
                 && directory.try_lock().is_ok()

@@ -30,7 +30,7 @@ macro_rules! hex_id {
 
             fn from_str(text: &str) -> Result<Self, NotAnId> {
                 let digits = text.strip_prefix("0x").unwrap_or(text);
-                let is_hex = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
+                let is_hex = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
                 match u64::from_str_radix(digits, 16) {
                     Ok(id) if is_hex => Ok($name(id)),
                     _ => Err(NotAnId(text.to_owned())),

@@ -44,13 +44,13 @@ struct RowFields {
     /// etcdctl has no such field.
     size: Option<IgnoredAny>,
     /// `keys` writes a string or null, and etcdctl a number or nothing.
-    #[serde(default = "get_omitted_lease")]
+    #[serde(default = "omitted_lease")]
     lease: Json,
     header: Option<IgnoredAny>,
     kvs: Option<Vec<RowFields>>,
 }
 
-fn get_omitted_lease() -> Json {
+fn omitted_lease() -> Json {
     0.into()
 }
 
@@ -72,16 +72,20 @@ impl TryFrom<RowFields> for RowGroup {
     type Error = &'static str;
 
     fn try_from(fields: RowFields) -> Result<Self, Self::Error> {
-        if fields.key.is_some() || fields.header.is_none() && fields.kvs.is_none() {
+        let is_from_etcdctl = fields.key.is_none() && (fields.header.is_some() || fields.kvs.is_some());
+        if !is_from_etcdctl {
             return Ok(RowGroup(vec![fields.into_row()?]));
         }
+
         let items = fields.kvs.unwrap_or_default();
         // etcdctl omits an empty value, and with --keys-only all values.
         let has_values = items.iter().any(|item| item.value.is_some());
+
         let mut rows = Vec::new();
         for item in items {
             let row = item.into_row()?;
-            let value = has_values.then_some(decode_base64(&row.value.unwrap_or_default())?);
+            let decoded = decode_base64(&row.value.unwrap_or_default())?;
+            let value = if has_values { Some(decoded) } else { None };
             rows.push(KeyRow { key: decode_base64(&row.key)?, value, is_ambiguous: false, ..row });
         }
         Ok(RowGroup(rows))
@@ -108,16 +112,20 @@ impl<'de> Deserialize<'de> for RowInput {
         struct InputVisitor;
         impl<'de> Visitor<'de> for InputVisitor {
             type Value = RowInput;
+
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("a path or a list of rows")
             }
+
             fn visit_str<E>(self, path: &str) -> Result<RowInput, E> {
                 Ok(RowInput::File(path.into()))
             }
+
             fn visit_seq<A: SeqAccess<'de>>(self, rows: A) -> Result<RowInput, A::Error> {
                 Vec::deserialize(SeqAccessDeserializer::new(rows)).map(RowInput::Rows)
             }
         }
+
         deserializer.deserialize_any(InputVisitor)
     }
 }
@@ -132,33 +140,42 @@ impl RowInput {
             RowInput::Rows(rows) => return rows.into_iter().flat_map(|group| group.0).try_for_each(accept),
             RowInput::File(path) => path,
         };
+
         let text = open_text(&path).map_err(|source| RowsUnreadable::File { path: path.clone(), source })?;
         let mut json = serde_json::Deserializer::from_reader(text);
-        let mut failure = None;
         while json.end().is_err() {
-            let mut keep_failure = |group: RowGroup| {
-                group.0.into_iter().try_for_each(&mut *accept).map_err(|error| failure = Some(error)).is_ok()
+            let mut failure = None;
+            let mut accept_group = |group: RowGroup| {
+                failure = group.0.into_iter().try_for_each(&mut *accept).err();
+                failure.is_none()
             };
-            if let Err(error) = json.deserialize_any(RowsVisitor(&mut keep_failure)) {
-                // The parser's message may quote a value.
-                let problem = match error.classify() {
-                    serde_json::error::Category::Eof => "it ends in the middle of a row",
-                    serde_json::error::Category::Data => {
-                        "each row needs a key, and keys and values must be strings or arrays of bytes, or base64 in kvs"
-                    }
-                    _ => "it is not JSON",
-                };
-                return Err(failure
-                    .unwrap_or_else(|| Error::from(RowsUnreadable::Content { path, line: error.line(), problem })));
+            let Err(error) = json.deserialize_any(RowsVisitor(&mut accept_group)) else { continue };
+
+            if let Some(failure) = failure {
+                return Err(failure);
             }
+            let problem = describe_json_error(&error);
+            return Err(Error::from(RowsUnreadable::Content { path, line: error.line(), problem }));
         }
         Ok(())
+    }
+}
+
+/// Replaces the parser's own message, which may quote a value.
+fn describe_json_error(error: &serde_json::Error) -> &'static str {
+    match error.classify() {
+        serde_json::error::Category::Eof => "it ends in the middle of a row",
+        serde_json::error::Category::Data => {
+            "each row needs a key, and keys and values must be strings or arrays of bytes, or base64 in kvs"
+        }
+        _ => "it is not JSON",
     }
 }
 
 fn open_text(path: &Path) -> io::Result<BufReader<Box<dyn io::Read>>> {
     let mut file = BufReader::new(File::open(path)?);
     let text: Box<dyn io::Read> = match file.fill_buf()? {
+        // UTF-16, with or without a byte order mark.
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] => Box::new(Cursor::new(read_text(path)?)),
         start => {
             let mark = if start.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
@@ -172,6 +189,13 @@ fn open_text(path: &Path) -> io::Result<BufReader<Box<dyn io::Read>>> {
 /// Reads one row, or an array of rows, until the function returns false.
 struct RowsVisitor<'v>(&'v mut dyn FnMut(RowGroup) -> bool);
 
+impl RowsVisitor<'_> {
+    /// The error only stops the parser; the function keeps the reason.
+    fn pass_on<E: de::Error>(&mut self, group: RowGroup) -> Result<(), E> {
+        if self.0(group) { Ok(()) } else { Err(E::custom("")) }
+    }
+}
+
 impl<'de> Visitor<'de> for RowsVisitor<'_> {
     type Value = ();
 
@@ -179,15 +203,13 @@ impl<'de> Visitor<'de> for RowsVisitor<'_> {
         f.write_str("rows")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, row: A) -> Result<(), A::Error> {
-        self.0(RowGroup::deserialize(MapAccessDeserializer::new(row))?)
-            .then_some(())
-            .ok_or_else(|| de::Error::custom(""))
+    fn visit_map<A: MapAccess<'de>>(mut self, row: A) -> Result<(), A::Error> {
+        self.pass_on(RowGroup::deserialize(MapAccessDeserializer::new(row))?)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<(), A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut rows: A) -> Result<(), A::Error> {
         while let Some(row) = rows.next_element()? {
-            self.0(row).then_some(()).ok_or_else(|| de::Error::custom(""))?;
+            self.pass_on::<A::Error>(row)?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Members of a cluster, their selection by name, ID or URL, and the start configuration of an added one.
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::args::{BadArgument, Kind, Typed};
@@ -41,7 +42,8 @@ impl Member {
     /// Returns the name for a command in a message. A member chooses its own name, so one that would need quotes is
     /// replaced by the ID.
     pub fn command_name(&self) -> String {
-        let is_shell_safe = self.name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'));
+        let is_shell_safe =
+            self.name.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '_' | '-'));
         let is_usable = self.has_started() && is_shell_safe && !self.name.starts_with('-');
         if is_usable { self.name.clone() } else { self.id.to_string() }
     }
@@ -49,6 +51,16 @@ impl Member {
     /// Returns the name with the ID, or only the ID if the member has no name yet.
     pub fn display_name_with_id(&self) -> String {
         if self.has_started() { format!("{} ({})", self.display_name(), self.id) } else { self.id.to_string() }
+    }
+
+    fn has_name_or_url(&self, text: &str) -> bool {
+        if text.is_empty() {
+            return false;
+        }
+
+        let url = text.trim_end_matches('/');
+        let mut urls = self.peer_urls.iter().chain(&self.client_urls);
+        self.name == text || urls.any(|known| known.trim_end_matches('/') == url)
     }
 }
 
@@ -58,13 +70,17 @@ pub fn find_local_only<'m>(members: impl IntoIterator<Item = &'m Member>) -> Opt
     let is_loopback = |url: &String| Endpoint::parse(url, false).is_ok_and(|url| url.is_loopback());
     let is_local = |member: &&Member| !member.peer_urls.is_empty() && member.peer_urls.iter().all(is_loopback);
     let (local, others): (Vec<_>, Vec<_>) = members.into_iter().partition(is_local);
-    local.into_iter().next().filter(|_| !others.is_empty())
+    if others.is_empty() {
+        return None;
+    }
+    local.first().copied()
 }
 
 /// Checks and returns the name of a new member.
 pub fn check_member_name(name: String) -> Result<String, BadArgument> {
-    let is_allowed =
-        |c: char| !c.is_control() && !matches!(c, ',' | '=' | '/' | '\\' | '"' | '\'') && !c.is_whitespace();
+    let is_allowed = |letter: char| {
+        !letter.is_control() && !matches!(letter, ',' | '=' | '/' | '\\' | '"' | '\'') && !letter.is_whitespace()
+    };
     if name.is_empty() || name.starts_with(['-', '.']) || !name.chars().all(is_allowed) {
         // The name becomes part of ETCD_INITIAL_CLUSTER, where some characters are separators, and of paths on the host.
         let help = "use a name such as infra4, without spaces, commas, equals signs, quotes or slashes";
@@ -91,24 +107,21 @@ impl ClusterMembership {
     pub fn select_member(&self, wanted: &MemberRef) -> Result<&Member, NoSuchMember> {
         let text = wanted.0.trim();
         let by_id = text.parse::<MemberId>().ok();
-        let url = text.trim_end_matches('/');
         // An ID is unique, so it takes precedence over a name that looks like one.
         if let Some(member) = self.members.iter().find(|member| by_id == Some(member.id)) {
             return Ok(member);
         }
-        let named: Vec<_> = self
-            .members
-            .iter()
-            .filter(|m| {
-                let has_url = |urls: &[String]| urls.iter().any(|known| known.trim_end_matches('/') == url);
-                !text.is_empty() && (m.name == text || has_url(&m.peer_urls) || has_url(&m.client_urls))
-            })
-            .collect();
+
+        let named: Vec<_> = self.members.iter().filter(|member| member.has_name_or_url(text)).collect();
+
         match named.as_slice() {
             [member] => Ok(member),
             [] => Err(NoSuchMember::Unknown {
                 wanted: text.to_owned(),
-                suggestion: find_similar_name(text, &self.members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>()),
+                suggestion: find_similar_name(
+                    text,
+                    &self.members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>(),
+                ),
                 candidates: list_candidates(self.members.iter()),
             }),
             several => Err(NoSuchMember::Ambiguous {
@@ -120,8 +133,10 @@ impl ClusterMembership {
 }
 
 fn list_candidates<'a>(members: impl Iterator<Item = &'a Member>) -> String {
-    let one = |m: &Member| if m.has_started() { m.display_name_with_id() } else { format!("{} (unstarted)", m.id) };
-    members.map(one).collect::<Vec<_>>().join(", ")
+    let describe = |member: &Member| {
+        if member.has_started() { member.display_name_with_id() } else { format!("{} (unstarted)", member.id) }
+    };
+    members.map(describe).join(", ")
 }
 
 /// Selection of a member: its name, its ID in hex, or one of its peer or client URLs.

@@ -51,10 +51,11 @@ struct ShownStep {
 
 impl StepTimer {
     fn begin_step(&mut self, number: usize, of: usize, step: &str, now: Instant) {
-        let action = step.split(' ').next().unwrap_or_default().to_owned();
         if number == 1 {
             *self = StepTimer::default();
         }
+
+        let action = step.split(' ').next().unwrap_or_default().to_owned();
         let next = ShownStep { action, since: now, left: (of + 1).saturating_sub(number) };
         if let Some(done) = self.current.replace(next) {
             self.finished.push((done.action, now.saturating_duration_since(done.since)));
@@ -65,16 +66,22 @@ impl StepTimer {
     /// estimate before the second restart.
     fn estimate_remaining(&self, now: Instant) -> Option<ElapsedTime> {
         let current = self.current.as_ref()?;
-        let same: Vec<_> = self.finished.iter().filter(|(action, _)| *action == current.action).collect();
-        let each = same.iter().map(|(_, took)| *took).sum::<Duration>().checked_div(u32::try_from(same.len()).ok()?)?;
-        let whole = each.checked_mul(u32::try_from(current.left).ok()?)?;
-        round_to_seconds(whole.checked_sub(now.saturating_duration_since(current.since))?)
+        let similar: Vec<_> = self.finished.iter().filter(|(action, _)| *action == current.action).collect();
+        let total: Duration = similar.iter().map(|(_, took)| *took).sum();
+        let average = total.checked_div(u32::try_from(similar.len()).ok()?)?;
+
+        let for_steps_left = average.checked_mul(u32::try_from(current.left).ok()?)?;
+        let spent_on_current = now.saturating_duration_since(current.since);
+        round_to_seconds(for_steps_left.checked_sub(spent_on_current)?)
     }
 }
 
 /// Rounds an estimate. Less than a second is not worth showing.
 fn round_to_seconds(left: Duration) -> Option<ElapsedTime> {
-    (left.as_secs() > 0).then(|| Duration::from_secs(left.as_secs()).into())
+    match left.as_secs() {
+        0 => None,
+        seconds => Some(Duration::from_secs(seconds).into()),
+    }
 }
 
 /// Start time of a transfer, and its bytes at that time.
@@ -89,16 +96,26 @@ impl TransferMeter {
     /// Returns the rate, and the remaining time of a transfer whose size is known.
     fn describe(&self, done: i64, total: Option<ByteSize>, now: Instant) -> Option<String> {
         let rate = self.bytes_per_second(done, now)?;
-        let left = total.and_then(|total| total.0.saturating_sub(done).checked_div(rate.0)).filter(|left| *left > 0);
-        let left = left.map(|seconds| ElapsedTime(seconds.saturating_mul(1_000_000_000)).to_words());
-        Some(format!(", {rate}/s{}", left.map(|left| format!(", {left} left")).unwrap_or_default()))
+        let mut text = format!(", {rate}/s");
+        if let Some(total) = total
+            && let Some(seconds) = total.0.saturating_sub(done).checked_div(rate.0)
+            && seconds > 0
+        {
+            let left = ElapsedTime(seconds.saturating_mul(1_000_000_000)).to_words();
+            text += &format!(", {left} left");
+        }
+        Some(text)
     }
 
     /// Returns the bytes per second, once the measuring time is long enough.
     fn bytes_per_second(&self, done: i64, now: Instant) -> Option<ByteSize> {
         let span = now.saturating_duration_since(self.since);
-        let moved = u128::try_from(done.saturating_sub(self.from)).ok().filter(|moved| *moved > 0)?;
-        let rate = (moved * 1000).checked_div(span.as_millis()).filter(|_| span >= MIN_RATE_TIME)?;
+        let moved = u128::try_from(done.saturating_sub(self.from)).ok()?;
+        if moved == 0 || span < MIN_RATE_TIME {
+            return None;
+        }
+
+        let rate = moved * 1000 / span.as_millis();
         Some(ByteSize(i64::try_from(rate).unwrap_or(i64::MAX)))
     }
 }
@@ -136,13 +153,15 @@ impl ProgressDisplay {
             }
             _ => {}
         }
+
         let is_step = matches!(event, OperationEvent::Step { .. });
-        if event.is_permanent() || is_step && !self.erasable {
+        if event.is_permanent() || (is_step && !self.erasable) {
             return format!("{}{}\n", self.erase_line(), event.to_line());
         }
         if !self.erasable {
             return String::new();
         }
+
         self.has_temporary_line = true;
         let room = width.saturating_sub(FREE_COLUMNS);
         let line = match event {
@@ -170,9 +189,13 @@ impl ProgressDisplay {
         (width, room): (usize, usize),
         now: Instant,
     ) -> String {
-        let share = total.filter(|total| total.0 > 0 && width >= BAR_COLUMNS + MIN_TEXT_COLUMNS);
-        let bar = share.map(|total| format!("{} ", draw_bar(done, total))).unwrap_or_default();
+        let has_room_for_bar = width >= BAR_COLUMNS + MIN_TEXT_COLUMNS;
+        let bar = match total {
+            Some(total) if total.0 > 0 && has_room_for_bar => format!("{} ", draw_bar(done, total)),
+            _ => String::new(),
+        };
         let rate = self.measure_rate(what, done.0, total, now).unwrap_or_default();
+
         let line = |what: String| format!("{bar}{}{rate}", OperationEvent::Progress { what, done, total }.to_line());
         let beside = count_columns(&line(String::new()));
         line(shorten_name(what, room.saturating_sub(beside)))
@@ -216,9 +239,9 @@ fn describe_activity(event: &OperationEvent, parts: &[String], room: usize) -> S
 
 /// Draws a progress bar.
 fn draw_bar(done: ByteSize, total: ByteSize) -> String {
-    let filled =
-        u128::try_from(done.0).unwrap_or(0) * BAR_COLUMNS as u128 / u128::try_from(total.0).unwrap_or(1).max(1);
-    let filled = usize::try_from(filled).unwrap_or(BAR_COLUMNS).min(BAR_COLUMNS);
+    let done = u128::try_from(done.0).unwrap_or(0);
+    let total = u128::try_from(total.0).unwrap_or(1).max(1);
+    let filled = usize::try_from(done * BAR_COLUMNS as u128 / total).unwrap_or(BAR_COLUMNS).min(BAR_COLUMNS);
     format!("[{}{}]", "#".repeat(filled), "-".repeat(BAR_COLUMNS - filled))
 }
 
@@ -229,26 +252,29 @@ fn count_columns(text: &str) -> usize {
 /// Shortens a name in the middle until it fits, because file names usually differ at their ends.
 fn shorten_name(name: &str, room: usize) -> String {
     let mut name = crate::units::escape_word(name);
-    if count_columns(&name) > room {
-        let mut characters: Vec<char> = name.chars().collect();
-        while !characters.is_empty() && count_columns(&name) >= room {
-            characters.remove(characters.len() / 2);
-            name = characters.iter().collect();
-        }
-        characters.insert(characters.len() / 2, '…');
-        name = characters.into_iter().collect();
+    if count_columns(&name) <= room {
+        return name;
     }
-    name
+
+    let mut characters: Vec<char> = name.chars().collect();
+    while !characters.is_empty() && count_columns(&name) >= room {
+        characters.remove(characters.len() / 2);
+        name = characters.iter().collect();
+    }
+    characters.insert(characters.len() / 2, '…');
+    characters.into_iter().collect()
 }
 
 /// Cuts a line to a number of columns; some characters have two.
 fn cut_to_width(line: &str, width: usize) -> &str {
     let mut columns = 0;
-    let end = line.char_indices().find(|(_, character)| {
+    for (offset, character) in line.char_indices() {
         columns += character.width().unwrap_or(0);
-        columns > width
-    });
-    end.and_then(|(at, _)| line.get(..at)).unwrap_or(line)
+        if columns > width {
+            return line.get(..offset).unwrap_or(line);
+        }
+    }
+    line
 }
 
 #[cfg(test)]

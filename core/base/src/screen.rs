@@ -77,11 +77,20 @@ impl ResultScreen {
                 None => groups.push((vec![item], remedy)),
             }
         }
-        if let ([(_, remedy)], None) = (groups.as_slice(), &self.next) {
-            self.next = Some(remedy.clone()).filter(|remedy| !remedy.is_empty());
+
+        if self.next.is_none()
+            && let [(_, remedy)] = groups.as_slice()
+            && !remedy.is_empty()
+        {
+            self.next = Some(remedy.clone());
         }
+
         for (items, remedy) in &mut groups {
-            if let Some(last) = items.last_mut().filter(|_| !remedy.is_empty() && self.next.as_ref() != Some(remedy)) {
+            let is_next_step = self.next.as_ref() == Some(remedy);
+            if !remedy.is_empty()
+                && !is_next_step
+                && let Some(last) = items.last_mut()
+            {
                 last.text += &format!("\nRemedy: {remedy}");
             }
         }

@@ -63,6 +63,7 @@ impl<T: Send + 'static> RowStream<T> {
         let (sender, mut messages) = mpsc::channel(PAGES_AHEAD);
         let cancel = cancel.child_token();
         let stop = cancel.clone().drop_guard();
+
         let work = produce(PageSender(sender.clone()));
         tokio::spawn(async move {
             let end = tokio::select! {
@@ -76,6 +77,7 @@ impl<T: Send + 'static> RowStream<T> {
             // The reader may be gone, and then needs no end message.
             let _ = sender.send(StreamMessage::End(end)).await;
         });
+
         match messages.recv().await {
             Some(StreamMessage::End(Err(error))) => Err(error),
             None => Err(missing_end_error()),
@@ -122,6 +124,7 @@ impl<T: Serialize + Send + 'static> RowStream<T> {
                 None => Some(Err(missing_end_error())),
             }
         });
+
         ValueStream { pages: Box::new(pages), ready: Box::new(std::iter::empty()), done: false, is_live }
     }
 }
@@ -158,19 +161,19 @@ impl Iterator for ValueStream {
 
     fn next(&mut self) -> Option<Result<Value>> {
         while !self.done {
-            let row = match self.ready.next() {
-                Some(row) => Some(row),
-                None => match self.pages.next() {
-                    Some(Ok(page)) => {
-                        self.ready = page;
-                        continue;
-                    }
-                    Some(Err(error)) => Some(Err(error)),
-                    None => None,
-                },
-            };
-            self.done = !matches!(row, Some(Ok(_)));
-            return row;
+            if let Some(row) = self.ready.next() {
+                self.done = row.is_err();
+                return Some(row);
+            }
+
+            match self.pages.next() {
+                Some(Ok(page)) => self.ready = page,
+                Some(Err(error)) => {
+                    self.done = true;
+                    return Some(Err(error));
+                }
+                None => self.done = true,
+            }
         }
         None
     }
@@ -188,12 +191,13 @@ fn missing_end_error() -> Error {
 
 /// Converts a caught panic to an error, because a panic in one call must not end the others.
 pub fn panic_error(panic: &(dyn std::any::Any + Send)) -> Error {
-    let message = panic
-        .downcast_ref::<&str>()
-        .map(|text| (*text).to_owned())
-        .or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a message".to_owned());
-    Error::internal(message)
+    if let Some(message) = panic.downcast_ref::<&str>() {
+        Error::internal(message)
+    } else if let Some(message) = panic.downcast_ref::<String>() {
+        Error::internal(message)
+    } else {
+        Error::internal("a panic without a message")
+    }
 }
 
 #[cfg(test)]

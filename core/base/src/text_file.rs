@@ -43,15 +43,16 @@ pub fn read_text_up_to(path: &Path, mebibytes: u64) -> io::Result<String> {
 /// The bytes are neither UTF-8 nor UTF-16.
 pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
     let utf8 = to_utf8(bytes);
-    let valid = match std::str::from_utf8(&utf8) {
+    let valid_length = match std::str::from_utf8(&utf8) {
         // A zero byte means UTF-16 of unknown byte order, or no text at all.
         Ok(text) if !text.contains('\0') => return Ok(text.to_owned()),
         Ok(_) => utf8.len(),
         Err(error) => error.valid_up_to(),
     };
-    let at = utf8.iter().take(valid).position(|byte| *byte == 0).unwrap_or(valid);
-    let line = utf8.iter().take(at).filter(|byte| **byte == b'\n').count() + 1;
-    let byte = utf8.get(at).copied().unwrap_or_default();
+
+    let invalid_at = utf8.iter().take(valid_length).position(|byte| *byte == 0).unwrap_or(valid_length);
+    let line = utf8.iter().take(invalid_at).filter(|byte| **byte == b'\n').count() + 1;
+    let byte = utf8.get(invalid_at).copied().unwrap_or_default();
     Err(io::Error::new(io::ErrorKind::InvalidData, EncodingError::Byte { byte, line }))
 }
 
@@ -100,6 +101,7 @@ fn read_utf16(bytes: &[u8], text: &mut Vec<u8>) -> Option<()> {
         [0, 1..=0x7f, ..] if has_zeros_at(0) => (bytes, false),
         _ => return None,
     };
+
     let read = if is_little_endian { u16::from_le_bytes } else { u16::from_be_bytes };
     let (pairs, []) = units.as_chunks::<2>() else { return None };
     for character in char::decode_utf16(pairs.iter().map(|pair| read(*pair))) {

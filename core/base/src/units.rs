@@ -41,7 +41,10 @@ impl ShareOfWhole {
     /// Calculates a share; returns `None` unless the whole is positive.
     #[expect(clippy::cast_precision_loss, reason = "a share needs no more digits")]
     pub fn of(part: i64, whole: i64) -> Option<Self> {
-        (whole > 0).then(|| ShareOfWhole(part as f64 / whole as f64))
+        if whole <= 0 {
+            return None;
+        }
+        Some(ShareOfWhole(part as f64 / whole as f64))
     }
 }
 
@@ -69,29 +72,29 @@ impl ElapsedTime {
     pub fn to_duration(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }
-}
 
-impl ElapsedTime {
     /// Returns the duration as people say it: `12.3 ms`, `9.1 s`, `2 min 5 s`, `3 h 10 min`, `4 d 2 h`.
     pub fn to_words(self) -> String {
         const LARGE_UNITS: [(i64, &str, i64, &str); 3] =
             [(86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s")];
+
         let seconds = self.0 / 1_000_000_000;
         if let Some((unit, name, rest_unit, rest_name)) =
             LARGE_UNITS.into_iter().find(|(unit, ..)| seconds.abs() >= *unit)
         {
             let rest = seconds.abs() % unit / rest_unit;
-            let rest = if rest > 0 { format!(" {rest} {rest_name}") } else { String::new() };
-            return format!("{} {name}{rest}", seconds / unit);
+            let remainder = if rest > 0 { format!(" {rest} {rest_name}") } else { String::new() };
+            return format!("{} {name}{remainder}", seconds / unit);
         }
+
         let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "µs")];
-        match units.into_iter().find(|(unit, _)| self.0.saturating_abs() >= *unit) {
-            // Computed in tenths, because a float would round twice.
-            Some((unit, name)) => match (self.0 % unit * 10 / unit).abs() {
-                0 => format!("{} {name}", self.0 / unit),
-                tenths => format!("{}.{tenths} {name}", self.0 / unit),
-            },
-            None => format!("{} ns", self.0),
+        let Some((unit, name)) = units.into_iter().find(|(unit, _)| self.0.saturating_abs() >= *unit) else {
+            return format!("{} ns", self.0);
+        };
+        // Computed in tenths, because a float would round twice.
+        match (self.0 % unit * 10 / unit).abs() {
+            0 => format!("{} {name}", self.0 / unit),
+            tenths => format!("{}.{tenths} {name}", self.0 / unit),
         }
     }
 }
@@ -161,7 +164,8 @@ impl Serialize for ValueBytes {
 /// Returns a value as text if its lines are printable. A CR that does not end a line could overwrite it on a terminal.
 pub fn decode_value(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
-    text.lines().all(|line| printable_text(line.as_bytes()).is_some()).then_some(text)
+    let is_printable = text.lines().all(|line| printable_text(line.as_bytes()).is_some());
+    is_printable.then_some(text)
 }
 
 impl<'de> Deserialize<'de> for KeyBytes {
@@ -169,15 +173,19 @@ impl<'de> Deserialize<'de> for KeyBytes {
         struct KeyBytesVisitor;
         impl<'v> serde::de::Visitor<'v> for KeyBytesVisitor {
             type Value = KeyBytes;
+
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("a string or binary data")
             }
+
             fn visit_str<E>(self, text: &str) -> Result<KeyBytes, E> {
                 Ok(KeyBytes(text.as_bytes().to_vec()))
             }
+
             fn visit_bytes<E>(self, bytes: &[u8]) -> Result<KeyBytes, E> {
                 Ok(KeyBytes(bytes.to_vec()))
             }
+
             // JSON has no bytes, so a journal has a list of numbers.
             fn visit_seq<A: serde::de::SeqAccess<'v>>(self, mut list: A) -> Result<KeyBytes, A::Error> {
                 let mut bytes = Vec::new();
@@ -187,6 +195,7 @@ impl<'de> Deserialize<'de> for KeyBytes {
                 Ok(KeyBytes(bytes))
             }
         }
+
         deserializer.deserialize_any(KeyBytesVisitor)
     }
 }
@@ -197,7 +206,8 @@ pub fn printable_text(bytes: &[u8]) -> Option<&str> {
     // Most keys are plain ASCII and need no decoding, which matters for a million keys.
     let is_printable_ascii = |byte: &u8| matches!(byte, 0x20..=0x7e | b'\t' | b'\n');
     let text = std::str::from_utf8(bytes).ok()?;
-    (bytes.iter().all(is_printable_ascii) || !text.chars().any(is_unsafe_to_print)).then_some(text)
+    let is_printable = bytes.iter().all(is_printable_ascii) || !text.chars().any(is_unsafe_to_print);
+    is_printable.then_some(text)
 }
 
 /// Escapes characters that are unsafe to print. Tabs and line feeds stay.

@@ -280,53 +280,53 @@ impl ser::Serializer for ValueSerializer {
     type SerializeStruct = RecordSerializer;
     type SerializeStructVariant = Impossible<Value, SerError>;
 
-    fn serialize_bool(self, v: bool) -> Result<Value, SerError> {
-        Ok(Value::Bool(v))
+    fn serialize_bool(self, value: bool) -> Result<Value, SerError> {
+        Ok(Value::Bool(value))
     }
-    fn serialize_i8(self, v: i8) -> Result<Value, SerError> {
-        self.serialize_i64(v.into())
+    fn serialize_i8(self, value: i8) -> Result<Value, SerError> {
+        self.serialize_i64(value.into())
     }
-    fn serialize_i16(self, v: i16) -> Result<Value, SerError> {
-        self.serialize_i64(v.into())
+    fn serialize_i16(self, value: i16) -> Result<Value, SerError> {
+        self.serialize_i64(value.into())
     }
-    fn serialize_i32(self, v: i32) -> Result<Value, SerError> {
-        self.serialize_i64(v.into())
+    fn serialize_i32(self, value: i32) -> Result<Value, SerError> {
+        self.serialize_i64(value.into())
     }
-    fn serialize_i64(self, v: i64) -> Result<Value, SerError> {
-        Ok(Value::Int(v))
+    fn serialize_i64(self, value: i64) -> Result<Value, SerError> {
+        Ok(Value::Int(value))
     }
-    fn serialize_u8(self, v: u8) -> Result<Value, SerError> {
-        self.serialize_i64(v.into())
+    fn serialize_u8(self, value: u8) -> Result<Value, SerError> {
+        self.serialize_i64(value.into())
     }
-    fn serialize_u16(self, v: u16) -> Result<Value, SerError> {
-        self.serialize_i64(v.into())
+    fn serialize_u16(self, value: u16) -> Result<Value, SerError> {
+        self.serialize_i64(value.into())
     }
-    fn serialize_u32(self, v: u32) -> Result<Value, SerError> {
-        self.serialize_i64(v.into())
+    fn serialize_u32(self, value: u32) -> Result<Value, SerError> {
+        self.serialize_i64(value.into())
     }
-    fn serialize_u64(self, v: u64) -> Result<Value, SerError> {
-        i64::try_from(v).map(Value::Int).map_err(|_| SerError::TooLarge(v.into()))
+    fn serialize_u64(self, value: u64) -> Result<Value, SerError> {
+        i64::try_from(value).map(Value::Int).map_err(|_| SerError::TooLarge(value.into()))
     }
-    fn serialize_f32(self, v: f32) -> Result<Value, SerError> {
-        self.serialize_f64(v.into())
+    fn serialize_f32(self, value: f32) -> Result<Value, SerError> {
+        self.serialize_f64(value.into())
     }
-    fn serialize_f64(self, v: f64) -> Result<Value, SerError> {
-        Ok(Value::Float(v))
+    fn serialize_f64(self, value: f64) -> Result<Value, SerError> {
+        Ok(Value::Float(value))
     }
-    fn serialize_char(self, v: char) -> Result<Value, SerError> {
-        Ok(Value::Text(v.to_string()))
+    fn serialize_char(self, value: char) -> Result<Value, SerError> {
+        Ok(Value::Text(value.to_string()))
     }
-    fn serialize_str(self, v: &str) -> Result<Value, SerError> {
-        Ok(Value::Text(v.to_owned()))
+    fn serialize_str(self, value: &str) -> Result<Value, SerError> {
+        Ok(Value::Text(value.to_owned()))
     }
-    fn serialize_bytes(self, v: &[u8]) -> Result<Value, SerError> {
-        Ok(Value::Blob(v.to_vec()))
+    fn serialize_bytes(self, value: &[u8]) -> Result<Value, SerError> {
+        Ok(Value::Blob(value.to_vec()))
     }
     fn serialize_none(self) -> Result<Value, SerError> {
         Ok(Value::Null)
     }
-    fn serialize_some<T: Serialize + ?Sized>(self, v: &T) -> Result<Value, SerError> {
-        v.serialize(self)
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Value, SerError> {
+        value.serialize(self)
     }
     fn serialize_unit(self) -> Result<Value, SerError> {
         Ok(Value::Null)
@@ -337,14 +337,14 @@ impl ser::Serializer for ValueSerializer {
     fn serialize_unit_variant(self, _: &'static str, _: u32, variant: &'static str) -> Result<Value, SerError> {
         Ok(Value::Text(variant.to_owned()))
     }
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, v: &T) -> Result<Value, SerError> {
-        let inner = v.serialize(self)?;
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> Result<Value, SerError> {
+        let inner = value.serialize(self)?;
         Ok(match (name, inner) {
-            ("$bytes", Value::Int(n)) => Value::Size(n),
-            ("$elapsed", Value::Int(n)) => Value::Elapsed(n),
-            ("$time", Value::Int(n)) => Value::Time(n),
+            ("$bytes", Value::Int(number)) => Value::Size(number),
+            ("$elapsed", Value::Int(number)) => Value::Elapsed(number),
+            ("$time", Value::Int(number)) => Value::Time(number),
             ("$message", inner) => mark_message(inner),
-            ("$hook", Value::Int(n)) => Value::Closure(usize::try_from(n).unwrap_or(usize::MAX)),
+            ("$hook", Value::Int(number)) => Value::Closure(usize::try_from(number).unwrap_or(usize::MAX)),
             (_, inner) => inner,
         })
     }
@@ -353,10 +353,10 @@ impl ser::Serializer for ValueSerializer {
         _: &'static str,
         _: u32,
         variant: &'static str,
-        v: &T,
+        value: &T,
     ) -> Result<Value, SerError> {
         let mut record = Record::with_capacity(1);
-        record.push(variant, v.serialize(self)?);
+        record.push(variant, value.serialize(self)?);
         Ok(Value::Record(record))
     }
     fn serialize_seq(self, len: Option<usize>) -> Result<ListSerializer, SerError> {
@@ -399,8 +399,8 @@ struct ListSerializer(Vec<Value>);
 impl ser::SerializeSeq for ListSerializer {
     type Ok = Value;
     type Error = SerError;
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, v: &T) -> Result<(), SerError> {
-        self.0.push(v.serialize(ValueSerializer)?);
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), SerError> {
+        self.0.push(value.serialize(ValueSerializer)?);
         Ok(())
     }
     fn end(self) -> Result<Value, SerError> {
@@ -411,8 +411,8 @@ impl ser::SerializeSeq for ListSerializer {
 impl ser::SerializeTuple for ListSerializer {
     type Ok = Value;
     type Error = SerError;
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, v: &T) -> Result<(), SerError> {
-        ser::SerializeSeq::serialize_element(self, v)
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), SerError> {
+        ser::SerializeSeq::serialize_element(self, value)
     }
     fn end(self) -> Result<Value, SerError> {
         ser::SerializeSeq::end(self)
@@ -422,8 +422,8 @@ impl ser::SerializeTuple for ListSerializer {
 impl ser::SerializeTupleStruct for ListSerializer {
     type Ok = Value;
     type Error = SerError;
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, v: &T) -> Result<(), SerError> {
-        ser::SerializeSeq::serialize_element(self, v)
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), SerError> {
+        ser::SerializeSeq::serialize_element(self, value)
     }
     fn end(self) -> Result<Value, SerError> {
         ser::SerializeSeq::end(self)
@@ -445,10 +445,10 @@ impl ser::SerializeMap for RecordSerializer {
         }
         Ok(())
     }
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, v: &T) -> Result<(), SerError> {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), SerError> {
         let key = self.key.take().ok_or(SerError::Key)?;
         // The keys of a map differ, and a Kubernetes object can have thousands.
-        self.record.push(Cow::Owned(key), v.serialize(ValueSerializer)?);
+        self.record.push(Cow::Owned(key), value.serialize(ValueSerializer)?);
         Ok(())
     }
     fn end(self) -> Result<Value, SerError> {
@@ -459,8 +459,8 @@ impl ser::SerializeMap for RecordSerializer {
 impl ser::SerializeStruct for RecordSerializer {
     type Ok = Value;
     type Error = SerError;
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, v: &T) -> Result<(), SerError> {
-        self.record.push(name, v.serialize(ValueSerializer)?);
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), SerError> {
+        self.record.push(name, value.serialize(ValueSerializer)?);
         Ok(())
     }
     fn end(self) -> Result<Value, SerError> {
@@ -474,21 +474,21 @@ impl Serialize for Value {
         use crate::units::{ByteSize, ClosureId, ElapsedTime, UtcTimestamp};
         match self {
             Value::Null => serializer.serialize_none(),
-            Value::Bool(v) => serializer.serialize_bool(*v),
-            Value::Int(v) => serializer.serialize_i64(*v),
-            Value::Float(v) => serializer.serialize_f64(*v),
-            Value::Text(v) => serializer.serialize_str(v),
-            Value::Message(v) => serialize_message(v, serializer),
-            Value::Blob(v) => serializer.serialize_bytes(v),
-            Value::Size(v) => ByteSize(*v).serialize(serializer),
-            Value::Elapsed(v) => ElapsedTime(*v).serialize(serializer),
-            Value::Time(v) if serializer.is_human_readable() => {
-                serializer.serialize_str(&crate::units::format_rfc3339(*v))
+            Value::Bool(value) => serializer.serialize_bool(*value),
+            Value::Int(value) => serializer.serialize_i64(*value),
+            Value::Float(value) => serializer.serialize_f64(*value),
+            Value::Text(value) => serializer.serialize_str(value),
+            Value::Message(value) => serialize_message(value, serializer),
+            Value::Blob(value) => serializer.serialize_bytes(value),
+            Value::Size(value) => ByteSize(*value).serialize(serializer),
+            Value::Elapsed(value) => ElapsedTime(*value).serialize(serializer),
+            Value::Time(value) if serializer.is_human_readable() => {
+                serializer.serialize_str(&crate::units::format_rfc3339(*value))
             }
-            Value::Time(v) => UtcTimestamp(*v).serialize(serializer),
-            Value::List(v) => v.serialize(serializer),
-            Value::Record(v) => v.serialize(serializer),
-            Value::Closure(v) => ClosureId(*v as u64).serialize(serializer),
+            Value::Time(value) => UtcTimestamp(*value).serialize(serializer),
+            Value::List(value) => value.serialize(serializer),
+            Value::Record(value) => value.serialize(serializer),
+            Value::Closure(value) => ClosureId(*value as u64).serialize(serializer),
         }
     }
 }
@@ -539,9 +539,9 @@ pub fn parse_elapsed(value: &Value) -> Option<i64> {
             let mut sum = 0.0;
             let mut rest = text.as_str();
             loop {
-                let (number, unit) = split_unit(rest)?;
-                let end = unit.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(unit.len());
-                let (unit, more) = unit.split_at(end);
+                let (number, after_number) = split_unit(rest)?;
+                let end = after_number.find(is_part_of_number).unwrap_or(after_number.len());
+                let (unit, more) = after_number.split_at(end);
                 sum += number * unit_nanoseconds(unit.trim_end())?;
                 if more.is_empty() {
                     return round_to_integer(sum);
@@ -574,8 +574,8 @@ pub fn parse_time(value: &Value) -> Option<i64> {
         Value::Text(text) => {
             // Messages write the zone as a word.
             let text = text.strip_suffix(" UTC").unwrap_or(text);
-            let whole = ["", "Z", ":00Z", "T00:00:00Z"].map(|end| format!("{text}{end}"));
-            let time = whole.iter().find_map(|text| chrono::DateTime::parse_from_rfc3339(text).ok())?;
+            let completions = ["", "Z", ":00Z", "T00:00:00Z"].map(|end| format!("{text}{end}"));
+            let time = completions.iter().find_map(|text| chrono::DateTime::parse_from_rfc3339(text).ok())?;
             time.timestamp_nanos_opt()
         }
         _ => None,
@@ -585,16 +585,25 @@ pub fn parse_time(value: &Value) -> Option<i64> {
 /// Parses a time of day such as `14:05` or `14:05:30+02:00`, and returns the last such time up to `now`. The default zone is UTC.
 pub(crate) fn parse_time_of_day(text: &str, now: i64) -> Option<i64> {
     const DAY: i64 = 86_400_000_000_000;
-    let (clock, zone) = text.trim().split_at(text.trim().find([' ', 'Z', '+', '-']).unwrap_or(text.trim().len()));
+
+    let text = text.trim();
+    let zone_start = text.find([' ', 'Z', '+', '-']).unwrap_or(text.len());
+    let (clock, zone) = text.split_at(zone_start);
     let zero = if clock.find(':') == Some(1) { "0" } else { "" };
     let seconds = if clock.matches(':').count() == 1 { ":00" } else { "" };
+
     let first = parse_time(&Value::Text(format!("1970-01-01T{zero}{clock}{seconds}{zone}")))?;
-    now.checked_sub(now.checked_sub(first)?.rem_euclid(DAY))
+    let since_last = now.checked_sub(first)?.rem_euclid(DAY);
+    now.checked_sub(since_last)
+}
+
+fn is_part_of_number(letter: char) -> bool {
+    letter.is_ascii_digit() || letter == '.'
 }
 
 fn split_unit(text: &str) -> Option<(f64, &str)> {
     let text = text.trim();
-    let end = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
+    let end = text.find(|letter| !is_part_of_number(letter)).unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     Some((number.parse().ok()?, unit.trim()))
 }

@@ -22,7 +22,7 @@ impl Version {
         let major = numbers.next()?.parse().ok()?;
         let minor = numbers.next()?.parse().ok()?;
         let patch = numbers.next().unwrap_or("0");
-        let digits = patch.find(|c: char| !c.is_ascii_digit()).map_or(patch, |end| patch.split_at(end).0);
+        let digits = patch.split(|letter: char| !letter.is_ascii_digit()).next()?;
         Some(Version { major, minor, patch: digits.parse().ok()? })
     }
 
@@ -34,8 +34,10 @@ impl Version {
     /// Returns true if this version includes a change that was backported. `since` lists the first patch release for each minor
     /// version; all later minor versions include the change.
     pub fn has_backport(self, since: &[Version]) -> bool {
-        let line = since.iter().find(|v| (v.major, v.minor) == (self.major, self.minor));
-        line.map_or_else(|| since.iter().all(|v| self > *v), |first| self >= *first)
+        match since.iter().find(|first| first.first_of_minor() == self.first_of_minor()) {
+            Some(first) => self >= *first,
+            None => since.iter().all(|first| self > *first),
+        }
     }
 }
 
@@ -62,8 +64,10 @@ impl VersionSpec {
     pub fn parse(text: &str) -> Result<Self, NotAVersion> {
         let trimmed = text.trim();
         let numbers = trimmed.split(['-', '+']).next().unwrap_or_default().split('.').count();
-        let version = Version::parse(trimmed).filter(|_| numbers <= 3).ok_or_else(|| NotAVersion(text.to_owned()))?;
-        Ok(VersionSpec { version, exact: trimmed.matches('.').count() > 1 })
+        match Version::parse(trimmed) {
+            Some(version) if numbers <= 3 => Ok(VersionSpec { version, exact: trimmed.matches('.').count() > 1 }),
+            _ => Err(NotAVersion(text.to_owned())),
+        }
     }
 
     /// Returns the minor version with patch 0, as in etcd's cluster version.

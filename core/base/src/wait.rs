@@ -52,6 +52,7 @@ pub async fn poll_until<T>(
     let mut last_event = Duration::ZERO;
     let mut pause = FIRST_PAUSE;
     let mut status = "not checked yet".to_owned();
+
     loop {
         let is_last = start.elapsed() >= timeout;
         let mut pending = std::pin::pin!(check());
@@ -62,11 +63,7 @@ pub async fn poll_until<T>(
                 found = &mut pending => break found?,
                 () = sleep((last_event + EVENT_INTERVAL).saturating_sub(start.elapsed())) => {
                     last_event = start.elapsed();
-                    ctx.send_event(&OperationEvent::Waiting {
-                        what: what.to_owned(),
-                        status: status.clone(),
-                        elapsed: last_event.into(),
-                    });
+                    send_status(ctx, what, &status, last_event);
                 }
             }
         };
@@ -74,18 +71,16 @@ pub async fn poll_until<T>(
             WaitStatus::Ready(found) => return Ok(found),
             WaitStatus::NotYet(status) => status,
         };
+
         let elapsed = start.elapsed();
         if is_last {
             return Err(WaitTimedOut { what: what.to_owned(), timeout: timeout.into(), last: status }.into());
         }
         if elapsed - last_event >= EVENT_INTERVAL {
             last_event = elapsed;
-            ctx.send_event(&OperationEvent::Waiting {
-                what: what.to_owned(),
-                status: status.clone(),
-                elapsed: last_event.into(),
-            });
+            send_status(ctx, what, &status, last_event);
         }
+
         tokio::select! {
             () = ctx.cancel_token().cancelled() => return Err(CallInterrupted.into()),
             () = sleep(pause.min(timeout.saturating_sub(elapsed))) => {}
@@ -102,13 +97,17 @@ pub async fn await_response<T>(ctx: &impl WaitingCall, what: &str, status: &str,
         tokio::select! {
             biased;
             answered = &mut answer => return answered,
-            () = sleep(EVENT_INTERVAL) => {
-                let what = what.to_owned();
-                let status = status.to_owned();
-                ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
-            }
+            () = sleep(EVENT_INTERVAL) => send_status(ctx, what, status, start.elapsed()),
         }
     }
+}
+
+fn send_status(ctx: &impl WaitingCall, what: &str, status: &str, elapsed: Duration) {
+    ctx.send_event(&OperationEvent::Waiting {
+        what: what.to_owned(),
+        status: status.to_owned(),
+        elapsed: elapsed.into(),
+    });
 }
 
 /// Waits for a duration, or until Ctrl-C.
@@ -140,7 +139,7 @@ pub struct WaitTimedOut {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     /// A call that keeps its events as lines.
     #[derive(Default)]
@@ -155,7 +154,7 @@ mod tests {
         }
 
         fn send_event(&self, event: &OperationEvent) {
-            self.events.lock().unwrap().push(event.to_line());
+            self.events.lock().push(event.to_line());
         }
     }
 
@@ -174,7 +173,7 @@ mod tests {
         };
         let timeout = Duration::from_secs(60);
         let found = poll_until(&call, "all members are healthy", timeout, check).await.unwrap();
-        let events = call.events.into_inner().unwrap();
+        let events = call.events.into_inner();
         assert_eq!((found, events.len()), (2, 2), "{events:?}");
         assert_eq!(events[0], "waiting until all members are healthy (1 s): infra2 is down");
     }

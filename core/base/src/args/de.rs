@@ -44,7 +44,7 @@ impl ValueDeserializer {
 fn describe_value(value: &Value) -> String {
     match value {
         Value::Text(text) if text.chars().count() <= 40 => format!("the string {text:?}"),
-        Value::Int(n) => format!("the integer {n}"),
+        Value::Int(number) => format!("the integer {number}"),
         other => other.type_name().to_owned(),
     }
 }
@@ -75,7 +75,7 @@ impl de::Error for BadArgument {
         BadArgument::Choice {
             name: None,
             found: found.to_owned(),
-            expected: expected.iter().map(|&e| e.to_owned()).collect(),
+            expected: expected.iter().map(|&word| word.to_owned()).collect(),
         }
     }
 
@@ -88,7 +88,7 @@ macro_rules! forward {
     ($($method:ident)*) => {
         $(fn $method<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
             match self.0 {
-                Value::Int(v) => visitor.visit_i64(v),
+                Value::Int(number) => visitor.visit_i64(number),
                 _ => Err(self.type_error("an integer")),
             }
         })*
@@ -101,14 +101,16 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
     fn deserialize_any<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
         match self.0 {
             Value::Null => visitor.visit_unit(),
-            Value::Bool(v) => visitor.visit_bool(v),
-            Value::Int(v) | Value::Size(v) | Value::Elapsed(v) | Value::Time(v) => visitor.visit_i64(v),
-            Value::Float(v) => visitor.visit_f64(v),
-            Value::Text(v) | Value::Message(v) => visitor.visit_string(v),
-            Value::Blob(v) => visitor.visit_byte_buf(v),
-            Value::Closure(v) => visitor.visit_u64(v as u64),
-            Value::List(v) => visitor.visit_seq(ListAccess(v.into_iter())),
-            Value::Record(v) => visitor.visit_map(RecordAccess { fields: v.into_iter(), value: None }),
+            Value::Bool(flag) => visitor.visit_bool(flag),
+            Value::Int(number) | Value::Size(number) | Value::Elapsed(number) | Value::Time(number) => {
+                visitor.visit_i64(number)
+            }
+            Value::Float(number) => visitor.visit_f64(number),
+            Value::Text(text) | Value::Message(text) => visitor.visit_string(text),
+            Value::Blob(bytes) => visitor.visit_byte_buf(bytes),
+            Value::Closure(id) => visitor.visit_u64(id as u64),
+            Value::List(items) => visitor.visit_seq(ListAccess(items.into_iter())),
+            Value::Record(record) => visitor.visit_map(RecordAccess { fields: record.into_iter(), value: None }),
         }
     }
 
@@ -117,22 +119,22 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
 
     fn deserialize_f64<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
         match self.0 {
-            Value::Float(v) => visitor.visit_f64(v),
-            Value::Int(v) => visitor.visit_i64(v),
+            Value::Float(number) => visitor.visit_f64(number),
+            Value::Int(number) => visitor.visit_i64(number),
             _ => Err(self.type_error("a number")),
         }
     }
 
     fn deserialize_bool<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
         match self.0 {
-            Value::Bool(v) => visitor.visit_bool(v),
+            Value::Bool(flag) => visitor.visit_bool(flag),
             _ => Err(self.type_error("true or false")),
         }
     }
 
     fn deserialize_str<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
         match self.0 {
-            Value::Text(v) | Value::Message(v) => visitor.visit_string(v),
+            Value::Text(text) | Value::Message(text) => visitor.visit_string(text),
             _ => Err(self.type_error("a string")),
         }
     }
@@ -170,7 +172,7 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
                 )
             })?,
             "$hook" => match self.0 {
-                Value::Closure(v) => i64::try_from(v).unwrap_or(i64::MAX),
+                Value::Closure(id) => i64::try_from(id).unwrap_or(i64::MAX),
                 _ => return Err(self.type_error("a closure")),
             },
             "$rule" if self.0.as_text().is_none() => {
@@ -178,12 +180,13 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
             }
             _ => return visitor.visit_newtype_struct(self),
         };
+
         visitor.visit_newtype_struct(ValueDeserializer(Value::Int(coerced)))
     }
 
     fn deserialize_seq<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
         match self.0 {
-            Value::List(v) => visitor.visit_seq(ListAccess(v.into_iter())),
+            Value::List(items) => visitor.visit_seq(ListAccess(items.into_iter())),
             // A missing list is empty, unless `Option` distinguishes the two.
             Value::Null => visitor.visit_seq(ListAccess(Vec::new().into_iter())),
             // A single value is accepted as a list with one element.
@@ -193,7 +196,7 @@ impl<'de> de::Deserializer<'de> for ValueDeserializer {
 
     fn deserialize_map<V: de::Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadArgument> {
         match self.0 {
-            Value::Record(v) => visitor.visit_map(RecordAccess { fields: v.into_iter(), value: None }),
+            Value::Record(record) => visitor.visit_map(RecordAccess { fields: record.into_iter(), value: None }),
             _ => Err(self.type_error("a record")),
         }
     }
