@@ -198,7 +198,7 @@ pub fn check_free_space(directory: &Path, members: usize, size: u64) -> Result<(
 /// # Errors
 /// The file has none.
 pub fn check_has_hash(image: &BoltFile, skip_hash_check: bool) -> Result<()> {
-    let Err(problem) = trailer::get_stored_hash(image) else { return Ok(()) };
+    let Err(problem) = trailer::require_stored_hash(image) else { return Ok(()) };
     if skip_hash_check {
         return Ok(());
     }

@@ -103,7 +103,7 @@ pub fn check_saved_file(image: &BoltFile, saved: &SavedFileInfo) -> Result<FileC
         drop(checked);
         return check_file(image);
     }
-    build_report(image, checked?, trailer::get_stored_hash(image)?, saved.sha256.clone())
+    build_report(image, checked?, trailer::require_stored_hash(image)?, saved.sha256.clone())
 }
 
 fn check_pages(image: &BoltFile, gate: &ReadGate) -> Result<(FileChecker, PageSet)> {

@@ -124,7 +124,7 @@ impl ClusterRecords {
     /// The SHA-256 is wrong, or a page or a record is corrupt.
     pub fn read_all(image: &BoltFile) -> Result<Self> {
         let read = || ClusterRecords::read_unchecked(image);
-        match trailer::get_stored_hash(image) {
+        match trailer::require_stored_hash(image) {
             Err(problem) if problem.is_harmless() => read(),
             _ => run_with_read_ahead(image, |_| read()),
         }

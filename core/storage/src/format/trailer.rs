@@ -63,7 +63,7 @@ pub(crate) fn hashed_length(image: &BoltFile) -> u64 {
 ///
 /// # Errors
 /// The file has none: it is a member's database, or it was truncated or extended.
-pub(crate) fn get_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
+pub(crate) fn require_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
     if let Some(hash) = image.stored_hash() {
         return Ok(hash);
     }
@@ -85,7 +85,7 @@ pub(crate) fn get_stored_hash(image: &BoltFile) -> Result<[u8; SHA256_LENGTH]> {
 /// The file has no SHA-256, or it differs.
 pub(crate) fn check_hash(image: &BoltFile, sum: &[u8; SHA256_LENGTH]) -> Result<()> {
     let fail = |cause: SnapshotHashError| Err(StorageError::new(image.file_location(), cause));
-    let expected = get_stored_hash(image)?;
+    let expected = require_stored_hash(image)?;
     let data = image.active_meta().data_length();
     let trailer = hashed_length(image);
 

@@ -5,6 +5,7 @@
 
 mod raft_log;
 mod record_content;
+mod request;
 mod scan;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -19,16 +20,17 @@ use super::schema;
 use super::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 use crate::error::ErrorInfo;
 use crate::restore::WAL_SIZE;
-use record_content::{is_data_write, writes_only};
+use request::{is_data_write, writes_only};
 
 pub use self::parse_file_name as parse_name;
 pub use raft_log::{LogEntry, RaftLog, find_applied_lease_change, read_store_requests};
 pub(super) use raft_log::{is_store_request, is_write};
 pub use record_content::{
     ConfChange, ConfChangeKind, EntryKind, HardState, RecordContent, WalEntry, WalMetadata, WalSnapshotRecord,
-    find_metadata, is_v2_user_request, list_puts, may_put, request_name,
+    find_metadata,
 };
-pub(super) use record_content::{always_puts, is_v2_write, read_cluster_version};
+pub(super) use request::{always_puts, is_v2_write, read_cluster_version};
+pub use request::{is_v2_user_request, list_puts, may_put, request_name};
 pub use scan::WalScan;
 
 // The files of a WAL.

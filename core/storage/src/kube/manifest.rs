@@ -230,7 +230,10 @@ fn list_records<'r>(record: &'r Record, path: &[&str]) -> Vec<&'r Record> {
 }
 
 /// Iterates over the records in a field that is a list.
-pub(super) fn list_records_mut<'r>(record: &'r mut Record, name: &str) -> impl Iterator<Item = &'r mut Record> {
+pub(super) fn list_records_mut<'r>(
+    record: &'r mut Record,
+    name: &str,
+) -> impl Iterator<Item = &'r mut Record> + use<'r> {
     record.get_mut(name).and_then(Value::as_list_mut).into_iter().flatten().filter_map(Value::as_record_mut)
 }
 

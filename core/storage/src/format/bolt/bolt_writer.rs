@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use super::bolt_file::{self, BoltError, BoltFile, MetaPage};
-use super::page::{
-    BRANCH_FLAG, BUCKET_FLAG, BranchElement, ELEMENT_SIZE, LEAF_FLAG, LeafElement, PAGE_HEADER_SIZE, PageHeader,
-    PageSet, PageSpace,
-};
-use super::tree_walk::{BoltBucket, BucketRoot, MAX_LEVELS, TreeWalk, check_extent};
+use super::bolt_file::{BoltError, BoltFile};
+use super::bucket::{BoltBucket, BucketRoot, MAX_INLINE_SIZE};
+use super::meta_page::{MetaPage, encode_meta_page};
+use super::page::{ELEMENT_SIZE, PAGE_HEADER_SIZE, PageSet};
+use super::page_builder::PageBuilder;
+use super::tree_walk::TreeWalk;
 use crate::format::read_ahead::ReadGate;
 use crate::format::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 
@@ -49,7 +49,7 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     /// Continues after the existing pages of a file.
-    fn after_pages(to: W, path: &Path, page_size: u32, pages: u64) -> Result<Self> {
+    pub(super) fn after_pages(to: W, path: &Path, page_size: u32, pages: u64) -> Result<Self> {
         let size = usize::try_from(page_size).unwrap_or(usize::MAX);
         let fill = size.saturating_mul(FILL_PERCENT) / 100;
         let mut out = BoltWriter { to, path: path.to_owned(), page_size, size, fill, next: pages };
@@ -63,7 +63,7 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     /// Appends a page with its overflow pages, and returns its number.
-    fn append_page(&mut self, draft: &PageBuilder) -> Result<u64> {
+    pub(super) fn append_page(&mut self, draft: &PageBuilder) -> Result<u64> {
         let id = self.next;
         let pages = draft.len().div_ceil(self.size);
         self.write_padded(draft, id, pages).map_err(|error| self.write_error(error))?;
@@ -89,7 +89,7 @@ impl<W: Write + Seek> BoltWriter<W> {
         for page in 0..FIRST_DATA_PAGE {
             let transaction = transaction.saturating_add(1).saturating_sub(page);
             let meta = MetaPage { page_size: self.page_size, root, freelist: None, pages: self.next, transaction };
-            let mut bytes = bolt_file::encode_meta_page(&meta, page);
+            let mut bytes = encode_meta_page(&meta, page);
             bytes.resize(self.size, 0);
             self.to.write_all(&bytes).map_err(|error| self.write_error(error))?;
         }
@@ -116,146 +116,13 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 
     /// Returns the longest inline page.
-    fn max_inline_size(&self) -> usize {
-        (self.size / INLINE_DIVISOR).min(super::tree_walk::MAX_INLINE_SIZE)
+    pub(super) fn max_inline_size(&self) -> usize {
+        (self.size / INLINE_DIVISOR).min(MAX_INLINE_SIZE)
     }
 
-    fn write_error(&self, error: io::Error) -> StorageError {
+    pub(super) fn write_error(&self, error: io::Error) -> StorageError {
         StorageError::new(FileLocation::for_file(&self.path), StorageFileError::Write(error))
     }
-}
-
-// Builds one page.
-//
-// | offset in page | bytes | |
-// | -------------- | ----- | --- |
-// | 0  | 16 | header as described in `page` |
-// | 16 | 16 × count | elements, in the order of their keys |
-// | 16 + 16 × count | | the key of each element and, in a leaf, its value |
-// | | up to the end of the page | padding |
-//
-// Source: bbolt's `node.go`, `write`.
-
-/// The largest number of elements on a page, as in bbolt.
-const MAX_ELEMENTS: usize = 0xFFFE;
-/// The capacity that is kept for the next page, in bytes. Memory for larger values is freed.
-const MAX_KEPT_CAPACITY: usize = 1 << 20;
-/// The word of a leaf element that has the position of its key.
-const LEAF_POSITION_WORD: usize = 1;
-/// The word of a branch element that has the position of its key.
-const BRANCH_POSITION_WORD: usize = 0;
-
-/// A page that is being built.
-#[derive(Debug)]
-pub(super) struct PageBuilder {
-    kind: u16,
-    elements: Vec<PendingElement>,
-    data: Vec<u8>,
-}
-
-/// An element without the position of its key, which depends on the number of elements; `start` is the offset in the data.
-#[derive(Debug)]
-struct PendingElement {
-    words: [u32; 4],
-    start: usize,
-    key: usize,
-}
-
-impl PageBuilder {
-    fn new_leaf() -> Self {
-        PageBuilder { kind: LEAF_FLAG, elements: Vec::new(), data: Vec::new() }
-    }
-
-    fn new_branch() -> Self {
-        PageBuilder { kind: BRANCH_FLAG, elements: Vec::new(), data: Vec::new() }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.elements.is_empty()
-    }
-
-    /// Returns the length in bytes, without padding.
-    pub(super) fn len(&self) -> usize {
-        PAGE_HEADER_SIZE + self.elements.len() * ELEMENT_SIZE + self.data.len()
-    }
-
-    /// Returns whether a page of `most` bytes has room for another element with this many bytes.
-    pub(super) fn has_room(&self, bytes: usize, most: usize) -> bool {
-        self.elements.len() < MAX_ELEMENTS && self.len().saturating_add(ELEMENT_SIZE).saturating_add(bytes) <= most
-    }
-
-    pub(super) fn first_key(&self) -> &[u8] {
-        let length = self.elements.first().map_or(0, |element| element.key);
-        self.data.get(..length).unwrap_or_default()
-    }
-
-    /// Appends a row to a leaf.
-    pub(super) fn push_row(&mut self, key: &[u8], value: &[u8], is_bucket: bool) -> io::Result<()> {
-        let flags = if is_bucket { BUCKET_FLAG } else { 0 };
-        self.push_element([flags, 0, to_word(key.len())?, to_word(value.len())?], key);
-        self.data.extend_from_slice(value);
-        Ok(())
-    }
-
-    /// Appends a child to a branch.
-    fn push_child(&mut self, key: &[u8], child: u64) -> io::Result<()> {
-        let low = u32::try_from(child & u64::from(u32::MAX)).map_err(|_| too_large())?;
-        let high = u32::try_from(child >> 32).map_err(|_| too_large())?;
-        self.push_element([0, to_word(key.len())?, low, high], key);
-        Ok(())
-    }
-
-    fn push_element(&mut self, words: [u32; 4], key: &[u8]) {
-        self.elements.push(PendingElement { words, start: self.data.len(), key: key.len() });
-        self.data.extend_from_slice(key);
-    }
-
-    /// Removes all elements, to build the next page of the same kind.
-    pub(super) fn clear(&mut self) {
-        self.elements.clear();
-        self.data.clear();
-        self.data.shrink_to(MAX_KEPT_CAPACITY);
-    }
-
-    /// Encodes header and elements for a page number and a number of overflow pages.
-    fn encode_head(&self, id: u64, overflow: u32) -> io::Result<Vec<u8>> {
-        let count = u16::try_from(self.elements.len()).map_err(|_| too_large())?;
-        let mut head = Vec::with_capacity(PAGE_HEADER_SIZE + self.elements.len() * ELEMENT_SIZE);
-        head.extend(id.to_le_bytes());
-        head.extend(self.kind.to_le_bytes());
-        head.extend(count.to_le_bytes());
-        head.extend(overflow.to_le_bytes());
-
-        let data_offset = PAGE_HEADER_SIZE + self.elements.len() * ELEMENT_SIZE;
-        let position_at = if self.kind == LEAF_FLAG { LEAF_POSITION_WORD } else { BRANCH_POSITION_WORD };
-        for PendingElement { words, start, .. } in &self.elements {
-            let mut words = *words;
-            if let Some(position) = words.get_mut(position_at) {
-                *position = to_word((data_offset + start).saturating_sub(head.len()))?;
-            }
-            head.extend(words.iter().flat_map(|word| word.to_le_bytes()));
-        }
-        Ok(head)
-    }
-
-    /// Returns the keys and values.
-    pub(super) fn data(&self) -> &[u8] {
-        &self.data
-    }
-
-    /// Encodes the page as an inline page.
-    fn encode_inline(&self) -> io::Result<Box<[u8]>> {
-        Ok([self.encode_head(0, 0)?.as_slice(), &self.data].concat().into())
-    }
-}
-
-/// bbolt only accepts values below 2 GiB, so no file that was read can have such a page.
-fn too_large() -> io::Error {
-    io::Error::from(io::ErrorKind::FileTooLarge)
-}
-
-fn to_word(length: usize) -> io::Result<u32> {
-    u32::try_from(length).map_err(|_| too_large())
 }
 
 // Writes a tree from the lowest key to the highest. Each page is written when it is full. Only the first keys and numbers of
@@ -381,7 +248,7 @@ impl PendingBranch {
 
 /// Writes the branches of the remaining children: one, or two if one would be longer than `most`. Two are enough, because at
 /// most one child exceeds a full page.
-fn write_last_branches<W: Write + Seek>(
+pub(super) fn write_last_branches<W: Write + Seek>(
     out: &mut BoltWriter<W>,
     mut children: Vec<ChildPage>,
     most: usize,
@@ -395,7 +262,7 @@ fn write_last_branches<W: Write + Seek>(
 }
 
 /// Writes a branch, and returns it as a child.
-fn write_branch<W: Write + Seek>(out: &mut BoltWriter<W>, children: &[ChildPage]) -> Result<ChildPage> {
+pub(super) fn write_branch<W: Write + Seek>(out: &mut BoltWriter<W>, children: &[ChildPage]) -> Result<ChildPage> {
     let mut draft = PageBuilder::new_branch();
     for (key, child) in children {
         draft.push_child(key, *child).map_err(|error| out.write_error(error))?;
@@ -553,237 +420,4 @@ fn copy_bucket<W: Write + Seek>(
         tree.push_row(out, row.key, row.value, false)?;
     }
     Ok(())
-}
-
-// Copies a database by appending the changed pages to the old ones. No freelist has to be updated: etcd keeps none, so that
-// every page that the new root does not lead to is free.
-//
-// | pages | |
-// | ----- | --- |
-// | 0, 1 | meta pages, written last |
-// | 2 up to the old end | unchanged |
-// | from there on | leaves of the replaced buckets that are not inline |
-// | | of the bucket with an appended row: its last leaf, or a new leaf with only that row, and all branches above |
-// | | the root, whose rows are the buckets |
-
-/// Appends the changes to a file that has all pages of the old one, and updates its meta pages.
-///
-/// # Errors
-/// The new file cannot be written, or the old one is corrupt.
-pub fn patch_database<W: Write + Seek>(image: &BoltFile, changes: &BoltChanges, to: W, path: &Path) -> Result<W> {
-    let mut out = BoltWriter::after_pages(to, path, image.active_meta().page_size, image.active_meta().pages)?;
-    let buckets = image.read_buckets()?;
-    let mut entries: BTreeMap<&[u8], Vec<u8>> =
-        buckets.iter().map(|bucket| (&*bucket.name, bucket.root.encode_entry())).collect();
-
-    for (name, rows) in &changes.buckets {
-        entries.insert(name, write_bucket(rows, &mut out)?.encode_entry());
-    }
-
-    if let Some(row) = &changes.appended {
-        let bucket = buckets.iter().find(|bucket| *bucket.name == *row.bucket);
-        let root = match (changes.buckets.get(&row.bucket), bucket) {
-            (None, Some(bucket)) => RightmostPath::read_path(image, bucket)?.append_row(image, row, &mut out)?,
-            (rows, _) => {
-                let mut rows = rows.cloned().unwrap_or_default();
-                rows.insert(row.key.clone(), row.value.clone());
-                write_bucket(&rows, &mut out)?
-            }
-        };
-        entries.insert(&row.bucket, root.encode_entry());
-    }
-
-    let mut root = TreeWriter::new();
-    for (name, entry) in entries {
-        root.push_row(&mut out, name, &entry, true)?;
-    }
-    let root_page = root.finish_pages(&mut out)?;
-    out.finish(root_page, image.active_meta().transaction)
-}
-
-/// The pages from the root of a bucket to its last leaf.
-#[derive(Debug)]
-pub struct RightmostPath {
-    branches: Vec<Vec<ChildPage>>,
-    leaf: Vec<u8>,
-    header: PageHeader,
-    /// The page of the leaf; an inline bucket has none.
-    page: Option<u64>,
-}
-
-impl RightmostPath {
-    /// Reads the pages.
-    ///
-    /// # Errors
-    /// A page is corrupt.
-    pub fn read_path(image: &BoltFile, bucket: &BoltBucket) -> Result<Self> {
-        let mut page = match &bucket.root {
-            BucketRoot::Page(page) => *page,
-            BucketRoot::Inline(bytes) => {
-                let Some(header) = PageHeader::read(bytes) else {
-                    let cause = BoltError::BucketEntry("the inline page is too short");
-                    return Err(StorageError::new(image.file_location().in_bucket(&bucket.name), cause));
-                };
-                return Ok(RightmostPath { branches: Vec::new(), leaf: bytes.to_vec(), header, page: None });
-            }
-        };
-
-        let mut branches = Vec::new();
-        loop {
-            let page_error = |cause| StorageError::new(image.page_location(page).in_bucket(&bucket.name), cause);
-            let (header, bytes) = read_page(image, page, &page_error)?;
-            if header.flags != BRANCH_FLAG {
-                return Ok(RightmostPath { branches, leaf: bytes, header, page: Some(page) });
-            }
-
-            if branches.len() == MAX_LEVELS {
-                return Err(page_error(BoltError::TooDeep(MAX_LEVELS)));
-            }
-            let children = read_children(&bytes, header).map_err(page_error)?;
-            page = children.last().map(|(_, child)| *child).ok_or_else(|| page_error(BoltError::EmptyBranch))?;
-            branches.push(children);
-        }
-    }
-
-    /// Returns the highest key, or `None` for an empty bucket.
-    ///
-    /// # Errors
-    /// The last row is corrupt.
-    pub fn last_key(&self, image: &BoltFile) -> Result<Option<&[u8]>> {
-        let Some(last) = self.header.count.checked_sub(1) else { return Ok(None) };
-        let element = LeafElement::read(&self.leaf, last).map_err(|cause| self.page_error(image, cause))?;
-        Ok(self.leaf.get(element.key))
-    }
-
-    /// Writes the pages again with an appended row, and returns the new root of the bucket.
-    fn append_row<W: Write + Seek>(
-        self,
-        image: &BoltFile,
-        row: &AppendedRow,
-        out: &mut BoltWriter<W>,
-    ) -> Result<BucketRoot> {
-        let mut draft = PageBuilder::new_leaf();
-        // A leaf with overflow pages is large, and is left unchanged.
-        let has_overflow = self.header.overflow > 0;
-        if !has_overflow {
-            self.copy_leaf(image, &mut draft, out)?;
-        }
-        let is_full = has_overflow || !draft.has_room(row.key.len() + row.value.len(), out.page_size());
-        let kept_leaf = if is_full { self.page } else { None };
-        if kept_leaf.is_some() {
-            draft.clear();
-        }
-
-        draft.push_row(&row.key, &row.value, false).map_err(|error| out.write_error(error))?;
-        if self.page.is_none() && draft.len() <= out.max_inline_size() {
-            return draft.encode_inline().map(BucketRoot::Inline).map_err(|error| out.write_error(error));
-        }
-
-        let mut below: Vec<ChildPage> = Vec::new();
-        if let Some(page) = kept_leaf {
-            below.push((self.first_key(), page));
-        }
-        below.push((draft.first_key().into(), out.append_page(&draft)?));
-
-        // In each branch, the pages of the level below take the place of the last child.
-        for mut children in self.branches.into_iter().rev() {
-            let mut replacements = below.into_iter();
-            if let Some((_, page)) = replacements.next()
-                && let Some((_, last_child)) = children.last_mut()
-            {
-                *last_child = page;
-            }
-            children.extend(replacements);
-            let most = out.page_size();
-            below = write_last_branches(out, children, most)?;
-        }
-
-        match below.as_slice() {
-            [(_, root)] => Ok(BucketRoot::Page(*root)),
-            _ => write_branch(out, &below).map(|(_, root)| BucketRoot::Page(root)),
-        }
-    }
-
-    fn copy_leaf<W: Write + Seek>(&self, image: &BoltFile, draft: &mut PageBuilder, out: &BoltWriter<W>) -> Result<()> {
-        let mut room = PageSpace::after_elements(&self.leaf, self.header.count);
-        for index in 0..self.header.count {
-            let row = LeafElement::read(&self.leaf, index).map_err(|cause| self.page_error(image, cause))?;
-            room.take_bytes(row.value.end - row.key.start).map_err(|cause| self.page_error(image, cause))?;
-            let bytes = |range| self.leaf.get(range).unwrap_or_default();
-            draft.push_row(bytes(row.key), bytes(row.value), row.is_bucket).map_err(|error| out.write_error(error))?;
-        }
-        Ok(())
-    }
-
-    fn first_key(&self) -> Box<[u8]> {
-        let first = LeafElement::read(&self.leaf, 0).ok();
-        first.and_then(|first| self.leaf.get(first.key)).unwrap_or_default().into()
-    }
-
-    fn page_error(&self, image: &BoltFile, cause: BoltError) -> StorageError {
-        StorageError::new(self.page.map_or_else(|| image.file_location(), |page| image.page_location(page)), cause)
-    }
-}
-
-fn read_page(
-    image: &BoltFile,
-    page: u64,
-    page_error: &impl Fn(BoltError) -> StorageError,
-) -> Result<(PageHeader, Vec<u8>)> {
-    let end = image.active_meta().pages;
-    if !(2..end).contains(&page) {
-        return Err(page_error(BoltError::OutOfRange { page, end }));
-    }
-
-    let size = u64::from(image.active_meta().page_size);
-    let read = |bytes: u64| -> Result<Vec<u8>> {
-        let mut page_bytes = vec![0; usize::try_from(bytes).unwrap_or(0)];
-        image.read_at(&mut page_bytes, page * size).map(|()| page_bytes)
-    };
-
-    let first = read(size)?;
-    let header = PageHeader::read(&first).ok_or_else(|| page_error(BoltError::TooManyElements { count: 0 }))?;
-    let pages = check_extent(image, page, header).map_err(page_error)?;
-    Ok((header, if pages == 1 { first } else { read(pages * size)? }))
-}
-
-fn read_children(bytes: &[u8], header: PageHeader) -> std::result::Result<Vec<ChildPage>, BoltError> {
-    let mut room = PageSpace::after_elements(bytes, header.count);
-    let mut children = Vec::new();
-    for index in 0..header.count {
-        let element = BranchElement::read(bytes, index)?;
-        room.take_bytes(element.key.len())?;
-        children.push((bytes.get(element.key).unwrap_or_default().into(), element.child));
-    }
-    Ok(children)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn built_page_is_read_back() {
-        let mut leaf = PageBuilder::new_leaf();
-        leaf.push_row(b"a", b"one", false).unwrap();
-        leaf.push_row(b"bc", b"", true).unwrap();
-        let page = leaf.encode_inline().unwrap();
-        let read = |index| LeafElement::read(&page, index).unwrap();
-        assert_eq!((&page[read(0).key], &page[read(0).value]), (&b"a"[..], &b"one"[..]));
-        assert_eq!((&page[read(1).key], &page[read(1).value], read(1).is_bucket), (&b"bc"[..], &b""[..], true));
-        assert_eq!((page.len(), leaf.first_key()), (leaf.len(), &b"a"[..]));
-        let mut branch = PageBuilder::new_branch();
-        branch.push_child(b"a", 0x0001_0000_0002).unwrap();
-        let page = branch.encode_inline().unwrap();
-        assert_eq!(BranchElement::read(&page, 0).unwrap(), BranchElement { key: 32..33, child: 0x0001_0000_0002 });
-    }
-
-    #[test]
-    fn page_is_filled_to_the_last_byte() {
-        let mut leaf = PageBuilder::new_leaf();
-        leaf.push_row(b"key", b"value", false).unwrap();
-        let length = PAGE_HEADER_SIZE + ELEMENT_SIZE + 8;
-        assert_eq!(leaf.len(), length);
-        assert!(leaf.has_room(4, length + ELEMENT_SIZE + 4) && !leaf.has_room(5, length + ELEMENT_SIZE + 4));
-    }
 }

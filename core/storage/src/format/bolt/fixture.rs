@@ -6,10 +6,10 @@
 use std::io::Cursor;
 use std::path::Path;
 
-use super::bolt_file::{self, MetaPage};
 use super::bolt_writer;
 use super::bolt_writer::BoltWriter;
 use super::bolt_writer::TreeWriter;
+use super::meta_page::{self, MetaPage};
 use super::page::{u32_at, u64_at};
 
 /// The rows of a bucket, in the order of their keys.
@@ -37,7 +37,7 @@ pub fn write_meta_pages(mut pages: Vec<u8>, root: u64, freelist: Option<u64>) ->
     for page in 0..2 {
         let count = (pages.len() / PAGE) as u64;
         let meta = MetaPage { page_size: PAGE as u32, root, freelist, pages: count, transaction: 9 - page as u64 };
-        let content = bolt_file::encode_meta_page(&meta, page as u64);
+        let content = meta_page::encode_meta_page(&meta, page as u64);
         pages[page * PAGE..][..content.len()].copy_from_slice(&content);
     }
     pages
@@ -53,15 +53,15 @@ pub fn with_hash(mut file: Vec<u8>) -> Vec<u8> {
 /// Corrects the checksums of the meta pages and the SHA-256 at the end, if there is one. The meta pages then have no more pages
 /// than the file.
 pub fn fix_checksums(mut file: Vec<u8>) -> Vec<u8> {
-    let size = u32_at(&file, 24).filter(|size| size.is_power_of_two() && bolt_file::PAGE_SIZES.contains(size));
+    let size = u32_at(&file, 24).filter(|size| size.is_power_of_two() && meta_page::PAGE_SIZES.contains(size));
     let size = size.unwrap_or(PAGE as u32) as usize;
     let has_sum = file.len() % 512 == 32;
     let end = if has_sum { file.len() - 32 } else { file.len() };
     for start in [0, size] {
-        if let Some(page) = file.get_mut(start..start + bolt_file::META_SIZE) {
+        if let Some(page) = file.get_mut(start..start + meta_page::META_SIZE) {
             let pages = u64_at(page, 56).unwrap_or(0).min((end / size) as u64);
             page[56..64].copy_from_slice(&pages.to_le_bytes());
-            let sum = bolt_file::hash_fnv_1a(&page[16..72]);
+            let sum = meta_page::hash_fnv_1a(&page[16..72]);
             page[72..].copy_from_slice(&sum.to_le_bytes());
         }
     }

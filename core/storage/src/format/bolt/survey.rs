@@ -2,8 +2,10 @@
 //! once. Several checks can share this walk as one [`DatabaseVisitor`].
 
 use super::bolt_file::{BoltError, BoltFile};
+use super::bucket::BoltBucket;
 use super::page::{FREELIST_FLAG, LEAF_FLAG, LeafElement, PAGE_HEADER_SIZE, PageHeader, PageSet, PageSpace, u64_at};
-use super::tree_walk::{BoltBucket, BoltRow, ReadWindow, TreeWalk, check_extent};
+use super::read_window::ReadWindow;
+use super::tree_walk::{BoltRow, TreeWalk, check_extent};
 use crate::format::read_ahead::ReadGate;
 use crate::format::storage_error::{Result, StorageError, StorageFileError};
 

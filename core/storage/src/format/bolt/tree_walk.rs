@@ -5,11 +5,12 @@
 use std::ops::Range;
 
 use super::bolt_file::{BoltError, BoltFile};
-use super::page::PageSet;
-use super::page::{BRANCH_FLAG, BranchElement, LEAF_FLAG, LeafElement, PageHeader, PageSpace, u64_at};
+use super::bucket::{BUCKET_HEADER, BoltBucket, BucketRoot};
+use super::page::{BRANCH_FLAG, BranchElement, LEAF_FLAG, LeafElement, PageHeader, PageSet, PageSpace};
+use super::read_window::{MAX_PAGE_SIZE, ReadWindow};
 use super::survey::TreeShape;
 use crate::format::read_ahead::ReadGate;
-use crate::format::storage_error::{FileLocation, Result, StorageError, StorageFileError, escape_name};
+use crate::format::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 
 /// The largest depth of a tree. A tree of 2^28 pages has six levels if each branch has the fewest children that bbolt allows.
 pub(super) const MAX_LEVELS: usize = 32;
@@ -114,7 +115,7 @@ impl<'w> TreeWalk<'w> {
     }
 
     /// Starts a walk through the root tree, whose rows are the buckets.
-    fn over_root(image: &'w BoltFile, visited: &'w mut PageSet, gate: Option<&'w ReadGate>) -> Self {
+    pub(super) fn over_root(image: &'w BoltFile, visited: &'w mut PageSet, gate: Option<&'w ReadGate>) -> Self {
         TreeWalk {
             image,
             gate,
@@ -432,230 +433,4 @@ pub(super) fn check_extent(image: &BoltFile, page: u64, header: PageHeader) -> R
     }
     header.check_fits(usize::try_from(bytes).unwrap_or(usize::MAX))?;
     Ok(pages)
-}
-
-// The buckets of a file. Each is a row of the root tree. A small bucket is stored in that row.
-//
-// | offset in value | bytes | field |
-// | --------------- | ----- | --- |
-// | 0  | 8 | root page of the bucket's tree, or 0 for an inline bucket |
-// | 8  | 8 | sequence, which etcd does not use |
-// | 16 | the rest | of an inline bucket: a leaf page as described in `page`, with the number 0 |
-//
-// Source: bbolt's `internal/common/bucket.go` and `inode.go`.
-
-/// The length of the entry before its inline page.
-const BUCKET_HEADER: usize = 16;
-/// The largest number of buckets; etcd has ten.
-const MAX_BUCKETS: usize = 256;
-/// The longest inline page: a quarter of the largest page size in use.
-pub(super) const MAX_INLINE_SIZE: usize = 16 << 10;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BoltBucket {
-    pub name: Box<[u8]>,
-    /// The location of its rows.
-    pub root: BucketRoot,
-    /// The offset of its entry in the file, in bytes.
-    pub entry_offset: u64,
-}
-
-/// The location of a bucket's rows.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BucketRoot {
-    /// A tree with this root page.
-    Page(u64),
-    /// The inline leaf page.
-    Inline(Box<[u8]>),
-}
-
-impl BucketRoot {
-    /// Encodes the value of the bucket's entry.
-    pub(super) fn encode_entry(&self) -> Vec<u8> {
-        let (root, inline) = match self {
-            BucketRoot::Page(page) => (*page, &[][..]),
-            BucketRoot::Inline(page) => (0, &**page),
-        };
-        let mut entry = root.to_le_bytes().to_vec();
-        entry.resize(BUCKET_HEADER, 0);
-        entry.extend(inline);
-        entry
-    }
-}
-
-impl BoltBucket {
-    fn from_row(row: &BoltRow<'_>) -> Result<Self, BoltError> {
-        if !row.is_bucket {
-            return Err(BoltError::NotABucket(escape_name(row.key)));
-        }
-
-        let root = u64_at(row.value, 0).ok_or(BoltError::BucketEntry("the entry is too short"))?;
-        let name = row.key.into();
-        if root != 0 {
-            return Ok(BoltBucket { name, root: BucketRoot::Page(root), entry_offset: row.offset });
-        }
-
-        let bytes = row.value.get(BUCKET_HEADER..).unwrap_or_default();
-        let header = PageHeader::read(bytes).ok_or(BoltError::BucketEntry("the inline page is too short"))?;
-        if header.flags != LEAF_FLAG || header.id != 0 || header.overflow != 0 {
-            return Err(BoltError::BucketEntry("the inline page is not a leaf"));
-        }
-        if bytes.len() > MAX_INLINE_SIZE {
-            return Err(BoltError::BucketEntry("the inline page is too long"));
-        }
-
-        header.check_fits(bytes.len())?;
-        Ok(BoltBucket { name, root: BucketRoot::Inline(bytes.into()), entry_offset: row.offset })
-    }
-}
-
-impl BoltFile {
-    /// Reads the buckets in the order of their names. Each error is passed to `report`, which may end the reading.
-    ///
-    /// # Errors
-    /// The errors that `report` returns.
-    pub(super) fn read_buckets_with(
-        &self,
-        visited: &mut PageSet,
-        gate: Option<&ReadGate>,
-        mut report: impl FnMut(StorageError) -> Result<()>,
-    ) -> Result<(Vec<BoltBucket>, TreeShape)> {
-        let mut buckets = Vec::new();
-        let mut walk = TreeWalk::over_root(self, visited, gate);
-        loop {
-            let row = match walk.next_row() {
-                Ok(Some(row)) => row,
-                Ok(None) => return Ok((buckets, walk.tree_shape())),
-                Err(error) => {
-                    report(error)?;
-                    continue;
-                }
-            };
-            if buckets.len() == MAX_BUCKETS {
-                report(StorageError::new(self.file_location(), BoltError::TooManyBuckets(MAX_BUCKETS)))?;
-                return Ok((buckets, walk.tree_shape()));
-            }
-
-            match BoltBucket::from_row(&row) {
-                Ok(bucket) => buckets.push(bucket),
-                Err(cause) => report(StorageError::new(self.row_location(row.key, &row), cause))?,
-            }
-        }
-    }
-
-    /// Reads the buckets in the order of their names.
-    ///
-    /// # Errors
-    /// The root tree is corrupt.
-    pub fn read_buckets(&self) -> Result<Vec<BoltBucket>> {
-        let pass = |problem| self.read_control().skip_or_fail(problem);
-        let (buckets, _) = self.read_buckets_with(&mut PageSet::new(self.active_meta().pages), None, pass)?;
-        if buckets.is_empty() {
-            self.check_nothing_skipped()?;
-        }
-        Ok(buckets)
-    }
-
-    /// Returns the bucket of this name, if it exists.
-    ///
-    /// # Errors
-    /// The root tree is corrupt.
-    pub(crate) fn find_bucket(&self, name: &[u8]) -> Result<Option<BoltBucket>> {
-        Ok(self.read_buckets()?.into_iter().find(|bucket| &*bucket.name == name))
-    }
-
-    /// Returns the location of a row in a bucket.
-    pub(crate) fn row_location(&self, bucket: &[u8], row: &BoltRow<'_>) -> FileLocation {
-        let location = if row.page == 0 { self.file_location() } else { self.page_location(row.page) };
-        FileLocation { element: Some(u32::from(row.element)), ..location.in_bucket(bucket) }
-    }
-}
-
-// The part of a file in memory: one page, or several where the tree has them in the order of the file. The following pages
-// then need no further system call.
-
-/// The bytes to read at once if pages follow one another.
-const MAX_READ_AHEAD: usize = 64 << 10;
-/// The largest distance between pages that follow one another. Branches may lie between leaves.
-const MAX_GAP: u64 = 64 << 10;
-/// The largest size of a page with its overflow pages, in bytes. etcd may put up to four large values into one page, and warns
-/// of values above 10 MiB.
-pub(in crate::format) const MAX_PAGE_SIZE: u64 = 64 << 20;
-
-#[derive(Debug, Default)]
-pub(in crate::format) struct ReadWindow {
-    bytes: Vec<u8>,
-    start: u64,
-    length: usize,
-    read_ahead: usize,
-}
-
-impl ReadWindow {
-    /// Loads `length` bytes from an offset on, and returns their range in [`ReadWindow::loaded_bytes`].
-    ///
-    /// # Errors
-    /// The bytes exceed the limit, or cannot be read.
-    pub(in crate::format) fn load_range(
-        &mut self,
-        image: &BoltFile,
-        gate: Option<&ReadGate>,
-        offset: u64,
-        length: u64,
-    ) -> Result<Range<usize>> {
-        let needed = match usize::try_from(length) {
-            Ok(needed) if length <= MAX_PAGE_SIZE => needed,
-            _ => {
-                let cause = BoltError::TooLarge { bytes: length, most: MAX_PAGE_SIZE };
-                return Err(StorageError::new(image.file_location().at_offset(offset), cause));
-            }
-        };
-        if let Some(range) = self.find_range(offset, needed) {
-            return Ok(range);
-        }
-
-        let loaded_end = self.start.saturating_add(self.length as u64);
-        let follows = (self.start..=loaded_end.saturating_add(MAX_GAP)).contains(&offset) && self.length > 0;
-        self.read_ahead =
-            if follows { (self.read_ahead * 2).clamp(needed, MAX_READ_AHEAD.max(needed)) } else { needed };
-        let rest = usize::try_from(image.active_meta().data_length().saturating_sub(offset)).unwrap_or(usize::MAX);
-        let size = self.read_ahead.min(rest).max(needed);
-
-        // Memory for a large page is freed when the next one is smaller.
-        if size <= MAX_READ_AHEAD && self.bytes.len() > MAX_READ_AHEAD {
-            self.bytes = Vec::new();
-        }
-        if self.bytes.len() < size {
-            self.bytes.resize(size, 0);
-        }
-
-        self.length = 0;
-        let buffer = self.bytes.get_mut(..size).unwrap_or_default();
-        let end = offset.saturating_add(size as u64);
-        if let Some(gate) = gate
-            && !gate.has_read(end)
-        {
-            // Without the cache, one page near the end of the file would delay the whole walk until the SHA-256 is done.
-            if !image.read_if_cached(buffer, offset) {
-                gate.wait_until_read(end);
-                image.read_at(buffer, offset)?;
-            }
-        } else {
-            image.read_at(buffer, offset)?;
-        }
-
-        self.start = offset;
-        self.length = size;
-        Ok(0..needed)
-    }
-
-    /// Returns the bytes in memory, for the ranges from [`ReadWindow::load_range`].
-    pub(in crate::format) fn loaded_bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    fn find_range(&self, offset: u64, needed: usize) -> Option<Range<usize>> {
-        let from = usize::try_from(offset.checked_sub(self.start)?).ok()?;
-        let end = from.checked_add(needed)?;
-        (end <= self.length).then_some(from..end)
-    }
 }

@@ -173,8 +173,8 @@ impl PastStore<'_> {
             (PastCompaction::Keep, _) => return Ok(None),
             (PastCompaction::At(at), PastLimit::Revision(last)) => at.min(last),
             (PastCompaction::All, PastLimit::Revision(last)) => last,
-            (PastCompaction::At(at), _) => at.min(self.find_last_revision()?),
-            (PastCompaction::All, _) => self.find_last_revision()?,
+            (PastCompaction::At(at), _) => at.min(self.read_last_revision()?),
+            (PastCompaction::All, _) => self.read_last_revision()?,
         };
         if at <= read_applied_state(self.base)?.compacted_range().compacted_revision().unwrap_or(1) {
             return Ok(None);
@@ -184,7 +184,7 @@ impl PastStore<'_> {
             .map(Some)
     }
 
-    fn find_last_revision(&self) -> Result<i64> {
+    fn read_last_revision(&self) -> Result<i64> {
         Ok(self.walk_changes(&mut |_, _, _, _| true, &mut |_| ())?.revision)
     }
 

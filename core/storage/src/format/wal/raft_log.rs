@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use super::record_content::{is_data_write, is_v2_write, read_lease_change};
+use super::request::{is_data_write, is_v2_write, read_lease_change};
 use super::{
     ConfChange, EntryKind, RecordContent, WalEntry, WalError, WalMetadata, WalReader, collect_entries, request_name,
 };
