@@ -165,7 +165,6 @@ fn target_version_and_alarms_are_applied() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn refused_restore_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();
     let data = home.path().join("data");

@@ -46,7 +46,6 @@ fn summarize_files(directory: &Path, files: &[(&str, &[u8])]) -> Result<WalSumma
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn wal_with_two_files_is_read() {
     let (first, second, _) = two_wal_files();
     let directory = tempfile::tempdir().unwrap();
