@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use etcdsh_core::args::{DRY_RUN, Kind};
 use etcdsh_core::catalogue::COMMAND_PARAM;
-use etcdsh_core::change::engine::shared_lock::{LOCK_VARIABLE, format_lock_variable};
+use etcdsh_core::change::engine::shared_lock::list_closure_variables;
 use etcdsh_core::context::{CancelToken, ClosureFn, ClosureStop, StopFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
@@ -239,20 +239,24 @@ fn is_ended_by_signal(error: &ShellError) -> bool {
     }
 }
 
-/// Calls a closure with the variable through which its commands and programs share the change lock.
+/// Calls a closure with the variables through which its commands and programs share the lock and the profile.
 #[expect(clippy::result_large_err, reason = "Nushell's engine returns this error type")]
 fn call_sharing_lock(
     engine: &EngineInterface,
     closure: &Spanned<Closure>,
     value: NuValue,
 ) -> Result<NuValue, ShellError> {
-    let Some(scopes) = format_lock_variable() else { return call_closure(engine, closure, value) };
-    let outer = engine.get_env_var(LOCK_VARIABLE)?.unwrap_or_else(|| NuValue::nothing(closure.span));
+    let mut outer = Vec::new();
+    for (name, text) in list_closure_variables() {
+        // A plugin cannot remove a variable, and null counts as unset.
+        outer.push((name, engine.get_env_var(name)?.unwrap_or_else(|| NuValue::nothing(closure.span))));
+        engine.add_env_var(name, NuValue::string(text, closure.span))?;
+    }
 
-    engine.add_env_var(LOCK_VARIABLE, NuValue::string(scopes, closure.span))?;
     let answer = call_closure(engine, closure, value);
-    // A value that remains is ignored once the lock is released.
-    let _ = engine.add_env_var(LOCK_VARIABLE, outer);
+    for (name, value) in outer {
+        engine.add_env_var(name, value)?;
+    }
     answer
 }
 

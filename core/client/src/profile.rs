@@ -314,6 +314,9 @@ impl Profile {
         let secrets: Vec<_> = secrets
             .map(|secret| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, secret.expose_secret().as_bytes()))
             .collect();
-        format!("{settings:?} {files:?} {secrets:?}")
+
+        // Hooks inherit only a profile that their call has named.
+        let named_profile = self.find_flag("profile");
+        format!("{settings:?} {files:?} {secrets:?} {named_profile:?}")
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcdsh_core::args;
 use etcdsh_core::args::BadArgument;
-use etcdsh_core::change::engine::shared_lock::{LOCK_VARIABLE, format_lock_variable};
+use etcdsh_core::change::engine::shared_lock::list_closure_variables;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::process_tree::TERMINATION_GRACE;
 use etcdsh_core::units::{ByteSize, ElapsedTime};
@@ -140,7 +140,7 @@ pub(crate) async fn run_program(
     let mut command = Command::new(program);
     command
         .args(arguments)
-        .envs(format_lock_variable().map(|scopes| (LOCK_VARIABLE, scopes)))
+        .envs(list_closure_variables())
         .envs(env)
         .current_dir(options.cwd.as_ref().unwrap_or(&session.setup.dirs.cwd))
         .stdin(if options.stdin.is_some() { Stdio::piped() } else { Stdio::null() })

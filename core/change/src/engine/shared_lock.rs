@@ -23,13 +23,15 @@ use super::find_lock_obstacle;
 use super::lock::{ChangeLock, LocalLock, LockRequest, is_lock_lost};
 
 /// The environment variable with the scopes around a program.
-pub const LOCK_VARIABLE: &str = "ETCDSH_CHANGE_LOCK";
+const LOCK_VARIABLE: &str = "ETCDSH_CHANGE_LOCK";
 /// The directory of the scopes' files, in the state directory.
 const SCOPE_DIR: &str = "locks";
 
 thread_local! {
     /// The scopes around the closure that is running on this thread, outermost first.
     static THREAD_SCOPES: RefCell<Vec<LockScope>> = const { RefCell::new(Vec::new()) };
+    /// The profile that the closure inherits.
+    static THREAD_PROFILE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -40,13 +42,20 @@ struct LockScope {
     file: PathBuf,
 }
 
-/// Returns the value of [`LOCK_VARIABLE`] for the programs of the running closure, if that shares a lock.
-pub fn format_lock_variable() -> Option<String> {
+/// Lists the environment variables for the commands and programs of the running closure.
+pub fn list_closure_variables() -> Vec<(&'static str, String)> {
+    let mut variables = Vec::new();
+
     let scopes = THREAD_SCOPES.with_borrow(Vec::clone);
-    if scopes.is_empty() {
-        return None;
+    if !scopes.is_empty()
+        && let Ok(text) = serde_json::to_string(&scopes)
+    {
+        variables.push((LOCK_VARIABLE, text));
     }
-    serde_json::to_string(&scopes).ok()
+    if let Some(profile) = THREAD_PROFILE.with_borrow(Option::clone) {
+        variables.push(("ETCDSH_PROFILE", profile));
+    }
+    variables
 }
 
 /// Lists the scopes around a call, outermost first.
@@ -166,6 +175,16 @@ impl RunLock {
         let outer = THREAD_SCOPES.replace(self.scopes.clone());
         let result = closure();
         THREAD_SCOPES.set(outer);
+        result
+    }
+
+    /// Also passes on the `--profile` of the call, so that the closure's commands do not go to the default cluster.
+    pub fn share_with_profile<T>(&self, ctx: &CallContext<'_>, closure: impl FnOnce() -> T) -> T {
+        let profile = ctx.require_settings().ok().and_then(|settings| settings.find_flag("profile"));
+
+        let outer = THREAD_PROFILE.replace(profile.map(str::to_owned));
+        let result = self.share(closure);
+        THREAD_PROFILE.set(outer);
         result
     }
 

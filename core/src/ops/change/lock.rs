@@ -54,7 +54,7 @@ impl Operation for ChangeLockOperation {
                   If the lock is lost, further changes fail with lock_lost, except the start of a member that was \
                   stopped inside. The closure is not interrupted, so that it can do that.\n\n\
                   On the command line, the command keeps its own output, and its exit code is that of etcdsh. It \
-                  inherits no connection options, so select the cluster with ETCDSH_PROFILE. Put -- before it.",
+                  inherits `--profile`, but no other connection option. Put -- before it.",
         search: &["procedure", "runbook"],
         examples: &[example!("Keep other changes out during a procedure", name = "new disk", command = CLOSURE)],
         // The parameter `label` selects clusters.
@@ -109,7 +109,7 @@ async fn run_locked(ctx: &CallContext<'_>, view: &ClusterView, lock: &mut RunLoc
     lock.acquire(ctx, view, &request).await?;
     lock.open_scope(ctx, request.run)?;
 
-    let mut done = lock.share(|| ctx.call_closure(args.command, &Record::new()));
+    let mut done = lock.share_with_profile(ctx, || ctx.call_closure(args.command, &Record::new()));
     if let Err(interrupted) = ctx.check_cancelled() {
         // A program of the closure may have outlived it.
         if let Some(stop) = &ctx.stop_closure {

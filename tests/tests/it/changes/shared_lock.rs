@@ -25,7 +25,14 @@ fn changes_inside_share_the_lock_and_take_turns() {
          $E defrag --dry-run 2> dry-run
          exit 7",
     );
-    let output = run_shell(&cluster, "$E change lock new-disk -- sh -e procedure");
+    // Without the profile, the commands inside would use this endpoint.
+    let elsewhere = format!("unix://{}/absent", cluster.home().display());
+    let output = run_shell(
+        &cluster,
+        &format!(
+            "unset ETCDSH_PROFILE; ETCDCTL_ENDPOINTS={elsewhere} $E change lock --profile sandbox new-disk -- sh -e procedure"
+        ),
+    );
     assert_eq!(output.status.code(), Some(7), "{output:?}");
     for name in ["can", "health", "dry-run"] {
         assert!(read_file(&cluster, name).contains("new-disk"), "{name}: {}", read_file(&cluster, name));
@@ -37,7 +44,10 @@ fn changes_inside_share_the_lock_and_take_turns() {
     assert_eq!(run_shell(&cluster, &format!("$E eval '{script}'")).parse_json(), true);
 
     let closure = format!("{{ ^{etcdsh} defrag -m infra1 | ignore; (etcd defrag --members [infra1]).ok }}");
-    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; (etcd change lock a {closure}).result");
+    let script = format!(
+        "$env.ETCDCTL_ENDPOINTS = '{elsewhere}'
+         (etcd change lock --profile sandbox a {closure}).result and $env.ETCDSH_PROFILE? == null"
+    );
     assert_eq!(cluster.run_nu(&script).parse_json(), true);
 
     let runs = cluster.call("change list", json!({})).unwrap();
