@@ -8,6 +8,7 @@ use std::time::Instant;
 use etcdsh_core::args::{DRY_RUN, Kind};
 use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::change::engine::shared_lock::list_closure_variables;
+use etcdsh_core::codes;
 use etcdsh_core::context::{CancelToken, ClosureFn, ClosureStop, StopFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
@@ -32,6 +33,7 @@ use rustix::process::{Signal, getpgid, getppid, kill_process};
 
 use crate::call::{ArgumentSpans, ParsedCall, parse_call};
 use crate::display::ResultDisplay;
+use crate::error::qualify_code;
 use crate::error::{to_labeled_error, to_prompt_error};
 use crate::examples::list_pipelines;
 use crate::piped_input::{convert_input, mark_closure_input};
@@ -287,7 +289,7 @@ fn explain_missing_parameter(error: ShellError, closure: &Spanned<Closure>) -> S
         return error;
     }
     LabeledError::new("the closure has too many parameters")
-        .with_code("etcd::closure_failed")
+        .with_code(qualify_code(codes::CLOSURE_FAILED))
         .with_label("this closure", closure.span)
         .with_help(
             "keep only the first parameter; the closure receives one record, both as that parameter and as pipeline input",

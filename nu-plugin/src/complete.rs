@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::args::{Args, Kind, Param};
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::change::overrides::list_overrides;
+use etcdsh_core::codes::is_word_offered;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::member::Member;
@@ -171,10 +171,10 @@ fn list_values(
         return Some(names.map(|name| new_suggestion(name, None)).collect());
     }
     match if let Kind::List(item) = param.kind { *item } else { param.kind } {
-        Kind::Choice(_) if param.name == "allow" && entry.is_change() => {
-            Some(list_overrides(entry.spec.name).iter().map(|code| new_suggestion(code.word(), None)).collect())
+        Kind::Choice(words) => {
+            let offered = words.iter().filter(|word| is_word_offered(entry.spec.name, param.name, word));
+            Some(offered.map(|word| new_suggestion(word, None)).collect())
         }
-        Kind::Choice(words) => Some(words.iter().map(|word| new_suggestion(word, None)).collect()),
         Kind::Profile => {
             let shell = open_shell()?;
             Some(suggest_names(profile::profile_names(shell.plugin_config().ok()?.as_ref(), &shell.dirs).ok()?))

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
 
 use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::codes;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
@@ -22,6 +23,7 @@ use nu_protocol::{Example, LabeledError, PipelineData, Signature, SyntaxShape, T
 use parking_lot::Mutex;
 
 use crate::column_order::{is_answer, is_findings_table};
+use crate::error::qualify_code;
 use crate::progress_output::ProgressOutput;
 use crate::syntax::translate_text;
 use crate::terminal::choose_style;
@@ -234,7 +236,7 @@ impl SimplePluginCommand for HookCommand {
             other => {
                 let error = LabeledError::new("the previous hook is neither a closure nor a string");
                 return Err(error
-                    .with_code("etcd::invalid_argument")
+                    .with_code(qualify_code(codes::INVALID_ARGUMENT))
                     .with_label("pass its code instead", other.span()));
             }
         };

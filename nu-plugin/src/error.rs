@@ -86,7 +86,7 @@ fn list_change_data(error: &Error) -> Vec<LabeledError> {
     let text = |record: &Value, name| record.as_record()?.get(name)?.as_text().map(str::to_owned);
     let to_refusal = |refusal: &Value| {
         let labeled = LabeledError::new(translate_text(&text(refusal, "message")?));
-        Some(labeled.with_code(format!("etcd::{}", text(refusal, "code")?)))
+        Some(labeled.with_code(qualify_code(&text(refusal, "code")?)))
     };
     let Some(report) = error.partial_report() else { return Vec::new() };
     let journal = text(&report, "journal").map(PathBuf::from);
@@ -104,7 +104,7 @@ fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
         None => ("in this call", spans.head_span()),
     };
     let message = translate_text(&error.to_string());
-    let mut labeled = LabeledError::new(&message).with_code(format!("etcd::{}", error.code())).with_label(label, span);
+    let mut labeled = LabeledError::new(&message).with_code(qualify_code(error.code())).with_label(label, span);
     let help = error.help().into_iter().chain(error_details(error, &message)).collect::<Vec<_>>().join("\n");
     let help = translate_text(&spans.cluster_options.add_to_text(&help));
     // Transport errors often repeat their cause, and so do the steps of a change.
@@ -128,6 +128,11 @@ fn error_details(error: &Error, message: &str) -> Vec<String> {
     add_detail("endpoint", error.endpoint());
     details.extend(error.outcome_text());
     details
+}
+
+/// Returns a code as Nushell shows it.
+pub(crate) fn qualify_code(code: &str) -> String {
+    format!("etcd::{code}")
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! Commands that only group subcommands, such as `etcd member`. They print their help.
 
 use etcdsh_core::catalogue::suggest_operation;
+use etcdsh_core::codes;
 use etcdsh_core::error::find_similar_name;
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::ArgType;
 use nu_protocol::{DynamicSuggestion, LabeledError, PipelineData, Signature, SyntaxShape, Type, Value as NuValue};
 
+use crate::error::qualify_code;
 use crate::{EtcdPlugin, signature};
 
 /// Introduction in the help of `etcd`.
@@ -55,7 +57,7 @@ impl GroupCommand {
             (None, None) => format!("run `{name} --help` to list the commands"),
         };
         LabeledError::new(format!("there is no command `{name} {word}`"))
-            .with_code("etcd::unknown_command")
+            .with_code(qualify_code(codes::UNKNOWN_COMMAND))
             .with_label("not a command", span)
             .with_help(help)
     }

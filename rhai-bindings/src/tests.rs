@@ -147,7 +147,7 @@ fn too_many_arguments_are_listed_by_type() {
 fn an_error_is_a_map() {
     let expected = [
         ("error", "\"EtcdError\""),
-        ("code", "\"broken\""),
+        ("code", "\"connection_lost\""),
         ("message", "\"the stream broke\""),
         ("member", "\"infra1\""),
         ("endpoint", "\"http://a:1\""),
@@ -165,7 +165,7 @@ fn an_error_is_a_map() {
     }
     assert_eq!(
         error_report("let x = 1;\n\tetcd.test_fails();"),
-        "error: the stream broke\n --> test:2:7\n  |\n2 | \tetcd.test_fails();\n  | \t     ^^^^^^^^^^\n  = code: broken\n  \
+        "error: the stream broke\n --> test:2:7\n  |\n2 | \tetcd.test_fails();\n  | \t     ^^^^^^^^^^\n  = code: connection_lost\n  \
          = member: infra1\n  = endpoint: http://a:1\n  = help: mend it"
     );
 }
@@ -221,7 +221,10 @@ fn streams_can_be_read(#[case] script: &str, #[case] expected: &str) {
 #[case("let rows = etcd.test_count(3); for row in rows {} for row in rows { print(1); }", "\"stream_taken\"")]
 #[case("let rows = etcd.test_count(3); for row in rows {} rows.take(1)", "\"stream_taken\"")]
 #[case("etcd.test_count(3).take(-1)", "\"invalid_argument\"")]
-#[case("for row in etcd.test_count(50, #{ fail_after: 20 }) { if row.number > 19 { throw 1; } }", "\"broken\"")]
+#[case(
+    "for row in etcd.test_count(50, #{ fail_after: 20 }) { if row.number > 19 { throw 1; } }",
+    "\"connection_lost\""
+)]
 fn stream_errors_have_codes(#[case] script: &str, #[case] code: &str) {
     assert_eq!(script_value(&catch_script(script, "error.code")), code);
 }

@@ -607,6 +607,15 @@ impl BadArgument {
         }
         self
     }
+
+    /// Limits the expected words to those that have an effect on this command.
+    #[must_use]
+    pub fn with_words_of(mut self, command: &str) -> Self {
+        if let BadArgument::Choice { name: Some(param), expected, .. } = &mut self {
+            expected.retain(|word| crate::codes::is_word_offered(command, param, word));
+        }
+        self
+    }
 }
 
 // Detection of `--dry-run` in any spelling. A user who writes it wants no change, so it is never read as another argument.

@@ -1,110 +1,188 @@
-//! The error codes that our own code branches on. Comparisons use these constants, so that a misspelled code does not compile. Each
-//! error declares its code beside its message; the test `error_codes` checks that the two agree.
+//! The codes of all errors, refusals and findings, each declared once, in the file of its subject. The error reference,
+//! `docs CODE`, completion and the script checker read these declarations.
+//!
+//! A declaration creates two constants. A finding is built from the declaration, such as [`ErrorCode::NO_QUORUM`].
+//! Errors, rows and stored files carry only its word, which is compared with [`NO_QUORUM`].
 
-pub const ARCHIVE_DAMAGED: &str = "archive_damaged";
-pub const AUTH_NOT_ENABLED: &str = "auth_not_enabled";
-pub const BACKUP_CHANGED: &str = "backup_changed";
-pub const BACKUP_IN_PROGRESS: &str = "backup_in_progress";
-pub const BACKUP_UNSOUND: &str = "backup_unsound";
-pub const BAD_DOWNGRADE_TARGET: &str = "bad_downgrade_target";
-pub const CHAIN_BROKEN: &str = "chain_broken";
-pub const CHAIN_CHANGED: &str = "chain_changed";
-pub const CHANGE_UNDER_WAY: &str = "change_under_way";
-pub const CLUSTER_HAS_RUN: &str = "cluster_has_run";
-pub const CLUSTER_MISMATCH: &str = "cluster_mismatch";
-pub const COMPACTED: &str = "compacted";
-pub const CONNECTION_LOST: &str = "connection_lost";
-pub const CONNECT_TIMEOUT: &str = "connect_timeout";
-pub const CORRUPT: &str = "corrupt";
-pub const DATA_DIFFER: &str = "data_differ";
-pub const DISK_CHANGED: &str = "disk_changed";
-pub const DISK_FULL: &str = "disk_full";
-pub const DISK_NOT_READ: &str = "disk_not_read";
-pub const DNS: &str = "dns";
-pub const DOWNGRADE_IN_PROGRESS: &str = "downgrade_in_progress";
-pub const ENCRYPTION_DAMAGED: &str = "encryption_damaged";
-pub const ENCRYPTION_REQUIRED: &str = "encryption_required";
-pub const ETCD_NOT_FOUND: &str = "etcd_not_found";
-pub const FILE_EXISTS: &str = "file_exists";
-pub const FILE_FAILED: &str = "file_failed";
-pub const FILE_IN_USE: &str = "file_in_use";
-pub const FILE_UNREADABLE: &str = "file_unreadable";
-pub const FORWARD_FAILED: &str = "forward_failed";
-pub const FREELIST_DAMAGED: &str = "freelist_damaged";
-pub const FUTURE_REVISION: &str = "future_revision";
-pub const GRPC_PROXY: &str = "grpc_proxy";
-pub const HANDSHAKE_TIMEOUT: &str = "handshake_timeout";
-pub const HOST_DATA_DIR: &str = "host_data_dir";
-pub const HOST_MEMBER_ENDED: &str = "host_member_ended";
-pub const HOST_NOT_FOUND: &str = "host_not_found";
-pub const HOST_UNREACHABLE: &str = "host_unreachable";
-pub const IDENTITY_MISSING: &str = "identity_missing";
-pub const IDENTITY_WRONG: &str = "identity_wrong";
-pub const INTERRUPTED: &str = "interrupted";
-pub const INVALID_ARGUMENT: &str = "invalid_argument";
-pub const KEYS_CHANGED: &str = "keys_changed";
-pub const LEARNER_NOT_READY: &str = "learner_not_ready";
-pub const LEASE_NOT_FOUND: &str = "lease_not_found";
-pub const MEMBER_ENDED: &str = "member_ended";
-pub const MEMBER_NOT_FOUND: &str = "member_not_found";
-pub const META_DAMAGED: &str = "meta_damaged";
-pub const NOSPACE: &str = "nospace";
-pub const NOT_ENOUGH_STARTED_MEMBERS: &str = "not_enough_started_members";
-pub const NOT_ETCD: &str = "not_etcd";
-pub const NOT_FOR_LEARNERS: &str = "not_for_learners";
-pub const NOT_LEADER: &str = "not_leader";
-pub const NO_DATABASE: &str = "no_database";
-pub const NO_HOST: &str = "no_host";
-pub const NO_LEADER: &str = "no_leader";
-pub const NO_LOG: &str = "no_log";
-pub const NO_QUORUM: &str = "no_quorum";
-pub const OBJECT_ARCHIVED: &str = "object_archived";
-pub const OBJECT_LOCKED: &str = "object_locked";
-pub const OBJECT_NOT_FOUND: &str = "object_not_found";
-pub const OUTPUT_CLOSED: &str = "output_closed";
-pub const PAGE_DAMAGED: &str = "page_damaged";
-pub const PATCH_TOO_OLD: &str = "patch_too_old";
-pub const PERMISSION_DENIED: &str = "permission_denied";
-pub const PLAINTEXT_CREDENTIALS: &str = "plaintext_credentials";
-pub const PLAIN_ENDPOINT: &str = "plain_endpoint";
-pub const PLAIN_TO_TLS_PORT: &str = "plain_to_tls_port";
-pub const PROGRAM_NOT_FOUND: &str = "program_not_found";
-pub const PROTOBUF_DAMAGED: &str = "protobuf_damaged";
-pub const PROTOCOL: &str = "protocol";
-pub const RECORD_DAMAGED: &str = "record_damaged";
-pub const ROLE_NOT_FOUND: &str = "role_not_found";
-pub const ROW_DAMAGED: &str = "row_damaged";
-pub const SANDBOX_MEMBER_ENDED: &str = "sandbox_member_ended";
-pub const SANDBOX_STATE: &str = "sandbox_state";
-pub const SEGMENT_DAMAGED: &str = "segment_damaged";
-pub const SEGMENT_MISSING: &str = "segment_missing";
-pub const SERVER: &str = "server";
-pub const SHA256_MISMATCH: &str = "sha256_mismatch";
-pub const SNAPSHOT_CORRUPT: &str = "snapshot_corrupt";
-pub const STALE_PLAN: &str = "stale_plan";
-pub const STORE_DENIED: &str = "store_denied";
-pub const STORE_MISSING: &str = "store_missing";
-pub const TIMEOUT: &str = "timeout";
-pub const TIME_UNKNOWN: &str = "time_unknown";
-pub const TLS: &str = "tls";
-pub const TLS_CERTIFICATE: &str = "tls_certificate";
-pub const TLS_CLIENT_CERTIFICATE_REJECTED: &str = "tls_client_certificate_rejected";
-pub const TLS_CLIENT_CERTIFICATE_REQUIRED: &str = "tls_client_certificate_required";
-pub const TLS_EXPIRED: &str = "tls_expired";
-pub const TLS_FILE_EXPIRED: &str = "tls_file_expired";
-pub const TLS_NAME: &str = "tls_name";
-pub const TLS_PIN: &str = "tls_pin";
-pub const TLS_TO_PLAIN_PORT: &str = "tls_to_plain_port";
-pub const TLS_UNKNOWN_AUTHORITY: &str = "tls_unknown_authority";
-pub const TOO_LARGE: &str = "too_large";
-pub const TOO_MANY_LEARNERS: &str = "too_many_learners";
-pub const TOO_MANY_REQUESTS: &str = "too_many_requests";
-pub const UNAUTHENTICATED: &str = "unauthenticated";
-pub const UNHEALTHY_CLUSTER: &str = "unhealthy_cluster";
-pub const UNIT_CHANGED: &str = "unit_changed";
-pub const UNREACHABLE: &str = "unreachable";
-pub const UNSUPPORTED: &str = "unsupported";
-pub const USER_NOT_FOUND: &str = "user_not_found";
-pub const WAIT_TIMEOUT: &str = "wait_timeout";
-pub const WRITER_REPLACED: &str = "writer_replaced";
-pub const WRONG_MEMBER: &str = "wrong_member";
+mod commands;
+mod subset;
+
+mod access;
+mod backups;
+mod calls;
+mod certificates;
+mod changes;
+mod connections;
+mod data_dirs;
+mod etcd_bugs;
+mod health;
+mod hosts;
+mod keys;
+mod maintenance;
+mod membership;
+mod object_storage;
+mod recovery;
+mod sandboxes;
+mod script_checks;
+mod scripts;
+mod snapshots;
+mod versions;
+
+use itertools::Itertools;
+
+pub use access::words::*;
+pub use backups::words::*;
+pub use calls::words::*;
+pub use certificates::words::*;
+pub use changes::words::*;
+pub use connections::words::*;
+pub use data_dirs::words::*;
+pub use etcd_bugs::words::*;
+pub use health::words::*;
+pub use hosts::words::*;
+pub use keys::words::*;
+pub use maintenance::words::*;
+pub use membership::words::*;
+pub use object_storage::words::*;
+pub use recovery::words::*;
+pub use sandboxes::words::*;
+pub use script_checks::words::*;
+pub use scripts::words::*;
+pub use snapshots::words::*;
+pub use versions::words::*;
+
+/// All subjects, in the order of the error reference.
+pub static SUBJECTS: &[CodeSubject] = &[
+    calls::SUBJECT,
+    connections::SUBJECT,
+    certificates::SUBJECT,
+    access::SUBJECT,
+    keys::SUBJECT,
+    changes::SUBJECT,
+    membership::SUBJECT,
+    hosts::SUBJECT,
+    recovery::SUBJECT,
+    health::SUBJECT,
+    maintenance::SUBJECT,
+    backups::SUBJECT,
+    object_storage::SUBJECT,
+    snapshots::SUBJECT,
+    data_dirs::SUBJECT,
+    versions::SUBJECT,
+    etcd_bugs::SUBJECT,
+    sandboxes::SUBJECT,
+    scripts::SUBJECT,
+    script_checks::SUBJECT,
+];
+
+#[derive(Debug)]
+pub struct CodeSubject {
+    pub title: &'static str,
+    pub codes: &'static [ErrorCode],
+}
+
+/// The declaration of a code. Its texts hold for every use of the code; an error has its own message and help.
+#[derive(Debug, Clone, Copy)]
+pub struct ErrorCode {
+    pub word: &'static str,
+    pub meaning: &'static str,
+    pub remedy: &'static str,
+    allow: Override,
+}
+
+/// The groups of commands on which `--allow` overrides a code.
+#[derive(Debug, Clone, Copy)]
+enum Override {
+    Never,
+    Offered(&'static [CommandGroup]),
+    /// The override risks an outage that the remedy avoids, so a refusal does not suggest it.
+    Discouraged(&'static [CommandGroup]),
+}
+
+type CommandGroup = &'static [&'static str];
+
+impl ErrorCode {
+    pub fn all() -> impl Iterator<Item = &'static ErrorCode> {
+        SUBJECTS.iter().flat_map(|subject| subject.codes)
+    }
+
+    pub fn find(word: &str) -> Option<&'static ErrorCode> {
+        Self::all().find(|code| code.word == word)
+    }
+
+    /// Returns the commands on which `--allow` overrides this code, sorted.
+    pub fn overriding_commands(&self) -> Vec<&'static str> {
+        let (Override::Offered(groups) | Override::Discouraged(groups)) = self.allow else { return Vec::new() };
+
+        let mut names = groups.concat();
+        names.push(commands::RESUME);
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    pub fn is_overridable_on(&self, command: &str) -> bool {
+        self.overriding_commands().contains(&command)
+    }
+
+    /// Returns true if a refusal of this command may suggest the override.
+    pub fn is_override_offered_on(&self, command: &str) -> bool {
+        matches!(self.allow, Override::Offered(_)) && self.is_overridable_on(command)
+    }
+
+    /// Returns the meaning, the remedy and any override, as paragraphs of Markdown.
+    pub fn explanation(&self) -> String {
+        let ErrorCode { word, meaning, remedy, allow } = self;
+        let text = format!("{meaning}\n\nWhat to do: {remedy}");
+
+        let names = self.overriding_commands();
+        let places = if commands::CHANGES.iter().all(|change| names.contains(change)) {
+            "every planned change".to_owned()
+        } else {
+            names.iter().map(|name| format!("`{name}`")).join(", ")
+        };
+
+        match allow {
+            Override::Never => text,
+            Override::Offered(_) => format!("{text}\n\nOverride: `--allow {word}`, on {places}."),
+            Override::Discouraged(_) => {
+                format!("{text}\n\nAvoid the override, which can cause an outage. It is accepted on {places}.")
+            }
+        }
+    }
+}
+
+/// Returns true if help and completion offer this word for a parameter of a command. `allow` accepts more codes than
+/// have an effect on the command, because released scripts may pass them.
+pub fn is_word_offered(command: &str, param: &str, word: &str) -> bool {
+    param != "allow" || ErrorCode::find(word).is_some_and(|code| code.is_overridable_on(command))
+}
+
+/// Declares the title and the codes of a subject.
+macro_rules! declare_codes {
+    (
+        $title:literal;
+        $($name:ident = $word:literal { meaning: $meaning:literal, remedy: $remedy:literal, $(allow: $allow:expr,)? })*
+    ) => {
+        pub(super) const SUBJECT: super::CodeSubject =
+            super::CodeSubject { title: $title, codes: &[$(super::ErrorCode::$name),*] };
+
+        impl super::ErrorCode {
+            $(
+                #[doc = $meaning]
+                pub const $name: Self =
+                    Self { word: $word, meaning: $meaning, remedy: $remedy, allow: declare_codes!(@allow $($allow)?) };
+            )*
+        }
+
+        pub(super) mod words {
+            $(
+                #[doc = $meaning]
+                pub const $name: &str = $word;
+            )*
+        }
+    };
+    (@allow) => { super::Override::Never };
+    (@allow $allow:expr) => { $allow };
+}
+use declare_codes;

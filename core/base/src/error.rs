@@ -388,13 +388,13 @@ mod tests {
 
     #[derive(Debug, thiserror::Error, ErrorInfo)]
     #[error("it failed")]
-    #[info(code = "usual", argument = "name")]
+    #[info(code = "invalid_argument", argument = "name")]
     #[help("the usual remedy")]
     enum DeclaredError {
         #[info(sent = SendState::Never, retryable, member)]
         #[help(if let Some(near) = near, "did you mean {near}?")]
         Named { member: String, near: Option<&'static str> },
-        #[info(code = if *_0 > 1 { "many" } else { "one" }, argument = None)]
+        #[info(code = if *_0 > 1 { "too_large" } else { "last_voter" }, argument = None)]
         #[help(if *_0 > 1, "remove {}", _0 - 1)]
         Counted(u8),
     }
@@ -403,7 +403,10 @@ mod tests {
     fn variant_takes_from_its_enum_what_it_does_not_declare() {
         let named = |near| Error::from(DeclaredError::Named { member: "infra1".to_owned(), near });
         let error = named(None);
-        assert_eq!((error.code(), error.argument_name(), error.is_retryable()), ("usual", Some("name"), true));
+        assert_eq!(
+            (error.code(), error.argument_name(), error.is_retryable()),
+            ("invalid_argument", Some("name"), true)
+        );
         assert_eq!((error.send_state(), error.member().as_deref()), (Some(SendState::Never), Some("infra1")));
         assert_eq!(error.help().unwrap(), "the usual remedy");
         assert_eq!(named(Some("infra2")).help().unwrap(), "did you mean infra2?");
@@ -413,8 +416,8 @@ mod tests {
     fn variant_with_its_own_code_has_only_its_own_remedies() {
         let one = Error::from(DeclaredError::Counted(1));
         let many = Error::from(DeclaredError::Counted(3));
-        assert_eq!((one.code(), one.help(), one.argument_name()), ("one", None, None));
-        assert_eq!((many.code(), many.help().as_deref()), ("many", Some("remove 2")));
+        assert_eq!((one.code(), one.help(), one.argument_name()), ("last_voter", None, None));
+        assert_eq!((many.code(), many.help().as_deref()), ("too_large", Some("remove 2")));
         assert_eq!((many.send_state(), many.member(), many.is_retryable()), (None, None, false));
     }
 

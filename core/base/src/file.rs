@@ -14,6 +14,7 @@ use aws_lc_rs::digest::{Context as Digest, SHA256};
 use rustix::fs::{AtFlags, CWD, RenameFlags};
 
 use crate::caller_dirs::is_bucket_url;
+use crate::codes;
 use crate::compression::{Compressor, HashedFile, start_compression};
 use crate::error::{Error, ErrorInfo, Result};
 
@@ -537,8 +538,8 @@ impl FileWriteError {
 pub fn io_error_code(source: &io::Error) -> &'static str {
     match source.kind() {
         // The file system or a process limit may restrict the size of a single file.
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => "disk_full",
-        _ => "file_failed",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => codes::DISK_FULL,
+        _ => codes::FILE_FAILED,
     }
 }
 

@@ -8,6 +8,9 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
+// `#[derive(ErrorInfo)]` refers to the codes by this name in every crate.
+extern crate self as etcdsh_base;
+
 pub mod allocator;
 pub mod args;
 pub mod caller;

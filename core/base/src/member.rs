@@ -164,7 +164,7 @@ impl Typed for MemberRef {
 #[info(argument = "member")]
 pub enum NoSuchMember {
     #[error("no member is named {wanted:?}; the members are {candidates}")]
-    #[info(code = Self::UNKNOWN)]
+    #[info(code = "member_not_found")]
     #[help(if let Some(near) = suggestion && !near.is_empty(), "did you mean {near}?")]
     #[help("specify a member by name, hex ID or URL")]
     Unknown { wanted: String, suggestion: Option<String>, candidates: String },
@@ -172,11 +172,6 @@ pub enum NoSuchMember {
     #[info(code = "member_ambiguous")]
     #[help("use the ID of the member")]
     Ambiguous { wanted: String, candidates: String },
-}
-
-impl NoSuchMember {
-    /// Code for a selection that matches no member.
-    pub const UNKNOWN: &str = "member_not_found";
 }
 
 /// The start configuration of an added member. etcd reads it only while the data directory is empty, and compares it

@@ -68,11 +68,26 @@ pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode])
     }
     let refusals = remove_duplicates(refusals, |a, b| a.code == b.code && a.message == b.message);
     #[cfg(any(test, feature = "fixtures"))]
-    crate::overrides::assert_listed(&plan, &refusals);
+    assert_overrides_declared(&plan, &refusals);
     if refusals.is_empty() {
         Ok(ApprovedPlan { plan, allow: allow.to_vec() })
     } else {
         Err(PlanRefused { operation: plan.operation, refusals })
+    }
+}
+
+/// Makes each test that plans a change on a cluster of the fixtures, in any crate, also a test of the declared overrides.
+/// The binaries of a test build have this feature too, so other clusters are exempt.
+#[cfg(any(test, feature = "fixtures"))]
+fn assert_overrides_declared(plan: &ChangePlan, refusals: &[StepRefusal]) {
+    let command = plan.operation;
+    let takes_overrides = RefusalCode::NoQuorum.declaration().is_overridable_on(command);
+    if plan.cluster_id != etcdsh_observe::fixtures::CLUSTER_ID || !takes_overrides {
+        return;
+    }
+
+    for StepRefusal { code, .. } in refusals {
+        assert!(code.declaration().is_overridable_on(command), "`allow` in the declaration of {code} lacks {command}");
     }
 }
 
@@ -243,9 +258,14 @@ fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
     if let [only] = view.members.as_slice()
         && list_routable(&only.member.peer_urls).next().is_none()
     {
-        return "clients have no service while the only member is down; override this if they can wait".to_owned();
+        return "clients have no service while the only member is down; if they can wait, pass `--allow quorum_at_risk`".to_owned();
     }
-    "the cluster cannot tolerate any failure; add a voter first, with `member add` and `member promote`".to_owned()
+
+    let remedy = "the cluster cannot tolerate any failure; add a voter first, with `member add` and `member promote`";
+    if except.is_some() && view.members.len() == 1 {
+        return format!("{remedy}. If clients can wait while the only member is down, pass `--allow quorum_at_risk`");
+    }
+    remedy.to_owned()
 }
 
 /// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so that the help of an
@@ -357,9 +377,14 @@ impl PlanRefused {
     fn suggest_remedies(&self) -> Option<String> {
         let remedies = remove_duplicates(self.refusals.iter().map(|r| r.remedy.as_str()), |a, b| a == b);
         let codes = remove_duplicates(self.refusals.iter().map(|r| r.code.word()), |a, b| a == b);
-        if self.refusals.iter().all(|refusal| refusal.code.is_of_recovery()) {
+
+        // An override of only some refusals would leave the change refused.
+        let is_offered = |refusal: &StepRefusal| refusal.code.declaration().is_override_offered_on(self.operation);
+        let is_in_remedies = self.refusals.iter().all(|refusal| refusal.code.is_of_recovery());
+        if is_in_remedies || !self.refusals.iter().all(is_offered) {
             return Some(remedies.join("; "));
         }
+
         // Only etcdsh's own check is skipped, not that of the server.
         let is_predicted = self.refusals.iter().any(|r| r.code == RefusalCode::ServerWouldRefuse);
         let purpose = if is_predicted { "To send the request anyway" } else { "To override" };

@@ -17,7 +17,6 @@ pub mod guard;
 pub mod hosts;
 pub mod member_hosts;
 pub mod observe_keys;
-pub mod overrides;
 pub mod own_procedure;
 mod planned_stops;
 mod predicted_steps;

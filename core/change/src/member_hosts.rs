@@ -1,9 +1,10 @@
 //! Finds the host of a member that the member list does not name. etcd has no name for a member before its first start,
 //! and none after its removal.
 
+use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
-use etcdsh_base::member::{Member, MemberRef, NoSuchMember};
+use etcdsh_base::member::{Member, MemberRef};
 use etcdsh_host::{DataOwner, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::{find_driver, observe_hosts};
@@ -92,7 +93,7 @@ pub async fn find_host_name(ctx: &CallContext<'_>, view: &ClusterView, wanted: &
             let name = name_unstarted(ctx, view, &listed.member).await?;
             return name.ok_or_else(|| crate::hosts::NoHostDriver { member: listed.member.display_name() }.into());
         }
-        Err(error) if error.code() == NoSuchMember::UNKNOWN => error,
+        Err(error) if error.code() == codes::MEMBER_NOT_FOUND => error,
         Err(error) => return Err(error),
     };
 

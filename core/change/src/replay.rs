@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_base::event::StepOutcome;
 use etcdsh_base::id::MemberId;
@@ -123,7 +124,8 @@ fn derive_facts(recording: &Recording, member: &mut MemberView) -> MemberFacts {
 fn set_leader(view: &mut ClusterView, leader: Option<MemberId>) {
     view.confirmed = leader.is_some();
     view.statuses_mut().for_each(|status| status.leader = leader);
-    let read = leader.map(drop).ok_or_else(|| MemberFailure::without_request("no_leader", "the member has no leader"));
+    let read =
+        leader.map(drop).ok_or_else(|| MemberFailure::without_request(codes::NO_LEADER, "the member has no leader"));
     let voters = view.members.iter_mut().filter(|m| m.known_status().is_some() && !m.member.is_learner);
     voters.for_each(|voter| voter.linearizable = Some(read.clone()));
 }

@@ -454,7 +454,7 @@ enum LocationError {
     InvalidAddress { problem: &'static str },
     #[error("cannot {action} {}", path.display())]
     #[info(code = io_error_code(source))]
-    #[help(if io_error_code(source) == "disk_full", "free some disk space, and try again")]
+    #[help(if io_error_code(source) == codes::DISK_FULL, "free some disk space, and try again")]
     #[help("choose a directory that you can read and write")]
     Io { action: &'static str, path: PathBuf, source: std::io::Error },
     #[error("{} exceeds the limit of {max_size} bytes for this type of file", path.display())]

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use proc_macro2::TokenStream;
-use quote::{format_ident, quote};
+use proc_macro2::{Group, TokenStream, TokenTree};
+use quote::{ToTokens, format_ident, quote};
 use syn::parse::ParseStream;
 use syn::{Attribute, Data, DeriveInput, Expr, Fields, Ident, LitStr, Token};
 
@@ -23,6 +23,8 @@ use syn::{Attribute, Data, DeriveInput, Expr, Fields, Ident, LitStr, Token};
 /// `#[info]` takes `code`, and optionally `argument`, `sent`, `retryable`, `member`, `endpoint`, `outcome` and `report`. Each is an
 /// expression of the type that its method returns, with or without `Some`. `retryable` alone is true; `member` or `endpoint` alone is
 /// the field of that name. `sent` needs the import of `SendState`, and `report` that of `Value`.
+///
+/// Each string in `code` must be declared in `etcdsh_base::codes`, or the error does not compile.
 ///
 /// `#[help]` takes the arguments of `format!`, or an expression. Of several, the first one whose condition holds is used.
 ///
@@ -117,6 +119,21 @@ impl Declaration {
     }
 }
 
+/// Replaces each string in an expression by the constant of that code.
+fn resolve_codes(expression: TokenStream) -> TokenStream {
+    expression.into_iter().map(resolve_code).collect()
+}
+
+fn resolve_code(token: TokenTree) -> TokenStream {
+    if let TokenTree::Group(group) = &token {
+        return Group::new(group.delimiter(), resolve_codes(group.stream())).into_token_stream();
+    }
+    let Ok(word) = syn::parse2::<LitStr>(token.to_token_stream()) else { return token.into() };
+
+    let constant = Ident::new(&word.value().to_uppercase(), word.span());
+    quote!(::etcdsh_base::codes::#constant)
+}
+
 /// Returns a pattern that binds all fields.
 fn bind_fields(path: &TokenStream, fields: &Fields) -> TokenStream {
     let bindings = fields.iter().enumerate().map(|(index, field)| match &field.ident {
@@ -161,6 +178,7 @@ fn implement_trait(input: &DeriveInput) -> syn::Result<TokenStream> {
         if cases.iter().any(|(_, case)| case.values.contains_key(key)) {
             let method = format_ident!("{method}");
             let values = cases.iter().map(|(_, case)| match case.values.get(key) {
+                Some(value) if key == "code" => resolve_codes(value.clone()),
                 Some(value) => quote!((#value).into()),
                 None => quote!(Default::default()),
             });

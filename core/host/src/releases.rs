@@ -2,6 +2,7 @@
 //! upgrading to a minor version. Each row names its source.
 
 use etcdsh_base::choice;
+use etcdsh_base::codes::ErrorCode;
 use etcdsh_base::version::Version;
 
 choice! {
@@ -95,7 +96,7 @@ pub struct StepAdvice {
     /// Target minor version.
     pub to: Version,
     /// Stable code.
-    pub code: &'static str,
+    pub code: ErrorCode,
     pub severity: ReleaseSeverity,
     pub message: &'static str,
     pub remedy: &'static str,
@@ -108,7 +109,7 @@ pub static STEP_ADVICE: &[StepAdvice] = &[
     // Observed with 3.4.23 and 3.5.35: `etcdctl auth status` is a raft proposal that 3.4 does not know.
     StepAdvice {
         to: release(3, 5, 0),
-        code: "auth_status_panic",
+        code: ErrorCode::AUTH_STATUS_PANIC,
         severity: ReleaseSeverity::Info,
         message: "while some members run 3.5, `etcdctl auth status` makes 3.4 members panic; afterwards those \
                   members can only start with 3.5",
@@ -123,7 +124,7 @@ pub static STEP_ADVICE: &[StepAdvice] = &[
 #[derive(Debug)]
 pub struct ReleaseBug {
     /// Stable code.
-    pub code: &'static str,
+    pub code: ErrorCode,
     /// First release with the bug.
     pub since: Version,
     /// First release without the bug, for each minor version.
@@ -163,7 +164,7 @@ impl ReleaseBug {
 /// All known bugs.
 pub static RELEASE_BUGS: &[ReleaseBug] = &[
     ReleaseBug {
-        code: "data_inconsistency",
+        code: ErrorCode::DATA_INCONSISTENCY,
         since: release(3, 5, 0),
         fixed: &[release(3, 5, 3)],
         description: "a member that is killed under load can lose writes that the other members have",
@@ -174,7 +175,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/13908",
     },
     ReleaseBug {
-        code: "defrag_crash_inconsistency",
+        code: ErrorCode::DEFRAG_CRASH_INCONSISTENCY,
         since: release(3, 5, 0),
         fixed: &[release(3, 5, 6)],
         description: "a crash during a defragmentation can leave a member with different data",
@@ -185,7 +186,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/14733",
     },
     ReleaseBug {
-        code: "defrag_snapshot_corruption",
+        code: ErrorCode::DEFRAG_SNAPSHOT_CORRUPTION,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 38), release(3, 5, 23), release(3, 6, 5)],
         description: "defragmenting a member while it catches up from a snapshot can corrupt its data",
@@ -196,7 +197,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/issues/20650",
     },
     ReleaseBug {
-        code: "update_promotes_learner",
+        code: ErrorCode::UPDATE_PROMOTES_LEARNER,
         since: release(3, 4, 0),
         fixed: &[release(3, 5, 31), release(3, 6, 12)],
         description: "updating the peer URLs of a learner promotes it to a voter",
@@ -207,7 +208,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/21736",
     },
     ReleaseBug {
-        code: "unguarded_maintenance",
+        code: ErrorCode::UNGUARDED_MAINTENANCE,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 42), release(3, 5, 28), release(3, 6, 9)],
         description: "with authentication enabled, users without permissions can call the maintenance and membership APIs (CVE-2026-33413)",
@@ -218,7 +219,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md",
     },
     ReleaseBug {
-        code: "auth_start_panic",
+        code: ErrorCode::AUTH_START_PANIC,
         since: release(3, 5, 3),
         fixed: &[release(3, 5, 4)],
         description: "with authentication enabled, a member can panic on startup",
@@ -229,7 +230,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/13946",
     },
     ReleaseBug {
-        code: "learner_promotion_panic",
+        code: ErrorCode::LEARNER_PROMOTION_PANIC,
         since: release(3, 6, 0),
         fixed: &[release(3, 6, 4)],
         description: "a member can fail to start if its WAL contains the promotion of a learner, for example after an upgrade from 3.5",
@@ -240,7 +241,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/20387",
     },
     ReleaseBug {
-        code: "v2_check_too_strict",
+        code: ErrorCode::V2_CHECK_TOO_STRICT,
         since: release(3, 6, 0),
         fixed: &[release(3, 6, 3)],
         description: "a member does not start if v2 API authentication was ever used, even if no v2 user remains",
@@ -251,7 +252,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/20370",
     },
     ReleaseBug {
-        code: "revision_decrease",
+        code: ErrorCode::REVISION_DECREASE,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 32), release(3, 5, 14)],
         description: "the revision can decrease after a crash during a compaction",
@@ -262,7 +263,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/17865",
     },
     ReleaseBug {
-        code: "permissions_differ",
+        code: ErrorCode::PERMISSIONS_DIFFER,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 22), release(3, 5, 6)],
         description: "with authentication enabled, the permissions on a member that caught up from a snapshot can \
@@ -274,7 +275,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/14648",
     },
     ReleaseBug {
-        code: "old_leader_revokes_leases",
+        code: ErrorCode::OLD_LEADER_REVOKES_LEASES,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 31), release(3, 5, 13)],
         description: "a member that is no longer the leader can revoke leases that clients keep alive",
@@ -285,7 +286,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/17425",
     },
     ReleaseBug {
-        code: "watch_misses_events",
+        code: ErrorCode::WATCH_MISSES_EVENTS,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 36), release(3, 5, 18)],
         description: "watchers can miss events around a compaction",
@@ -296,7 +297,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/19249",
     },
     ReleaseBug {
-        code: "lost_lease_renewed",
+        code: ErrorCode::LOST_LEASE_RENEWED,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 38), release(3, 5, 23), release(3, 6, 5)],
         description: "a client can be told that its lease was renewed although the lease no longer exists",
@@ -307,7 +308,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/pull/20615",
     },
     ReleaseBug {
-        code: "watch_shows_later_keys",
+        code: ErrorCode::WATCH_SHOWS_LATER_KEYS,
         since: release(3, 4, 0),
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
         description: "with authentication enabled, a watch on one key can expose all keys that sort after it",
@@ -318,7 +319,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-xg4h-6gfc-h4m8",
     },
     ReleaseBug {
-        code: "unfinished_handshakes",
+        code: ErrorCode::UNFINISHED_HANDSHAKES,
         since: release(3, 4, 0),
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
         description: "unfinished TLS handshakes can exhaust the resources of a member",
@@ -329,7 +330,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-6vch-q96h-7gc3",
     },
     ReleaseBug {
-        code: "received_snapshot_lost",
+        code: ErrorCode::RECEIVED_SNAPSHOT_LOST,
         since: release(3, 4, 0),
         fixed: &[release(3, 5, 35), release(3, 6, 15), release(3, 7, 2)],
         description: "a member that has just received a snapshot may not start after a power failure",
@@ -340,7 +341,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/issues/22340",
     },
     ReleaseBug {
-        code: "raft_messages_reversed",
+        code: ErrorCode::RAFT_MESSAGES_REVERSED,
         since: release(3, 7, 0),
         fixed: &[release(3, 7, 3)],
         description: "a member sends raft messages in reverse order",
@@ -351,7 +352,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/compare/v3.7.2...v3.7.3",
     },
     ReleaseBug {
-        code: "partial_transaction",
+        code: ErrorCode::PARTIAL_TRANSACTION,
         since: release(3, 5, 0),
         fixed: &[release(3, 5, 17)],
         description: "a transaction that fails on a member can stay partially applied there",
@@ -362,7 +363,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.5.md",
     },
     ReleaseBug {
-        code: "stale_read",
+        code: ErrorCode::STALE_READ,
         since: release(3, 5, 0),
         fixed: &[release(3, 5, 28), release(3, 6, 9)],
         description: "a linearizable read can return outdated data",
@@ -373,7 +374,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md",
     },
     ReleaseBug {
-        code: "nested_put_unchecked",
+        code: ErrorCode::NESTED_PUT_UNCHECKED,
         since: release(3, 4, 0),
         fixed: &[release(3, 4, 44), release(3, 5, 30), release(3, 6, 11)],
         description: "with authentication enabled, a put in a transaction can read a value or attach a lease without permission (CVE-2026-44283)",
@@ -384,7 +385,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-x35m-3gp4-4fh5",
     },
     ReleaseBug {
-        code: "revocation_list_ignored",
+        code: ErrorCode::REVOCATION_LIST_IGNORED,
         since: release(3, 5, 0),
         fixed: &[release(3, 5, 32), release(3, 6, 13)],
         description: "with --listen-client-http-urls, gRPC clients with a revoked certificate are accepted",
@@ -395,7 +396,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-3wh4-j44w-pg92",
     },
     ReleaseBug {
-        code: "future_read_inconsistency",
+        code: ErrorCode::FUTURE_READ_INCONSISTENCY,
         since: release(3, 4, 0),
         fixed: &[release(3, 7, 0)],
         description: "a transaction that reads a future revision makes the members' data diverge",
@@ -665,7 +666,7 @@ mod tests {
     #[case("received_snapshot_lost", "3.4.45 3.5.34 3.6.14 3.7.1", "3.5.35 3.6.15 3.7.2")]
     #[case("raft_messages_reversed", "3.7.0 3.7.2", "3.6.16 3.7.3")]
     fn bugs_have_their_releases(#[case] code: &str, #[case] with: &str, #[case] without: &str) {
-        let bug = RELEASE_BUGS.iter().find(|bug| bug.code == code).unwrap();
+        let bug = RELEASE_BUGS.iter().find(|bug| bug.code.word == code).unwrap();
         let is_affected = |version| bug.affects_release(Version::parse(version).unwrap());
         assert!(with.split(' ').all(is_affected) && !without.split(' ').any(is_affected));
     }

@@ -159,14 +159,20 @@ fn check_known<'n>(kind: &'static str, name: &str, mut known: impl Iterator<Item
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("there is no {kind} named {name:?}")]
 #[info(
-    code = if *kind == "user" { "user_not_found" } else { "role_not_found" },
-    argument = if *kind == "user" { "name" } else { "role" }, sent = SendState::Never
+    code = if self.is_user() { "user_not_found" } else { "role_not_found" },
+    argument = if self.is_user() { "name" } else { "role" }, sent = SendState::Never
 )]
 #[help(if let Some(near) = suggestion, "did you mean {near}?")]
-#[help(if *kind == "user", "run `user list` to see all users, or `user add {}` to add this user", quote_argument(name))]
+#[help(if self.is_user(), "run `user list` to see all users, or `user add {}` to add this user", quote_argument(name))]
 #[help("run `role list` to see all roles, or `role add {}` to add this role", quote_argument(name))]
 struct UnknownName {
     pub(crate) kind: &'static str,
     pub(crate) name: String,
     pub(crate) suggestion: Option<String>,
+}
+
+impl UnknownName {
+    fn is_user(&self) -> bool {
+        self.kind == "user"
+    }
 }

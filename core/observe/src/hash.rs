@@ -271,7 +271,7 @@ struct HashResult {
 /// Checks that the hash comes from the requested member.
 fn check_responding_member(id: MemberId, hash: StoreHash) -> MemberResponse<StoreHash> {
     let other =
-        || MemberFailure::without_request("wrong_member", &format!("member {} responded instead", hash.member_id));
+        || MemberFailure::without_request(codes::WRONG_MEMBER, &format!("member {} responded instead", hash.member_id));
     if hash.member_id == id { Ok(hash) } else { Err(other()) }
 }
 

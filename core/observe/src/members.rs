@@ -332,13 +332,14 @@ fn select_response(
         } else {
             "the member advertises no usable client URL"
         };
-        let unasked = || Err(MemberFailure::without_request("no_client_url", message));
+        let unasked = || Err(MemberFailure::without_request(codes::NO_CLIENT_URL, message));
         return MemberView { status: member.has_started().then(unasked), ..MemberView::unasked(member.clone()) };
     };
     let mut view = answer.to_member_view(member.clone());
     if let Some(other) = view.known_status().map(|status| status.member_id).filter(|id| *id != member.id) {
         let message = format!("{} responds as member {other}, not {}", answer.endpoint, member.id);
-        view.status = Some(Err(MemberFailure { code: "wrong_member", message, help: None, sent: SendState::Answered }));
+        view.status =
+            Some(Err(MemberFailure { code: codes::WRONG_MEMBER, message, help: None, sent: SendState::Answered }));
         (view.serializable, view.linearizable) = (None, None);
     }
     view

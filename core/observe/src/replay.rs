@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::text_file::decode_text;
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
@@ -157,7 +158,9 @@ impl Replay {
     pub(crate) fn observe_members(&self) -> Result<ClusterView> {
         let view = self.lock().facts.view.clone();
         if view.statuses().next().is_none() {
-            return Err(MemberFailure::without_request("unreachable", "no member in the recording responds").into());
+            return Err(
+                MemberFailure::without_request(codes::UNREACHABLE, "no member in the recording responds").into()
+            );
         }
         Ok(ClusterView {
             hosting: HostAccess::None,

@@ -269,7 +269,7 @@ async fn mark_crash_loop(ctx: &CallContext<'_>, drivers: &[MemberDriver], member
         && let Ok(None) = host.process_id(ctx).await
     {
         let message = format!("{} should be running, but has no process", host.describe_driver());
-        member.status = Some(Err(MemberFailure::without_request("unreachable", &message)));
+        member.status = Some(Err(MemberFailure::without_request(codes::UNREACHABLE, &message)));
     }
 }
 
@@ -318,22 +318,24 @@ pub(crate) fn build_member_view(member: Member, hosts: &[HostObservation], is_tl
     let host = hosts.iter().find(|host| host.view.name == member.name);
     let (code, message) = match host.map(|host| (host.view.process, &host.view.data, &host.about)) {
         Some((HostProcessState::Stopped, DataOwner::None, about)) => {
-            ("unreachable", format!("its process is stopped, and it has no data ({about})"))
+            (codes::UNREACHABLE, format!("its process is stopped, and it has no data ({about})"))
         }
-        Some((HostProcessState::Stopped, _, about)) => ("unreachable", format!("its process is stopped ({about})")),
+        Some((HostProcessState::Stopped, _, about)) => {
+            (codes::UNREACHABLE, format!("its process is stopped ({about})"))
+        }
         Some((HostProcessState::Running, _, about)) => {
-            ("timeout", format!("its process is running ({about}) but does not respond"))
+            (codes::TIMEOUT, format!("its process is running ({about}) but does not respond"))
         }
         Some((HostProcessState::Unknown, data, about)) => {
             let why = if let DataOwner::Unknown(why) = data { format!(": {why}") } else { String::new() };
             (
-                "unreachable",
+                codes::UNREACHABLE,
                 format!(
                     "the member does not respond, and the cause could not be determined on its host ({about}){why}"
                 ),
             )
         }
-        None => ("unreachable", "the member does not respond".to_owned()),
+        None => (codes::UNREACHABLE, "the member does not respond".to_owned()),
     };
     let endpoint = member.client_urls.iter().find_map(|url| Endpoint::parse(url, is_tls).ok());
     let status = (member.has_started() || host.is_some()).then(|| Err(MemberFailure::without_request(code, &message)));

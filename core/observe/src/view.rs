@@ -7,7 +7,7 @@ use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
-use etcdsh_base::member::{ClusterMembership, Member, MemberRef, NoSuchMember};
+use etcdsh_base::member::{ClusterMembership, Member, MemberRef};
 use etcdsh_base::version::Version;
 use etcdsh_client::rpc::{Alarm, AlarmKind, StatusResponse};
 use etcdsh_host::{DataOwner, HostProcessState, HostView};
@@ -114,7 +114,7 @@ pub enum PeerEvidence {
 #[help(help.clone())]
 pub struct MemberFailure {
     #[serde(deserialize_with = "read_code")]
-    pub code: ErrorCode,
+    pub code: CodeWord,
     /// The error with its causes, in one line.
     pub message: String,
     /// The advice for the user.
@@ -124,10 +124,10 @@ pub struct MemberFailure {
 }
 
 /// With a plain reference, serde would borrow from the file.
-type ErrorCode = &'static str;
+type CodeWord = &'static str;
 
 /// Codes are static. A recording has a few, which stay in memory.
-fn read_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<ErrorCode, D::Error> {
+fn read_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<CodeWord, D::Error> {
     <String as serde::Deserialize>::deserialize(deserializer).map(|code| &*code.leak())
 }
 
@@ -354,7 +354,7 @@ impl ClusterView {
         let given = wanted.0.trim().parse::<MemberId>().ok();
         match given.filter(|id| self.alarms.iter().any(|alarm| alarm.member_id == *id)) {
             Some(id) => Ok(id),
-            None if error.code() == NoSuchMember::UNKNOWN && self.orphaned_alarms().next().is_some() => {
+            None if error.code() == codes::MEMBER_NOT_FOUND && self.orphaned_alarms().next().is_some() => {
                 let help =
                     "if the member was removed and its alarm is still active, pass the ID that `alarm list` shows";
                 Err(error.with_help(help))
@@ -565,7 +565,7 @@ impl ClusterView {
     pub fn predict_without(&self, id: MemberId) -> ClusterView {
         let mut next = self.clone();
         if let Some(m) = next.get_mut(id) {
-            let gone = MemberFailure::without_request("unreachable", "the member is stopped");
+            let gone = MemberFailure::without_request(codes::UNREACHABLE, "the member is stopped");
             (m.serializable, m.linearizable) = (Some(Err(gone.clone())), Some(Err(gone.clone())));
             (m.status, m.evidence) = (Some(Err(gone)), PeerEvidence::None);
         }

@@ -7,8 +7,8 @@ use std::io::{BufRead, BufReader, Cursor, Read};
 
 use etcdsh_base::args::{Kind, Param};
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
 use etcdsh_base::error::{CallInterrupted, find_similar_name};
-use etcdsh_base::member::NoSuchMember;
 use etcdsh_base::report::OperationOutput;
 use etcdsh_observe::call::context::CancelToken;
 use etcdsh_observe::call::data_source::DataSource;
@@ -493,7 +493,7 @@ impl Operation for FindMember {
 
     async fn run(ctx: &CallContext<'_>, args: FindMemberArgs) -> Result<Vec<MemberMatch>> {
         let view = observe_with_hosts(ctx, ObserveDepth::Status).await?;
-        let is_unknown = view.select_member(&args.member).is_err_and(|error| error.code() == NoSuchMember::UNKNOWN);
+        let is_unknown = view.select_member(&args.member).is_err_and(|error| error.code() == codes::MEMBER_NOT_FOUND);
         let similar = view.members.iter().any(|known| resembles_member(&args.member.0, &known.member.name));
         Ok(vec![MemberMatch { found: !is_unknown, similar }])
     }

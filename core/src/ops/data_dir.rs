@@ -26,13 +26,11 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most damages, or ranges of revisions, that a message lists.
 const MAX_LISTED: usize = 5;
 
-choice! {
+etcdsh_base::code_subset! {
     /// Checks of `data-dir repair` that the user can override.
     pub enum RepairRefusalCode {
-        /// The result may lack writes.
-        WritesMissing = "writes_missing",
-        /// The member has data of the v2 API, which the new files lack.
-        V2Data = "v2_data",
+        WritesMissing = WRITES_MISSING,
+        V2Data = V2_DATA,
     }
 }
 

@@ -8,6 +8,7 @@ mod problems;
 
 use etcdsh_base::args::{Args as _, complete_args};
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
 use etcdsh_base::event::StepOutcome;
 use etcdsh_base::reading::{ClusterReading, ReadingGauge, SkippedRun};
 use etcdsh_change::engine::lock::{LocalLock, MaintenanceLock};
@@ -352,7 +353,7 @@ fn build_reading(
     state: &MaintenanceState,
     of_doctor: ClusterReading,
 ) -> ClusterReading {
-    let result = describe_backup_result(!state.problems.iter().any(|problem| problem.code == parts::BACKUP_FAILED));
+    let result = describe_backup_result(!state.problems.iter().any(|problem| problem.code == codes::BACKUP_FAILED));
     let mut gauges: Vec<_> = of_doctor.gauges.into_iter().filter(|gauge| gauge.name != result.name).collect();
     gauges.extend(state.last_run.map(|_| result));
     gauges.push(ReadingGauge::new(

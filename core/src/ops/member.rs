@@ -13,8 +13,9 @@ pub(crate) mod start;
 pub(crate) mod stop;
 mod target;
 
+use etcdsh_base::codes;
 use etcdsh_base::endpoint::parse_peer_urls;
-use etcdsh_base::member::{NoSuchMember, check_member_name};
+use etcdsh_base::member::check_member_name;
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
 use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, UpdatePeerUrls};
 use etcdsh_change::member_hosts::find_unstarted;
@@ -299,7 +300,7 @@ impl ClusterChange for MemberPromote {
 
 /// Returns whether a quorum confirms that there is no such member, and no alarm of it.
 fn is_absent(view: &ClusterView, member: &MemberRef) -> bool {
-    view.confirmed && view.select_alarm_owner(member).is_err_and(|error| error.code() == NoSuchMember::UNKNOWN)
+    view.confirmed && view.select_alarm_owner(member).is_err_and(|error| error.code() == codes::MEMBER_NOT_FOUND)
 }
 
 args! {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use etcdsh_base::args::{Column, ColumnRole};
+use etcdsh_base::codes;
 use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::units::{UtcTimestamp, escape_word};
@@ -209,7 +210,7 @@ fn assess_row(columns: &[Column], row: &Record) -> Option<ReadingFinding> {
     let find_text = |names: &[&str]| names.iter().find_map(|name| Some(row.get(name)?.as_text()?.to_owned()));
     Some(ReadingFinding {
         is_error: worst.filter(|worst| *worst != ResultLevel::Good)? == ResultLevel::Error,
-        code: find_text(&["code", "verdict"]).unwrap_or_else(|| "not_ok".to_owned()),
+        code: find_text(&["code", "verdict"]).unwrap_or_else(|| codes::NOT_OK.to_owned()),
         member: find_text(&["member", "name"]),
         message: find_text(&["message", "error", "reason", "summary"]).unwrap_or_default(),
     })

@@ -1,5 +1,7 @@
 //! The version of the Nushell that started the plugin, and what follows from it.
 
+use crate::error::qualify_code;
+use etcdsh_core::codes;
 use nu_protocol::{LabeledError, ShellError};
 
 /// The tested releases, oldest first.
@@ -65,7 +67,7 @@ impl NushellVersion {
 }
 
 fn build_error(message: String, help: &str) -> ShellError {
-    LabeledError::new(message).with_code("etcd::nushell_version").with_help(help).into()
+    LabeledError::new(message).with_code(qualify_code(codes::NUSHELL_VERSION)).with_help(help).into()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use etcdsh_core::codes;
 use etcdsh_core::frontend::foreign_words::find_advice;
 use etcdsh_core::report::Row;
 use etcdsh_core::units::escape_text;
@@ -83,10 +84,10 @@ impl CommandRunner {
                 ScriptSession::new(self.session_setup(connection.clone(), capabilities), Arc::clone(&self.interrupt));
             let interpreter = Interpreter::with_setup(session, check::keep_all_code);
             for finding in check::lint_script(&interpreter, &source, &text) {
-                let is_of_shebang = allow.is_empty() && finding.code == check::NOT_ALLOWED;
+                let is_of_shebang = allow.is_empty() && finding.code == codes::NOT_ALLOWED;
                 let row = FindingRow::new(finding.clone(), is_of_shebang || finding.is_warning());
                 if !(is_of_shebang || finding.is_warning()) {
-                    worst = worst.max(if finding.code == check::SYNTAX { EXIT_USAGE } else { EXIT_FAILURE });
+                    worst = worst.max(if finding.code == codes::SYNTAX { EXIT_USAGE } else { EXIT_FAILURE });
                 }
                 // A module is also checked with each script that imports it.
                 if seen.contains(&finding) {

@@ -9,6 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter};
 use etcdsh_core::args::{BadArgument, Kind, Param};
 use etcdsh_core::catalogue::COMMAND_PARAM;
+use etcdsh_core::codes::is_word_offered;
 use etcdsh_core::frontend::text_commands::parse_value;
 use etcdsh_core::spec::OperationSpec;
 use etcdsh_core::value::{Record, Value};
@@ -30,6 +31,8 @@ pub struct WantedValue {
     pub kind: Kind,
     /// The operation that lists the possible values, if there is one.
     pub listed_by: Option<&'static str>,
+    /// The names of the operation and of its parameter, if the value is for one.
+    pub target: Option<(&'static str, &'static str)>,
 }
 
 impl WantedValue {
@@ -37,8 +40,18 @@ impl WantedValue {
     pub fn for_param(spec: Option<&OperationSpec>, param: &Param) -> Option<Self> {
         let kind = if let Kind::List(item) = param.kind { *item } else { param.kind };
         let listed = spec.and_then(|spec| spec.listed_by.iter().find(|(name, _)| *name == param.name));
-        (kind != Kind::Bool && param.name != "value")
-            .then(|| WantedValue { kind, listed_by: listed.map(|(_, operation)| *operation) })
+        if kind == Kind::Bool || param.name == "value" {
+            return None;
+        }
+
+        let target = spec.map(|spec| (spec.name, param.name));
+        Some(WantedValue { kind, listed_by: listed.map(|(_, operation)| *operation), target })
+    }
+
+    /// Suggests those of the accepted words that have an effect.
+    pub fn suggest_words(self, words: &[&str]) -> Vec<SuggestedValue> {
+        let is_offered = |word: &str| self.target.is_none_or(|(command, param)| is_word_offered(command, param, word));
+        words.iter().filter(|word| is_offered(word)).map(|word| ((*word).to_owned(), String::new())).collect()
     }
 }
 
@@ -244,7 +257,7 @@ fn complete_list(kind: Kind, wanted: WantedValue, begun: &OsStr, values: &ValueS
     let is_list = matches!(kind, Kind::List(item) if *item != Kind::KeyBytes);
     let (before, item) = begun.split_at(begun.rfind(',').filter(|_| is_list).map_or(0, |comma| comma + 1));
     let suggested = match wanted.kind {
-        Kind::Choice(words) => words.iter().map(|word| ((*word).to_owned(), String::new())).collect(),
+        Kind::Choice(words) => wanted.suggest_words(words),
         _ => values(wanted, item),
     };
     let fitting = suggested.into_iter().filter(|(value, _)| value.starts_with(item));

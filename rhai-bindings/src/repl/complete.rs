@@ -319,7 +319,7 @@ impl CompletionState {
             (_, Kind::Member) => LookupQuery::Members,
             (_, Kind::KeyBytes) => LookupQuery::Keys(begun.to_vec()),
             (_, Kind::Choice(words)) => {
-                return from_list(words.iter().map(|word| ((*word).to_owned(), String::new())).collect());
+                return from_list(wanted.suggest_words(words));
             }
             (_, Kind::Path | Kind::SecretFile) => {
                 return from_list(
@@ -422,7 +422,7 @@ fn find_wanted(argument: ArgumentContext<'_>) -> Option<WantedValue> {
     let (_, takes) = find_parameters(argument.function)?;
     let param = match argument.which {
         ArgumentKey::Position(0) if argument.function == "connect" => {
-            return Some(WantedValue { kind: Kind::Profile, listed_by: None });
+            return Some(WantedValue { kind: Kind::Profile, listed_by: None, target: None });
         }
         ArgumentKey::Position(index) => takes.positional_params().nth(index),
         ArgumentKey::Named(name) => takes.all_params().find(|param| param.name == name),

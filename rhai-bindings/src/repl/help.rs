@@ -4,6 +4,7 @@ use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::{ColourRole, TextLayout, wrap_text};
 use etcdsh_core::spec::OperationSpec;
+use itertools::Itertools;
 use nu_ansi_term::Style;
 use rhai::Engine;
 
@@ -63,6 +64,8 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
     if let Some((name, about)) = PREDEFINED_VARIABLES.iter().find(|(name, _)| *name == topic) {
         return Ok(format!("{}: {about}", bold_text(name, layout)));
     }
+
+    let code_page = docs::describe_code(topic.trim_start_matches("etcd::")).map(|page| format_markdown(&page, layout));
     let functions = docs::function_docs(engine, topic, true);
     if !functions.is_empty() {
         // The forms of a function often share their help.
@@ -74,11 +77,12 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
                 format_markdown(forms.first().map_or("", |(_, page)| page), layout)
             )
         });
-        return Ok(shown.collect::<Vec<_>>().join("\n\n"));
+        // A code can have the name of a function, as `file_exists` has.
+        return Ok(shown.chain(code_page).join("\n\n"));
     }
     let about = list_operations(layout, |entry| matches_topic(&entry.spec, &topic.to_lowercase()));
-    if let Some(page) = docs::describe_code(topic.trim_start_matches("etcd::")) {
-        return Ok(format!("{about}\n\n{}", format_markdown(&page, layout)).trim_start().to_owned());
+    if let Some(page) = code_page {
+        return Ok(format!("{about}\n\n{page}").trim_start().to_owned());
     }
     if !about.is_empty() {
         return Ok(about);

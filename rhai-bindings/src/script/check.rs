@@ -16,21 +16,15 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::text_file::read_text;
 use rhai::{Engine, EvalAltResult, OptimizationLevel, Position};
 
-#[cfg(test)]
-pub(crate) use self::operators::ERROR_CODES;
 use self::script::{ParsedScript, ScriptImport};
 use crate::script::engine::{Interpreter, strip_shebang};
 use crate::script::parsing::parse_script;
 use crate::script::report::suggest_copy;
 use crate::script::resolver::{ScriptModuleResolver, missing_module_message};
-
-/// Code of a call that needs a capability that the session lacks.
-pub const NOT_ALLOWED: &str = "not_allowed";
-/// Code of a syntax error.
-pub const SYNTAX: &str = "syntax";
 
 /// A mistake in a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,13 +100,13 @@ impl ScriptLoader<'_> {
             Ok(parsed) => parsed,
             Err(error) => {
                 let help = self.interpreter.suggest_syntax(source, &error);
-                self.add_finding(source, SYNTAX, error.err_type().to_string(), help, error.position());
+                self.add_finding(source, ErrorCode::SYNTAX, error.err_type().to_string(), help, error.position());
                 return None;
             }
         };
         for (name, pos, method) in tokens.list_locked_receivers() {
             let problem = format!("the closure uses {name} while {method} is changing it");
-            self.add_finding(source, "locked_variable", problem, Some(suggest_copy(name)), pos);
+            self.add_finding(source, ErrorCode::LOCKED_VARIABLE, problem, Some(suggest_copy(name)), pos);
         }
         let mut script = ParsedScript::from_ast(source, &ast);
         for at in 0..script.imports.len() {
@@ -134,7 +128,7 @@ impl ScriptLoader<'_> {
                     EvalAltResult::ErrorRuntime(problem, _) => problem.to_string(),
                     _ => missing_module_message(path),
                 };
-                self.add_finding(source, "cannot_import", problem, None, import.pos);
+                self.add_finding(source, ErrorCode::CANNOT_IMPORT, problem, None, import.pos);
                 return None;
             }
         };
@@ -145,7 +139,7 @@ impl ScriptLoader<'_> {
             // An import inside a function runs after loading, so it is not circular.
             if import.at_once {
                 let problem = format!("cannot import {path:?}: the import is circular");
-                self.add_finding(source, "cannot_import", problem, None, import.pos);
+                self.add_finding(source, ErrorCode::CANNOT_IMPORT, problem, None, import.pos);
             }
             return None;
         }
@@ -160,13 +154,19 @@ impl ScriptLoader<'_> {
         match read_text(file) {
             Ok(text) => self.load_script(name, &text),
             Err(error) => {
-                self.add_finding(source, "cannot_import", format!("cannot import {name}: {error}"), None, import.pos);
+                self.add_finding(
+                    source,
+                    ErrorCode::CANNOT_IMPORT,
+                    format!("cannot import {name}: {error}"),
+                    None,
+                    import.pos,
+                );
                 None
             }
         }
     }
 
-    fn add_finding(&mut self, source: &str, code: &'static str, problem: String, help: Option<String>, pos: Position) {
-        self.findings.push(ScriptFinding { source: source.to_owned(), code, problem, help, pos });
+    fn add_finding(&mut self, source: &str, code: ErrorCode, problem: String, help: Option<String>, pos: Position) {
+        self.findings.push(ScriptFinding { source: source.to_owned(), code: code.word, problem, help, pos });
     }
 }

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN, suggest_operation};
+use etcdsh_core::codes::{ErrorCode, is_word_offered};
 use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
@@ -11,32 +12,15 @@ use etcdsh_core::output::multi_cluster::ClusterColumns;
 use etcdsh_core::report::Row;
 use etcdsh_core::report::{Column, ReportShape};
 use etcdsh_core::spec::{OperationExample, OperationSpec};
+use itertools::Itertools;
 use rhai::Engine;
 
 use crate::render::rhai_syntax::{format_call, translate_text};
 use crate::script::script_io::IoFunction;
 
-/// The generated page of all codes.
-pub(crate) static ERROR_PAGE: &str = include_str!("../../../docs/reference/errors.md");
-
-/// Returns the messages and remedies of a code as Markdown.
-pub fn describe_code(code: &str) -> Option<String> {
-    let (_, rest) = ERROR_PAGE.split_once(&format!("\n## `{code}`\n"))?;
-    let mut page = format!("# The code {code}");
-    for line in rest.lines().take_while(|line| !line.starts_with('#')) {
-        match line.trim_matches('|').split_once(" | ") {
-            Some((" message" | " ---", _)) => {}
-            Some((message, remedies)) => {
-                page.extend(["\n\n", message.trim()]);
-                for remedy in remedies.trim().split_terminator("<br>") {
-                    page.extend(["\n- ", remedy]);
-                }
-            }
-            None if line.is_empty() => {}
-            None => page.extend(["\n\n", line]),
-        }
-    }
-    Some(page.replace("\\|", "|"))
+/// Returns the explanation of a code as Markdown.
+pub fn describe_code(word: &str) -> Option<String> {
+    Some(format!("# The code {word}\n\n{}", ErrorCode::find(word)?.explanation()))
 }
 
 /// Returns a signature of Rhai's own with the names that scripts have for the types.
@@ -195,11 +179,14 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
     if !entry.spec.details.is_empty() {
         let _ = write!(page, "\n\n{}", translate_text(entry.spec.details.trim()));
     }
-    write_section(&mut page, "Arguments", entry.positional_params().map(param_line));
+    write_section(&mut page, "Arguments", entry.positional_params().map(|param| param_line(entry.spec.name, param)));
     write_section(
         &mut page,
         "Options",
-        list_script_params(entry).all_params().filter(|param| !param.positional).map(param_line),
+        list_script_params(entry)
+            .all_params()
+            .filter(|param| !param.positional)
+            .map(|param| param_line(entry.spec.name, param)),
     );
     write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
     write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
@@ -241,8 +228,16 @@ pub fn io_signature(function: &IoFunction, arguments: usize) -> Vec<String> {
 /// Returns the documentation of an I/O function, as a doc comment.
 pub fn io_comment(function: &IoFunction) -> String {
     let mut page = function.about.to_owned();
-    write_section(&mut page, "Arguments", function.params.positional_params().map(param_line));
-    write_section(&mut page, "Options", function.params.all_params().filter(|param| !param.positional).map(param_line));
+    write_section(
+        &mut page,
+        "Arguments",
+        function.params.positional_params().map(|param| param_line(function.name, param)),
+    );
+    write_section(
+        &mut page,
+        "Options",
+        function.params.all_params().filter(|param| !param.positional).map(|param| param_line(function.name, param)),
+    );
     if let Some(Kind::Record(columns)) = function.result {
         write_section(&mut page, "Columns", columns.iter().map(column_line));
     }
@@ -264,14 +259,22 @@ fn write_section(page: &mut String, title: &str, lines: impl Iterator<Item = Str
     }
 }
 
-fn param_line(param: &Param) -> String {
+/// Returns the type of a parameter, with only the words that have an effect on this command.
+fn offered_type(command: &str, param: &Param) -> String {
+    let Kind::List(Kind::Choice(words)) = param.kind else { return parameter_type(param.kind) };
+
+    let offered = words.iter().filter(|word| is_word_offered(command, param.name, word));
+    format!("array of {}", offered.map(|word| format!("{word:?}")).join(" | "))
+}
+
+fn param_line(command: &str, param: &Param) -> String {
     let more = match (param.default, param.required) {
         (Some(default), _) => format!(" (default {default})"),
         (None, true) => " (required)".to_owned(),
         (None, false) => String::new(),
     };
     let doc = translate_text(param.trimmed_doc());
-    format!("- `{}`: {}. {doc}{more}", param.name, parameter_type(param.kind))
+    format!("- `{}`: {}. {doc}{more}", param.name, offered_type(command, param))
 }
 
 fn column_line(column: &Column) -> String {

@@ -1,13 +1,13 @@
 //! Tests of `check` on mistakes that only the types of values show.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use etcdsh_core::catalogue::HAND_WRITTEN;
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::spec::Capability;
 
 use super::setup;
-use crate::script::check::{ERROR_CODES, keep_all_code, lint_script};
+use crate::script::check::{keep_all_code, lint_script};
 use crate::script::docs;
 use crate::script::engine::{Interpreter, run_on_deep_stack};
 use crate::script::session::{GrantedCapabilities, ScriptSession};
@@ -89,16 +89,12 @@ fn examples_of_functions_and_pages_have_no_mistakes() {
     }
 }
 
-/// The test of docs/reference/errors.md shows that the page has every declared code. This one shows that `check` reads all of its
-/// headings.
 #[test]
-fn check_knows_every_code_of_the_page() {
-    let page =
-        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/errors.md")).unwrap();
-    let codes: BTreeSet<_> =
-        page.lines().filter_map(|line| Some(line.strip_prefix("##")?.trim_matches([' ', '`']))).collect();
-    assert!(
-        codes.len() > 200 && codes.is_superset(&["no_quorum", "not_allowed", "backup_old", "invalid_argument"].into())
-    );
-    assert_eq!(ERROR_CODES.iter().copied().collect::<BTreeSet<_>>(), codes);
+fn check_knows_every_declared_code() {
+    let compare = |word| format!("try {{ etcd.health(); }} catch (error) {{ print(error.code == {word:?}); }}\n");
+    let declared = ErrorCode::all().map(|code| compare(code.word)).collect();
+
+    let found = lint_all(GrantedCapabilities::all(), vec![declared, compare("no_qourum")]);
+    assert_eq!(found[0], [""; 0]);
+    assert!(found[1][0].contains("unknown_code"), "{found:?}");
 }

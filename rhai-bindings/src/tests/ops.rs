@@ -200,7 +200,7 @@ impl Operation for Forever {
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the stream broke")]
-#[info(code = "broken", member = "infra1".to_owned(), retryable)]
+#[info(code = "connection_lost", member = "infra1".to_owned(), retryable)]
 #[help("mend it")]
 struct Broken;
 

@@ -3,4 +3,6 @@
 mod arguments;
 mod error_advice;
 mod error_codes;
+mod overrides;
 pub(crate) mod parity;
+mod shared_entries;

@@ -1,19 +1,40 @@
-//! The product compares error codes through the constants of `codes`, so that a misspelled code does not compile.
+//! The rules for codes that the compiler cannot check.
 
-use etcdsh_tests::pages::{read_product_sources, work_tree_root};
+use std::collections::BTreeSet;
+
+use etcdsh_core::args::Kind;
+use etcdsh_core::catalogue::{CATALOGUE, find_entry};
+use etcdsh_core::codes::ErrorCode;
+use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_tests::pages::{read_page, read_product_sources};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-const CONSTANTS_FILE: &str = "core/base/src/codes.rs";
+const DECLARATIONS: &str = "core/base/src/codes";
 
-/// Returns the tokens as text, without test items and attributes.
+/// Words in `tests/surface/` that are not codes: steps, variables of rules, types, fields and the attributes of styles.
+const OTHER_WORDS: &str = "add_member answered await_healthy cancel_downgrade check_object check_space compact compare_hashes datetime db_free \
+    db_in_use db_quota db_size defragment detail disarm_alarm enable_downgrade entry etcd is_leader is_learner lag maybe member_id \
+    move_leader name never outcome profile promote_member prove_write quota_usage raft_applied_index raft_index raft_term record \
+    remove_member restart_member role save_snapshot set_data_aside start_member stop_member storage_version table time \
+    update_peer_urls version add_role add_user checksum delete_keys delete_role delete_user disable_auth enable_auth \
+    grant_permission grant_user_role hard_state metadata nothing put_key restore_keys revoke_lease revoke_permission \
+    revoke_user_role set_user_password snapshot text user bold dim italic on plain reverse underline check_unused choose_source \
+    fence_members start_with_data check_certificates compare_members copy_data_dirs create_data_dirs edit_keys from \
+    grant_lease install_data_dirs read_disks recover_space reload_ca renew_lease replace_certificate start_members \
+    stop_members write_join_wal";
+
+/// Returns the tokens as text, without test items, and without attributes other than those of errors.
 fn flatten_tokens(stream: TokenStream, words: &mut Vec<String>) {
     let mut tokens = stream.into_iter();
     while let Some(token) = tokens.next() {
         match token {
             TokenTree::Punct(mark) if mark.as_char() == '#' => {
-                if matches!(tokens.next(), Some(TokenTree::Group(group)) if group.stream().to_string() == "cfg (test)")
-                {
+                let Some(TokenTree::Group(attribute)) = tokens.next() else { continue };
+                let text = attribute.stream().to_string();
+                if text == "cfg (test)" {
                     tokens.find(|token| token.to_string().starts_with(['{', ';']));
+                } else if text.starts_with("info") || text.starts_with("help") {
+                    flatten_tokens(attribute.stream(), words);
                 }
             }
             TokenTree::Group(group) => {
@@ -71,27 +92,86 @@ fn each_form_of_comparison_is_found() {
 #[test]
 fn no_code_is_compared_with_a_literal() {
     // In the shell, `code` is the source text of a script.
-    let sources = read_product_sources().into_iter().filter(|(path, _)| !path.starts_with("rhai-bindings/src/repl"));
+    let sources = read_product_sources()
+        .into_iter()
+        .filter(|(path, _)| !path.with_extension("").starts_with("rhai-bindings/src/repl"));
     let mut found = Vec::new();
     for (path, text) in sources {
         found.extend(find_literal_comparisons(&text).iter().map(|place| format!("{}: {place}", path.display())));
     }
-    assert!(found.is_empty(), "use a constant of {CONSTANTS_FILE}:\n{}", found.join("\n"));
+    assert!(found.is_empty(), "use a constant of {DECLARATIONS}:\n{}", found.join("\n"));
 }
 
 #[test]
-fn each_constant_is_a_declared_code() {
-    let read = |name| std::fs::read_to_string(work_tree_root().join(name)).unwrap();
-    let constants = read(CONSTANTS_FILE);
-    let page = read("docs/reference/errors.md");
-    let constants: Vec<_> = constants.lines().filter_map(|line| line.strip_prefix("pub const ")).collect();
-    assert!(!constants.is_empty());
-    for constant in constants {
-        let code = constant.split('"').nth(1).unwrap();
-        assert!(
-            constant.starts_with(&format!("{}: ", code.to_uppercase())),
-            "{constant} has another name than its code"
-        );
-        assert!(page.contains(&format!("\n## `{code}`\n")), "no error has the code {code}");
+fn each_code_is_used() {
+    let mut tokens = Vec::new();
+    for (path, text) in read_product_sources() {
+        if !path.starts_with(DECLARATIONS) {
+            flatten_tokens(text.parse().unwrap(), &mut tokens);
+        }
+    }
+    let tokens = BTreeSet::from_iter(tokens);
+
+    let is_used = |word: &str| tokens.contains(&word.to_uppercase()) || tokens.contains(&format!("{word:?}"));
+    let unused: Vec<_> = ErrorCode::all().map(|code| code.word).filter(|word| !is_used(word)).collect();
+    assert_eq!(unused, [""; 0]);
+}
+
+#[test]
+fn each_constant_has_the_name_of_its_code() {
+    let sources = read_product_sources().into_iter().filter(|(path, _)| path.starts_with(DECLARATIONS));
+    let declarations: String = sources.map(|(_, text)| text).collect();
+
+    for ErrorCode { word, .. } in ErrorCode::all() {
+        assert!(declarations.contains(&format!(" {} = {word:?}", word.to_uppercase())), "{word}");
+        assert_eq!(ErrorCode::all().filter(|other| other.word == *word).count(), 1, "{word}");
+    }
+}
+
+#[test]
+fn each_released_code_is_declared() {
+    let released = read_page("tests/surface/names.txt");
+    let words = released.lines().filter_map(|line| line.split_once(' ')?.1.strip_prefix("word "));
+
+    let is_code =
+        |word: &&str| !word.contains(char::is_uppercase) && !OTHER_WORDS.split(' ').any(|other| other == *word);
+    let missing: Vec<_> = words.filter(is_code).filter(|word| ErrorCode::find(word).is_none()).collect();
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
+fn meanings_and_remedies_are_whole_sentences() {
+    for code in ErrorCode::all() {
+        for text in [code.meaning, code.remedy] {
+            let is_sentence = text.starts_with(char::is_uppercase) && text.ends_with('.');
+            assert!(is_sentence && !text.contains('…'), "{}: {text}", code.word);
+        }
+    }
+}
+
+/// Returns the words that `allow` accepts.
+fn accepted_overrides(entry: &CatalogueEntry) -> &'static [&'static str] {
+    match entry.all_params().find(|param| param.name == "allow").map(|param| param.kind) {
+        Some(Kind::List(Kind::Choice(words))) => words,
+        _ => &[],
+    }
+}
+
+#[test]
+fn declared_overrides_are_accepted() {
+    for code in ErrorCode::all() {
+        for command in code.overriding_commands() {
+            let accepted = find_entry(command).map(accepted_overrides).unwrap_or_default();
+            assert!(accepted.contains(&code.word), "`{command}` does not accept `--allow {}`", code.word);
+        }
+    }
+}
+
+#[test]
+fn each_command_with_allow_has_an_override() {
+    for entry in CATALOGUE.iter().filter(|entry| !accepted_overrides(entry).is_empty()) {
+        let command = entry.spec.name;
+        let has_override = ErrorCode::all().any(|code| code.is_overridable_on(command));
+        assert!(has_override, "add `{command}` to its groups in {DECLARATIONS}/commands.rs");
     }
 }

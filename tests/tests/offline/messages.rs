@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::report::Column;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
@@ -150,7 +151,8 @@ fn fill_placeholders(text: &str) -> String {
 fn commands_in_texts_are_valid() {
     let first_words: BTreeSet<&str> = CATALOGUE.iter().filter_map(|entry| entry.spec.name.split(' ').next()).collect();
     let messages = messages();
-    let texts = messages.lines().chain(help_texts());
+    let of_codes = ErrorCode::all().flat_map(|code| [code.meaning, code.remedy]);
+    let texts = messages.lines().chain(help_texts()).chain(Vec::from_iter(of_codes));
     let quoted = texts.flat_map(|text| text.split('`').skip(1).step_by(2)).map(fill_placeholders);
     // `user` alone is a setting, and no operation.
     let commands =

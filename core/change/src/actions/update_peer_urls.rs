@@ -1,6 +1,7 @@
 //! Changes the peer URLs of a member.
 
 use async_trait::async_trait;
+use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::version::Version;
@@ -44,7 +45,8 @@ impl Action for UpdatePeerUrls {
         if view.voters().any(|voter| voter.member.id != self.id)
             && let Some(member) = view.get_mut(self.id)
         {
-            let failure = MemberFailure::without_request("unreachable", "the member's peer URLs are about to change");
+            let failure =
+                MemberFailure::without_request(codes::UNREACHABLE, "the member's peer URLs are about to change");
             member.linearizable = Some(Err(failure));
         }
     }

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use super::connection::ConnectionMonitor;
 use super::tls::TlsFailure;
-use crate::codes;
+use crate::codes::{self, ErrorCode};
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, SendState};
 use crate::id::ClusterId;
@@ -245,8 +245,8 @@ pub(super) struct KnownServerError {
     help: Option<&'static str>,
 }
 
-const fn server_error(text: &'static str, code: &'static str) -> KnownServerError {
-    KnownServerError { text, code, retryable: false, maybe_done: false, about_token: false, help: None }
+const fn server_error(text: &'static str, code: ErrorCode) -> KnownServerError {
+    KnownServerError { text, code: code.word, retryable: false, maybe_done: false, about_token: false, help: None }
 }
 
 impl KnownServerError {
@@ -280,114 +280,114 @@ const SEE_LOG_HELP: &str = "see the member's log, or try another endpoint";
 /// The first entry whose text is part of the message applies, so longer texts come before shorter ones.
 static SERVER_ERRORS: &[KnownServerError] = &[
     // Users.
-    server_error("user name is empty", "unauthenticated")
+    server_error("user name is empty", ErrorCode::UNAUTHENTICATED)
         .with_token_renewal()
         .help(
             "the cluster requires a user: pass `--user NAME:PASSWORD`, or set `user` in the profile. Without a selected profile, \
              ETCDCTL_USER works too",
         ),
-    server_error("invalid auth token", "unauthenticated").with_token_renewal().help("try again; the server rejected the user's token"),
-    server_error("revision of auth store is old", "unauthenticated")
+    server_error("invalid auth token", ErrorCode::UNAUTHENTICATED).with_token_renewal().help("try again; the server rejected the user's token"),
+    server_error("revision of auth store is old", ErrorCode::UNAUTHENTICATED)
         .with_token_renewal()
         .help("try again; users or roles have just changed"),
-    server_error("invalid user ID or password", "unauthenticated").help("check the user and the password"),
-    server_error("no password user", "unauthenticated").help("this user logs in with a client certificate: pass `--cert` and `--key` instead of a user"),
+    server_error("invalid user ID or password", ErrorCode::UNAUTHENTICATED).help("check the user and the password"),
+    server_error("no password user", ErrorCode::UNAUTHENTICATED).help("this user logs in with a client certificate: pass `--cert` and `--key` instead of a user"),
     // Maintenance calls without a token get this one, as after a login at a member that has no authentication.
-    server_error("user name not found", "unauthenticated").with_token_renewal().help(UNKNOWN_USER_HELP),
+    server_error("user name not found", ErrorCode::UNAUTHENTICATED).with_token_renewal().help(UNKNOWN_USER_HELP),
     // Returned by streams of servers before 3.6.
-    server_error("auth: user not found", "unauthenticated").help(UNKNOWN_USER_HELP),
-    server_error("permission denied", "permission_denied")
+    server_error("auth: user not found", ErrorCode::UNAUTHENTICATED).help(UNKNOWN_USER_HELP),
+    server_error("permission denied", ErrorCode::PERMISSION_DENIED)
         .help(DENIED_HELP),
-    server_error("authentication is not enabled", "auth_not_enabled").help("remove the user from the command or the profile"),
+    server_error("authentication is not enabled", ErrorCode::AUTH_NOT_ENABLED).help("remove the user from the command or the profile"),
     // Leader and quorum. A proposal made before the leader was lost may still be applied.
-    server_error("not leader", "not_leader").help("try again; the leader has changed"),
-    server_error("no leader", "no_leader").with_retry().with_unknown_outcome().help("`quorum` shows whether enough members respond"),
+    server_error("not leader", ErrorCode::NOT_LEADER).help("try again; the leader has changed"),
+    server_error("no leader", ErrorCode::NO_LEADER).with_retry().with_unknown_outcome().help("`quorum` shows whether enough members respond"),
     // Raft rejects a proposal if there is no leader, during a leader transfer, or with too many uncommitted entries.
-    server_error("raft proposal dropped", "no_leader").with_retry().help("try again; `quorum` shows whether there is a leader"),
-    server_error("leader changed", "no_leader").with_retry().with_unknown_outcome().help("try again; the leader has changed"),
-    server_error("leader transfer took too long", "timeout")
+    server_error("raft proposal dropped", ErrorCode::NO_LEADER).with_retry().help("try again; `quorum` shows whether there is a leader"),
+    server_error("leader changed", ErrorCode::NO_LEADER).with_retry().with_unknown_outcome().help("try again; the leader has changed"),
+    server_error("leader transfer took too long", ErrorCode::TIMEOUT)
         .with_retry()
         .with_unknown_outcome()
         .help("`status` shows the leader and the members that lag behind"),
-    server_error("request timed out", "timeout").with_retry().with_unknown_outcome().help("`quorum` shows whether enough members respond"),
-    server_error("context deadline exceeded", "timeout")
+    server_error("request timed out", ErrorCode::TIMEOUT).with_retry().with_unknown_outcome().help("`quorum` shows whether enough members respond"),
+    server_error("context deadline exceeded", ErrorCode::TIMEOUT)
         .with_retry()
         .with_unknown_outcome()
         .help("`quorum` shows whether enough members respond"),
-    server_error("too many requests", "too_many_requests").with_retry().help("try again when the cluster is less busy"),
-    server_error("server stopped", "server_stopped").with_retry().with_unknown_outcome().help("the member is shutting down; try another endpoint"),
+    server_error("too many requests", ErrorCode::TOO_MANY_REQUESTS).with_retry().help("try again when the cluster is less busy"),
+    server_error("server stopped", ErrorCode::SERVER_STOPPED).with_retry().with_unknown_outcome().help("the member is shutting down; try another endpoint"),
     // These two end the wait for a proposal, not the proposal.
-    server_error("context canceled", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP),
-    server_error("raft: stopped", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP),
-    server_error("bad leader transferee", "bad_leader_transferee").help("choose a voter"),
-    server_error("user name already exists", "user_exists").help("`user list` shows the users"),
-    server_error("role name already exists", "role_exists").help("`role list` shows the roles"),
-    server_error("role name not found", "role_not_found").help("`role list` shows the roles"),
-    server_error("root user does not", "root_missing").help("run `user add root`, then `user grant root root`"),
-    server_error("invalid auth management", "root_protected")
+    server_error("context canceled", ErrorCode::SERVER).with_retry().with_unknown_outcome().help(SEE_LOG_HELP),
+    server_error("raft: stopped", ErrorCode::SERVER).with_retry().with_unknown_outcome().help(SEE_LOG_HELP),
+    server_error("bad leader transferee", ErrorCode::BAD_LEADER_TRANSFEREE).help("choose a voter"),
+    server_error("user name already exists", ErrorCode::USER_EXISTS).help("`user list` shows the users"),
+    server_error("role name already exists", ErrorCode::ROLE_EXISTS).help("`role list` shows the roles"),
+    server_error("role name not found", ErrorCode::ROLE_NOT_FOUND).help("`role list` shows the roles"),
+    server_error("root user does not", ErrorCode::ROOT_MISSING).help("run `user add root`, then `user grant root root`"),
+    server_error("invalid auth management", ErrorCode::ROOT_PROTECTED)
         .help("the root user must keep the root role while authentication is enabled; run `auth disable` first"),
-    server_error("requested lease not found", "lease_not_found").help("`lease list` shows the leases; the lease may have expired"),
+    server_error("requested lease not found", ErrorCode::LEASE_NOT_FOUND).help("`lease list` shows the leases; the lease may have expired"),
     // Members.
-    server_error("member not found", "member_not_found").help("`member list` shows the members and their IDs"),
-    server_error("member ID already exist", "member_exists").help("`member list` shows the members and their IDs"),
-    server_error("Peer URLs already exists", "peer_url_exists").help("`member list` shows which member uses this URL"),
-    server_error("member URLs are invalid", "invalid_peer_url").help("use a URL such as https://10.0.0.4:2380"),
-    server_error("not enough started members", "not_enough_started_members")
+    server_error("member not found", ErrorCode::MEMBER_NOT_FOUND).help("`member list` shows the members and their IDs"),
+    server_error("member ID already exist", ErrorCode::MEMBER_EXISTS).help("`member list` shows the members and their IDs"),
+    server_error("Peer URLs already exists", ErrorCode::PEER_URL_EXISTS).help("`member list` shows which member uses this URL"),
+    server_error("member URLs are invalid", ErrorCode::INVALID_PEER_URL).help("use a URL such as https://10.0.0.4:2380"),
+    server_error("not enough started members", ErrorCode::NOT_ENOUGH_STARTED_MEMBERS)
         .with_retry()
         .help("start the members that `member list` shows as unstarted"),
-    server_error("unhealthy cluster", "unhealthy_cluster")
+    server_error("unhealthy cluster", ErrorCode::UNHEALTHY_CLUSTER)
         .with_retry()
         .help("`health` shows which members are down; after a change, wait a few seconds"),
-    server_error("in sync with leader", "learner_not_ready").with_retry().help("wait until the learner has caught up; `status` shows its lag"),
-    server_error("can only promote a learner member", "not_a_learner").help("the member is already a voter"),
-    server_error("too many learner members", "too_many_learners")
+    server_error("in sync with leader", ErrorCode::LEARNER_NOT_READY).with_retry().help("wait until the learner has caught up; `status` shows its lag"),
+    server_error("can only promote a learner member", ErrorCode::NOT_A_LEARNER).help("the member is already a voter"),
+    server_error("too many learner members", ErrorCode::TOO_MANY_LEARNERS)
         .help("first promote the existing learner with `member promote`, or remove it with `member remove`"),
-    server_error("not supported for learner", "not_for_learners").help(LEARNER_HELP),
-    server_error("cluster ID mismatch", "cluster_mismatch").help("pass endpoints of one cluster only"),
+    server_error("not supported for learner", ErrorCode::NOT_FOR_LEARNERS).help(LEARNER_HELP),
+    server_error("cluster ID mismatch", ErrorCode::CLUSTER_MISMATCH).help("pass endpoints of one cluster only"),
     // The store.
-    server_error("database space exceeded", "nospace").help("`space recover` compacts, defragments and disarms the alarm"),
-    server_error("revision has been compacted", "compacted").help("use a newer revision, or omit it"),
-    server_error("is a future revision", "future_revision").help("`quorum` shows the newest revision; use an older one, or omit it"),
+    server_error("database space exceeded", ErrorCode::NOSPACE).help("`space recover` compacts, defragments and disarms the alarm"),
+    server_error("revision has been compacted", ErrorCode::COMPACTED).help("use a newer revision, or omit it"),
+    server_error("is a future revision", ErrorCode::FUTURE_REVISION).help("`quorum` shows the newest revision; use an older one, or omit it"),
     // Versions.
-    server_error("no inflight downgrade job", "no_downgrade").help("no downgrade is in progress; see `downgrade status`"),
-    server_error("has a downgrade job in progress", "downgrade_in_progress")
+    server_error("no inflight downgrade job", ErrorCode::NO_DOWNGRADE).help("no downgrade is in progress; see `downgrade status`"),
+    server_error("has a downgrade job in progress", ErrorCode::DOWNGRADE_IN_PROGRESS)
         .help("finish that downgrade, or cancel it with `downgrade cancel`; `downgrade status` shows its state"),
-    server_error("invalid downgrade target version", "bad_downgrade_target")
+    server_error("invalid downgrade target version", ErrorCode::BAD_DOWNGRADE_TARGET)
         .help("downgrade by one minor version, for example from 3.6 to 3.5"),
-    server_error("wrong downgrade target version format", "bad_downgrade_target").help("write the version as 3.5 or 3.5.0"),
-    server_error("cluster version not found", "no_cluster_version")
+    server_error("wrong downgrade target version format", ErrorCode::BAD_DOWNGRADE_TARGET).help("write the version as 3.5 or 3.5.0"),
+    server_error("cluster version not found", ErrorCode::NO_CLUSTER_VERSION)
         .with_retry()
         .help("try again a few seconds after startup, when the members have agreed on a cluster version"),
-    server_error("corrupt cluster", "corrupt").help("`alarm list` shows the corrupt member; replace it with `member replace`"),
-    server_error("too many operations in txn", "too_large").help("raise the members' --max-txn-ops"),
-    server_error("request is too large", "too_large").help("send a smaller request; the server's --max-request-bytes is the limit"),
+    server_error("corrupt cluster", ErrorCode::CORRUPT).help("`alarm list` shows the corrupt member; replace it with `member replace`"),
+    server_error("too many operations in txn", ErrorCode::TOO_LARGE).help("raise the members' --max-txn-ops"),
+    server_error("request is too large", ErrorCode::TOO_LARGE).help("send a smaller request; the server's --max-request-bytes is the limit"),
     // This error is raised on the client side, so the server has applied the request.
-    server_error("message length too large", "too_large")
+    server_error("message length too large", ErrorCode::TOO_LARGE)
         .with_unknown_outcome()
         .help("no valid response is this large; try another endpoint"),
-    server_error("message larger than max", "too_large").help("request less data at once"),
+    server_error("message larger than max", ErrorCode::TOO_LARGE).help("request less data at once"),
     // The transport.
-    server_error("unknown service", "not_etcd").help("pass the members' client URLs; the default client port is 2379"),
-    server_error("mapped from HTTP status code", "not_etcd")
+    server_error("unknown service", ErrorCode::NOT_ETCD).help("pass the members' client URLs; the default client port is 2379"),
+    server_error("mapped from HTTP status code", ErrorCode::NOT_ETCD)
         .help("pass the members' client URLs; the default client port is 2379"),
-    server_error("unknown method", "unsupported").help("the server's etcd version is too old for this request"),
-    server_error("not capable", "unsupported").help("a member's etcd version is too old for this request"),
-    server_error("missing grpc-status trailer", "connection_lost").with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
-    server_error("Unexpected EOF decoding stream", "connection_lost").with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
-    server_error("failed to decode Protobuf", "protocol").help(INVALID_RESPONSE_HELP),
-    server_error("Missing response message", "protocol").help(INVALID_RESPONSE_HELP),
+    server_error("unknown method", ErrorCode::UNSUPPORTED).help("the server's etcd version is too old for this request"),
+    server_error("not capable", ErrorCode::UNSUPPORTED).help("a member's etcd version is too old for this request"),
+    server_error("missing grpc-status trailer", ErrorCode::CONNECTION_LOST).with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
+    server_error("Unexpected EOF decoding stream", ErrorCode::CONNECTION_LOST).with_retry().with_unknown_outcome().help(INVALID_RESPONSE_HELP),
+    server_error("failed to decode Protobuf", ErrorCode::PROTOCOL).help(INVALID_RESPONSE_HELP),
+    server_error("Missing response message", ErrorCode::PROTOCOL).help(INVALID_RESPONSE_HELP),
 ];
 
-static PERMISSION_DENIED: KnownServerError = server_error("", "permission_denied").help(DENIED_HELP);
+static PERMISSION_DENIED: KnownServerError = server_error("", ErrorCode::PERMISSION_DENIED).help(DENIED_HELP);
 static UNAUTHENTICATED: KnownServerError =
-    server_error("", "unauthenticated").with_token_renewal().help("check the user and the password");
+    server_error("", ErrorCode::UNAUTHENTICATED).with_token_renewal().help("check the user and the password");
 static UNSUPPORTED: KnownServerError =
-    server_error("", "unsupported").help("the server's etcd version does not support this request");
+    server_error("", ErrorCode::UNSUPPORTED).help("the server's etcd version does not support this request");
 static UNAVAILABLE: KnownServerError =
-    server_error("", "server").with_retry().with_unknown_outcome().help(SEE_LOG_HELP);
+    server_error("", ErrorCode::SERVER).with_retry().with_unknown_outcome().help(SEE_LOG_HELP);
 /// etcd passes on the errors that it has no code for, such as those of its disk, as `Unknown`. Another member may not have them.
-static FAILED: KnownServerError = server_error("", "server").with_retry().help(SEE_LOG_HELP);
-static OTHER: KnownServerError = server_error("", "server").help(SEE_LOG_HELP);
+static FAILED: KnownServerError = server_error("", ErrorCode::SERVER).with_retry().help(SEE_LOG_HELP);
+static OTHER: KnownServerError = server_error("", ErrorCode::SERVER).help(SEE_LOG_HELP);
 
 /// Finds a server error by its text, otherwise by its gRPC code.
 fn find_server_error(status: &Status) -> &'static KnownServerError {

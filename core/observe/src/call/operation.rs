@@ -125,7 +125,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
         find_capability: O::find_capability,
         run: |ctx, record| {
             Box::pin(async move {
-                let args = O::Args::read(record)?;
+                let args = O::Args::read(record).map_err(|error| error.with_words_of(O::SPEC.name))?;
                 let report = O::run(ctx, args).await?;
                 if let Some(screen) = O::build_screen(&report, &ctx.name_source()) {
                     ctx.show(screen);

@@ -27,9 +27,9 @@ use crate::state::gather::UNKNOWN_CLUSTER;
 use crate::view::MemberView;
 
 finding_codes! {
-    440 METRICS_UNREADABLE = "metrics_unreadable",
-    450 HOST_UNREADABLE = "host_unreadable",
-    650 NOT_CHECKED = "not_checked",
+    440 METRICS_UNREADABLE,
+    450 HOST_UNREADABLE,
+    650 NOT_CHECKED,
 }
 
 /// The codes of all subjects.

@@ -139,7 +139,7 @@ pub fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
             && let Some(Err(failure)) = &mut member.status
         {
             (failure.code, failure.message) =
-                ("unreachable", format!("the member is not connected to the quorum; {}", failure.message));
+                (codes::UNREACHABLE, format!("the member is not connected to the quorum; {}", failure.message));
         }
     }
 }

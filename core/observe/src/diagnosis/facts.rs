@@ -746,7 +746,7 @@ pub async fn probe_peer_url(cluster: &Cluster, url: &Endpoint, is_unresponsive: 
     let limit = cluster.limits().at_least(if is_unresponsive { UNRESPONSIVE_PORT_TIMEOUT } else { PORT_TIMEOUT });
     match timeout(limit, cluster.read_certificates(url)).await {
         Err(_) => {
-            PeerPort::Failed(MemberFailure::without_request("timeout", &format!("{url} did not respond in time")))
+            PeerPort::Failed(MemberFailure::without_request(codes::TIMEOUT, &format!("{url} did not respond in time")))
         }
         Ok(Err(error)) if error.code() != codes::TLS_TO_PLAIN_PORT => PeerPort::Failed(error.into()),
         Ok(read) if read.is_ok() != url.uses_tls() => PeerPort::OtherScheme(url.with_tls(read.is_ok())),

@@ -21,11 +21,11 @@ pub struct FindingCode {
     pub(super) word: &'static str,
 }
 
-/// Declares the codes of a subject, each with its rank.
+/// Lists the declared codes that the checks of a subject report, each with its rank.
 macro_rules! finding_codes {
-    ($($rank:literal $name:ident = $word:literal,)*) => {
+    ($($rank:literal $name:ident,)*) => {
         impl FindingCode {
-            $(pub const $name: FindingCode = FindingCode { rank: $rank, word: $word };)*
+            $(pub const $name: FindingCode = FindingCode { rank: $rank, word: etcdsh_base::codes::$name };)*
         }
         pub(super) const CODES: &[FindingCode] = &[$(FindingCode::$name),*];
     };

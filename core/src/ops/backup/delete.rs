@@ -11,11 +11,10 @@ use etcdsh_observe::view::to_i64;
 use super::list::{BackupRow, build_invalid_row, build_row};
 use crate::ops::prelude::*;
 
-choice! {
+etcdsh_base::code_subset! {
     /// Checks of `backup delete` that the user can override.
     pub enum DeletionRefusalCode {
-        /// The backups may have writes that the cluster has lost.
-        WritesMissing = "writes_missing",
+        WritesMissing = WRITES_MISSING,
     }
 }
 

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use etcdsh_backup::attempts::record_attempt;
 use etcdsh_base::args::{Args, complete_args};
-use etcdsh_base::codes;
+use etcdsh_base::codes::{self, ErrorCode};
 use etcdsh_base::event::StepOutcome::{self, Done, Failed, Skipped};
 use etcdsh_base::reading::ClusterReading;
 use etcdsh_base::units::{format_minutes, quote_argument};
@@ -25,13 +25,6 @@ use crate::ops::doctor::{ClusterExamination, examine_cluster};
 use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::SnapshotDrill;
 use crate::ops::snapshot::verify::{SnapshotVerify, VerifySeverity};
-
-/// The codes of the problems that are not findings of `doctor`.
-pub(super) const BACKUP_FAILED: &str = "backup_failed";
-const BACKUP_WARNING: &str = "backup_warning";
-const DOCTOR_FAILED: &str = "doctor_failed";
-const DEFRAG_FAILED: &str = "defrag_failed";
-const DRILL_FAILED: &str = "drill_failed";
 
 /// Errors that defragmentation either fixes or does not affect.
 const HARMLESS_FOR_DEFRAG: [FindingCode; 6] = [
@@ -129,7 +122,7 @@ impl<'r> MaintenanceRun<'r> {
             .iter()
             .filter(|_| !self.is_dry)
             .for_each(|it| record_attempt(self.ctx.caller_dirs(), it, Some(error)));
-        self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "no backup was saved", error)
+        self.fail_part(ReleaseSeverity::Error, ErrorCode::BACKUP_FAILED, "no backup was saved", error)
     }
 
     /// Reports a backup that was skipped because of a lock, unless the location has a recent backup. The holder of the
@@ -142,7 +135,7 @@ impl<'r> MaintenanceRun<'r> {
         }
         self.found.add_problem(
             ReleaseSeverity::Error,
-            BACKUP_FAILED,
+            ErrorCode::BACKUP_FAILED,
             format!("no backup was saved, and the backup location has no recent one: {}", error.to_single_line()),
             "look for a stalled `backup run` or `backup follow` that uses this backup location, and stop it",
         );
@@ -159,7 +152,7 @@ impl<'r> MaintenanceRun<'r> {
         self.steps.push(MaintainStep::new(step, outcome, detail, start));
     }
 
-    fn fail_part(&mut self, severity: ReleaseSeverity, code: &'static str, effect: &str, error: &Error) -> PartOutcome {
+    fn fail_part(&mut self, severity: ReleaseSeverity, code: ErrorCode, effect: &str, error: &Error) -> PartOutcome {
         let (cause, remedy) = (
             error.to_single_line(),
             error.help().unwrap_or_else(|| "run `maintain` manually to see the cause".to_owned()),
@@ -203,7 +196,7 @@ impl<'r> MaintenanceRun<'r> {
             let cause = "no backup location is configured";
             self.found.add_problem(
                 ReleaseSeverity::Error,
-                BACKUP_FAILED,
+                ErrorCode::BACKUP_FAILED,
                 format!("no backup was saved: {cause}"),
                 remedy,
             );
@@ -230,7 +223,10 @@ impl<'r> MaintenanceRun<'r> {
                 return ((Skipped, detail), None);
             }
             Err(error) => {
-                return (self.fail_part(ReleaseSeverity::Error, BACKUP_FAILED, "the backup failed", &error), None);
+                return (
+                    self.fail_part(ReleaseSeverity::Error, ErrorCode::BACKUP_FAILED, "the backup failed", &error),
+                    None,
+                );
             }
         };
         let kept = report.kept.iter().filter(|row| row.error.is_none()).count();
@@ -238,7 +234,7 @@ impl<'r> MaintenanceRun<'r> {
         let Some(saved) = report.saved else {
             return ((Skipped, format!("would save a backup and delete {removed} old ones")), None);
         };
-        self.found.checked.extend([BACKUP_FAILED, BACKUP_WARNING]);
+        self.found.checked.extend([codes::BACKUP_FAILED, codes::BACKUP_WARNING]);
         // The earlier backups are gone, as with a share that is no longer mounted.
         let is_alone =
             self.state.last_backup.is_some() && kept + removed == 1 && self.notes.borrow().len() > earlier_notes;
@@ -246,7 +242,7 @@ impl<'r> MaintenanceRun<'r> {
             let message = self.notes.borrow().get(earlier_notes..).unwrap_or_default().join("; ");
             self.found.add_problem(
                 ReleaseSeverity::Warning,
-                BACKUP_WARNING,
+                ErrorCode::BACKUP_WARNING,
                 message,
                 "check the backups with `backup list`",
             );
@@ -273,7 +269,12 @@ impl<'r> MaintenanceRun<'r> {
         let ClusterExamination { mut findings, facts, reading } = match exam {
             Ok(exam) => exam,
             Err(error) => {
-                return self.fail_part(ReleaseSeverity::Error, DOCTOR_FAILED, "the cluster was not checked", &error);
+                return self.fail_part(
+                    ReleaseSeverity::Error,
+                    ErrorCode::DOCTOR_FAILED,
+                    "the cluster was not checked",
+                    &error,
+                );
             }
         };
         // The findings about an unreachable cluster cannot be ignored.
@@ -285,7 +286,7 @@ impl<'r> MaintenanceRun<'r> {
         });
         let errors = findings.iter().filter(|found| found.severity == ReleaseSeverity::Error).count();
         let detail = format!("errors: {errors}, warnings: {}", findings.len() - errors);
-        self.found.checked.push(DOCTOR_FAILED);
+        self.found.checked.push(codes::DOCTOR_FAILED);
         self.found.add_findings(findings, facts.as_ref());
         self.reading = reading;
         (Done, detail)
@@ -298,7 +299,7 @@ impl<'r> MaintenanceRun<'r> {
         has_backup: bool,
     ) -> PartOutcome {
         let Some(rule) = &self.rules.defrag else {
-            self.found.checked.push(DEFRAG_FAILED);
+            self.found.checked.push(codes::DEFRAG_FAILED);
             return (Skipped, "the profile has no defrag rule".to_owned());
         };
         let (Some(cluster), Ok(ClusterExamination { findings, facts: Some(facts), .. })) = (&cluster, exam) else {
@@ -323,7 +324,7 @@ impl<'r> MaintenanceRun<'r> {
         );
         match self.run_defrag(cluster, args).await {
             Ok(outcome) => {
-                self.found.checked.push(DEFRAG_FAILED);
+                self.found.checked.push(codes::DEFRAG_FAILED);
                 outcome
             }
             Err(error) if error.code() == codes::CHANGE_UNDER_WAY => (Skipped, error.to_single_line()),
@@ -332,7 +333,7 @@ impl<'r> MaintenanceRun<'r> {
                     "in the profile's maintain table, set defrag_allow instead of `--allow`, and quota instead of \
                      `--quota`",
                 );
-                self.fail_part(ReleaseSeverity::Warning, DEFRAG_FAILED, "the defragmentation failed", &error)
+                self.fail_part(ReleaseSeverity::Warning, ErrorCode::DEFRAG_FAILED, "the defragmentation failed", &error)
             }
         }
     }
@@ -355,7 +356,7 @@ impl<'r> MaintenanceRun<'r> {
     /// method.
     async fn verify_backup(&mut self, saved: Option<&ValidBackup>) -> (&'static str, PartOutcome) {
         let now = UtcTimestamp::now();
-        let has_failed = self.state.problems.iter().any(|problem| problem.code == DRILL_FAILED);
+        let has_failed = self.state.problems.iter().any(|problem| problem.code == codes::DRILL_FAILED);
         // A time in the future comes from a wrong clock, and must not postpone drills.
         let is_recent = |verification: &&BackupVerification| {
             (0..self.rules.drill_every.0).contains(&now.0.saturating_sub(verification.time.0))
@@ -378,7 +379,7 @@ impl<'r> MaintenanceRun<'r> {
         let (method, checked) = self.check_stored_backup(saved).await;
         let outcome = match checked {
             Ok(Ok(detail)) => {
-                self.found.checked.push(DRILL_FAILED);
+                self.found.checked.push(codes::DRILL_FAILED);
                 self.state.last_proof = Some(BackupVerification { time: now, method: method.to_owned() });
                 (Done, detail)
             }
@@ -389,15 +390,18 @@ impl<'r> MaintenanceRun<'r> {
                 );
                 self.found.add_problem(
                     ReleaseSeverity::Error,
-                    DRILL_FAILED,
+                    ErrorCode::DRILL_FAILED,
                     format!("{}: {corruption}", saved.path),
                     remedy,
                 );
                 (Failed, corruption)
             }
-            Err(error) => {
-                self.fail_part(ReleaseSeverity::Error, DRILL_FAILED, "the backup could not be verified", &error)
-            }
+            Err(error) => self.fail_part(
+                ReleaseSeverity::Error,
+                ErrorCode::DRILL_FAILED,
+                "the backup could not be verified",
+                &error,
+            ),
         };
         (method, outcome)
     }

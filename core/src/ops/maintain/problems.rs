@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes::{self, ErrorCode};
 use etcdsh_base::file::{FileWriteError, NewFile, to_hex};
 use etcdsh_base::reading::ReadingFinding;
 use etcdsh_host::releases::ReleaseSeverity;
@@ -21,7 +22,6 @@ use crate::ops::prelude::*;
 const STATE_FORMAT: u32 = 1;
 /// The file is padded to a multiple of this, so that it has room on a disk that fills up later.
 const RESERVED_BYTES: usize = 32 * 1024;
-const STATE_NOT_SAVED: &str = "state_not_saved";
 /// The findings that need the metrics of their member.
 const FROM_METRICS: [FindingCode; 9] = [
     FindingCode::DISK_SLOW,
@@ -115,11 +115,11 @@ impl FoundProblems {
     pub(super) fn add_problem(
         &mut self,
         severity: ReleaseSeverity,
-        code: &str,
+        code: ErrorCode,
         message: String,
         remedy: impl Into<String>,
     ) {
-        self.problems.push(ProblemRow::new(severity, code, message, remedy.into()));
+        self.problems.push(ProblemRow::new(severity, code.word, message, remedy.into()));
     }
 
     pub(super) fn add_findings(&mut self, mut findings: Vec<ClusterFinding>, facts: Option<&ClusterFacts>) {
@@ -219,7 +219,7 @@ impl MaintenanceState {
             error.to_single_line()
         );
         let remedy = "set XDG_STATE_HOME to a persistent directory with free space".to_owned();
-        self.problems.push(ProblemRow::new(ReleaseSeverity::Warning, STATE_NOT_SAVED, message, remedy));
+        self.problems.push(ProblemRow::new(ReleaseSeverity::Warning, codes::STATE_NOT_SAVED, message, remedy));
         self.problems.last().cloned()
     }
 }
@@ -301,7 +301,9 @@ mod tests {
     ) -> String {
         let unreachable_members = unreachable.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         let mut found = FoundProblems { unreachable_members, ..FoundProblems::default() };
-        problems.iter().for_each(|(severity, code)| found.add_problem(*severity, code, String::new(), ""));
+        for (severity, code) in problems {
+            found.problems.push(ProblemRow::new(*severity, code, String::new(), String::new()));
+        }
         found.problems.iter_mut().for_each(|problem| problem.member = Some("infra1".to_owned()));
         let news = state.update_problems(&found, UtcTimestamp(5));
         news.iter().map(|row| format!("{} {}", row.state, row.code)).collect::<Vec<_>>().join(", ")

@@ -1,7 +1,6 @@
 //! The learner that `member promote` waits for. etcd knows its name only after its first start.
 
 use etcdsh_base::codes;
-use etcdsh_base::member::NoSuchMember;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_change::member_hosts::name_unstarted;
 
@@ -23,7 +22,7 @@ pub(super) async fn resolve_learner(
     wanted: &MemberRef,
 ) -> Result<MemberRef> {
     let is_name = wanted.0.parse::<MemberId>().is_err() && !wanted.0.contains("://");
-    if !is_name || !view.select_member(wanted).is_err_and(|error| error.code() == NoSuchMember::UNKNOWN) {
+    if !is_name || !view.select_member(wanted).is_err_and(|error| error.code() == codes::MEMBER_NOT_FOUND) {
         return Ok(wanted.clone());
     }
 
@@ -50,7 +49,7 @@ pub(super) async fn wait_for_learner(ctx: &CallContext<'_>, wanted: &MemberRef, 
             Ok(member) => {
                 view.select_member(&member).is_ok_and(|listed| listed.member.is_learner && !listed.is_serving())
             }
-            Err(error) => error.code() == NoSuchMember::UNKNOWN,
+            Err(error) => error.code() == codes::MEMBER_NOT_FOUND,
         };
 
         if is_starting && view.accepts_writes() {

@@ -2,8 +2,9 @@
 //! the membership list and the data on the member's host. The same procedure therefore starts a replacement, resumes it
 //! after a crash, and finishes it from another host.
 
+use etcdsh_base::codes;
 use etcdsh_base::endpoint::parse_peer_urls;
-use etcdsh_base::member::{NoSuchMember, check_member_name};
+use etcdsh_base::member::check_member_name;
 use etcdsh_base::units::ClosureId;
 use etcdsh_base::wait::{MAX_PAUSE, sleep_cancellable};
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
@@ -201,7 +202,7 @@ impl<'v> MemberReplacement<'v> {
         let find_urls_on_host = |name: &str| view.hosting.find_host(name).and_then(|host| host.peer_urls.clone());
         let target = match view.select_member(&args.member) {
             Ok(target) => target,
-            Err(several) if several.code() != NoSuchMember::UNKNOWN => return Err(several),
+            Err(several) if several.code() != codes::MEMBER_NOT_FOUND => return Err(several),
             // The member was already removed. The remaining steps follow from the arguments or from its host.
             Err(missing) => {
                 let name = args.name.clone().unwrap_or_else(|| args.member.0.trim().to_owned());

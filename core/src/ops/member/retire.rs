@@ -1,7 +1,7 @@
 //! `--retire`, which takes the host of a removed member out of service. The profile forgets the host last, so until then the same
 //! command also finishes an interrupted run, or an earlier removal.
 
-use etcdsh_base::member::NoSuchMember;
+use etcdsh_base::codes;
 use etcdsh_change::PlanStep;
 use etcdsh_change::actions::{
     ArchiveData, DisableAtBoot, EnableAtBoot, RemoveMember, StopMember, UpdateProfile, predict_after,
@@ -24,7 +24,7 @@ pub(super) async fn observe_retiring(ctx: &CallContext<'_>, view: &mut ClusterVi
 
     match observe_host_of(ctx, view, &wanted).await {
         Ok(name) => view.inputs.retiring = resumed.or(Some(RetiringMember::new(name, view.select_member(member).ok()))),
-        Err(error) if error.code() == NoSuchMember::UNKNOWN => {
+        Err(error) if error.code() == codes::MEMBER_NOT_FOUND => {
             // A sandbox has a driver for every name.
             if let HostAccess::Drivers(hosts) = &mut view.hosting {
                 hosts.retain(|host| host.view.name != wanted.0);

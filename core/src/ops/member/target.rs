@@ -1,6 +1,6 @@
 //! The member and the host on which `member stop`, `start`, `restart` and `archive` act.
 
-use etcdsh_base::member::NoSuchMember;
+use etcdsh_base::codes;
 use etcdsh_change::actions::MoveLeader;
 use etcdsh_change::hosts::NoHostDriver;
 use etcdsh_change::member_hosts::observe_host_of;
@@ -59,7 +59,7 @@ pub(super) struct StepTarget<'v> {
 impl<'v> StepTarget<'v> {
     pub(super) fn select(view: &'v ClusterView, args: &MemberStepArgs) -> Result<Self> {
         let selected = match view.select_member(&args.member) {
-            Err(error) if error.code() == NoSuchMember::UNKNOWN => None,
+            Err(error) if error.code() == codes::MEMBER_NOT_FOUND => None,
             selected => Some(selected?),
         };
         let name = selected.map_or(&args.member.0, |listed| &listed.member.name).clone();

@@ -25,13 +25,11 @@ use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_clus
 use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
 
-choice! {
+etcdsh_base::code_subset! {
     /// Checks of `snapshot restore` that the user can override.
     pub enum MemberRestoreRefusalCode {
-        /// A peer URL of the new cluster is in use.
-        MemberAnswers = "member_answers",
-        /// The database of a data directory is older than its Raft snapshot.
-        WritesMissing = "writes_missing",
+        MemberAnswers = MEMBER_ANSWERS,
+        WritesMissing = WRITES_MISSING,
     }
 }
 

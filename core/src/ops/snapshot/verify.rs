@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use etcdsh_base::codes;
+use etcdsh_base::codes::{self, ErrorCode};
 use etcdsh_base::error::{CallInterrupted, Result};
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::call::context::CallContext;
@@ -250,7 +250,7 @@ fn wal_without_data_dir() -> BadArgument {
 
 fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: Vec<SnapshotFinding>) -> VerifyReport {
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    let others = [OTHER_CLUSTER, OTHER_HISTORY];
+    let others = [codes::OTHER_CLUSTER, codes::OTHER_HISTORY];
     let is_corrupt =
         |finding: &SnapshotFinding| finding.severity == VerifySeverity::Error && !others.contains(&&*finding.code);
     let verdict = match findings.first().map(|finding| finding.severity) {
@@ -312,9 +312,9 @@ fn finding_from_problem(severity: VerifySeverity, problem: &StorageError) -> Sna
 }
 
 /// Creates a finding about the whole file.
-fn new_finding(severity: VerifySeverity, code: &str, message: String, remedy: &str) -> SnapshotFinding {
+fn new_finding(severity: VerifySeverity, code: ErrorCode, message: String, remedy: &str) -> SnapshotFinding {
     let remedy = Some(remedy.to_owned()).filter(|remedy| !remedy.is_empty());
-    SnapshotFinding { severity, code: code.to_owned(), r#where: String::new(), message, remedy }
+    SnapshotFinding { severity, code: code.word.to_owned(), r#where: String::new(), message, remedy }
 }
 
 /// The buckets that etcd creates when it starts.
@@ -347,7 +347,7 @@ fn check_buckets(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
     let missing: Vec<_> = ETCD_BUCKETS.into_iter().filter(|name| *name != "key" && !has(name)).collect();
     if !missing.is_empty() {
         let message = format!("the buckets {} are missing; etcd creates them when it starts", missing.join(", "));
-        found.push(new_finding(VerifySeverity::Info, "bucket_missing", message, ""));
+        found.push(new_finding(VerifySeverity::Info, ErrorCode::BUCKET_MISSING, message, ""));
     }
     for (name, _) in
         checked.buckets.iter().filter(|(name, _)| !ETCD_BUCKETS.iter().any(|known| known.as_bytes() == name))
@@ -355,12 +355,12 @@ fn check_buckets(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
         let message =
             format!("the bucket {} does not belong to etcd", etcdsh_storage::format::storage_error::escape_name(name));
         let remedy = "find out which program changed the file, and use another backup if it was not etcd";
-        found.push(new_finding(VerifySeverity::Warning, "foreign_data", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::FOREIGN_DATA, message, remedy));
     }
     if checked.records.applied.consistent_index.is_none() {
         let message = "the database has no applied index".to_owned();
         let remedy = "restore the file with `snapshot restore`, which writes a new applied index";
-        found.push(new_finding(VerifySeverity::Warning, "applied_index_missing", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::APPLIED_INDEX_MISSING, message, remedy));
     }
     found
 }
@@ -370,14 +370,14 @@ fn check_compactions(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
     let mut found = Vec::new();
     if let Some(scheduled) = span.scheduled.filter(|scheduled| Some(*scheduled) > span.finished) {
         let message = format!("a compaction to revision {scheduled} had not finished; etcd resumes it when it starts");
-        found.push(new_finding(VerifySeverity::Info, "compaction_unfinished", message, ""));
+        found.push(new_finding(VerifySeverity::Info, ErrorCode::COMPACTION_UNFINISHED, message, ""));
     }
     let newest = span.last.map_or(0, |rev| rev.main);
     if let Some(compacted) = span.compacted_revision().filter(|compacted| *compacted > newest) {
         let message = format!("the newest stored revision is {newest}, but the compacted revision is {compacted}");
         let remedy = "no action is needed: this is normal if the last writes were deletions. A revision bump must \
                       start from the compacted revision, as it does in `snapshot restore`";
-        found.push(new_finding(VerifySeverity::Info, "newest_change_compacted", message, remedy));
+        found.push(new_finding(VerifySeverity::Info, ErrorCode::NEWEST_CHANGE_COMPACTED, message, remedy));
     }
     found
 }
@@ -397,7 +397,7 @@ fn check_alarms(records: &ClusterRecords) -> Vec<SnapshotFinding> {
             }
             _ => "restore with `snapshot restore --scrub-alarms`, or run `alarm disarm` afterwards",
         };
-        new_finding(VerifySeverity::Warning, "alarm_raised", message, remedy)
+        new_finding(VerifySeverity::Warning, ErrorCode::ALARM_RAISED, message, remedy)
     });
     findings.collect()
 }
@@ -408,7 +408,7 @@ fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
     if records.auth_enabled == Some(true) && !root.is_some_and(|root| root.roles.iter().any(|role| role == "root")) {
         let message = "authentication is enabled, but there is no root user with the root role to manage it".to_owned();
         let remedy = "use another backup, or log in as a user with the permissions that you need";
-        found.push(new_finding(VerifySeverity::Warning, "root_missing", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::ROOT_MISSING, message, remedy));
     }
     let is_known_role = |role: &&String| *role == "root" || records.roles.iter().any(|known| known.name == **role);
     for user in &records.users {
@@ -418,7 +418,7 @@ fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
             let message =
                 format!("user {} has roles that do not exist: {}", escape_word(&user.name), missing.join(", "));
             let remedy = "after a restore, grant existing roles to the user";
-            found.push(new_finding(VerifySeverity::Warning, "role_missing", message, remedy));
+            found.push(new_finding(VerifySeverity::Warning, ErrorCode::ROLE_MISSING, message, remedy));
         }
     }
     found
@@ -430,7 +430,7 @@ fn check_members(records: &ClusterRecords) -> Vec<SnapshotFinding> {
         let message = "the database lists no members".to_owned();
         found.push(new_finding(
             VerifySeverity::Info,
-            "members_missing",
+            ErrorCode::MEMBERS_MISSING,
             message,
             "no action is needed: `snapshot restore` always creates new members",
         ));
@@ -444,13 +444,13 @@ fn check_members(records: &ClusterRecords) -> Vec<SnapshotFinding> {
         );
         let remedy = "upgrade all members to the newest 3.5 release, which corrects the stored roles, before you \
                       upgrade to 3.6. `snapshot restore` is not affected";
-        found.push(new_finding(VerifySeverity::Warning, "promotion_missing", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::PROMOTION_MISSING, message, remedy));
     }
     let removed: BTreeSet<&MemberId> = records.removed.iter().collect();
     for member in records.members.iter().filter(|member| removed.contains(&member.id)) {
         let message = format!("{} is listed both as a current and as a removed member", member.display_name());
         let remedy = "do not start a member with this data. `snapshot restore` is not affected: it creates new members";
-        found.push(new_finding(VerifySeverity::Warning, "member_removed", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::MEMBER_REMOVED, message, remedy));
     }
     found
 }
@@ -469,12 +469,12 @@ fn check_versions(records: &ClusterRecords) -> Vec<SnapshotFinding> {
             NEWEST_SUPPORTED.minor
         );
         let remedy = "upgrade etcdsh: this version may miss problems";
-        found.push(new_finding(VerifySeverity::Warning, "version_unknown", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::VERSION_UNKNOWN, message, remedy));
     }
     if let Some(downgrade) = records.downgrade.as_ref().filter(|downgrade| downgrade.enabled) {
         let message = format!("a downgrade to {} was in progress", escape_word(&downgrade.target_version));
         let remedy = "a restored cluster continues the downgrade; to stop it, run `downgrade cancel`";
-        found.push(new_finding(VerifySeverity::Warning, "downgrade_under_way", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::DOWNGRADE_UNDER_WAY, message, remedy));
     }
     found
 }
@@ -483,7 +483,7 @@ fn check_versions(records: &ClusterRecords) -> Vec<SnapshotFinding> {
 fn find_missing_leases(count: u64) -> Option<SnapshotFinding> {
     let message = format!("{count} keys have a lease that does not exist, so they would never expire");
     let remedy = "etcd itself does not create such data. List the keys with `keys --db FILE`, and delete expired ones after a restore";
-    (count > 0).then(|| new_finding(VerifySeverity::Warning, "lease_missing", message, remedy))
+    (count > 0).then(|| new_finding(VerifySeverity::Warning, ErrorCode::LEASE_MISSING, message, remedy))
 }
 
 /// The first version that does not use `.snap` files.
@@ -517,7 +517,7 @@ fn check_wal_and_snap(
             let message = format!("there is no WAL in {}", wal_dir.display());
             let remedy = "pass the WAL directory with `--wal-dir`. Without its WAL a member cannot start, and its \
                           database may lack the latest writes";
-            found.push(new_finding(VerifySeverity::Warning, "log_missing", message, remedy));
+            found.push(new_finding(VerifySeverity::Warning, ErrorCode::LOG_MISSING, message, remedy));
             return Ok(found);
         }
         Err(problem) => return Err(problem),
@@ -571,7 +571,7 @@ fn find_unapplied_entries(wal_dir: &Path, records: &ClusterRecords) -> Option<Sn
         .filter(|count| *count > 0)?;
     Some(new_finding(
         VerifySeverity::Warning,
-        "log_ahead",
+        ErrorCode::LOG_AHEAD,
         file_source::describe_unapplied(count),
         file_source::UNAPPLIED_HELP,
     ))
@@ -591,17 +591,17 @@ fn check_positions(
     let is_whole = log.read_error.as_ref().is_none_or(is_torn);
     if applied > last && is_whole {
         let message = format!("the database has applied entry {applied}, but the WAL ends with entry {last}");
-        found.push(new_finding(VerifySeverity::Error, "log_behind", message, FILES_DIFFER));
+        found.push(new_finding(VerifySeverity::Error, ErrorCode::LOG_BEHIND, message, FILES_DIFFER));
     }
     let behind = snap.filter(|snap| snap.index > applied);
     if let Some(snap) = behind.filter(|snap| !directory.join(format!("{:016x}.snap.db", snap.index)).exists()) {
         let message =
             format!("the .snap file is at entry {}, but the database has only applied entry {applied}", snap.index);
-        found.push(new_finding(VerifySeverity::Error, "database_behind", message, DOES_NOT_START));
+        found.push(new_finding(VerifySeverity::Error, ErrorCode::DATABASE_BEHIND, message, DOES_NOT_START));
     }
     if let Some(term) = records.applied.term.filter(|term| is_whole && *term > log.hard_state.term) {
         let message = format!("the database has raft term {term}, but the WAL has term {}", log.hard_state.term);
-        found.push(new_finding(VerifySeverity::Error, "log_behind", message, FILES_DIFFER));
+        found.push(new_finding(VerifySeverity::Error, ErrorCode::LOG_BEHIND, message, FILES_DIFFER));
     }
     found
 }
@@ -631,7 +631,7 @@ fn check_same_cluster(
     );
     let remedy = "the database and the WAL do not match, for example because only member/snap/db was copied: use the \
                   whole data directory of a restore, or replace the member with `member replace`";
-    Ok(Some(new_finding(VerifySeverity::Error, "log_foreign", message, remedy)))
+    Ok(Some(new_finding(VerifySeverity::Error, ErrorCode::LOG_FOREIGN, message, remedy)))
 }
 
 /// Checks that the WAL has the entry at which an etcd with `.snap` files starts to read.
@@ -641,7 +641,7 @@ fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Option<Snapsh
     let reason = snap.map_or("there is no .snap file", |_| "the newest .snap file ends at that entry");
     let message =
         format!("the WAL starts with entry {first}, but etcd needs all entries starting at {needed}: {reason}");
-    (first > needed).then(|| new_finding(VerifySeverity::Error, "log_incomplete", message, DOES_NOT_START))
+    (first > needed).then(|| new_finding(VerifySeverity::Error, ErrorCode::LOG_INCOMPLETE, message, DOES_NOT_START))
 }
 
 /// Compares the members of the database with those of the v2 store, which etcd up to 3.5 uses. Also looks for v2 data, with which etcd 3.6
@@ -664,7 +664,7 @@ fn check_v2_store(
         let message = "the v2 store or the WAL has keys or users of the v2 API".to_owned();
         let remedy = "etcd 3.6 does not start with v2 data: remove the v2 data before an upgrade, or restore from a \
                       snapshot, which contains none";
-        found.push(new_finding(VerifySeverity::Warning, "old_store_used", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::OLD_STORE_USED, message, remedy));
     }
     // Without a .snap file, the WAL has all member changes if it starts with the first entry.
     let whole = snap.is_some() || log.first == Some(1);
@@ -694,7 +694,7 @@ fn check_v2_store(
         let remedy = "etcd up to 3.5 reads the members from the raft configuration, and 3.6 reads them from the \
                       database, so an upgrade would bring back removed members. Replace this member with \
                       `member replace` before an upgrade, or restore from a snapshot";
-        found.push(new_finding(VerifySeverity::Warning, "members_differ", message, remedy));
+        found.push(new_finding(VerifySeverity::Warning, ErrorCode::MEMBERS_DIFFER, message, remedy));
     }
     Ok(found)
 }
@@ -718,11 +718,6 @@ impl StoreRevisions {
         (self.newest.min(other.newest), self.compacted.max(other.compacted))
     }
 }
-
-/// The codes of findings that are not about the file itself.
-const OTHER_CLUSTER: &str = "other_cluster";
-const OTHER_HISTORY: &str = "other_history";
-const NOT_COMPARABLE: &str = "not_comparable";
 
 /// The name of the cluster in messages.
 const CLUSTER: &str = "the cluster";
@@ -842,12 +837,12 @@ fn explain_failure(compared: Result<SnapshotFinding>) -> Result<SnapshotFinding>
 
 /// Returns true if a requested comparison failed for a reason that may be temporary.
 fn is_failed_comparison(finding: &SnapshotFinding) -> bool {
-    finding.code == NOT_COMPARABLE && finding.severity == VerifySeverity::Warning
+    finding.code == codes::NOT_COMPARABLE && finding.severity == VerifySeverity::Warning
 }
 
 /// Replaces the finding of an impossible comparison if the members show that the clusters differ.
 fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> SnapshotFinding {
-    if !is_unrelated || found.code != NOT_COMPARABLE {
+    if !is_unrelated || found.code != codes::NOT_COMPARABLE {
         return found;
     }
     let message = format!(
@@ -857,7 +852,7 @@ fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> SnapshotFin
     );
     new_finding(
         VerifySeverity::Error,
-        OTHER_CLUSTER,
+        ErrorCode::OTHER_CLUSTER,
         message,
         "this file seems to be from a different cluster; restore it only if it is from the cluster that you want to recover",
     )
@@ -866,14 +861,14 @@ fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> SnapshotFin
 /// Reports that a corrupt file was not compared.
 fn report_not_compared(name: &str) -> SnapshotFinding {
     let message = format!("the file was not compared with {name}, because the file is corrupt");
-    new_finding(VerifySeverity::Info, "not_compared", message, "")
+    new_finding(VerifySeverity::Info, ErrorCode::NOT_COMPARED, message, "")
 }
 
 /// Reports different data at the same revision.
 fn report_different(name: &str, revision: i64, is_unrelated: bool) -> SnapshotFinding {
     let (code, reason) = match is_unrelated {
-        true => (OTHER_CLUSTER, "the two sides have no members in common, so they are different clusters"),
-        false => (OTHER_HISTORY, "the two sides are different clusters, or their histories have diverged"),
+        true => (ErrorCode::OTHER_CLUSTER, "the two sides have no members in common, so they are different clusters"),
+        false => (ErrorCode::OTHER_HISTORY, "the two sides are different clusters, or their histories have diverged"),
     };
     let remedy = "do not restore this file over the other cluster. To see the differences, run `snapshot diff`";
     new_finding(
@@ -892,20 +887,20 @@ fn report_same_history(name: &str, ours: StoreRevisions, theirs: StoreRevisions,
     match (behind, ahead) {
         (1.., _) => {
             let message = format!("{history}, and the file is {behind} revisions behind");
-            new_finding(VerifySeverity::Info, "behind", message, "")
+            new_finding(VerifySeverity::Info, ErrorCode::BEHIND, message, "")
         }
         (_, 1..) => {
             let message = format!("{history}, and the file is {ahead} revisions ahead");
             new_finding(
                 VerifySeverity::Warning,
-                "ahead",
+                ErrorCode::AHEAD,
                 message,
                 "this file has writes that are missing from the file or cluster that it was compared with; find out why before you rely on that one",
             )
         }
         _ => new_finding(
             VerifySeverity::Info,
-            "same_history",
+            ErrorCode::SAME_HISTORY,
             format!("{history}, which is the newest revision of both"),
             "",
         ),
@@ -916,13 +911,13 @@ fn report_compacted(name: &str, revision: i64, compacted: Option<i64>) -> Snapsh
     let to = compacted.map_or_else(String::new, |compacted| format!(" to revision {compacted}"));
     let message =
         format!("cannot compare with {name}: the newest common revision is {revision}, and one side is compacted{to}");
-    new_finding(VerifySeverity::Info, NOT_COMPARABLE, message, "use a newer snapshot for the comparison")
+    new_finding(VerifySeverity::Info, ErrorCode::NOT_COMPARABLE, message, "use a newer snapshot for the comparison")
 }
 
 fn report_not_comparable(name: &str, reason: &str) -> SnapshotFinding {
     new_finding(
         VerifySeverity::Warning,
-        NOT_COMPARABLE,
+        ErrorCode::NOT_COMPARABLE,
         format!("cannot compare with {name}: {reason}"),
         "check the members with `health`",
     )

@@ -3,6 +3,7 @@
 
 use etcdsh_core::args::{BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::catalogue::{CLOSURE_RECORDS, COMMAND_PARAM};
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
 use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::member::MemberRef;
@@ -11,9 +12,8 @@ use etcdsh_core::spec::{Capability, OperationTarget};
 use etcdsh_core::value::{Record, Value};
 use rhai::{Expr, Position};
 
-use super::NOT_ALLOWED;
 use super::calls::CallSite;
-use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr};
+use super::flow::{FlowChecker, TypedExpr};
 use super::types::{BOOLEAN, INTEGER, MapType, ScriptType, TextType};
 use crate::script::functions::{connect_settings, find_parameters, parse_exit_code};
 use crate::script::operations::check_allowed;
@@ -71,7 +71,7 @@ impl<'a> FlowChecker<'a> {
                 parse_exit_code(code)
                     .err()
                     .into_iter()
-                    .for_each(|problem| self.report("invalid_argument", problem, None, first_pos));
+                    .for_each(|problem| self.report(ErrorCode::INVALID_ARGUMENT, problem, None, first_pos));
             }
             ("exit", _, [code]) => self.expect_type(&code.value, &INTEGER, "the exit code", first_pos),
             ("options", Some(declaration), _) => {
@@ -135,7 +135,12 @@ impl<'a> FlowChecker<'a> {
             None if capabilities.has_webhooks() => {}
             None => {
                 let help = "run the script with --allow webhook=HOST".to_owned();
-                self.report(NOT_ALLOWED, "this script is not allowed to use webhook".to_owned(), Some(help), site.pos);
+                self.report(
+                    ErrorCode::NOT_ALLOWED,
+                    "this script is not allowed to use webhook".to_owned(),
+                    Some(help),
+                    site.pos,
+                );
             }
         }
     }
@@ -167,7 +172,7 @@ impl<'a> FlowChecker<'a> {
             if let Some(source) = map.function.as_deref().filter(|source| *source != "options") {
                 let problem = format!("a whole record from {source} is passed as the named arguments");
                 self.report(
-                    TYPE_MISMATCH,
+                    ErrorCode::TYPE_MISMATCH,
                     problem,
                     Some("pass one of its fields, such as .name".to_owned()),
                     expr.start_position(),

@@ -4,11 +4,12 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use etcdsh_core::args::{Args, DRY_RUN, Kind};
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::data_source::SelectionArgs;
 use rhai::{Expr, FnCallExpr, Ident, Position};
 
 use super::chains::StepResult;
-use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, address_of, suggest_name};
+use super::flow::{FlowChecker, TypedExpr, ValueSlot, address_of, suggest_name};
 use super::script::{ParsedScript, ScriptFunction};
 use super::types::{BOOLEAN, ClosureType, FieldType, INTEGER, MapType, ScriptType, TEXT, TextType};
 use crate::script::docs::{self, find_operation};
@@ -126,7 +127,7 @@ impl<'a> FlowChecker<'a> {
             && !passed.contains(params)
         {
             let problem = format!("the closure has {params} parameters, but {} passes {}", site.name, passed.end());
-            self.report("wrong_number_of_arguments", problem, None, site.pos);
+            self.report(ErrorCode::WRONG_NUMBER_OF_ARGUMENTS, problem, None, site.pos);
         }
     }
 
@@ -141,7 +142,7 @@ impl<'a> FlowChecker<'a> {
             (None, _) => {
                 let known: Vec<_> = self.script.imports.iter().map(|import| import.alias.as_str()).collect();
                 let problem = format!("there is no module named {}", alias.name);
-                self.report("unknown_module", problem, suggest_name(&alias.name, &known), alias.pos);
+                self.report(ErrorCode::UNKNOWN_MODULE, problem, suggest_name(&alias.name, &known), alias.pos);
                 None
             }
         }
@@ -160,7 +161,7 @@ impl<'a> FlowChecker<'a> {
                 (own, known, format!("{} exports no variable named {name}", module.source))
             };
         if declaration.is_none() && !known.contains(&name) {
-            self.report("unknown_variable", problem, suggest_name(name, &known), alias.pos);
+            self.report(ErrorCode::UNKNOWN_VARIABLE, problem, suggest_name(name, &known), alias.pos);
         }
         declaration.map_or(ScriptType::Any, |declaration| self.load(ValueSlot::Variable(address_of(declaration))))
     }
@@ -174,11 +175,11 @@ impl<'a> FlowChecker<'a> {
         }
         if let Some(function) = named().next() {
             let problem = describe_count(&format!("{}::{}", alias.name, site.name), site.count());
-            self.report("wrong_number_of_arguments", problem, Some(describe_definition(function)), alias.pos);
+            self.report(ErrorCode::WRONG_NUMBER_OF_ARGUMENTS, problem, Some(describe_definition(function)), alias.pos);
         } else {
             let known: Vec<_> = public().map(|function| function.name.as_str()).collect();
             let problem = format!("{} has no function named {}", module.source, site.name);
-            self.report("unknown_function", problem, suggest_name(site.name, &known), alias.pos);
+            self.report(ErrorCode::UNKNOWN_FUNCTION, problem, suggest_name(site.name, &known), alias.pos);
         }
         ScriptType::Never
     }
@@ -216,7 +217,7 @@ impl<'a> FlowChecker<'a> {
                 if *params != args.len() {
                     let help = format!("number of parameters in the closure's definition: {params}");
                     self.report(
-                        "wrong_number_of_arguments",
+                        ErrorCode::WRONG_NUMBER_OF_ARGUMENTS,
                         describe_count("the closure", args.len()),
                         Some(help),
                         site.pos,
@@ -522,13 +523,13 @@ impl FlowChecker<'_> {
         if arities.contains(&types.len()) {
             let names: Vec<_> = types.iter().skip(receiver.len()).map(|value| value.name().unwrap_or("?")).collect();
             self.report(
-                TYPE_MISMATCH,
+                ErrorCode::TYPE_MISMATCH,
                 format!("{name} does not accept the argument types ({})", names.join(", ")),
                 Some(help),
                 site.pos,
             );
         } else {
-            self.report("wrong_number_of_arguments", describe_count(name, site.count()), Some(help), site.pos);
+            self.report(ErrorCode::WRONG_NUMBER_OF_ARGUMENTS, describe_count(name, site.count()), Some(help), site.pos);
         }
         ScriptType::Never
     }
@@ -558,7 +559,7 @@ impl FlowChecker<'_> {
             (_, Some(kind)) if self.functions.has_name(name) => (format!("{kind} has no function named {name}"), near),
             _ => (format!("there is no function named {name}"), near),
         };
-        self.report("unknown_function", problem, help, site.pos);
+        self.report(ErrorCode::UNKNOWN_FUNCTION, problem, help, site.pos);
         ScriptType::Never
     }
 }

@@ -1,9 +1,10 @@
 //! Chains of fields, indices and methods, such as `rows[0].name.len()`, and assignments to them.
 
+use etcdsh_core::codes::ErrorCode;
 use rhai::{ASTFlags, Expr, FnCallExpr, Position, Stmt};
 
 use super::calls::CallSite;
-use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, suggest_name};
+use super::flow::{FlowChecker, TypedExpr, ValueSlot, suggest_name};
 use super::types::{FieldOrigin, INTEGER, MapType, ScriptType, TEXT};
 use crate::script::docs::{call_usage, find_operation};
 
@@ -224,7 +225,7 @@ impl<'a> FlowChecker<'a> {
                 let help =
                     matches!(value, ScriptType::Rows(_)).then(|| "use .first(), .take(n) or .to_array()".to_owned());
                 self.report(
-                    TYPE_MISMATCH,
+                    ErrorCode::TYPE_MISMATCH,
                     format!("cannot index a value of type {}", value.name().unwrap_or_default()),
                     help,
                     pos,
@@ -256,7 +257,7 @@ impl<'a> FlowChecker<'a> {
             }
             _ => None,
         };
-        self.report("unknown_field", format!("{kind} has no field named {name}"), help, pos);
+        self.report(ErrorCode::UNKNOWN_FIELD, format!("{kind} has no field named {name}"), help, pos);
         ScriptType::Never
     }
 
@@ -277,7 +278,7 @@ impl<'a> FlowChecker<'a> {
             Some(function) => format!("the record from {function}"),
             None => "the map".to_owned(),
         };
-        self.report("unknown_field", format!("{owner} has no field named {name}"), help, pos);
+        self.report(ErrorCode::UNKNOWN_FIELD, format!("{owner} has no field named {name}"), help, pos);
         ScriptType::Never
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::data_source::selects_multiple_clusters;
 use etcdsh_core::error::{CallInterrupted, Error, find_similar_name};
 use etcdsh_core::units::escape_word;
@@ -23,9 +24,6 @@ const MAX_WALKS: usize = 40;
 
 /// Fields of a caught error besides those that all errors of core have. Most are of Rhai's own errors.
 const MORE_ERROR_FIELDS: &str = "report thrown line position source actual requested expected function index length module property token tokens type variable";
-
-/// Code of a value of the wrong type. Operators have the same one when they run.
-pub(super) const TYPE_MISMATCH: &str = "type_mismatch";
 
 /// A place that holds a value. Variables and functions are named by the address of their declaration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -105,14 +103,21 @@ pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript])
 
 /// Findings.
 impl FlowChecker<'_> {
-    pub(super) fn report(&mut self, code: &'static str, problem: String, help: Option<String>, pos: Position) {
-        self.findings.push(ScriptFinding { source: self.script.source.clone(), code, problem, help, pos });
+    pub(super) fn report(&mut self, code: ErrorCode, problem: String, help: Option<String>, pos: Position) {
+        self.findings.push(ScriptFinding { source: self.script.source.clone(), code: code.word, problem, help, pos });
     }
 
     pub(super) fn report_error(&mut self, error: impl Into<Error>, pos: Position) {
         let error = error.into();
         let help = error.help().map(|help| translate_text(&help));
-        self.report(error.code(), translate_text(&error.to_string()), help, pos);
+        let problem = translate_text(&error.to_string());
+        self.findings.push(ScriptFinding {
+            source: self.script.source.clone(),
+            code: error.code(),
+            problem,
+            help,
+            pos,
+        });
     }
 
     /// Reports a value whose type is certain, and not the expected one.
@@ -120,7 +125,12 @@ impl FlowChecker<'_> {
         if let Some((found, expected)) = value.name().zip(expected.name()).filter(|(found, expected)| found != expected)
         {
             let help = (expected == "bool").then(|| "use a comparison, such as != () or > 0".to_owned());
-            self.report(TYPE_MISMATCH, format!("{what} should be of type {expected}, not {found}"), help, pos);
+            self.report(
+                ErrorCode::TYPE_MISMATCH,
+                format!("{what} should be of type {expected}, not {found}"),
+                help,
+                pos,
+            );
         }
     }
 
@@ -136,7 +146,7 @@ impl FlowChecker<'_> {
                     None => "call the function in a separate statement",
                 };
                 self.report(
-                    "no_result",
+                    ErrorCode::NO_RESULT,
                     format!("{function} returns nothing, but its result is used"),
                     Some(help.to_owned()),
                     pos,
@@ -242,7 +252,7 @@ impl<'a> FlowChecker<'a> {
                     ),
                     _ => suggest_name(name, &known),
                 };
-                self.report("unknown_variable", format!("there is no variable named {name}"), help, pos);
+                self.report(ErrorCode::UNKNOWN_VARIABLE, format!("there is no variable named {name}"), help, pos);
                 ScriptType::Never
             }
         }
@@ -316,7 +326,7 @@ impl<'a> FlowChecker<'a> {
             {
                 let help = "use a for loop, or read the result with .to_array()".to_owned();
                 self.report(
-                    "unused_result",
+                    ErrorCode::UNUSED_RESULT,
                     "this closure never runs, because nothing reads the rows".to_owned(),
                     Some(help),
                     statement.position(),
@@ -412,7 +422,7 @@ impl<'a> FlowChecker<'a> {
                         "loop over an array or a range"
                     };
                     self.report(
-                        TYPE_MISMATCH,
+                        ErrorCode::TYPE_MISMATCH,
                         format!("cannot loop over a value of type {found}"),
                         Some(help.to_owned()),
                         flow.expr.start_position(),

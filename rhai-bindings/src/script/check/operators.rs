@@ -1,22 +1,13 @@
 //! Checks operators and `switch`. The engine applies an operator to samples of the types, so `check` has no rules of
 //! its own for sizes, durations and times. A word that is compared with a column or a code must be one that can occur.
 
-use std::sync::LazyLock;
-
+use etcdsh_core::codes::ErrorCode;
 use rhai::{Array, Dynamic, EvalAltResult, Expr, FnCallExpr, INT, Map, Position, Scope, Stmt, SwitchCasesCollection};
 
 use super::calls::{list_written_items, merge_maps};
-use super::flow::{FlowChecker, TYPE_MISMATCH, TypedExpr, ValueSlot, suggest_name};
+use super::flow::{FlowChecker, TypedExpr, ValueSlot, suggest_name};
 use super::types::{BOOLEAN, INTEGER, ScriptType, TEXT, TextType};
-use crate::script::docs::ERROR_PAGE;
 use crate::script::quantities::{NumberUnit, read_time};
-
-/// All codes of errors, refusals and findings. Their page is generated from their declarations, and a test keeps it
-/// complete.
-pub(crate) static ERROR_CODES: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    let lines = ERROR_PAGE.lines();
-    lines.filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`')).collect()
-});
 
 /// Limit for the words that a help lists.
 const MAX_LISTED_WORDS: usize = 12;
@@ -174,7 +165,7 @@ impl<'a> FlowChecker<'a> {
                 }
                 _ => problem,
             };
-            self.report(TYPE_MISMATCH, problem, help, pos);
+            self.report(ErrorCode::TYPE_MISMATCH, problem, help, pos);
         }
         result
     }
@@ -199,7 +190,7 @@ impl<'a> FlowChecker<'a> {
     /// Checks a string literal in a call such as `parse_duration("1d")`.
     pub(super) fn inspect_conversion(&mut self, function: &str, text: &Dynamic, pos: Position) {
         if let Err((problem, help)) = self.evaluate_sample(&format!("{function}(a)"), text, text) {
-            self.report("invalid_argument", problem, help, pos);
+            self.report(ErrorCode::INVALID_ARGUMENT, problem, help, pos);
         }
     }
 
@@ -227,7 +218,7 @@ impl<'a> FlowChecker<'a> {
             _ => None,
         };
         self.report(
-            TYPE_MISMATCH,
+            ErrorCode::TYPE_MISMATCH,
             format!("a value of type {left} {verb} a value of type {right}"),
             help.map(str::to_owned),
             pos,
@@ -259,7 +250,7 @@ impl<'a> FlowChecker<'a> {
         };
         let mut known = match subject {
             ScriptType::Text(TextType::Choice(words)) => words.to_vec(),
-            ScriptType::Text(TextType::ErrorCode) => ERROR_CODES.clone(),
+            ScriptType::Text(TextType::ErrorCode) => ErrorCode::all().map(|code| code.word).collect(),
             _ => return,
         };
         let is_code = *subject == ScriptType::Text(TextType::ErrorCode);
@@ -278,8 +269,8 @@ impl<'a> FlowChecker<'a> {
             _ => "see docs/reference/errors.md for all codes".to_owned(),
         });
         let (code, problem) = match is_code {
-            true => ("unknown_code", format!("there is no error code {word:?}")),
-            false => ("unknown_word", format!("this value can never be {word:?}")),
+            true => (ErrorCode::UNKNOWN_CODE, format!("there is no error code {word:?}")),
+            false => (ErrorCode::UNKNOWN_WORD, format!("this value can never be {word:?}")),
         };
         self.report(code, problem, Some(help), pos);
     }

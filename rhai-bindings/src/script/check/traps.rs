@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use etcdsh_core::args::{DRY_RUN, Kind};
 use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::codes::{self, ErrorCode};
 use rhai::{ASTFlags, Expr, FnCallExpr, Position, Stmt};
 
 use super::calls::CallSite;
@@ -11,23 +12,15 @@ use super::flow::{FlowChecker, TypedExpr, ValueSlot};
 use super::types::{ScriptType, TextType};
 use crate::script::quantities::NumberUnit;
 
-const INTEGER_DIVISION: &str = "integer_division";
-const WRONG_QUOTES: &str = "wrong_quotes";
-pub(super) const IGNORED_RESULT: &str = "ignored_result";
-const MISSING_DRY_RUN: &str = "missing_dry_run";
-const LOST_CHANGE: &str = "lost_change";
-const TEXT_AS_NUMBER: &str = "string_as_number";
-const WRONG_SCALE: &str = "wrong_scale";
-const WRONG_VALUE: &str = "wrong_value";
 pub(super) const WARNING_CODES: [&str; 8] = [
-    WRONG_SCALE,
-    WRONG_VALUE,
-    INTEGER_DIVISION,
-    WRONG_QUOTES,
-    IGNORED_RESULT,
-    MISSING_DRY_RUN,
-    LOST_CHANGE,
-    TEXT_AS_NUMBER,
+    codes::WRONG_SCALE,
+    codes::WRONG_VALUE,
+    codes::INTEGER_DIVISION,
+    codes::WRONG_QUOTES,
+    codes::IGNORED_RESULT,
+    codes::MISSING_DRY_RUN,
+    codes::LOST_CHANGE,
+    codes::STRING_AS_NUMBER,
 ];
 
 /// The number of functions through which an unused result is followed.
@@ -89,7 +82,7 @@ fn find_wrong_literal(
     operator: &str,
     result: &TypedExpr<'_>,
     literal: &ScriptType,
-) -> Option<(&'static str, &'static str, &'static str)> {
+) -> Option<(ErrorCode, &'static str, &'static str)> {
     let name = find_last_name(result.expr)?;
     let is_order = matches!(operator, "<" | "<=" | ">" | ">=");
     let is_share =
@@ -97,28 +90,36 @@ fn find_wrong_literal(
     let is_above_one = matches!(literal, ScriptType::Int(Some(2..), None) | ScriptType::Float(Some(2.0..)));
     match (&result.value, literal) {
         (ScriptType::Float(None), _) if is_order && is_above_one && is_share() => {
-            Some((WRONG_SCALE, "this column is a fraction from 0 to 1", "write 0.8 for 80 %"))
+            Some((ErrorCode::WRONG_SCALE, "this column is a fraction from 0 to 1", "write 0.8 for 80 %"))
         }
         (ScriptType::Int(None, Some(NumberUnit::Nanoseconds)), ScriptType::Int(Some(1..100_000), None)) if is_order => {
             Some((
-                WRONG_SCALE,
+                ErrorCode::WRONG_SCALE,
                 "a duration is compared with this number of nanoseconds",
                 "write a duration such as \"30s\" or \"30d\"",
             ))
         }
-        (ScriptType::Int(None, Some(NumberUnit::Bytes)), ScriptType::Int(Some(2..=16), None)) if is_order => {
-            Some((WRONG_SCALE, "a size is compared with this number of bytes", "write a size such as \"2GB\""))
-        }
+        (ScriptType::Int(None, Some(NumberUnit::Bytes)), ScriptType::Int(Some(2..=16), None)) if is_order => Some((
+            ErrorCode::WRONG_SCALE,
+            "a size is compared with this number of bytes",
+            "write a size such as \"2GB\"",
+        )),
         (ScriptType::Text(TextType::Name), _)
             if ["error", "lease", "leader"].contains(&name)
                 && matches!(operator, "==" | "!=")
                 && literal.as_literal() == Some("") =>
         {
-            Some((WRONG_VALUE, "this column is never an empty string", "compare it with (), the missing value"))
+            Some((
+                ErrorCode::WRONG_VALUE,
+                "this column is never an empty string",
+                "compare it with (), the missing value",
+            ))
         }
-        (_, ScriptType::Int(Some(0), None)) if operator == "..=" && name == "len" => {
-            Some((WRONG_VALUE, "this range includes the length, which is not an index", "write .. instead of ..="))
-        }
+        (_, ScriptType::Int(Some(0), None)) if operator == "..=" && name == "len" => Some((
+            ErrorCode::WRONG_VALUE,
+            "this range includes the length, which is not an index",
+            "write .. instead of ..=",
+        )),
         _ => None,
     }
 }
@@ -166,13 +167,18 @@ impl<'a> FlowChecker<'a> {
                 && (is_fraction && (is_order || operator == "==") || is_percentage && operator == "*")
             {
                 let help = "convert one operand of the division with .to_float()".to_owned();
-                self.report(INTEGER_DIVISION, "dividing two integers drops the fraction".to_owned(), Some(help), pos);
+                self.report(
+                    ErrorCode::INTEGER_DIVISION,
+                    "dividing two integers drops the fraction".to_owned(),
+                    Some(help),
+                    pos,
+                );
             }
             let is_number = matches!(other.value, ScriptType::Int(_, None) | ScriptType::Float(_));
             if is_order && is_number && one.value == ScriptType::Text(TextType::KeyBytes) {
                 let help = "convert it first with .to_int() or .to_float()".to_owned();
                 self.report(
-                    TEXT_AS_NUMBER,
+                    ErrorCode::STRING_AS_NUMBER,
                     "keys and values are strings, and this one is compared with a number".to_owned(),
                     Some(help),
                     pos,
@@ -185,7 +191,7 @@ impl<'a> FlowChecker<'a> {
         if let Some(name @ ("version" | "create_revision")) = find_last_name(value) {
             let help = "pass the mod_revision of the row that was read".to_owned();
             self.report(
-                WRONG_VALUE,
+                ErrorCode::WRONG_VALUE,
                 format!("{name} is not the revision of the last change"),
                 Some(help),
                 value.start_position(),
@@ -228,7 +234,7 @@ impl<'a> FlowChecker<'a> {
             }
             _ => return,
         };
-        self.report(WRONG_QUOTES, problem.to_owned(), Some(help.to_owned()), start);
+        self.report(ErrorCode::WRONG_QUOTES, problem.to_owned(), Some(help.to_owned()), start);
     }
 
     /// Checks a statement whose value is not used.
@@ -240,7 +246,7 @@ impl<'a> FlowChecker<'a> {
             (_, Some((call, pos))) if call.name == "run" && self.script.find_functions("run").next().is_none() => {
                 let help = "run does not throw if the program fails: pass #{ check: true }, or test .success";
                 return self.report(
-                    IGNORED_RESULT,
+                    ErrorCode::IGNORED_RESULT,
                     "the result of run is ignored".to_owned(),
                     Some(help.to_owned()),
                     pos,
@@ -275,7 +281,7 @@ impl<'a> FlowChecker<'a> {
             && !self.traps.checked_runs.contains(&(self.script_index, *pos))
         {
             let help = format!("run does not throw if the program fails: test {}.success", var.0.name);
-            self.report(IGNORED_RESULT, "the result of run is ignored".to_owned(), Some(help), var.0.pos);
+            self.report(ErrorCode::IGNORED_RESULT, "the result of run is ignored".to_owned(), Some(help), var.0.pos);
         }
     }
 
@@ -294,7 +300,7 @@ impl<'a> FlowChecker<'a> {
             let help =
                 "pass #{ dry_run: params.dry_run } if it changes something, and #{ dry_run: false } if it only reads";
             self.report(
-                MISSING_DRY_RUN,
+                ErrorCode::MISSING_DRY_RUN,
                 "this program also runs in a dry run of the script".to_owned(),
                 Some(help.to_owned()),
                 site.pos,
@@ -308,7 +314,12 @@ impl<'a> FlowChecker<'a> {
         self.traps.changed.remove(&slot);
         if self.traps.taken.contains(&slot) {
             let help = "a stream can be read only once; keep its rows with .to_array()".to_owned();
-            self.report("stream_taken", "the rows of this stream were already read".to_owned(), Some(help), pos);
+            self.report(
+                ErrorCode::STREAM_TAKEN,
+                "the rows of this stream were already read".to_owned(),
+                Some(help),
+                pos,
+            );
         }
     }
 
@@ -330,7 +341,12 @@ impl<'a> FlowChecker<'a> {
                 ValueSlot::Parameter(..) => "a function gets copies of its arguments; return the new value",
                 _ => "a loop gets copies of the items; assign to the array by index, or build a new one with map",
             };
-            self.report(LOST_CHANGE, format!("this changes only a copy: {name}"), Some(help.to_owned()), pos);
+            self.report(
+                ErrorCode::LOST_CHANGE,
+                format!("this changes only a copy: {name}"),
+                Some(help.to_owned()),
+                pos,
+            );
         }
     }
 }

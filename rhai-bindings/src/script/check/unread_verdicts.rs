@@ -1,5 +1,6 @@
 //! Warns of a check whose result nothing reads. On the command line its exit code would stop a script; in Rhai it does not.
 
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::frontend::fail_on::FAIL_ON;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::spec::OperationEffect;
@@ -8,7 +9,6 @@ use rhai::{Expr, Stmt};
 use super::calls::CallSite;
 use super::chains::find_last_position;
 use super::flow::FlowChecker;
-use super::traps::IGNORED_RESULT;
 use super::types::ScriptType;
 
 impl<'a> FlowChecker<'a> {
@@ -37,7 +37,7 @@ impl<'a> FlowChecker<'a> {
         let help = format!(
             "{function} does not throw if it finds a problem: pass #{{ fail_on: \"error\" }}, or test its result"
         );
-        self.report(IGNORED_RESULT, problem, Some(help), pos);
+        self.report(ErrorCode::IGNORED_RESULT, problem, Some(help), pos);
     }
 
     /// Checks the last statement of a script. Without a semicolon, a verdict is the script's result.

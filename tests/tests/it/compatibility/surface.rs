@@ -7,6 +7,7 @@ use std::process::Command;
 
 use etcdsh_core::args::{Args, Kind, Param};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
+use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::data_source::FileSourceArgs;
 use etcdsh_core::profile::{ConnectionSettings, HostSettings};
 use etcdsh_core::report::Column;
@@ -149,7 +150,7 @@ impl SurfaceList {
         }
     }
 
-    /// Creates the list of the current commit. Error codes, step words, and variables of rules and of the environment come from the sources.
+    /// Creates the list of the current commit. Step words, and variables of rules and of the environment come from the sources.
     fn of_current_commit(words: &WordScan) -> Self {
         let mut list = SurfaceList::default();
         list.add_operations();
@@ -157,6 +158,7 @@ impl SurfaceList {
         list.add_rhai();
         list.add_command_line();
         list.add_scripts();
+        ErrorCode::all().for_each(|code| list.add(format!("word {}", code.word)));
         words.stable.iter().for_each(|word| list.add(format!("word {word}")));
         list
     }
@@ -197,25 +199,20 @@ struct WordScan {
 
 /// The constant that names every step. It is read like the body of a function.
 const STEP_TABLE: &str = "STEP_WORDS";
-/// Functions, and types with a constructor, whose texts are codes, step words, types, or variables of rules and of the environment.
-const WORD_FUNCTIONS: [&str; 14] = [
+/// Functions whose texts are step words, types, or variables of rules and of the environment.
+const WORD_FUNCTIONS: [&str; 9] = [
     STEP_TABLE,
-    "code",
     "word",
     "as_str",
     "type_name",
-    "server_error",
-    "without_request",
-    "new_finding",
-    "VersionFinding",
     "define_variable",
     "with_alias",
     "find_variable",
     "read_env",
     "read_env_var",
 ];
-/// Constants with an error code, or with the name of the cluster in Rhai scripts.
-const WORD_CONSTANTS: [&str; 2] = ["CODE", "ETCD"];
+/// The constant with the name of the cluster in Rhai scripts.
+const CLUSTER_CONSTANT: &str = "ETCD";
 
 impl WordScan {
     /// Reads the code inside a function or call with this name.
@@ -240,8 +237,7 @@ impl WordScan {
                 }
                 TokenTree::Group(group) => {
                     let is_block = group.delimiter() == Delimiter::Brace;
-                    let called =
-                        if name_before(index, 1) == "new" { name_before(index, 4) } else { name_before(index, 1) };
+                    let called = name_before(index, 1);
                     let inner = match () {
                         () if function == STEP_TABLE => STEP_TABLE,
                         () if is_block && !function.is_empty() => function.as_str(),
@@ -261,11 +257,9 @@ impl WordScan {
                 }
                 TokenTree::Literal(literal) => {
                     let Ok(syn::Lit::Str(text)) = syn::parse_str(&literal.to_string()) else { continue };
-                    let is_constant = name_before(index, 1) == "="
-                        && (2..8).any(|back| WORD_CONSTANTS.contains(&name_before(index, back).as_str()));
-                    let is_field =
-                        [":", "="].contains(&name_before(index, 1).as_str()) && name_before(index, 2) == "code";
-                    self.add(text.value(), WORD_FUNCTIONS.contains(&context) || is_constant || is_field);
+                    let is_constant =
+                        name_before(index, 1) == "=" && (2..8).any(|back| name_before(index, back) == CLUSTER_CONSTANT);
+                    self.add(text.value(), WORD_FUNCTIONS.contains(&context) || is_constant);
                 }
                 TokenTree::Punct(mark) if mark.as_char() == ';' => (function, is_test) = (String::new(), false),
                 _ => {}

@@ -7,6 +7,8 @@ use etcdsh_tests::pages::compare_page;
 use etcdsh_tests::{find_nu, find_program};
 use serde_json::Value;
 
+use super::shared_entries::{describe_shared_once, describe_types_once};
+
 /// Checks whether a text names an operation, in the spelling of core, Nushell or Rhai.
 pub(crate) fn names_operation(text: &str, operation: &str) -> bool {
     text.contains(operation) || text.contains(&operation.replace([' ', '-'], "_"))
@@ -22,7 +24,7 @@ fn run_nushell(pipeline: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn run_etcdsh(args: &[&str]) -> String {
+pub(super) fn run_etcdsh(args: &[&str]) -> String {
     let output = Command::new(find_program("etcdsh")).args(args).output().unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -86,6 +88,13 @@ fn nushell_has_every_parameter() {
     }
 }
 
+fn compare_reference(file: &str, title: &str, help: &str) {
+    let introduction = "Written by a test from the built-in help. The [options](#shared-options) and \
+        [columns](#shared-columns) that are marked as shared are described once, at the end.";
+    let commands = describe_shared_once(help.trim());
+    compare_page(&format!("docs/reference/{file}"), &format!("# {title}\n\n{introduction}\n\n{commands}"));
+}
+
 #[test]
 fn nushell_page_is_current() {
     // The help shows the types in a table as wide as the terminal, so the page has lines instead.
@@ -95,11 +104,7 @@ fn nushell_page_is_current() {
          | str join \"\\n\"; $\"## ($command.name)\\n\\n```text\\n($help | str replace \"Input/output types:\" \
          $\"Input/output types:\\n($types)\" | str trim)\\n```\\n\" } | str join \"\\n\"",
     );
-    let page: String = page.lines().map(|line| format!("{}\n", line.trim_end())).collect();
-    compare_page(
-        "docs/reference/nushell.md",
-        &format!("# Nushell commands\n\nWritten by a test from the commands' own help.\n\n{page}"),
-    );
+    compare_reference("nushell.md", "Nushell commands", &describe_types_once(&page));
 }
 
 #[test]
@@ -107,24 +112,15 @@ fn command_line_page_is_current() {
     let own = ["options", "run", "eval", "check", "test", "docs", "completion"];
     let mut names: Vec<_> = CATALOGUE.iter().map(|entry| entry.spec.name).chain(own).collect();
     names.sort_unstable();
-    let mut page = "# Command-line reference\n\nWritten by a test from the commands' own help.\n".to_owned();
+    let mut page = String::new();
     for name in [""].into_iter().chain(names) {
         let words: Vec<_> = name.split_whitespace().chain(["--help"]).collect();
         page += &format!("\n## etcdsh {name}\n\n```text\n{}\n```\n", run_etcdsh(&words).trim_end());
     }
-    compare_page(
-        "docs/reference/cli.md",
-        &page.lines().map(|line| format!("{}\n", line.trim_end())).collect::<String>(),
-    );
+    compare_reference("cli.md", "Command-line reference", &page);
 }
 
 #[test]
 fn rhai_page_is_current() {
-    compare_page(
-        "docs/reference/rhai.md",
-        &format!(
-            "# Rhai functions\n\nWritten by a test from the functions' own documentation.\n\n{}",
-            run_etcdsh(&["docs"])
-        ),
-    );
+    compare_reference("rhai.md", "Rhai functions", &run_etcdsh(&["docs"]));
 }

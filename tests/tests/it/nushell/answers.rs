@@ -103,7 +103,7 @@ fn change_reports_whether_it_was_executed() {
 }
 
 #[test]
-fn refused_change_names_the_codes_to_allow() {
+fn refused_change_names_its_codes_and_no_dangerous_override() {
     let cluster = TestCluster::start_three("3.6");
     let [gone, there] = cluster.list_followers().try_into().unwrap();
     cluster.kill(&[&gone]);
@@ -115,9 +115,7 @@ fn refused_change_names_the_codes_to_allow() {
         ("etcd::quorum_at_risk", ["etcd::quorum_at_risk", "etcd::server_would_refuse"])
     );
     let help = details["help"].as_str().unwrap();
-    for part in ["--allow", "quorum_at_risk", "server_would_refuse"] {
-        assert!(help.contains(part), "{part}: {help}");
-    }
+    assert!(help.contains("cluster recover") && !help.contains("--allow"), "{help}");
     let dry = format!("etcd member remove {there} --profile sandbox --dry-run | get refusals.code | to json --raw");
     assert_eq!(cluster.run_nu(&dry).parse_json(), json!(["quorum_at_risk", "server_would_refuse"]));
 }

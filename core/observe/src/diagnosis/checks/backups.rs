@@ -8,15 +8,15 @@ use crate::diagnosis::facts::{BackupFacts, BackupStatus, ClusterFacts, RecoveryW
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 
 finding_codes! {
-    420 BACKUP_OLD = "backup_old",
-    421 LAST_BACKUP_FAILED = "last_backup_failed",
-    422 BACKUP_CORRUPT = "backup_corrupt",
-    423 BACKUP_COPY_MISSING = "backup_copy_missing",
-    424 FOLLOWER_STOPPED = "follower_stopped",
-    425 BACKUP_LACKS_REVISIONS = "backup_lacks_revisions",
-    426 CHANGES_GAP = "changes_gap",
-    428 BACKUP_UNENCRYPTED = "backup_unencrypted",
-    430 BACKUP_FOLDER_MISSING = "backup_folder_missing",
+    420 BACKUP_OLD,
+    421 LAST_BACKUP_FAILED,
+    422 BACKUP_CORRUPT,
+    423 BACKUP_COPY_MISSING,
+    424 FOLLOWER_STOPPED,
+    425 BACKUP_LACKS_REVISIONS,
+    426 CHANGES_GAP,
+    428 BACKUP_UNENCRYPTED,
+    430 BACKUP_FOLDER_MISSING,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

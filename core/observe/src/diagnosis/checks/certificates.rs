@@ -12,11 +12,11 @@ use crate::refusal::RefusalCode;
 use crate::view::MemberView;
 
 finding_codes! {
-    180 SERVER_CERT_EXPIRING = "server_cert_expiring",
-    190 PEER_CERT_EXPIRING = "peer_cert_expiring",
-    200 CLIENT_CERT_EXPIRING = "client_cert_expiring",
-    210 CERT_NAME_MISMATCH = "cert_name_mismatch",
-    220 AUTHORITY_EXPIRING = "authority_expiring",
+    180 SERVER_CERT_EXPIRING,
+    190 PEER_CERT_EXPIRING,
+    200 CLIENT_CERT_EXPIRING,
+    210 CERT_NAME_MISMATCH,
+    220 AUTHORITY_EXPIRING,
 }
 
 const DAY: i64 = 86_400_000_000_000;

@@ -8,14 +8,14 @@ use crate::diagnosis::metrics::{MemberMetrics, MetricSample};
 use crate::view::MemberView;
 
 finding_codes! {
-    330 HEARTBEATS_LATE = "heartbeats_late",
-    340 PROPOSALS_FAILING = "proposals_failing",
-    350 REQUESTS_FAILING = "requests_failing",
-    360 APPLIES_SLOW = "applies_slow",
-    370 CLIENTS_NEAR_LIMIT = "clients_near_limit",
-    380 CPU_FULL = "cpu_full",
-    620 VALUES_LARGE = "values_large",
-    630 MANY_WATCHERS_OR_LEASES = "many_watchers_or_leases",
+    330 HEARTBEATS_LATE,
+    340 PROPOSALS_FAILING,
+    350 REQUESTS_FAILING,
+    360 APPLIES_SLOW,
+    370 CLIENTS_NEAR_LIMIT,
+    380 CPU_FULL,
+    620 VALUES_LARGE,
+    630 MANY_WATCHERS_OR_LEASES,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

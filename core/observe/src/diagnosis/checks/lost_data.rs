@@ -9,7 +9,7 @@ use crate::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 
 finding_codes! {
-    20 REVISION_LOST = "revision_lost",
+    20 REVISION_LOST,
 }
 
 /// Finds a backup with a higher revision than the cluster had afterwards, and returns it with that lower revision. A snapshot has the

@@ -18,20 +18,20 @@ use crate::unreachable_cluster::has_running_quorum;
 use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 
 finding_codes! {
-    10 NO_QUORUM = "no_quorum",
-    70 MEMBER_UNHEALTHY = "member_unhealthy",
-    110 MEMBER_WAITING = "member_waiting",
-    135 DATABASE_DELETED = "database_deleted",
-    140 MANIFEST_PARKED = "manifest_parked",
-    145 CHANGE_LEFTOVER = "change_leftover",
-    280 MEMBER_UNSTARTED = "member_unstarted",
-    290 NO_TOLERANCE = "no_tolerance",
-    300 MEMBER_LAGGING = "member_lagging",
-    310 LEARNER_PENDING = "learner_pending",
-    540 UNIT_CHANGED = "unit_changed",
-    590 VOTERS_ON_ONE_HOST = "voters_on_one_host",
-    600 URL_ONLY_LOCAL = "url_only_local",
-    610 EVEN_VOTERS = "even_voters",
+    10 NO_QUORUM,
+    70 MEMBER_UNHEALTHY,
+    110 MEMBER_WAITING,
+    135 DATABASE_DELETED,
+    140 MANIFEST_PARKED,
+    145 CHANGE_LEFTOVER,
+    280 MEMBER_UNSTARTED,
+    290 NO_TOLERANCE,
+    300 MEMBER_LAGGING,
+    310 LEARNER_PENDING,
+    540 UNIT_CHANGED,
+    590 VOTERS_ON_ONE_HOST,
+    600 URL_ONLY_LOCAL,
+    610 EVEN_VOTERS,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

@@ -19,15 +19,15 @@ use crate::unreachable_cluster::{NO_RESPONSE_CODES, TIMEOUT_CODES};
 use crate::view::MemberView;
 
 finding_codes! {
-    30 FOREIGN_CLUSTER = "foreign_cluster",
-    80 ENDPOINT_UNREACHABLE = "endpoint_unreachable",
-    90 PEER_SCHEME_DIFFERS = "peer_scheme_differs",
-    100 PEER_URL_UNREACHABLE = "peer_url_unreachable",
-    120 MEMBER_NOT_REACHED = "member_not_reached",
-    170 PEER_LINK_DOWN = "peer_link_down",
-    320 LEADER_UNSTABLE = "leader_unstable",
-    400 PEER_SLOW = "peer_slow",
-    410 CLOCK_OFF = "clock_off",
+    30 FOREIGN_CLUSTER,
+    80 ENDPOINT_UNREACHABLE,
+    90 PEER_SCHEME_DIFFERS,
+    100 PEER_URL_UNREACHABLE,
+    120 MEMBER_NOT_REACHED,
+    170 PEER_LINK_DOWN,
+    320 LEADER_UNSTABLE,
+    400 PEER_SLOW,
+    410 CLOCK_OFF,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

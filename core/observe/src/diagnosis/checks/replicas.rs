@@ -7,9 +7,9 @@ use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::state::SetFaultKind;
 
 finding_codes! {
-    17 SECOND_CLUSTER = "second_cluster",
-    77 POD_NOT_MEMBER = "pod_not_member",
-    147 CLAIM_UNUSED = "claim_unused",
+    17 SECOND_CLUSTER,
+    77 POD_NOT_MEMBER,
+    147 CLAIM_UNUSED,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

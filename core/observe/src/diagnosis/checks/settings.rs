@@ -17,18 +17,18 @@ use crate::refusal::{MAX_LAG, RefusalCode};
 use crate::view::MemberView;
 
 finding_codes! {
-    130 FORCE_NEW_CLUSTER = "force_new_cluster",
-    150 FSYNC_OFF = "fsync_off",
-    460 VERSION_FAULTY = "version_faulty",
-    470 VERSION_UNSUPPORTED = "version_unsupported",
-    480 VERSIONS_DIFFER = "versions_differ",
-    490 DOWNGRADE_IN_PROGRESS = "downgrade_in_progress",
-    500 UPGRADE_UNFINISHED = "upgrade_unfinished",
-    510 UPGRADE_BLOCKED = "upgrade_blocked",
-    550 SETTINGS_DIFFER = "settings_differ",
-    560 SETTINGS_UNFIT = "settings_unfit",
-    570 CLIENT_PORT_OPEN = "client_port_open",
-    580 TRAFFIC_UNENCRYPTED = "traffic_unencrypted",
+    130 FORCE_NEW_CLUSTER,
+    150 FSYNC_OFF,
+    460 VERSION_FAULTY,
+    470 VERSION_UNSUPPORTED,
+    480 VERSIONS_DIFFER,
+    490 DOWNGRADE_IN_PROGRESS,
+    500 UPGRADE_UNFINISHED,
+    510 UPGRADE_BLOCKED,
+    550 SETTINGS_DIFFER,
+    560 SETTINGS_UNFIT,
+    570 CLIENT_PORT_OPEN,
+    580 TRAFFIC_UNENCRYPTED,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
@@ -245,7 +245,7 @@ fn describe_bugs(version: Version, relevant: &[(ReleaseSeverity, &'static Releas
                 .to_owned()
         }
     };
-    let codes: Vec<Value> = relevant.iter().map(|(_, bug)| bug.code.into()).collect();
+    let codes: Vec<Value> = relevant.iter().map(|(_, bug)| bug.code.word.into()).collect();
     let finding = ClusterFinding::new(severity, FindingCode::VERSION_FAULTY, message, remedy);
     let finding = finding.with_evidence("faults", Value::List(codes));
     Some(ClusterFinding { source: Some(most_severe.source), ..finding })

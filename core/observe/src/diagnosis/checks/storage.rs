@@ -17,19 +17,19 @@ use crate::state::MemberState;
 use crate::view::{ClusterView, MemberView};
 
 finding_codes! {
-    40 DATA_DIFFERS = "data_differs",
-    50 ALARM_RAISED = "alarm_raised",
-    60 ORPHAN_ALARM = "orphan_alarm",
-    160 MEMBER_LISTS_DIFFER = "member_lists_differ",
-    230 DB_NEAR_QUOTA = "db_near_quota",
-    240 DB_FULL_SOON = "db_full_soon",
-    250 DISK_ALMOST_FULL = "disk_almost_full",
-    260 OLD_DATA = "old_data",
-    270 DISK_SLOW = "disk_slow",
-    390 MEMORY_SHORT = "memory_short",
-    520 HISTORY_NOT_COMPACTED = "history_not_compacted",
-    530 DB_FRAGMENTED = "db_fragmented",
-    640 CORRUPTION_CHECKS_OFF = "corruption_checks_off",
+    40 DATA_DIFFERS,
+    50 ALARM_RAISED,
+    60 ORPHAN_ALARM,
+    160 MEMBER_LISTS_DIFFER,
+    230 DB_NEAR_QUOTA,
+    240 DB_FULL_SOON,
+    250 DISK_ALMOST_FULL,
+    260 OLD_DATA,
+    270 DISK_SLOW,
+    390 MEMORY_SHORT,
+    520 HISTORY_NOT_COMPACTED,
+    530 DB_FRAGMENTED,
+    640 CORRUPTION_CHECKS_OFF,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

@@ -10,9 +10,9 @@ use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::view::MemberView;
 
 finding_codes! {
-    72 RESTART_LOOP = "restart_loop",
-    142 SUPERVISOR_DOWN = "supervisor_down",
-    295 NO_START_AT_BOOT = "no_start_at_boot",
+    72 RESTART_LOOP,
+    142 SUPERVISOR_DOWN,
+    295 NO_START_AT_BOOT,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {

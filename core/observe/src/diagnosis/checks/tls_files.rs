@@ -14,10 +14,10 @@ use crate::refusal::RefusalCode;
 use crate::view::{MemberVerdict, MemberView};
 
 finding_codes! {
-    175 CERT_FILE_INVALID = "cert_file_invalid",
-    205 CERT_REJECTED = "cert_rejected",
-    222 AUTHORITY_NOT_LOADED = "authority_not_loaded",
-    224 CRL_FORMAT_OLD = "crl_format_old",
+    175 CERT_FILE_INVALID,
+    205 CERT_REJECTED,
+    222 AUTHORITY_NOT_LOADED,
+    224 CRL_FORMAT_OLD,
 }
 
 const FIRST_WITHOUT_OLD_CRLS: Version = Version::new(3, 6, 0);

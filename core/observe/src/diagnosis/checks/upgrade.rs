@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use etcdsh_base::codes::ErrorCode;
 use etcdsh_base::version::{Version, VersionSpec};
 use etcdsh_base::{codes, record};
 use etcdsh_host::StartSetting;
@@ -117,14 +118,14 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
     if newest.first_of_minor() > to.cluster_version() {
         let message = format!("the target version {to} is older than {newest}, which a member already runs");
         let remedy = format!("check a downgrade with `downgrade validate {to}`");
-        findings.push(VersionFinding::new(Error, "older_version", message, remedy));
+        findings.push(VersionFinding::new(Error, ErrorCode::OLDER_VERSION, message, remedy));
         return false;
     }
     if (from.major, from.minor + 1) < (to.version.major, to.version.minor) {
         let next = format!("{}.{}", from.major, from.minor + 1);
         let message = format!("the target version {to} is more than one minor version newer than {from}");
         findings.push(
-            VersionFinding::new(Error, "skips_minor", message, format!("upgrade all members to {next} first"))
+            VersionFinding::new(Error, ErrorCode::SKIPS_MINOR, message, format!("upgrade all members to {next} first"))
                 .with_source(policy),
         );
         return false;
@@ -133,7 +134,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         let message = format!("this version of etcdsh does not know the upgrade rules for {to}");
         findings.push(VersionFinding::new(
             Warning,
-            "unknown_version",
+            ErrorCode::UNKNOWN_VERSION,
             message,
             "use a newer etcdsh, or read the upgrade guide of etcd",
         ));
@@ -149,17 +150,22 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         .collect();
     if upgraded.len() == view.members.len() {
         let message = format!("all members already run {to}");
-        findings.push(VersionFinding::new(Info, "already_there", message, "there is nothing to upgrade"));
+        findings.push(VersionFinding::new(Info, ErrorCode::ALREADY_THERE, message, "there is nothing to upgrade"));
     } else if !upgraded.is_empty() {
         let message =
             format!("the upgrade is in progress: {} of {} members run {to}", upgraded.len(), view.members.len());
-        findings.push(VersionFinding::new(Info, "under_way", message, "upgrade the other members, one at a time"));
+        findings.push(VersionFinding::new(
+            Info,
+            ErrorCode::UNDER_WAY,
+            message,
+            "upgrade the other members, one at a time",
+        ));
     }
     if to.exact && newest > to.version {
         let message = format!("the target release {to} is older than {newest}, which a member already runs");
         findings.push(VersionFinding::new(
             Warning,
-            "older_release",
+            ErrorCode::OLDER_RELEASE,
             message,
             "choose a newer release of the same minor version",
         ));
@@ -184,7 +190,7 @@ fn check_minor_upgrade(
             );
             let remedy = format!("upgrade the member to {} or a later patch release first", required.minimum);
             findings.push(
-                VersionFinding::new(Error, "patch_too_old", message, remedy)
+                VersionFinding::new(Error, ErrorCode::PATCH_TOO_OLD, message, remedy)
                     .for_member(member)
                     .with_source(required.source),
             );
@@ -202,7 +208,7 @@ fn check_minor_upgrade(
         "members can be rolled back to the old version until the last one is upgraded; after that, a \
                  rollback requires {rollback}"
     );
-    findings.push(VersionFinding::new(Info, "way_back", message, "save a snapshot first"));
+    findings.push(VersionFinding::new(Info, ErrorCode::WAY_BACK, message, "save a snapshot first"));
 }
 
 /// Checks that authentication is off for an upgrade to 3.5. Members of 3.4 and 3.5 cannot read each other's raft entries about users.
@@ -225,7 +231,7 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
     let remedy = "stop all members and start them with 3.5; or disable authentication until all members run 3.5, and do not change \
                   users or roles meanwhile";
     Some(
-        VersionFinding::new(severity, "auth_enabled", message, remedy)
+        VersionFinding::new(severity, ErrorCode::AUTH_ENABLED, message, remedy)
             .with_source("https://etcd.io/docs/v3.5/upgrades/upgrade_3_5/"),
     )
 }
@@ -289,8 +295,8 @@ record! {
 }
 
 impl VersionFinding {
-    fn new(severity: ReleaseSeverity, code: &str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let code = code.to_owned();
+    fn new(severity: ReleaseSeverity, code: ErrorCode, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        let code = code.word.to_owned();
         let message = message.into();
         let remedy = remedy.into();
         VersionFinding { severity, code, member: None, message, remedy, source: None }
@@ -337,7 +343,7 @@ fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
     if facts.view.voters().count() == 1 {
         let message = "the cluster is unavailable while its only voter restarts";
         let remedy = "plan for the downtime, or add members before the upgrade";
-        findings.push(VersionFinding::new(Warning, "no_tolerance", message, remedy));
+        findings.push(VersionFinding::new(Warning, ErrorCode::NO_TOLERANCE, message, remedy));
     }
     let mut all = run_checks(facts);
     all.sort_by_key(|found| found.code);
@@ -352,7 +358,7 @@ fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
             }
             Code::UPGRADE_UNFINISHED => {
                 let message = format!("the last upgrade is not finished: {}", found.message);
-                let behind = VersionFinding::new(Warning, "storage_version_behind", message, found.remedy);
+                let behind = VersionFinding::new(Warning, ErrorCode::STORAGE_VERSION_BEHIND, message, found.remedy);
                 findings.push(VersionFinding { member: found.member, ..behind });
             }
             _ => {}
@@ -362,7 +368,14 @@ fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
 
 fn convert_finding(found: ClusterFinding) -> VersionFinding {
     let member = found.member.or_else(|| found.member_id.map(|id| id.to_string()));
-    VersionFinding { member, ..VersionFinding::new(found.severity, found.code.word(), found.message, found.remedy) }
+    VersionFinding {
+        severity: found.severity,
+        code: found.code.to_string(),
+        member,
+        message: found.message,
+        remedy: found.remedy,
+        source: None,
+    }
 }
 
 /// Reports settings that the target version does not support. If the settings of a member are unknown, all removed settings are listed.
@@ -393,7 +406,8 @@ pub fn check_settings(
             "etcd {line} does not start with any of {names}; these members could not be fully checked: {unread}"
         );
         findings.push(
-            VersionFinding::new(ReleaseSeverity::Info, "flags_removed", message, row.remedy).with_source(row.source),
+            VersionFinding::new(ReleaseSeverity::Info, ErrorCode::FLAGS_REMOVED, message, row.remedy)
+                .with_source(row.source),
         );
     }
 }
@@ -426,11 +440,11 @@ fn build_setting_finding(
     let finding = match effect {
         SettingEffect::Refused => {
             let message = format!("the member uses {names}, which prevents etcd {to} from starting");
-            VersionFinding::new(ReleaseSeverity::Error, "unsupported_flag", message, row.remedy)
+            VersionFinding::new(ReleaseSeverity::Error, ErrorCode::UNSUPPORTED_FLAG, message, row.remedy)
         }
         SettingEffect::Ignored => {
             let message = format!("the member uses {names}, which has no effect in etcd {to}");
-            VersionFinding::new(ReleaseSeverity::Warning, "ignored_setting", message, row.remedy)
+            VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::IGNORED_SETTING, message, row.remedy)
         }
     };
     finding.with_source(row.source)
@@ -481,7 +495,7 @@ fn check_leftovers(
         let remedy = "on each member's host, run `snapshot verify DATA_DIR`, or \
                       `etcdutl check v2store --data-dir DATA_DIR` from etcd 3.5.32 or later; or write `hosts` with \
                       `profile init`";
-        VersionFinding::new(ReleaseSeverity::Warning, "check_v2store", message, remedy).with_source(V2_STORE)
+        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::CHECK_V2STORE, message, remedy).with_source(V2_STORE)
     } else {
         let message = format!(
             "etcd 3.7 panics on WAL entries written by 3.5, unless 3.6 has written a Raft snapshot after them; \
@@ -490,7 +504,8 @@ fn check_leftovers(
         let remedy = "when all members run 3.6, restart each member once more with 3.6, and check that member/snap \
                       has a .snap file newer than the first start with 3.6; clusters created with 3.6 have no such \
                       entries";
-        VersionFinding::new(ReleaseSeverity::Warning, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
+        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
+            .with_source(V2_ENTRIES)
     });
 }
 
@@ -521,7 +536,7 @@ fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
         ),
         _ => return None,
     };
-    Some(VersionFinding::new(ReleaseSeverity::Error, "v2_data", message, remedy).with_source(V2_STORE))
+    Some(VersionFinding::new(ReleaseSeverity::Error, ErrorCode::V2_DATA, message, remedy).with_source(V2_STORE))
 }
 
 /// Reports entries that etcd itself wrote in the v2 format, on which 3.7 panics.
@@ -533,7 +548,8 @@ fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
     let remedy = "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
          again";
     (left.entries > 0).then(|| {
-        VersionFinding::new(ReleaseSeverity::Error, "old_entries_in_wal", message, remedy).with_source(V2_ENTRIES)
+        VersionFinding::new(ReleaseSeverity::Error, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
+            .with_source(V2_ENTRIES)
     })
 }
 

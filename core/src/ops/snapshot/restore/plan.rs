@@ -28,29 +28,19 @@ use crate::ops::prelude::*;
 /// The base name of the staging directory inside an existing directory.
 const STAGING_NAME: &str = "members";
 
-choice! {
+etcdsh_base::code_subset! {
     /// Checks of `snapshot restore plan` that the user can override.
     pub enum RestoreRefusalCode {
-        /// A peer URL is in use.
-        MemberAnswers = "member_answers",
-        /// The cluster to replace still serves clients.
-        ClusterServes = "cluster_serves",
-        /// The data on the hosts is from a different cluster than the snapshot.
-        OtherCluster = "other_cluster",
-        /// Unreachable members have newer data on disk than the snapshot.
-        NewerData = "newer_data",
-        /// The database of a data directory is older than its Raft snapshot.
-        WritesMissing = "writes_missing",
-        /// The leader key of Patroni would go back to a former leader.
-        LeaderDiffers = "leader_differs",
-        /// Members that a new cluster leaves out have claims, on which their pods could form a second cluster.
-        ClaimsRemain = "claims_remain",
-        /// SELinux would give the volume of a pod the label of the access pod.
-        SelinuxRelabel = "selinux_relabel",
-        /// The container runtime may never confirm that a pod is held.
-        RuntimeUntested = "runtime_untested",
-        /// The hosts belong to k3s or RKE2, which have their own procedure.
-        PlatformUntested = "platform_untested",
+        MemberAnswers = MEMBER_ANSWERS,
+        ClusterServes = CLUSTER_SERVES,
+        OtherCluster = OTHER_CLUSTER,
+        NewerData = NEWER_DATA,
+        WritesMissing = WRITES_MISSING,
+        LeaderDiffers = LEADER_DIFFERS,
+        ClaimsRemain = CLAIMS_REMAIN,
+        SelinuxRelabel = SELINUX_RELABEL,
+        RuntimeUntested = RUNTIME_UNTESTED,
+        PlatformUntested = PLATFORM_UNTESTED,
     }
 }
 

@@ -147,7 +147,7 @@ fn most_severe_finding_decides_the_verdict() {
         let report = build_report(Path::new("/b.db"), checked(&odd()), findings);
         (report.ok, report.verdict, report.revision, report.compact_revision, report.members.concat())
     };
-    let build_finding = |severity| new_finding(severity, "x", "x".to_owned(), "");
+    let build_finding = |severity| new_finding(severity, etcdsh_base::codes::ErrorCode::BEHIND, "x".to_owned(), "");
     let info = build_finding(VerifySeverity::Info);
     let warning = build_finding(VerifySeverity::Warning);
     let error = build_finding(VerifySeverity::Error);

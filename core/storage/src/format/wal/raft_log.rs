@@ -7,6 +7,7 @@ use super::request::{is_data_write, is_v2_write, read_lease_change};
 use super::{
     ConfChange, EntryKind, RecordContent, WalEntry, WalError, WalMetadata, WalReader, collect_entries, request_name,
 };
+use crate::codes;
 use crate::format::bolt::BoltFile;
 use crate::format::leases::for_each_lease;
 use crate::format::storage_error::{Result, StorageErrorKind};
@@ -67,7 +68,7 @@ impl RaftLog {
             match reader.next_record() {
                 Ok(None) => break,
                 Err(problem) if problem.stops_reading() => return Err(problem),
-                Err(problem) if crate::error::ErrorInfo::code(&problem) == "log_torn" => {
+                Err(problem) if crate::error::ErrorInfo::code(&problem) == codes::LOG_TORN => {
                     log.is_truncated = matches!(problem.error_kind(), StorageErrorKind::Wal(WalError::Truncated));
                     break;
                 }
