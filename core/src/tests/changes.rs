@@ -335,7 +335,7 @@ fn errors_of_steps_have_codes() {
       because: 5s
       help: `--before` `--wait`
     no_host: infra2
-      help: `--profile` `hosts` `profile init`
+      help: `--profile` `hosts` `profile init` docs/guides/members.md
     member_ended: 0 74 infra2
       help:
     member_ended: infra2

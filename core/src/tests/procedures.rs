@@ -274,13 +274,13 @@ fn change_without_host_access_is_refused() {
     ];
     insta::assert_snapshot!(format_errors(errors), @r#"
     no_host: no host driver is configured for infra2
-      help: write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
+      help: write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`. For a host that is no member yet, see docs/guides/members.md
     member_not_found (member): no member is named "infra5"; the members are infra1 (1), infra2 (2)
       help: specify a member by name, hex ID or URL; if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`
     invalid_argument (name): the argument name is required, because 7 has never started and has no name
       help: pass the name of the new member with `--name`
     no_host: no host driver is configured for infra2
-      help: write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`
+      help: write `hosts` with `profile init`, or, for a rolling restart or a replacement, pass a closure that stops and starts the member. The `hosts` of a default profile apply only to its own endpoints; for other endpoints, name the profile with `--profile`. For a host that is no member yet, see docs/guides/members.md
     member_not_found (members): no member is named "infra9"; the members are infra1 (1), infra2 (2)
       help: specify a member by name, hex ID or URL
     invalid_argument (members): the argument members includes no member that has started
@@ -404,7 +404,7 @@ fn guards_refuse_to_take_members_down() {
         remedy: promote the learner first, or omit it
     set_data_aside infra2
       process_runs: infra2 is still running and using its data directory
-        remedy: stop the member first
+        remedy: run `member stop infra2` first
     set_data_aside infra2
       data_in_use: the data directory of infra2 belongs to another cluster, 7
         remedy: check the host, the data directory and the endpoints in the profile. If they are correct, the member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data

@@ -283,7 +283,7 @@ pub(crate) fn suggest_fewer_learners(view: &ClusterView) -> String {
         format!("promote the existing learner with `member promote {name}`, or remove it with `member remove {name}`")
     } else if learner.is_some_and(|learner| !learner.member.has_started()) {
         format!(
-            "add one member at a time: start the learner {name}, and run `member promote {name}`; if it was added by mistake, run \
+            "add one member at a time: first start and promote the learner {name}; if it was added by mistake, run \
              `member remove {name}`"
         )
     } else {
