@@ -71,6 +71,10 @@ pub(super) const DOWNTIME: CommandGroup =
 pub(super) const RESTARTS: CommandGroup =
     &["cert renew", "change undo", "cluster recover", "defrag", "member restart", "rolling-restart"];
 
+/// Those of them that may be made to start any data. For `STARTS`, a refusal of the data is final.
+pub(super) const ROLLING_RESTARTS: CommandGroup =
+    &["cert renew", "change undo", "cluster recover", "defrag", "rolling-restart"];
+
 /// The commands that start one stopped member, after a check of its data.
 pub(super) const STARTS: CommandGroup = &["member restart", "member start"];
 

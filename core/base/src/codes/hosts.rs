@@ -1,7 +1,7 @@
 //! The codes for hosts and pods.
 
 use super::Override::Offered;
-use super::commands::{REPLACEMENTS, RESTARTS, RESTORES, STARTS};
+use super::commands::{REPLACEMENTS, RESTARTS, RESTORES, ROLLING_RESTARTS, STARTS};
 use super::declare_codes;
 
 declare_codes! {
@@ -24,13 +24,13 @@ declare_codes! {
         meaning: "The data directory or the process on the host belongs to a current member or another cluster, or \
             cannot be identified.",
         remedy: "Check the host and the directories in the profile. Override this only if nobody needs those data.",
-        allow: Offered(&[RESTARTS, REPLACEMENTS, STARTS, &["member stop", "member archive", "member add", "member remove"]]),
+        allow: Offered(&[ROLLING_RESTARTS, REPLACEMENTS, &["member stop", "member archive", "member add", "member remove"]]),
     }
     DATA_MISSING = "data_missing" {
         meaning: "The member has started before, but its data are now missing or unreadable.",
         remedy: "Check `data_dir` in the profile. If the member is still running, use `snapshot save` at once. Then \
             run `cluster recover`.",
-        allow: Offered(&[RESTARTS, STARTS, &["member add"]]),
+        allow: Offered(&[ROLLING_RESTARTS, &["member add"]]),
     }
     DATABASE_DELETED = "database_deleted" {
         meaning: "The member is running on a database that was deleted from its disk, so its data are lost when it \

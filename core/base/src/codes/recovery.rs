@@ -108,7 +108,7 @@ declare_codes! {
         meaning: "A snapshot, or the data directory of a member, seems to be from a different cluster.",
         remedy: "Check the profile. Restore such a snapshot only if it has the data that this cluster should have. For \
             a member, run `cluster recover --dry-run`.",
-        allow: Offered(&[RESTORES, STARTS]),
+        allow: Offered(&[RESTORES]),
     }
     RESTORE_IN_PROGRESS = "restore_in_progress" {
         meaning: "Another restore, or a change without the cluster's lock, is running on this host.",
