@@ -129,7 +129,12 @@ impl TestStatefulSet {
         if self.has("plain") && self.has("auth") {
             line.push_str(" --password-secret etcd-root/password");
         }
-        self.run_etcdsh(&line)
+        let output = self.run_etcdsh(&line);
+
+        // The new profile hides the system's, which has the long timeout.
+        let config = std::fs::read_to_string(self.home.path().join("config/etcdsh/config.toml")).expect("a profile");
+        self.home.write_config(&config);
+        output
     }
 
     fn define_functions(&self, line: &str) -> String {
