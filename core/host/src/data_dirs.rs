@@ -30,7 +30,10 @@ pub struct ArchivedData {
 impl std::fmt::Display for ArchivedData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.data)?;
-        self.wal.iter().try_for_each(|wal| write!(f, " and {wal}"))
+        if let Some(wal) = &self.wal {
+            write!(f, " and {wal}")?;
+        }
+        Ok(())
     }
 }
 
@@ -71,10 +74,12 @@ impl MemberDirs {
             Ok(names) => names.unwrap_or_default(),
             Err(failed) => return Ok(DataOwner::Unknown(failed.to_string())),
         };
+
         if (files.is_empty() || self.wal.is_some()) && self.has_guard(ctx).await? {
             let unfinished = "an interrupted change has left a WAL without a database";
             return Ok(if files.is_empty() { DataOwner::None } else { DataOwner::Unknown(unfinished.to_owned()) });
         }
+
         if let Some(first) = find_first_wal(files.iter().map(String::as_str)) {
             let path = format!("{wal}/{first}");
             let size = WAL_HEAD_BYTES.to_string();
@@ -85,6 +90,7 @@ impl MemberDirs {
                 Err(failed) => DataOwner::Unknown(failed.to_string()),
             });
         }
+
         Ok(match self.machine.list_dir(ctx, &self.member_dir()).await? {
             Ok(names) => owner_without_wal(!files.is_empty() || names.is_some_and(|names| !names.is_empty())),
             Err(failed) => DataOwner::Unknown(failed.to_string()),
@@ -96,7 +102,8 @@ impl MemberDirs {
         let member = self.member_dir();
         let wal = self.wal.as_deref();
         if let Some(wal) = wal {
-            self.check_only_wal_files(wal, self.machine.list_dir(ctx, wal).await??.as_deref().unwrap_or_default())?;
+            let files = self.machine.list_dir(ctx, wal).await??.unwrap_or_default();
+            self.check_only_wal_files(wal, &files)?;
             // Only the link would be renamed, and the new WAL would be created in its place.
             if self.machine.is_true(ctx, &["test", "-L", wal]).await? {
                 return Err(self.not_movable_error(wal, "is a symbolic link"));
@@ -106,9 +113,14 @@ impl MemberDirs {
                 message: symlink_warning(&self.wal_dir(), &self.machine.machine_name()),
             });
         }
+
         for path in [Some(member.as_str()), wal].into_iter().flatten() {
-            let Some(_) = self.machine.list_dir(ctx, path).await?? else { continue };
-            if self.machine.run_query(ctx, &["stat", "-c", "%m", "--", path]).await?.stdout_text().trim() == path {
+            if self.machine.list_dir(ctx, path).await??.is_none() {
+                continue;
+            }
+
+            let mount_point = self.machine.run_query(ctx, &["stat", "-c", "%m", "--", path]).await?.stdout_text();
+            if mount_point.trim() == path {
                 return Err(self.not_movable_error(path, "is a mount point"));
             }
             // A failed disk is often remounted read-only.
@@ -129,31 +141,44 @@ impl MemberDirs {
     ) -> Result<Option<ArchivedData>> {
         let stamp = current_timestamp();
         let has_guard = self.has_guard(ctx).await?;
-        let mut moved = Vec::new();
+
         // The database is moved first: without its WAL it would look like that of a new member. But a new database must
         // never be beside the old WAL, and the new WAL comes last, because it says whose data this is.
-        let mut paths = [(!has_guard).then(|| self.member_dir()), self.wal.clone()];
-        if new.zip(self.wal.as_ref()).is_some_and(|(new, wal)| new.staged_path(wal).is_some()) {
+        let member_dir = if has_guard { None } else { Some(self.member_dir()) };
+        let mut paths = [member_dir, self.wal.clone()];
+        if let Some(new) = new
+            && let Some(wal) = &self.wal
+            && new.staged_path(wal).is_some()
+        {
             paths.reverse();
         }
+
+        let mut moved = Vec::new();
         for path in paths.into_iter().flatten() {
             let Some(found) = self.machine.list_dir(ctx, &path).await?? else { continue };
             if self.wal.as_ref() == Some(&path) {
                 self.check_only_wal_files(&path, &found)?;
             }
+
             let (parent, name) = split_path(&path);
-            let archive =
-                format!("{}/{name}.aside-{stamp}", self.archives.as_deref().unwrap_or(parent).trim_end_matches('/'));
+            let archive_dir = self.archives.as_deref().unwrap_or(parent).trim_end_matches('/');
+            let archive = format!("{archive_dir}/{name}.aside-{stamp}");
+
             // A command that timed out here may still run later on the host, when the directory belongs to a new
             // member. The inode makes sure that only the directory that was checked is moved.
             let inode = self.machine.run_query(ctx, &["stat", "-c", "%i", "--", &path]).await?.stdout_text();
-            let part = new.filter(|_| path == self.member_dir()).and_then(|new| new.staged_path(&path));
-            let mut words = move_command(&path, inode.trim(), &archive, part);
+            let replacement = match new {
+                Some(new) if path == self.member_dir() => new.staged_path(&path),
+                _ => None,
+            };
+            let mut words = move_command(&path, inode.trim(), &archive, replacement);
+
             // An access pod cannot see etcd's process, but its lock.
             let database = format!("{path}/snap/db");
             if self.machine.is_pod() && self.machine.is_true(ctx, &["test", "-f", &database]).await? {
                 words.splice(..0, ["flock", "--verbose", "--nonblock", &database]);
             }
+
             let done = self.machine.run_action(&words).await?;
             // `mv -n` reports no error if the target exists.
             if self.machine.list_dir(ctx, &archive).await??.is_none() {
@@ -161,12 +186,19 @@ impl MemberDirs {
                     HostError::MoveFailed { path, place: self.machine.machine_name(), output: done.stderr }.into()
                 );
             }
-            self.machine.sync_paths(&[parent].into_iter().chain(self.archives.as_deref()).collect::<Vec<_>>()).await?;
+
+            let mut changed_dirs = vec![parent];
+            if let Some(archives) = &self.archives {
+                changed_dirs.push(archives);
+            }
+            self.machine.sync_paths(&changed_dirs).await?;
             moved.push(archive);
         }
+
         if has_guard && let Some(new) = new {
             self.install_over_guard(new).await?;
         }
+
         moved.sort_by_key(|archive| !archive.starts_with(&self.member_dir()));
         let mut moved = moved.into_iter();
         Ok(moved.next().map(|data| ArchivedData { data, wal: moved.next() }))
@@ -182,6 +214,7 @@ impl MemberDirs {
             if self.machine.list_dir(ctx, &new).await??.is_none() {
                 return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), output }.into());
             }
+
             if work == HostWork::Restore {
                 let owner = read_owner_ids(ctx, &self.machine, &self.data).await?;
                 self.machine
@@ -192,7 +225,9 @@ impl MemberDirs {
             }
             Ok(())
         };
-        for directory in [Some(&*self.data), self.wal.as_ref().map(|wal| split_path(wal).0)].into_iter().flatten() {
+
+        let wal_parent = self.wal.as_ref().map(|wal| split_path(wal).0);
+        for directory in [Some(&*self.data), wal_parent].into_iter().flatten() {
             // A new host has nothing to archive.
             if self.machine.list_dir(ctx, directory).await??.is_some() {
                 self.machine.run_in_scratch(ctx, directory, &archive).await?;
@@ -213,6 +248,7 @@ impl MemberDirs {
         } else {
             read_owner_ids(ctx, &self.machine, &self.data).await?;
         }
+
         self.check_free_space(ctx, size, WAL_SIZE).await
     }
 
@@ -227,22 +263,30 @@ impl MemberDirs {
 
     /// Checks that there is space for this many more bytes of a database and of a WAL.
     pub(crate) async fn check_free_space(&self, ctx: &CallerContext<'_>, size: u64, wal_size: u64) -> Result<()> {
-        let wal = self.wal.as_ref().map_or(&*self.data, |wal| split_path(wal).0);
+        let wal_parent = match &self.wal {
+            Some(wal) => split_path(wal).0,
+            None => &self.data,
+        };
         let data = self.machine.find_existing(ctx, &self.data).await?;
-        let wal = self.machine.find_existing(ctx, wal).await?;
+        let wal = self.machine.find_existing(ctx, wal_parent).await?;
+
         let devices = self.machine.read_output(ctx, &["stat", "-L", "-c", "%d", "--", data, wal]).await?;
         let is_one_disk = devices.lines().next() == devices.lines().last();
         let disks =
             if is_one_disk { vec![(data, size.saturating_add(wal_size))] } else { vec![(data, size), (wal, wal_size)] };
+
         for (directory, needed) in disks {
             let disk = self.machine.read_output(ctx, &["stat", "-f", "-c", "%b %a %S", "--", directory]).await?;
             let stats: Vec<u64> = disk.split_whitespace().flat_map(str::parse).collect();
             let free = match *stats {
                 // A file system without a size limit reports 0 blocks.
-                [blocks, free, size] if blocks > 0 => free.checked_mul(size),
+                [blocks, free_blocks, block_size] if blocks > 0 => free_blocks.checked_mul(block_size),
                 _ => None,
             };
-            if let Some(free) = free.filter(|free| *free < needed) {
+
+            if let Some(free) = free
+                && free < needed
+            {
                 return Err(HostError::DiskFull {
                     path: directory.to_owned(),
                     place: self.machine.machine_name(),
@@ -271,23 +315,33 @@ impl MemberDirs {
     /// another container may be another directory, so inodes are compared. One command checks all processes: there may
     /// be many.
     pub(crate) async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
-        let all = self.machine.read_processes(ctx, self.machine.list_processes(ctx, "etcd").await?).await?;
+        let listed = self.machine.list_processes(ctx, "etcd").await?;
+        let all = self.machine.read_processes(ctx, listed).await?;
         if all.is_empty() {
             return Ok(None);
         }
+
         let paths: Vec<String> = all.iter().map(|process| process.locate_file(&process.settings.data_dir())).collect();
         let mut words = vec!["stat", "-L", "-c", "%d:%i %n", "--", &self.data];
         words.extend(paths.iter().map(String::as_str));
-        let text = self.machine.run_query(ctx, &words).await?.stdout_text();
-        let find_inode =
-            |path: &str| text.lines().find_map(|line| Some(line.split_once(' ').filter(|(_, name)| *name == path)?.0));
-        let found =
-            all.into_iter().zip(&paths).find(|(process, path)| match (find_inode(&self.data), find_inode(path)) {
-                (Some(own), Some(used)) => used == own,
+        let inodes = self.machine.run_query(ctx, &words).await?.stdout_text();
+
+        let own_inode = find_inode(&inodes, &self.data);
+        for (process, path) in all.into_iter().zip(&paths) {
+            let uses_own_dir = if let Some(own) = own_inode
+                && let Some(used) = find_inode(&inodes, path)
+            {
+                used == own
+            } else {
                 // Without permission, or if the process has just ended, only the paths can be compared.
-                _ => [Some(&self.data), self.inside.as_ref()].contains(&Some(&process.settings.data_dir())),
-            });
-        Ok(found.map(|(process, _)| process))
+                let used = process.settings.data_dir();
+                used == self.data || self.inside.as_ref() == Some(&used)
+            };
+            if uses_own_dir {
+                return Ok(Some(process));
+            }
+        }
+        Ok(None)
     }
 
     /// Checks that a WAL directory has only etcd's WAL files. It is renamed as a whole, and another member's files
@@ -303,6 +357,12 @@ impl MemberDirs {
     }
 }
 
+/// Finds the inode of a path in the output of `stat`, which has an inode and a path on each line.
+fn find_inode<'l>(listing: &'l str, path: &str) -> Option<&'l str> {
+    let (inode, _) = listing.lines().filter_map(|line| line.split_once(' ')).find(|(_, name)| *name == path)?;
+    Some(inode)
+}
+
 /// Returns the warning that the new WAL will not be where the old one was.
 fn symlink_warning(wal: &str, place: &str) -> String {
     format!(
@@ -312,10 +372,14 @@ fn symlink_warning(wal: &str, place: &str) -> String {
 
 /// Returns the command that renames a directory if it has this inode, and moves the new data into its place.
 fn move_command<'w>(path: &'w str, inode: &'w str, archive: &'w str, part: Option<&'w str>) -> Vec<&'w str> {
-    let moved = |from, to| ["-exec", "mv", "-n", "-T", "--", from, to, ";"];
-    let comes = part.map(|part| moved(part, path));
-    let found = ["find", path, "-maxdepth", "0", "-inum", inode].into_iter();
-    found.chain(moved(path, archive)).chain(comes.into_iter().flatten()).collect()
+    let rename = |from, to| ["-exec", "mv", "-n", "-T", "--", from, to, ";"];
+
+    let mut words = vec!["find", path, "-maxdepth", "0", "-inum", inode];
+    words.extend(rename(path, archive));
+    if let Some(part) = part {
+        words.extend(rename(part, path));
+    }
+    words
 }
 
 /// Reads the owner of a WAL directory on this host.
@@ -327,21 +391,26 @@ pub fn read_wal_owner(wal: &Path) -> DataOwner {
 pub(crate) fn read_local_owner(data_dir: &Path, wal_dir: Option<&Path>) -> DataOwner {
     let member = data_dir.join("member");
     let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_path_buf);
-    let names = |directory: &Path| -> std::io::Result<Vec<String>> {
-        let entries = match std::fs::read_dir(directory) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other?,
-        };
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    try_read_local_owner(&member, &wal)
+        .unwrap_or_else(|error| DataOwner::Unknown(format!("cannot read {}: {error}", wal.display())))
+}
+
+fn try_read_local_owner(member: &Path, wal: &Path) -> std::io::Result<DataOwner> {
+    let wal_files = list_local_dir(wal)?;
+    let Some(first) = find_first_wal(wal_files.iter().map(String::as_str)) else {
+        let has_files = !list_local_dir(member)?.is_empty() || !wal_files.is_empty();
+        return Ok(owner_without_wal(has_files));
     };
-    let read = || -> std::io::Result<DataOwner> {
-        let found = names(&wal)?;
-        let Some(first) = find_first_wal(found.iter().map(String::as_str)) else {
-            return Ok(owner_without_wal(!names(&member)?.is_empty() || !found.is_empty()));
-        };
-        Ok(parse_owner(&read_head(&wal.join(first))?))
+    Ok(parse_owner(&read_head(&wal.join(first))?))
+}
+
+/// Lists the names in a directory on this host. A missing one is empty.
+fn list_local_dir(directory: &Path) -> std::io::Result<Vec<String>> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
     };
-    read().unwrap_or_else(|error| DataOwner::Unknown(format!("cannot read {}: {error}", wal.display())))
+    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 fn read_head(file: &Path) -> std::io::Result<Vec<u8>> {
@@ -352,8 +421,8 @@ fn read_head(file: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 /// Returns the owner of a data directory without a WAL file: unknown if it has other files.
-fn owner_without_wal(files: bool) -> DataOwner {
-    if files {
+fn owner_without_wal(has_files: bool) -> DataOwner {
+    if has_files {
         DataOwner::Unknown("the data directory is not empty, but has no WAL file".to_owned())
     } else {
         DataOwner::None
@@ -383,12 +452,13 @@ async fn read_owner_ids(ctx: &CallerContext<'_>, machine: &HostMachine, director
         return Err(etcdsh_base::Error::from(missing)
             .with_help("on a new host, first create the data directory, owned by the user that runs etcd"));
     }
+
     // The volume of a pod belongs to root, even if etcd runs as another user.
-    if machine.is_pod()
-        && let user = machine.read_output(ctx, &["id", "-u"]).await?
-        && user.trim() != "0"
-    {
-        return Ok(user.trim().to_owned());
+    if machine.is_pod() {
+        let user = machine.read_output(ctx, &["id", "-u"]).await?;
+        if user.trim() != "0" {
+            return Ok(user.trim().to_owned());
+        }
     }
     Ok(stat.stdout_text().trim().to_owned())
 }
@@ -412,9 +482,10 @@ impl StagedData {
         wanted: &[CopyRequest<'_>],
     ) -> Result<Self> {
         let owner = read_owner_ids(ctx, machine, owner_source).await?;
+
         let mut copied = StagedData { machine: machine.clone(), parts: Vec::new() };
-        for wanted in wanted {
-            if let Err(error) = copied.copy_part(ctx, &owner, wanted).await {
+        for request in wanted {
+            if let Err(error) = copied.copy_part(ctx, &owner, request).await {
                 copied.delete_staged().await;
                 return Err(error);
             }
@@ -429,33 +500,38 @@ impl StagedData {
         (from, what, to): &CopyRequest<'_>,
     ) -> Result<()> {
         let (parent, name) = split_path(to);
+
         // Copies for the same data directory that a killed run left behind. `find` would fail if another member's copy
         // vanished meanwhile.
         let names = self.machine.list_dir(ctx, parent).await??.unwrap_or_default();
         for left in names.iter().filter(|found| is_copy_of(found, name)) {
             self.machine.run_action(&["rm", "-rf", "--", &format!("{parent}/{left}")]).await?;
         }
+
         let part = choose_staged_path(to);
         self.parts.push((part.clone(), (*to).to_owned()));
         self.machine.run_action(&["mkdir", "-m", "700", "--", &part]).await?;
+
         let progress_text = format!("copying {to} to {}", self.machine.machine_name());
-        let moved = throttle(PROGRESS_INTERVAL, |bytes| {
+        let report_progress = throttle(PROGRESS_INTERVAL, |bytes| {
             ctx.send_event(&OperationEvent::Progress {
                 what: progress_text.clone(),
                 done: ByteSize::new(bytes),
                 total: None,
             });
         });
+
         let from = from.to_string_lossy();
         // tar keeps WAL files sparse.
-        let give = ["tar", "-C", &from, "-cSf", "-", what];
-        let take = ["tar", "-C", &part, "-xof", "-"];
+        let pack = ["tar", "-C", &from, "-cSf", "-", what];
+        let unpack = ["tar", "-C", &part, "-xof", "-"];
         // After a failure, tar replaces the links that were made.
         let is_linked =
             self.machine.is_direct() && *what == "." && link_files(Path::new(&*from), Path::new(&part)).is_ok();
         if !is_linked {
-            ctx.run_cancellable(async { Ok(self.machine.pipe(&give, &take, &moved).await?) }).await?;
+            ctx.run_cancellable(async { Ok(self.machine.pipe(&pack, &unpack, &report_progress).await?) }).await?;
         }
+
         self.machine.run_action(&["chown", "-R", owner, "--", &part]).await?;
         Ok(self.sync_disk(&part).await?)
     }
@@ -470,17 +546,17 @@ impl StagedData {
     /// # Errors
     /// A final path exists, or the host cannot be queried.
     pub async fn move_into_place(&self) -> Result<(), HostError> {
-        let mut left = Vec::new();
+        let mut pending = Vec::new();
         for (part, to) in &self.parts {
-            let waits = self.path_exists(part).await?;
-            let path = to.clone();
-            match (waits, self.path_exists(to).await?) {
-                (true, true) => return Err(HostError::TargetExists { path, place: self.machine.machine_name() }),
-                (false, true) => {}
-                (_, false) => left.push((part, to)),
+            let is_staged = self.path_exists(part).await?;
+            if !self.path_exists(to).await? {
+                pending.push((part, to));
+            } else if is_staged {
+                return Err(HostError::TargetExists { path: to.clone(), place: self.machine.machine_name() });
             }
         }
-        for (part, to) in left {
+
+        for (part, to) in pending {
             let moved = self.machine.run_action(&["mv", "-n", "-T", "--", part, to]).await?;
             // `mv -n` reports no error if the target exists.
             if self.path_exists(part).await? {

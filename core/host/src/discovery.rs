@@ -20,6 +20,7 @@ use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::Member;
 use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_client::profile::TimeLimits;
+use itertools::Itertools;
 
 use crate::data_dirs::MemberDirs;
 use crate::settings::{CONFIG_FILE, EtcdSettings};
@@ -136,9 +137,11 @@ impl NodeEtcds {
         let node = NodeAccess::open(ctx, host, limits).await?;
         let mut running = processes::list_running(ctx, &node, "etcd").await?;
         let (units, unused_units) = units::find_units(ctx, &node, &mut running).await?;
+
         let has_container = running.iter().any(|process| process.is_in_container);
         let mut found = NodeEtcds { place: node.machine.machine_name(), etcds: units, denied: None, has_container };
         kubernetes::add_etcds(ctx, &node, &mut found).await?;
+
         for process in running.iter().filter(|process| process.is_callers) {
             let Some((settings, view)) = process.read_setup(ctx, &node).await? else { continue };
             let starter = EtcdStarter::Caller { pid: process.pid.clone() };
@@ -148,6 +151,7 @@ impl NodeEtcds {
                 None => found.etcds.push(etcd),
             }
         }
+
         if found.is_empty() && !has_container {
             found.etcds = unused_units;
         }
@@ -173,22 +177,26 @@ impl NodeEtcds {
             };
             return Err(self.denied.clone().unwrap_or(absence));
         };
+
         let is_wanted = |etcd: &&FoundEtcd| {
             let (_, label) = etcd.starter.split_label();
             wanted.is_none_or(|wanted| [etcd.name(), label, label.trim_end_matches(".service")].contains(&wanted))
         };
-        if let [only] = self.etcds.iter().filter(is_wanted).collect::<Vec<_>>()[..] {
-            return only.problem.clone().map_or(Ok(only), Err);
-        }
-        let mut problems = self.etcds.iter().filter_map(|etcd| etcd.problem.clone());
-        Err(problems.find(|problem| matches!(problem, DiscoveryError::Denied { .. })).unwrap_or_else(|| {
-            let describe = |etcd: &FoundEtcd| match (&etcd.problem, etcd.list_client_urls().first()) {
-                (None, Some(url)) => etcd.describe_at(url),
-                _ => etcd.starter.to_string(),
+        if let Ok(only) = self.etcds.iter().filter(is_wanted).exactly_one() {
+            return match &only.problem {
+                Some(problem) => Err(problem.clone()),
+                None => Ok(only),
             };
-            let list = self.etcds.iter().map(describe).collect::<Vec<_>>().join("; ");
-            DiscoveryError::Ambiguous { place, list, example: quote_argument(first.starter.split_label().1) }
-        }))
+        }
+
+        let mut problems = self.etcds.iter().filter_map(|etcd| etcd.problem.clone());
+        if let Some(denied) = problems.find(|problem| matches!(problem, DiscoveryError::Denied { .. })) {
+            return Err(denied);
+        }
+
+        let list = self.etcds.iter().map(FoundEtcd::describe_as_choice).join("; ");
+        let (_, first_label) = first.starter.split_label();
+        Err(DiscoveryError::Ambiguous { place, list, example: quote_argument(first_label) })
     }
 }
 
@@ -203,6 +211,7 @@ impl FoundEtcd {
     ) -> Result<Self> {
         let mut etcd =
             FoundEtcd { starter, problem: None, data_dir: None, wal_dir: None, node: node.clone(), settings, view };
+
         if let Some(path) = etcd.settings.config_file.as_deref().or(etcd.get(CONFIG_FILE)) {
             let parse = |(path, text): (String, String)| {
                 EtcdSettings::parse_config_file(&text).ok_or_else(|| node.bad_file_error(&path))
@@ -212,6 +221,7 @@ impl FoundEtcd {
                 Err(problem) => return Ok(FoundEtcd { problem: Some(problem), ..etcd }),
             }
         }
+
         etcd.data_dir = etcd.view.locate(ctx, &node.machine, &etcd.settings.data_dir()).await?.ok();
         if let Some(path) = etcd.get("wal-dir") {
             etcd.wal_dir = etcd.view.locate(ctx, &node.machine, path).await?.ok();
@@ -257,6 +267,13 @@ impl FoundEtcd {
         format!("{} at {endpoint} ({})", escape_word(self.name()), self.starter)
     }
 
+    fn describe_as_choice(&self) -> String {
+        match self.list_client_urls().first() {
+            Some(url) if self.problem.is_none() => self.describe_at(url),
+            _ => self.starter.to_string(),
+        }
+    }
+
     fn parse_urls(&self, flag: &str, default: &str) -> Vec<Endpoint> {
         self.get(flag).unwrap_or(default).split(',').filter_map(|url| Endpoint::parse(url, false).ok()).collect()
     }
@@ -283,17 +300,23 @@ impl FoundEtcd {
     fn list_client_urls(&self) -> Vec<Endpoint> {
         let listened = self.parse_urls("listen-client-urls", "http://localhost:2379");
         let advertised = self.parse_urls("advertise-client-urls", "");
-        let is_served =
-            |url: &&Endpoint| listened.iter().any(|at| at == *url || (is_wildcard(at) && at.port() == url.port()));
+
+        let is_served = |url: &&Endpoint| {
+            listened.iter().any(|listener| listener == *url || (is_wildcard(listener) && listener.port() == url.port()))
+        };
         let mut urls: Vec<_> = advertised.iter().filter(is_served).cloned().collect();
         urls.extend(listened.iter().cloned());
         for url in listened.iter().filter(|url| is_wildcard(url)) {
             urls.extend(self.list_peer_urls().iter().filter_map(|peer| replace_host(url, peer.host())));
-            urls.extend(replace_host(url, "127.0.0.1"));
+            if let Some(loopback) = replace_host(url, "127.0.0.1") {
+                urls.push(loopback);
+            }
         }
+
         urls.extend(advertised);
         let local = listened.iter().filter(|url| url.is_loopback() || is_wildcard(url));
         urls.extend(local.filter_map(|url| replace_host(url, "localhost")));
+
         urls.retain(|url| is_routable(url) || (self.node.host.is_none() && url.is_loopback()));
         urls
     }
@@ -301,26 +324,32 @@ impl FoundEtcd {
     /// Returns the members of `--initial-cluster`, or else only this one. They have no IDs. Those on other hosts are
     /// assumed to have the same client port as this one.
     pub fn list_initial_members(&self) -> Vec<Member> {
-        let own = self.list_client_urls().into_iter().find(is_routable);
-        let entries = self.get("initial-cluster").unwrap_or_default().split(',').filter_map(|entry| {
-            let (name, url) = entry.split_once('=')?;
-            Some((name.trim(), Endpoint::parse(url, false).ok()?))
-        });
-        let mut entries: Vec<_> = entries.collect();
+        let mut entries = Vec::new();
+        for entry in self.get("initial-cluster").unwrap_or_default().split(',') {
+            if let Some((name, url)) = entry.split_once('=')
+                && let Ok(peer) = Endpoint::parse(url, false)
+            {
+                entries.push((name.trim(), peer));
+            }
+        }
         if entries.iter().all(|(name, _)| *name != self.name()) {
             entries.extend(self.list_peer_urls().into_iter().map(|url| (self.name(), url)));
         }
+
+        let own_client_url = self.list_client_urls().into_iter().find(is_routable);
         let mut members: Vec<Member> = Vec::new();
         for (name, peer) in entries {
             if let Some(known) = members.iter_mut().find(|known| known.name == name) {
                 known.peer_urls.push(peer.to_string());
                 continue;
             }
+
+            let client_url = own_client_url.as_ref().and_then(|url| replace_host(url, peer.host()));
             members.push(Member {
                 id: MemberId(0),
                 name: name.to_owned(),
                 peer_urls: vec![peer.to_string()],
-                client_urls: own.iter().filter_map(|own| Some(replace_host(own, peer.host())?.to_string())).collect(),
+                client_urls: client_url.iter().map(Endpoint::to_string).collect(),
                 is_learner: false,
             });
         }
@@ -328,9 +357,8 @@ impl FoundEtcd {
     }
 
     fn member_dirs(&self) -> Option<MemberDirs> {
-        let machine = self.node.machine.clone();
         Some(MemberDirs {
-            machine,
+            machine: self.node.machine.clone(),
             data: self.data_dir.clone()?,
             wal: self.wal_dir.clone(),
             inside: None,
@@ -342,7 +370,12 @@ impl FoundEtcd {
     pub async fn read_stored(&self, ctx: &CallerContext<'_>) -> Option<(ClusterId, StoredState)> {
         let dirs = self.member_dirs()?;
         let DataOwner::Member { cluster, .. } = dirs.read_owner(ctx).await.ok()? else { return None };
-        Some((cluster, dirs.read_stored_state(ctx).await.ok().filter(|state| !state.members.is_empty())?))
+
+        let state = dirs.read_stored_state(ctx).await.ok()?;
+        if state.members.is_empty() {
+            return None;
+        }
+        Some((cluster, state))
     }
 }
 

@@ -49,7 +49,10 @@ impl MemberDriver {
     pub async fn copy_disk(&self, ctx: &CallerContext<'_>, part: CopiedPart, into: &Path) -> Result<DiskCopy> {
         let dirs = self.resolve_dirs(ctx).await?;
         let machine = &dirs.machine;
-        let (snap, wal, local_wal) = (format!("{}/snap", dirs.member_dir()), dirs.wal_dir(), into.join("wal"));
+        let snap = format!("{}/snap", dirs.member_dir());
+        let wal = dirs.wal_dir();
+        let local_wal = into.join("wal");
+
         let mut segments = list_numbered_files(ctx, machine, &wal, ".wal").await?;
         let mut database = None;
         let mut snapshot = None;
@@ -62,38 +65,51 @@ impl MemberDriver {
             let received = snapshot.as_ref().map(|((_, index), _)| format!("{index:016x}.snap.db"));
             database = received.into_iter().chain(["db".to_owned()]).find(|name| names.contains(name));
         }
-        let mut files: Vec<_> = database.iter().map(|name| (format!("{snap}/{name}"), into.join("db"))).collect();
-        files.extend(snapshot.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snapshot"))));
-        files.extend(segments.iter().map(|(_, name)| (format!("{wal}/{name}"), local_wal.join(name))));
-        let copy = DiskCopy {
-            database: database.map(|_| into.join("db")),
-            snapshot: snapshot.map(|_| into.join("snapshot")),
-            wal: (!segments.is_empty()).then(|| local_wal.clone()),
-        };
+
+        let mut copy = DiskCopy::default();
+        let mut files = Vec::new();
+        if let Some(name) = database {
+            files.push((format!("{snap}/{name}"), into.join("db")));
+            copy.database = Some(into.join("db"));
+        }
+        if let Some((_, name)) = snapshot {
+            files.push((format!("{snap}/{name}"), into.join("snapshot")));
+            copy.snapshot = Some(into.join("snapshot"));
+        }
+        if !segments.is_empty() {
+            files.extend(segments.iter().map(|(_, name)| (format!("{wal}/{name}"), local_wal.join(name))));
+            copy.wal = Some(local_wal.clone());
+        }
         if files.is_empty() {
             return Ok(copy);
         }
+
         let mut stat = vec!["stat", "-L", "-c", "%s %i %y", "--"];
         stat.extend(files.iter().map(|(from, _)| from.as_str()));
         let before = machine.read_output(ctx, &stat).await?;
         let size: u64 = before.lines().filter_map(|line| line.split(' ').next()?.parse::<u64>().ok()).sum();
+
         let path = dirs.data.clone();
         let place = machine.machine_name();
         if matches!(part, CopiedPart::All(limit) if size > limit) {
             return Err(HostError::TooLargeToCheck { path, place, size: ByteSize::new(size) }.into());
         }
+
         std::fs::create_dir_all(&local_wal).map_err(|source| FileWriteError::from_io("create", &local_wal, source))?;
         let what = format!("reading the disk of {}", self.member_name());
-        let moved = throttle(PROGRESS_INTERVAL, |bytes| {
+        let report_progress = throttle(PROGRESS_INTERVAL, |bytes| {
             ctx.send_event(&OperationEvent::Progress { what: what.clone(), done: ByteSize::new(bytes), total: None });
         });
+
         for (from, to) in &files {
-            ctx.run_cancellable(machine.download(from, to, &moved)).await?;
+            ctx.run_cancellable(machine.download(from, to, &report_progress)).await?;
+
             // A copy of a database that was written meanwhile looks corrupt. A WAL only grows, and takes much longer to read.
-            if copy.database.as_ref() == Some(to)
-                && machine.read_output(ctx, &stat).await?.lines().next() != before.lines().next()
-            {
-                return Err(HostError::ChangedWhileRead { path, place }.into());
+            if copy.database.as_ref() == Some(to) {
+                let after = machine.read_output(ctx, &stat).await?;
+                if after.lines().next() != before.lines().next() {
+                    return Err(HostError::ChangedWhileRead { path, place }.into());
+                }
             }
         }
         Ok(copy)

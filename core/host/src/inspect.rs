@@ -10,7 +10,9 @@ use etcdsh_base::error::Result;
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::units::{ByteSize, escape_text};
 use etcdsh_storage::format::wal::parse_name;
+use itertools::Itertools;
 
+use crate::data_dirs::MemberDirs;
 use crate::machine::{HostMachine, io_error, split_path};
 use crate::process::{find_exit_cause, quote_log_line};
 use crate::releases::SettingOrigin;
@@ -56,17 +58,20 @@ impl MemberDriver {
     /// Returns the settings that the member was started with.
     pub async fn start_settings(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartSetting>> {
         let name = self.member_name();
-        let what = match self.find_process(ctx).await?.map(|process| process.settings) {
-            None => format!("the process of {name}"),
-            Some(settings) => match &settings.config_file {
-                Some(file) if settings.all.iter().all(|setting| setting.origin != SettingOrigin::File) => {
-                    format!("a line such as `name: {name}` in {file}")
-                }
-                None if settings.hides_variables => format!("a readable process environment for {name}"),
-                _ => return Ok(settings.all),
-            },
+        let not_found = |what: String| HostError::NotFound { what, place: self.machine_name() };
+        let Some(process) = self.find_process(ctx).await? else {
+            return Err(not_found(format!("the process of {name}")).into());
         };
-        Err(HostError::NotFound { what, place: self.machine_name() }.into())
+
+        let settings = process.settings;
+        if let Some(file) = &settings.config_file {
+            if settings.all.iter().all(|setting| setting.origin != SettingOrigin::File) {
+                return Err(not_found(format!("a line such as `name: {name}` in {file}")).into());
+            }
+        } else if settings.hides_variables {
+            return Err(not_found(format!("a readable process environment for {name}")).into());
+        }
+        Ok(settings.all)
     }
 
     /// Reads the free space and memory of the member's host.
@@ -74,27 +79,17 @@ impl MemberDriver {
         let dirs = self.resolve_dirs(ctx).await?;
         let machine = &dirs.machine;
         let wal = dirs.wal_dir();
-        let disks = ["df", "-kP", "--", dirs.data.as_str(), wal.as_str()];
-        let disks = machine.run_query(ctx, &disks).await?.stdout_text();
+
+        let disks = machine.run_query(ctx, &["df", "-kP", "--", &dirs.data, &wal]).await?.stdout_text();
         let memory = machine.run_query(ctx, &["cat", "--", "/proc/meminfo"]).await?.stdout_text();
         let status = match self.process_id(ctx).await? {
             Some(pid) => machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/status")]).await?.stdout_text(),
             None => String::new(),
         };
+
         // The archived data of a sandbox is deleted with the sandbox.
-        let mut old_data = Vec::new();
-        for path in [Some(dirs.member_dir()), dirs.wal.clone()].iter().flatten().filter(|_| !self.is_sandbox()) {
-            let (directory, name) = split_path(path);
-            let pattern = format!("{name}.aside-*");
-            let words =
-                ["find", "-H", directory, "-maxdepth", "1", "-name", &pattern, "-exec", "du", "-sk", "--", "{}", "+"];
-            let parse = |line: &str| {
-                let (size, path) = line.split_once('\t')?;
-                Some((path.to_owned(), size.parse::<i64>().ok()?.checked_mul(1024)?))
-            };
-            old_data.extend(machine.run_query(ctx, &words).await?.stdout_text().lines().filter_map(parse));
-        }
-        old_data.sort();
+        let old_data = if self.is_sandbox() { Vec::new() } else { list_archives(ctx, dirs).await? };
+
         Ok(MachineFacts {
             disks: parse_disks(&disks),
             memory: find_kilobytes(&memory, "MemTotal:"),
@@ -116,6 +111,7 @@ impl MemberDriver {
         {
             return Ok(Some(format!("{}; {}", obstacle.describe(&quote), obstacle.repair)));
         }
+
         let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES));
         if known.is_some() || is_responding {
             return Ok(known);
@@ -130,6 +126,7 @@ impl MemberDriver {
         let machine = &dirs.machine;
         let wal = dirs.wal_dir();
         let snap = format!("{}/member/snap", dirs.data);
+
         let newest = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop();
         let index = newest.as_ref().map_or(0, |((_, index), _)| *index);
         let segments = list_segments_after(ctx, machine, &wal, index).await?;
@@ -141,9 +138,10 @@ impl MemberDriver {
             let files = segments.len();
             return Err(HostError::WalTooLarge { wal, place, files, most: MAX_SEGMENTS }.into());
         }
-        let snap = newest.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snap"), name));
+
+        let snapshot = newest.iter().map(|(_, name)| (format!("{snap}/{name}"), into.join("snap"), name));
         let log = segments.iter().map(|name| (format!("{wal}/{name}"), into.join("wal"), name));
-        for (from, directory, name) in snap.chain(log) {
+        for (from, directory, name) in snapshot.chain(log) {
             std::fs::create_dir_all(&directory).map_err(io_error(&["mkdir"]))?;
             self.copy_file(ctx, &from, &directory.join(name)).await?;
         }
@@ -155,23 +153,47 @@ impl MemberDriver {
         let mut file = std::fs::File::create_new(to).map_err(io_error(&["write"]))?;
         let input = format!("if={from}");
         let size = format!("bs={PIECE}");
-        let mut zeros = 0;
+
+        let mut zero_pieces = 0;
         let mut done = 0;
         for piece in 0_usize.. {
             let skip = format!("skip={piece}");
             let bytes =
                 self.resolve_dirs(ctx).await?.machine.read_bytes(ctx, &["dd", &input, &size, &skip, "count=1"]).await?;
             file.write_all(&bytes).map_err(io_error(&["write"]))?;
+
             done += bytes.len() as u64;
             let what = format!("copying the WAL of {}", self.member_name());
             ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: None });
-            zeros = if bytes.iter().all(|byte| *byte == 0) { zeros + 1 } else { 0 };
-            if bytes.len() < PIECE || zeros == TRAILING_ZERO_PIECES {
+
+            zero_pieces = if bytes.iter().all(|byte| *byte == 0) { zero_pieces + 1 } else { 0 };
+            if bytes.len() < PIECE || zero_pieces == TRAILING_ZERO_PIECES {
                 break;
             }
         }
         Ok(())
     }
+}
+
+/// Lists the directories that replacements and restores have archived, with their sizes.
+async fn list_archives(ctx: &CallerContext<'_>, dirs: &MemberDirs) -> Result<Vec<(String, i64)>> {
+    let mut archives = Vec::new();
+    for path in [Some(dirs.member_dir()), dirs.wal.clone()].iter().flatten() {
+        let (directory, name) = split_path(path);
+        let pattern = format!("{name}.aside-*");
+        let words =
+            ["find", "-H", directory, "-maxdepth", "1", "-name", &pattern, "-exec", "du", "-sk", "--", "{}", "+"];
+        let listing = dirs.machine.run_query(ctx, &words).await?.stdout_text();
+
+        for (kilobytes, archive) in listing.lines().filter_map(|line| line.split_once('\t')) {
+            if let Some(size) = parse_kilobytes(kilobytes) {
+                archives.push((archive.to_owned(), size));
+            }
+        }
+    }
+
+    archives.sort();
+    Ok(archives)
 }
 
 /// Lists the files of etcd with this suffix in their order, each with the two numbers in its name.
@@ -201,22 +223,27 @@ pub(crate) async fn list_segments_after(
 
 /// Parses the output of `df -kP`. Several directories on one disk give one entry.
 fn parse_disks(text: &str) -> Vec<DiskFacts> {
-    let parse = |line: &str| {
-        let mut words = line.split_whitespace().skip(1);
-        let kilobytes = |word: Option<&str>| word?.parse::<i64>().ok()?.checked_mul(1024);
-        let (size, _, available) = (kilobytes(words.next())?, words.next(), kilobytes(words.next())?);
-        let mount = words.skip(1).collect::<Vec<_>>().join(" ");
-        Some(DiskFacts { mount, size, available })
-    };
-    let mut disks: Vec<DiskFacts> = text.lines().skip(1).filter_map(parse).collect();
+    let mut disks: Vec<DiskFacts> = text.lines().skip(1).filter_map(parse_disk).collect();
     disks.dedup();
     disks
+}
+
+fn parse_disk(line: &str) -> Option<DiskFacts> {
+    let mut words = line.split_whitespace();
+    let (_device, size, _used, available) = words.next_tuple()?;
+    let mount = words.skip(1).join(" ");
+    Some(DiskFacts { mount, size: parse_kilobytes(size)?, available: parse_kilobytes(available)? })
+}
+
+/// Converts a number of kilobytes to bytes.
+fn parse_kilobytes(word: &str) -> Option<i64> {
+    word.parse::<i64>().ok()?.checked_mul(1024)
 }
 
 /// Finds a size such as `MemTotal:  24576000 kB`.
 fn find_kilobytes(text: &str, name: &str) -> Option<i64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse::<i64>().ok()?.checked_mul(1024)
+    parse_kilobytes(line.split_whitespace().next()?)
 }
 
 /// Explains why the member is unhealthy, if the log shows one of these reasons.
@@ -228,6 +255,7 @@ pub(crate) fn find_exit_reason(lines: &[String]) -> Option<String> {
             escape_text(quote)
         ));
     }
+
     let (quote, meaning) = lines.iter().rev().find_map(|line| find_cause(line))?;
     // The log is untrusted and may contain control characters.
     Some(format!("{meaning} ({})", escape_text(quote)))
@@ -253,6 +281,7 @@ fn find_cause(line: &str) -> Option<(&str, &'static str)> {
         };
         return Some((quote, meaning));
     }
+
     let lost_snapshot = "failed to find database snapshot file";
     if line.contains(lost_snapshot) {
         return Some((
@@ -260,16 +289,20 @@ fn find_cause(line: &str) -> Option<(&str, &'static str)> {
             "the database is older than the Raft snapshot, which can happen after a power failure",
         ));
     }
+
     let bootstrapped = "has already been bootstrapped";
-    let quote = line.find(bootstrapped).and_then(|at| line.get(..at + bootstrapped.len()))?;
-    let quote = quote.rfind("member ").and_then(|at| quote.get(at..)).unwrap_or(bootstrapped);
+    let end = line.find(bootstrapped)? + bootstrapped.len();
+    let quote = match line.get(..end)?.rfind("member ") {
+        Some(start) => line.get(start..end)?,
+        None => bootstrapped,
+    };
     Some((quote, "the data directory was lost, and the member was started with --initial-cluster-state=new"))
 }
 
 /// Returns the part of a line from the start of one mark to the end of the next.
 fn find_between<'l>(line: &'l str, from: &str, to: &str) -> Option<&'l str> {
-    let rest = line.find(from).and_then(|at| line.get(at..))?;
-    rest.find(to).and_then(|at| rest.get(..at + to.len()))
+    let rest = line.get(line.find(from)?..)?;
+    rest.get(..rest.find(to)? + to.len())
 }
 
 #[cfg(test)]

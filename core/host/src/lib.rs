@@ -156,26 +156,24 @@ impl MemberDriver {
     /// # Errors
     /// The profile names a sandbox that does not exist.
     pub fn find_in_profile(profile: &Profile, dirs: &CallerDirs, member: &str) -> Result<Option<MemberDriver>> {
-        let (host, member_names) = match &profile.hosts {
+        let members = match &profile.hosts {
             None => return Ok(None),
             Some(HostsConfig::Sandbox { name }) => {
-                return Ok(Some(MemberDriver(Arc::new(drivers::sandbox::SandboxDriver::new(
-                    dirs,
-                    name,
-                    member,
-                    profile.limits,
-                )?))));
+                let driver = drivers::sandbox::SandboxDriver::new(dirs, name, member, profile.limits)?;
+                return Ok(Some(MemberDriver(Arc::new(driver))));
             }
             Some(HostsConfig::StatefulSet(set)) => {
-                return Ok(drivers::statefulset::PodDriver::new(dirs, set, member).map(|it| MemberDriver(Arc::new(it))));
+                let driver = drivers::statefulset::PodDriver::new(dirs, set, member);
+                return Ok(driver.map(|driver| MemberDriver(Arc::new(driver))));
             }
-            Some(HostsConfig::Members(members)) => (members.get(member), members.keys().cloned().collect()),
+            Some(HostsConfig::Members(members)) => members,
         };
-        let Some(host) = host.cloned() else { return Ok(None) };
+        let Some(host) = members.get(member).cloned() else { return Ok(None) };
+
         let mut machine = HostMachine::new(dirs, host.host.as_deref(), profile.limits);
         machine.sudo = host.sudo;
         machine.is_read_only = profile.read_only_hosts.is_some();
-        let site = |runner: String| MemberSite {
+        let build_site = |runner: String| MemberSite {
             member: member.to_owned(),
             about: format!("{runner} on {}", machine.machine_name()),
             dirs: MemberDirs {
@@ -189,13 +187,14 @@ impl MemberDriver {
             log: host.log,
             peer_urls: host.peer_urls,
         };
-        Ok(Some(MemberDriver(match host.runs {
+
+        let driver: Arc<dyn HostDriver> = match host.runs {
             ProcessManager::Unit { unit, env_file, drop_ins, join } => {
-                let site = site(format!("the systemd unit {unit}"));
+                let site = build_site(format!("the systemd unit {unit}"));
                 Arc::new(drivers::systemd::SystemdDriver { site, unit, env_file, drop_ins, is_k3s: false, join })
             }
             ProcessManager::K3s { unit } => {
-                let site = site(format!("the systemd unit {unit}"));
+                let site = build_site(format!("the systemd unit {unit}"));
                 Arc::new(drivers::systemd::SystemdDriver {
                     site,
                     unit,
@@ -206,15 +205,17 @@ impl MemberDriver {
                 })
             }
             ProcessManager::Manifest { path: manifest, file_check } => {
-                let site = site(format!("the static pod {manifest}"));
+                let site = build_site(format!("the static pod {manifest}"));
                 Arc::new(drivers::static_pod::StaticPodDriver { site, manifest, file_check, dirs: Default::default() })
             }
             ProcessManager::Commands(commands) => {
-                let site = site(format!("the command {}", commands.start.program()));
+                let site = build_site(format!("the command {}", commands.start.program()));
                 let client_ports = profile.endpoints.iter().map(|endpoint| endpoint.port()).collect();
+                let member_names = members.keys().cloned().collect();
                 Arc::new(drivers::command::CommandDriver { site, commands, client_ports, member_names })
             }
-        })))
+        };
+        Ok(Some(MemberDriver(driver)))
     }
 
     /// Returns the drivers of all members in the profile, or in its sandbox.
@@ -257,12 +258,14 @@ impl MemberDriver {
     pub async fn inspect_member(&self, ctx: &CallerContext<'_>) -> Result<HostView> {
         let process = self.process_state(ctx).await?;
         let data = self.read_owner(ctx).await?;
+
         let has_owner = matches!(data, DataOwner::Member { .. });
         let mut configured_name = if has_owner { None } else { self.configured_name(ctx).await? };
         // In a crash loop, there is rarely a process whose name could be read.
         if !has_owner && self.stops_by_name() {
             configured_name.get_or_insert_with(|| self.member_name().to_owned());
         }
+
         Ok(HostView { name: self.member_name().to_owned(), process, data, configured_name })
     }
 
@@ -277,7 +280,9 @@ impl MemberDriver {
     }
 
     pub async fn read_urls(&self, ctx: &CallerContext<'_>, flag: &str) -> Option<Vec<String>> {
-        Some(self.read_settings(ctx).await.ok()?.literal_value(flag)?.split(',').map(str::to_owned).collect())
+        let settings = self.read_settings(ctx).await.ok()?;
+        let urls = settings.literal_value(flag)?;
+        Some(urls.split(',').map(str::to_owned).collect())
     }
 
     /// Returns the last lines of the member's log, up to the one that names why it exited.
@@ -296,11 +301,13 @@ impl MemberDriver {
         if self.is_sandbox() {
             return Ok(());
         }
+
         self.is_running(ctx).await?;
         self.check_can_archive(ctx).await?;
         if self.is_disk_skipped(ctx).await {
             return Ok(());
         }
+
         let is_created = find_owner_of_missing_dir(&**self, ctx).await?.is_some();
         self.resolve_dirs(ctx).await?.check_can_receive_data(ctx, size, is_created).await
     }
@@ -332,7 +339,10 @@ impl MemberDriver {
 
     /// Checks that the member can be started with this flag of [`defragment_flag`].
     pub async fn check_defragmenting_start(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<()> {
-        self.find_setting_problem(ctx, flag).await?.map_or(Ok(()), |why| Err(self.site().setting_error(why, flag)))
+        match self.find_setting_problem(ctx, flag).await? {
+            Some(why) => Err(self.site().setting_error(why, flag)),
+            None => Ok(()),
+        }
     }
 
     /// Checks that the member's data can be archived, and that it can be kept from starting.
@@ -406,10 +416,12 @@ impl MemberSite {
         if settings.forces_new_cluster() {
             return Err(HostError::ForceNewCluster { member, by }.into());
         }
-        for (setting, flag, profile) in
-            [("data_dir", "data-dir", dirs.data.clone()), ("wal_dir", "wal-dir", dirs.wal_dir())]
-        {
-            if let Some(dir) = settings.find_dir(flag).filter(|dir| *dir != profile) {
+
+        let expected = [("data_dir", "data-dir", dirs.data.clone()), ("wal_dir", "wal-dir", dirs.wal_dir())];
+        for (setting, flag, profile) in expected {
+            if let Some(dir) = settings.find_dir(flag)
+                && dir != profile
+            {
                 return Err(HostError::DirMismatch { member, by, setting, dir: dir.to_owned(), profile }.into());
             }
         }
@@ -447,9 +459,11 @@ async fn find_owner_of_missing_dir(
     ctx: &CallerContext<'_>,
 ) -> Result<Option<String>> {
     let MemberDirs { machine, data, .. } = driver.resolve_dirs(ctx).await?;
-    if machine.find_existing(ctx, data).await? != machine::split_path(data).0
-        || driver.read_settings(ctx).await?.find_dir("data-dir") != Some(data)
-    {
+    let (parent, _) = machine::split_path(data);
+    if machine.find_existing(ctx, data).await? != parent {
+        return Ok(None);
+    }
+    if driver.read_settings(ctx).await?.find_dir("data-dir") != Some(data) {
         return Ok(None);
     }
     driver.find_process_owner(ctx).await
@@ -472,26 +486,33 @@ async fn wait_until_stable(
     mut read_progress: impl AsyncFnMut() -> Result<StartProgress>,
 ) -> Result<()> {
     let MemberSite { member, about, .. } = driver.site();
-    let mut first: Option<(String, Instant)> = None;
-    let check = async || {
-        Ok(match read_progress().await? {
-            StartProgress::Running(pid) => match first.get_or_insert_with(|| (pid.clone(), Instant::now())) {
-                (known, _) if *known != pid => WaitStatus::Ready(false),
-                (_, since) if since.elapsed() >= STABLE_TIME => WaitStatus::Ready(true),
-                _ => WaitStatus::NotYet("the process is running".to_owned()),
-            },
-            StartProgress::Waiting(status) if first.is_none() => WaitStatus::NotYet(status),
-            _ => WaitStatus::Ready(false),
-        })
+    let mut first_seen: Option<(String, Instant)> = None;
+    let check_stable = async || {
+        let pid = match read_progress().await? {
+            StartProgress::Running(pid) => pid,
+            StartProgress::Waiting(status) if first_seen.is_none() => return Ok(WaitStatus::NotYet(status)),
+            StartProgress::Waiting(_) | StartProgress::Exited => return Ok(WaitStatus::Ready(false)),
+        };
+
+        let (first_pid, since) = first_seen.get_or_insert_with(|| (pid.clone(), Instant::now()));
+        if *first_pid != pid {
+            return Ok(WaitStatus::Ready(false));
+        }
+        if since.elapsed() < STABLE_TIME {
+            return Ok(WaitStatus::NotYet("the process is running".to_owned()));
+        }
+        Ok(WaitStatus::Ready(true))
     };
+
     let what = format!("{about} has started and keeps running");
     let start = Instant::now();
-    let timed_out = match poll_until(ctx, &what, timeout.max(STABLE_TIME), check).await {
+    let timed_out = match poll_until(ctx, &what, timeout.max(STABLE_TIME), check_stable).await {
         Ok(true) => return Ok(()),
         Ok(false) => None,
-        Err(error) if error.code() == codes::WAIT_TIMEOUT && first.is_none() => Some(error),
+        Err(error) if error.code() == codes::WAIT_TIMEOUT && first_seen.is_none() => Some(error),
         Err(error) => return Err(error),
     };
+
     let log = driver.read_log(ctx).await.unwrap_or_default();
     let obstacle = process::find_exit_cause(&log).and_then(|(cause, _)| cause.find_obstacle());
     let supervisor = driver.read_supervisor(ctx).await.unwrap_or_default();
@@ -505,9 +526,14 @@ async fn wait_until_stable(
 
     let mut lines = end_of_log(&log, if obstacle.is_some() { 1 } else { SHOWN_LOG_LINES });
     lines.retain(|line| !line.contains("recognized and used environment variable"));
-    let reason =
-        obstacle.map(|it| format!("{}: {}", it.problem, it.repair)).or_else(|| inspect::find_exit_reason(&lines));
-    let reason = reason.or(supervisor.problem);
-    let error = HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines }.into();
-    Err(reason.as_deref().into_iter().fold(error, etcdsh_base::Error::with_help))
+    let reason = match obstacle {
+        Some(obstacle) => Some(format!("{}: {}", obstacle.problem, obstacle.repair)),
+        None => inspect::find_exit_reason(&lines).or(supervisor.problem),
+    };
+
+    let error = Error::from(HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines });
+    match reason {
+        Some(reason) => Err(error.with_help(&reason)),
+        None => Err(error),
+    }
 }

@@ -19,6 +19,7 @@ pub(crate) async fn copy_local_file(from: &Path, to: &Path, timeout: Duration, m
     let source = run_blocking(timeout, move || File::open(path)).await?;
     let target = File::options().write(true).create(true).truncate(true).mode(0o600).open(to)?;
     let length = source.metadata()?.len();
+
     let mut done = 0;
     while done < length {
         let source = source.try_clone()?;
@@ -27,6 +28,7 @@ pub(crate) async fn copy_local_file(from: &Path, to: &Path, timeout: Duration, m
         done = end;
         moved(done);
     }
+
     target.set_len(length.max(done))
 }
 
@@ -37,6 +39,7 @@ fn copy_next_part(mut source: File, mut target: File, offset: u64) -> io::Result
         start => start?,
     };
     let end = seek(&source, SeekFrom::Hole(start))?;
+
     // Allocated space stops being a hole once the kernel has read ahead into it.
     #[cfg(target_os = "linux")]
     {
@@ -44,6 +47,7 @@ fn copy_next_part(mut source: File, mut target: File, offset: u64) -> io::Result
         let is_near_hole = end.saturating_sub(start) <= PART_BYTES;
         fadvise(&source, 0, None, if is_near_hole { Advice::Random } else { Advice::Normal })?;
     }
+
     source.seek(io::SeekFrom::Start(start))?;
     target.seek(io::SeekFrom::Start(start))?;
     match io::copy(&mut source.take(end.saturating_sub(start).min(PART_BYTES)), &mut target)? {
@@ -62,6 +66,7 @@ pub(crate) fn link_files(from: &Path, to: &Path) -> io::Result<()> {
             return Err(io::ErrorKind::Unsupported.into());
         }
     }
+
     std::fs::set_permissions(to, from.metadata()?.permissions())?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;

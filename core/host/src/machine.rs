@@ -20,6 +20,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::file::{FileWriteError, SparseFile};
 use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::{DefaultLimit, TimeLimits};
+use itertools::Itertools;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
@@ -121,11 +122,13 @@ impl CommandOutput {
     fn find_marked(&self, mark: &str) -> Option<CommandOutput> {
         let begin = format!("{mark}<\n");
         let end = format!("{mark}>");
-        let first = self.stdout.windows(begin.len()).position(|part| part == begin.as_bytes())? + begin.len();
+        let first = find_mark(&self.stdout, &begin)? + begin.len();
         let last = self.stdout.windows(end.len()).rposition(|part| part == end.as_bytes())?;
-        let code = String::from_utf8_lossy(self.stdout.get(last + end.len()..)?).split_once('\n')?.0.parse().ok()?;
+
+        let after_end = String::from_utf8_lossy(self.stdout.get(last + end.len()..)?);
+        let (code, _) = after_end.split_once('\n')?;
         let stderr = self.stderr.rsplit(&begin).next()?.to_owned();
-        Some(CommandOutput { code, stdout: self.stdout.get(first..last)?.to_vec(), stderr })
+        Some(CommandOutput { code: code.parse().ok()?, stdout: self.stdout.get(first..last)?.to_vec(), stderr })
     }
 }
 
@@ -134,7 +137,10 @@ impl HostMachine {
         let connect_timeout = limits.at_least(CONNECT_TIMEOUT);
 
         HostMachine {
-            transport: host.map_or(Transport::Local, |host| Transport::Ssh(host.to_owned())),
+            transport: match host {
+                Some(host) => Transport::Ssh(host.to_owned()),
+                None => Transport::Local,
+            },
             sudo: false,
             is_read_only: false,
             programs: dirs.programs.clone(),
@@ -211,11 +217,12 @@ impl HostMachine {
         self.check_writable()?;
 
         // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
-        let act = self.remote_timeout().as_secs().to_string();
-        let kill = (self.timeout / 6).as_secs().to_string();
-        let is_limited = !matches!(self.transport, Transport::Local) && words.first() != Some(&"systemctl");
-        let limit: &[&str] = if is_limited { &["timeout", "-k", &kill, &act] } else { &[] };
+        let term_after = self.remote_timeout().as_secs().to_string();
+        let kill_after = (self.timeout / 6).as_secs().to_string();
+        let is_limited = !self.is_local() && words.first() != Some(&"systemctl");
+        let limit: &[&str] = if is_limited { &["timeout", "-k", &kill_after, &term_after] } else { &[] };
         let limited = [limit, words].concat();
+
         let done = self.run(&limited, input).await?;
         if is_limited && TIMEOUT_EXIT_CODES.contains(&done.code) {
             return Err(self.timeout_error(words, self.remote_timeout()));
@@ -256,12 +263,14 @@ impl HostMachine {
         let mut source = here.build_command(from)?.spawn().map_err(io_error(from))?;
         let mut sink = self.build_command(words)?.spawn().map_err(io_error(words))?;
         drop(source.stdin.take());
+
+        // The time limit begins when the data stop moving, and is shorter if they have stalled.
         let out = source.stdout.take();
         let into = sink.stdin.take();
         let time_limit = Cell::new(self.timeout * FINISH_FACTOR);
         let moving_ended = Notify::new();
-        let give = async {
-            if copy_stream(out, into, self.timeout, moved).await.is_none() {
+        let feed = async {
+            if copy_stream(out, into, self.timeout, moved).await.is_err() {
                 time_limit.set(self.timeout);
             }
             moving_ended.notify_one();
@@ -270,12 +279,14 @@ impl HostMachine {
             moving_ended.notified().await;
             sleep(time_limit.get()).await;
         };
-        let both = async { tokio::join!(exchange_io(&mut sink, give), exchange_io(&mut source, async {})) };
-        let (there, here_done) = tokio::select! {
+
+        let both = async { tokio::join!(exchange_io(&mut sink, feed), exchange_io(&mut source, async {})) };
+        let (sink_done, source_done) = tokio::select! {
             ended = both => ended,
             () = too_long => return Err(self.timeout_error(words, time_limit.get())),
         };
-        for (machine, words, done) in [(self, words, there), (&here, from, here_done)] {
+
+        for (machine, words, done) in [(self, words, sink_done), (&here, from, source_done)] {
             let done = CommandOutput::from_process(done.map_err(io_error(words))?);
             machine.require_success(words, machine.extract_output(words, done)?)?;
         }
@@ -288,13 +299,14 @@ impl HostMachine {
         if self.is_direct() && copy_local_file(Path::new(path), to, self.timeout, moved).await.is_ok() {
             return Ok(());
         }
+
         let local_error = |source| FileWriteError::from_io("write to", to, source);
         let words = ["cat", "--", path];
         let mut child = self.spawn_download(&words)?;
         let begin = format!("{}<\n", self.mark);
         let end = format!("{}>", self.mark);
-        let find = |bytes: &[u8], mark: &str| bytes.windows(mark.len()).position(|part| part == mark.as_bytes());
         let mut file = SparseFile::create(to).map_err(local_error)?;
+
         // `head` ends with the first mark, and `held` may have the second one.
         let mut head = Vec::new();
         let mut held = Vec::new();
@@ -304,9 +316,10 @@ impl HostMachine {
             let read = time::timeout(self.timeout, stdout.read(&mut part)).await;
             let length = read.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
             held.extend_from_slice(part.get(..length).unwrap_or_default());
+
             if !self.is_direct()
                 && head.is_empty()
-                && let Some(at) = find(held.get(..MAX_LOGIN_BYTES).unwrap_or(&held), &begin)
+                && let Some(at) = find_mark(held.get(..MAX_LOGIN_BYTES).unwrap_or(&held), &begin)
             {
                 head = held.drain(..at + begin.len()).collect();
             }
@@ -316,17 +329,23 @@ impl HostMachine {
                 held.drain(..ready);
                 moved(file.length());
             }
+
             let last = held.get(held.len().saturating_sub(end.len() + 4)..).unwrap_or_default();
-            if length == 0 || held.len() > MAX_OUTPUT_BYTES || last.ends_with(b"\n") && find(last, &end).is_some() {
+            let has_end_mark = last.ends_with(b"\n") && find_mark(last, &end).is_some();
+            if length == 0 || held.len() > MAX_OUTPUT_BYTES || has_end_mark {
                 break;
             }
         }
+
         drop(child.stdin.take());
         let ended = time::timeout(self.timeout, exchange_io(&mut child, async {})).await;
-        let done = ended.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
-        let done = CommandOutput { stdout: [head, held].concat(), ..CommandOutput::from_process(done) };
+        let exit = ended.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
+        let done = CommandOutput { stdout: [head, held].concat(), ..CommandOutput::from_process(exit) };
         let rest = self.require_success(&words, self.extract_output(&words, done)?)?.stdout;
-        file.append(&rest).and_then(|()| file.finish()).map_err(|source| local_error(source).into())
+
+        file.append(&rest).map_err(local_error)?;
+        file.finish().map_err(local_error)?;
+        Ok(())
     }
 
     /// `kubectl exec` can lose the end of a long output when its command exits, so in a pod that waits until its input is closed.
@@ -347,10 +366,12 @@ impl HostMachine {
         if !self.has_narrow_sudo.load(Ordering::Relaxed) {
             return Ok(());
         }
+
         let user = HostMachine { sudo: false, ..self.clone() };
         let done = user.run_query(ctx, &[&["sudo", "-n", "-l", "--"], words].concat()).await?;
         let stderr = crate::error::SUDO_RULE_MISSING.to_owned();
-        Ok(self.require_success(words, CommandOutput { stderr, ..done }).map(drop)?)
+        self.require_success(words, CommandOutput { stderr, ..done })?;
+        Ok(())
     }
 
     /// Returns the output of a command, or an error if it failed.
@@ -380,26 +401,30 @@ impl HostMachine {
     }
 
     async fn run(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
-        if let (Transport::Pod { access: Some(shell), .. }, []) = (&self.transport, input) {
+        if let Transport::Pod { access: Some(shell), .. } = &self.transport
+            && input.is_empty()
+        {
             let done = time::timeout(self.timeout, Box::pin(shell.run(words, &self.mark))).await;
             return done.map_err(|_| self.timeout_error(words, self.timeout))?;
         }
+
         let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
         let mut command = self.build_command(words)?;
         let mut child = command.spawn().map_err(io_error(words))?;
         let stdin = child.stdin.take();
-        let give = async {
+        let feed = async {
             if let Some(mut stdin) = stdin {
                 // If the program ends without reading its input, its exit code and error output tell why.
                 let _ = stdin.write_all(input).await;
             }
         };
-        let done = time::timeout(self.timeout, exchange_limited_io(&mut child, give, self.output_limit)).await;
-        let Ok(done) = done else {
+
+        let exchange = exchange_limited_io(&mut child, feed, self.output_limit);
+        let Ok(exit) = time::timeout(self.timeout, exchange).await else {
             let _ = child.start_kill();
             return Err(self.timeout_error(words, self.timeout));
         };
-        let done = CommandOutput::from_process(done.map_err(io_error(words))?);
+        let done = CommandOutput::from_process(exit.map_err(io_error(words))?);
         if done.stdout.len() > self.output_limit {
             return Err(HostError::OutputTooLarge {
                 place: self.machine_name(),
@@ -407,17 +432,19 @@ impl HostMachine {
                 limit: self.output_limit,
             });
         }
+
         // In both cases nothing was run: sudo has refused the shell, or ssh has exited before it connected.
         if asks_for_shell && done.code == SUDO_REFUSED && !done.stdout_text().contains(&format!("{}<", self.mark)) {
             self.has_narrow_sudo.store(true, Ordering::Relaxed);
             return Box::pin(self.run(words, input)).await;
         }
-        if matches!(self.transport, Transport::Ssh(_))
-            && is_old_ssh(&done)
-            && !self.is_old_ssh.swap(true, Ordering::Relaxed)
-        {
-            return Box::pin(self.run(words, input)).await;
+        if matches!(self.transport, Transport::Ssh(_)) && is_old_ssh(&done) {
+            let was_known = self.is_old_ssh.swap(true, Ordering::Relaxed);
+            if !was_known {
+                return Box::pin(self.run(words, input)).await;
+            }
         }
+
         self.extract_output(words, done)
     }
 
@@ -426,20 +453,21 @@ impl HostMachine {
         if self.is_direct() {
             return Ok(done);
         }
-        done.find_marked(&self.mark).ok_or_else(|| {
-            let hide_mark = |text: &str| text.replace(&format!("{}<\n", self.mark), "");
-            let stderr = hide_mark(&done.stderr);
-            match &self.transport {
-                Transport::Pod { access: Some(shell), .. } => shell.explain(&stderr),
-                Transport::Ssh(host) if done.code == UNREACHABLE => {
-                    HostError::Unreachable { host: host.clone(), output: last_line(&stderr) }
-                }
-                // The login was accepted, but a forced command or an expired account has responded instead.
-                Transport::Ssh(host) if !done.stdout_text().contains(&self.mark) => {
-                    HostError::Unreachable { host: host.clone(), output: last_line(&(done.stdout_text() + &stderr)) }
-                }
-                _ => self.command_error(words, &CommandOutput { stderr, ..done }),
+        if let Some(marked) = done.find_marked(&self.mark) {
+            return Ok(marked);
+        }
+
+        let stderr = done.stderr.replace(&format!("{}<\n", self.mark), "");
+        Err(match &self.transport {
+            Transport::Pod { access: Some(shell), .. } => shell.explain(&stderr),
+            Transport::Ssh(host) if done.code == UNREACHABLE => {
+                HostError::Unreachable { host: host.clone(), output: last_line(&stderr) }
             }
+            // The login was accepted, but a forced command or an expired account has responded instead.
+            Transport::Ssh(host) if !done.stdout_text().contains(&self.mark) => {
+                HostError::Unreachable { host: host.clone(), output: last_line(&(done.stdout_text() + &stderr)) }
+            }
+            _ => self.command_error(words, &CommandOutput { stderr, ..done }),
         })
     }
 
@@ -457,6 +485,7 @@ impl HostMachine {
         } else {
             [self.sudo_prefix(), marks, words].concat()
         };
+
         let mut command = match &self.transport {
             Transport::Pod { access: Some(shell), .. } => shell.build_command(&words)?,
             Transport::Pod { member_pod, access: None } => {
@@ -474,6 +503,7 @@ impl HostMachine {
                 command
             }
         };
+
         // Output is parsed here, so it must be in English. With its own process group, the command does not get Ctrl-C.
         command.env("LC_ALL", "C").process_group(0).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -502,6 +532,7 @@ impl HostMachine {
             options.push(format!("ControlPath=\"{socket}\""));
             options.push(format!("ControlPersist={PERSIST}"));
         }
+
         let pairs = options.into_iter().flat_map(|option| ["-o".to_owned(), option]);
         ["-T".to_owned()].into_iter().chain(pairs).collect()
     }
@@ -512,7 +543,11 @@ impl HostMachine {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, host.as_bytes());
         let name = etcdsh_base::file::to_hex(digest.as_ref().get(..6)?);
         let path = self.sockets.join(name);
-        let text = path.to_str().filter(|text| text.len() <= MAX_SOCKET_PATH && !text.contains(['"', '\\', '\n']))?;
+        let text = path.to_str()?;
+        if text.len() > MAX_SOCKET_PATH || text.contains(['"', '\\', '\n']) {
+            return None;
+        }
+
         make_dir(&self.sockets).ok()?;
         // ssh expands tokens that begin with a percent sign.
         Some(text.replace('%', "%%"))
@@ -544,7 +579,11 @@ impl HostMachine {
                 Err(_) => {}
             }
         }
-        Ok(self.require_success(&words, done).map(|done| Some(done.stdout_text().lines().map(str::to_owned).collect())))
+
+        if done.code != 0 {
+            return Ok(Err(self.command_error(&words, &done)));
+        }
+        Ok(Ok(Some(done.stdout_text().lines().map(str::to_owned).collect())))
     }
 
     /// Reads a text file.
@@ -565,6 +604,7 @@ impl HostMachine {
     pub(crate) async fn write_text(&self, path: &str, content: &str) -> Result<(), HostError> {
         let part = format!("{path}.part");
         let (directory, _) = split_path(path);
+
         self.run_action(&["mkdir", "-p", "--", directory]).await?;
         self.run_action_with_input(&["tee", "--", &part], content.as_bytes()).await?;
         self.sync_paths(&[&part]).await?;
@@ -577,15 +617,18 @@ impl HostMachine {
         if old == Some(new) {
             return Ok(());
         }
-        let real;
-        let mut path = path;
-        if old.is_some() {
-            // A symbolic link stays, and its target is written.
-            real = self.run_action(&["readlink", "-f", "--", path]).await?.stdout_text();
-            path = real.trim_end_matches('\n');
-            self.run_action(&["cp", "-p", "--", path, &format!("{path}.before-{}", current_timestamp())]).await?;
-            self.run_action(&["cp", "-p", "--", path, &format!("{path}.part")]).await?;
+
+        if old.is_none() {
+            return self.write_text(path, new).await;
         }
+
+        // A symbolic link stays, and its target is written.
+        let resolved = self.run_action(&["readlink", "-f", "--", path]).await?.stdout_text();
+        let path = resolved.trim_end_matches('\n');
+        self.run_action(&["cp", "-p", "--", path, &format!("{path}.before-{}", current_timestamp())]).await?;
+
+        // `write_text` fills this copy, which has the owner and the mode.
+        self.run_action(&["cp", "-p", "--", path, &format!("{path}.part")]).await?;
         self.write_text(path, new).await
     }
 
@@ -616,6 +659,7 @@ impl HostMachine {
         let directory = self.find_existing(ctx, directory).await?;
         let scratch = format!("{directory}/.etcdsh-try-{:016x}", etcdsh_base::random::random_number());
         self.run_action(&["mkdir", "-p", "--", &scratch]).await?;
+
         let tried = commands(&scratch).await;
         let removed = self.run_action(&["rm", "-rf", "--", &scratch]).await;
         tried?;
@@ -683,15 +727,14 @@ impl HostMachine {
         let words = ["ps", "-C", names, "-o", "pid,etimes"];
         let done = self.run_query(ctx, &words).await?;
         let text = done.stdout_text();
+
         // ps exits with 1 if there is no such process, and so does a sudo that refuses it. Only ps prints the heading.
         if done.code > 1 || !text.contains("PID") {
             return Err(self.command_error(&words, &done).into());
         }
-        let parse = |line: &str| {
-            let mut words = line.split_whitespace();
-            Some((words.next()?.to_owned(), Duration::from_secs(words.next()?.parse().unwrap_or_default())))
-        };
-        Ok(text.lines().skip(1).filter_map(parse).collect())
+
+        let rows = text.lines().skip(1).filter_map(|line| line.split_whitespace().next_tuple::<(_, _)>());
+        Ok(rows.map(|(pid, age)| (pid.to_owned(), Duration::from_secs(age.parse().unwrap_or_default()))).collect())
     }
 
     /// Reads the settings of etcd processes. One command reads all of them: there may be many. Those that have ended
@@ -704,8 +747,10 @@ impl HostMachine {
         if listed.is_empty() {
             return Ok(Vec::new());
         }
+
         let paths = listed.iter().flat_map(|(pid, _)| ["cmdline", "environ"].map(|file| format!("/proc/{pid}/{file}")));
         let paths: Vec<String> = paths.collect();
+
         // head always reads the first file. Without it, a sudo that refuses head would look like processes that have ended.
         let mut words = vec!["head", "-v", "-c", HEAD_BYTES, "--", "/dev/null"];
         words.extend(paths.iter().map(String::as_str));
@@ -714,26 +759,35 @@ impl HostMachine {
         if text.is_empty() {
             return Err(self.command_error(&words, &done).into());
         }
+
         let mut processes = Vec::new();
         for (pid, age) in listed {
-            let find_file = |file: &str| {
-                let (_, rest) = text.split_once(&format!("\n==> /proc/{pid}/{file} <==\n"))?;
-                rest.split("\n==> /proc/").next().filter(|content| !content.is_empty())
-            };
-            let Some(line) = find_file("cmdline") else { continue };
-            let settings = EtcdSettings::from_process(line, find_file("environ"));
+            let Some(line) = find_process_file(&text, &pid, "cmdline") else { continue };
+            let settings = EtcdSettings::from_process(line, find_process_file(&text, &pid, "environ"));
+
             let mut process = EtcdProcess { pid, age, settings };
+
             if let Some(file) = process.settings.get(CONFIG_FILE).map(str::to_owned) {
-                let text = match self.read_text(ctx, &process.locate_file(&file)).await {
+                let config = match self.read_text(ctx, &process.locate_file(&file)).await {
                     Err(_) if file.starts_with('/') => self.read_text(ctx, &file).await,
-                    text => text,
+                    config => config,
                 };
-                process.settings.add_config_file(&file, &text.unwrap_or_default());
+                process.settings.add_config_file(&file, &config.unwrap_or_default());
             }
             processes.push(process);
         }
         Ok(processes)
     }
+}
+
+/// Finds a file of a process in the output of `head -v`, unless it is empty.
+fn find_process_file<'o>(output: &'o str, pid: &str, file: &str) -> Option<&'o str> {
+    let (_, rest) = output.split_once(&format!("\n==> /proc/{pid}/{file} <==\n"))?;
+    rest.split("\n==> /proc/").next().filter(|content| !content.is_empty())
+}
+
+fn find_mark(bytes: &[u8], mark: &str) -> Option<usize> {
+    bytes.windows(mark.len()).position(|part| part == mark.as_bytes())
 }
 
 /// Splits a path into its parent directory and its name.
@@ -769,52 +823,58 @@ fn make_dir(path: &Path) -> std::io::Result<()> {
 /// Writes a program's input and reads its output until it ends.
 async fn exchange_io(
     child: &mut Child,
-    give: impl Future<Output = ()>,
+    feed: impl Future<Output = ()>,
 ) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
-    exchange_limited_io(child, give, MAX_OUTPUT_BYTES).await
+    exchange_limited_io(child, feed, MAX_OUTPUT_BYTES).await
 }
 
 async fn exchange_limited_io(
     child: &mut Child,
-    give: impl Future<Output = ()>,
+    feed: impl Future<Output = ()>,
     limit: usize,
 ) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
-    let mut out = Vec::new();
     let mut output = Vec::new();
+    let mut errors = Vec::new();
+
     let status = {
-        let mut take = std::pin::pin!(async {
-            tokio::join!(give, read_limited(stdout, &mut out, limit), read_limited(stderr, &mut output, limit))
+        let mut transfer = std::pin::pin!(async {
+            tokio::join!(feed, read_limited(stdout, &mut output, limit), read_limited(stderr, &mut errors, limit))
         });
         tokio::select! {
             biased;
-            _ = &mut take => child.wait().await?,
+            _ = &mut transfer => child.wait().await?,
             status = child.wait() => {
                 // The process that keeps ssh's connection open may also keep the pipe open.
-                let _ = time::timeout(DRAIN_TIMEOUT, take).await;
+                let _ = time::timeout(DRAIN_TIMEOUT, transfer).await;
                 status?
             }
         }
     };
-    Ok((status, out, output))
+    Ok((status, output, errors))
 }
 
-/// Copies one stream to another. Returns none if no data moved within the timeout. If the reader has ended, its exit code tells why.
+/// Copies one stream to another. Fails if no data moved within the timeout. If the reader has ended, its exit code tells why.
 async fn copy_stream(
     from: Option<impl AsyncRead + Unpin>,
     into: Option<impl AsyncWrite + Unpin>,
     timeout: Duration,
     moved: &dyn Fn(u64),
-) -> Option<()> {
-    let (Some(mut from), Some(mut into)) = (from, into) else { return Some(()) };
+) -> Result<(), time::error::Elapsed> {
+    let (Some(mut from), Some(mut into)) = (from, into) else { return Ok(()) };
+
     let mut part = vec![0; 256 * 1024];
     let mut total = 0;
     loop {
-        let Ok(length) = time::timeout(timeout, from.read(&mut part)).await.ok()? else { return Some(()) };
-        let Some(read) = part.get(..length).filter(|read| !read.is_empty()) else { return Some(()) };
-        if time::timeout(timeout, into.write_all(read)).await.ok()?.is_err() {
-            return Some(());
+        let Ok(length) = time::timeout(timeout, from.read(&mut part)).await? else { return Ok(()) };
+        let read = part.get(..length).unwrap_or_default();
+        if read.is_empty() {
+            return Ok(());
+        }
+
+        if time::timeout(timeout, into.write_all(read)).await?.is_err() {
+            return Ok(());
         }
         total += read.len() as u64;
         moved(total);
@@ -849,7 +909,7 @@ fn last_line(output: &str) -> String {
 /// Quotes the words of a command for a remote shell.
 fn shell_line(words: &[&str]) -> String {
     let quoted = words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''")));
-    ["env".to_owned(), "LC_ALL=C".to_owned()].into_iter().chain(quoted).collect::<Vec<_>>().join(" ")
+    ["env".to_owned(), "LC_ALL=C".to_owned()].into_iter().chain(quoted).join(" ")
 }
 
 #[cfg(test)]

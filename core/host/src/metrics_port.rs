@@ -60,7 +60,10 @@ fn choose_route(listened: &str, is_local: bool) -> Option<MetricsRoute> {
     if !is_local && !url.uses_tls() {
         return Some(MetricsRoute::OnHost(url));
     }
-    (is_local || !url.is_loopback()).then_some(MetricsRoute::Direct(url))
+    if !is_local && url.is_loopback() {
+        return None;
+    }
+    Some(MetricsRoute::Direct(url))
 }
 
 #[cfg(test)]

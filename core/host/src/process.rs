@@ -1,11 +1,11 @@
 //! What a member's process is doing, and why it last exited.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::units::escape_text;
+use itertools::Itertools;
 
 use crate::sandbox::find_exit_message;
 use crate::{HostError, HostProcessState, MemberDriver};
@@ -189,11 +189,19 @@ const EXIT_MESSAGES: &[(&[&str], ExitCause)] = &[
 /// Finds why the last process in a log has exited, with its words.
 pub(crate) fn find_exit_cause(log: &[String]) -> Option<(ExitCause, String)> {
     let line = find_exit_message(log)?;
-    let lost =
-        line.split_once("is out of range [lastIndex(").and_then(|(_, rest)| rest.split_once(')')?.0.parse().ok());
-    let known = EXIT_MESSAGES.iter().find(|(texts, _)| texts.iter().all(|text| line.contains(text)));
-    let cause = lost.map(ExitCause::LostEntries).or(known.map(|(_, cause)| *cause))?;
-    Some((cause, quote_log_line(&line)))
+    if let Some(index) = parse_last_index(&line) {
+        return Some((ExitCause::LostEntries(index), quote_log_line(&line)));
+    }
+
+    let (_, cause) = EXIT_MESSAGES.iter().find(|(texts, _)| texts.iter().all(|text| line.contains(text)))?;
+    Some((*cause, quote_log_line(&line)))
+}
+
+/// Reads the end of a member's log from Raft's panic about entries that it lacks.
+fn parse_last_index(line: &str) -> Option<u64> {
+    let (_, rest) = line.split_once("is out of range [lastIndex(")?;
+    let (index, _) = rest.split_once(')')?;
+    index.parse().ok()
 }
 
 /// Shortens and escapes a message of etcd, which begins most errors of its start with words that have nothing to do with them.
@@ -224,14 +232,16 @@ impl MemberDriver {
     /// Fails if the member's process is shown to have a database that was deleted. Its data end with it.
     pub async fn check_database_not_deleted(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let Ok(Some(pid)) = self.process_id(ctx).await else { return Ok(()) };
-        let maps = self.site().machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/maps")]).await;
-        let maps = maps.map(|output| output.stdout_text()).unwrap_or_default();
-        let has = |end| maps.lines().any(|line| line.ends_with(end));
+        let read = self.site().machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/maps")]).await;
+        let maps = read.map(|output| output.stdout_text()).unwrap_or_default();
+
+        let is_mapped = |end| maps.lines().any(|line| line.ends_with(end));
+
         // For a moment after a snapshot from the leader, it has both.
-        match has("/member/snap/db (deleted)") && !has("/member/snap/db") {
-            true => Err(HostError::DatabaseDeleted { member: self.member_name().to_owned() }.into()),
-            false => Ok(()),
+        if is_mapped("/member/snap/db (deleted)") && !is_mapped("/member/snap/db") {
+            return Err(HostError::DatabaseDeleted { member: self.member_name().to_owned() }.into());
         }
+        Ok(())
     }
 
     /// Reads why the last process of the member has exited, with the words of its log.
@@ -243,13 +253,18 @@ impl MemberDriver {
     pub async fn read_data_access(&self, ctx: &CallerContext<'_>) -> Option<DataAccess> {
         let dirs = self.resolve_dirs(ctx).await.ok()?;
         let directories: Vec<_> = [dirs.data.clone()].into_iter().chain(dirs.wal.clone()).collect();
+
         let mut words = vec!["find", "-H"];
         words.extend(directories.iter().map(String::as_str));
         words.extend(["-maxdepth", "3", "-printf", "%u\\n"]);
         let found = dirs.machine.run_query(ctx, &words).await.ok()?.stdout_text();
-        let owners = Vec::from_iter(found.lines().map(escape_text).collect::<BTreeSet<_>>());
+
+        let owners: Vec<_> = found.lines().map(escape_text).sorted().dedup().collect();
         let user = self.find_process_owner(ctx).await.ok().flatten();
-        (!owners.is_empty()).then_some(DataAccess { directories, owners, user })
+        if owners.is_empty() {
+            return None;
+        }
+        Some(DataAccess { directories, owners, user })
     }
 
     /// Returns true if a disk of the member is shown to have no room for another file.
@@ -278,6 +293,7 @@ impl MemberDriver {
         if is_frozen && let Some(pid) = self.process_id(ctx).await? {
             self.kill_process(&pid).await;
         }
+
         self.stop(ctx, timeout).await?;
         match self.process_state(ctx).await? {
             HostProcessState::Stopped => Ok(()),

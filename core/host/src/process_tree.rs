@@ -2,9 +2,9 @@
 //! terminal. So its processes are found through their parents, in `/proc`. One that has detached itself is not found.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The time that a program gets to end after a signal, before the next stronger one.
@@ -35,19 +35,28 @@ impl ProcessTree {
     /// Sends a signal, if one is given, to all processes that still run. Returns whether there is one.
     pub fn signal_running(&self, signal: Option<Signal>) -> bool {
         let mut children = list_children();
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut next: Vec<_> = children.values().flatten().filter(|it| found.contains(it)).copied().collect();
-        next.extend(children.remove(&self.root).into_iter().flatten().filter(|it| !self.earlier.contains(it)));
+        let mut found = self.found.lock();
+
+        let mut next: Vec<_> = children.values().flatten().filter(|process| found.contains(process)).copied().collect();
+        next.extend(
+            children.remove(&self.root).into_iter().flatten().filter(|process| !self.earlier.contains(process)),
+        );
+
         let mut running = BTreeSet::new();
         while let Some(process) = next.pop() {
-            next.extend(children.remove(&process.0).into_iter().flatten());
-            if running.insert(process)
-                && let Some((pid, signal)) = Pid::from_raw(process.0).zip(signal)
+            let (id, _) = process;
+            next.extend(children.remove(&id).into_iter().flatten());
+
+            let is_new = running.insert(process);
+            if is_new
+                && let Some(signal) = signal
+                && let Some(pid) = Pid::from_raw(id)
             {
                 // It may have exited since.
                 let _ = kill_process(pid, signal);
             }
         }
+
         *found = running;
         !found.is_empty()
     }
@@ -55,20 +64,29 @@ impl ProcessTree {
 
 /// Returns the running processes by their parent.
 fn list_children() -> BTreeMap<i32, Vec<Process>> {
-    let read = |entry: std::fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        // After the name come the state, the parent and, as the 20th field, the start time.
-        let stat = String::from_utf8_lossy(&stat);
-        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-        let state = fields.next()?;
-        let parent = fields.next()?.parse().ok()?;
-        let started = fields.nth(17)?.parse().ok()?;
-        (state != "Z").then_some((parent, (pid, started)))
-    };
     let mut children = BTreeMap::<_, Vec<_>>::new();
-    for (parent, process) in std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read) {
-        children.entry(parent).or_default().push(process);
+    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
+        if let Some((parent, process)) = read_process(&entry) {
+            children.entry(parent).or_default().push(process);
+        }
     }
     children
+}
+
+/// Reads an entry of `/proc`. If it is a running process, returns the ID of its parent, and the process.
+fn read_process(entry: &std::fs::DirEntry) -> Option<(i32, Process)> {
+    let pid = entry.file_name().to_str()?.parse().ok()?;
+    let bytes = std::fs::read(entry.path().join("stat")).ok()?;
+    let stat = String::from_utf8_lossy(&bytes);
+
+    // After the name come the state, the parent and, as the 20th field, the start time.
+    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+    let state = fields.next()?;
+    let parent = fields.next()?.parse().ok()?;
+    let started = fields.nth(17)?.parse().ok()?;
+
+    if state == "Z" {
+        return None;
+    }
+    Some((parent, (pid, started)))
 }

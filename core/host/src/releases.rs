@@ -467,11 +467,20 @@ const CHECKED_IN_FILES: [&str; 2] = ["feature-gates", "logger"];
 impl SettingRange {
     /// Returns the name in this row that matches a setting with this value.
     fn find_name(&self, name: &str, value: &str) -> Option<&'static str> {
-        self.names.iter().copied().find(|row| match row.split_once('=') {
-            // The value of `feature-gates` is a list of `GATE=true`.
-            Some((own, one)) => own == name && value.split(',').any(|part| part.split('=').next() == Some(one)),
-            None => row.strip_suffix('*').map_or(*row == name, |start| name.starts_with(start)),
-        })
+        self.names.iter().copied().find(|pattern| matches_setting(pattern, name, value))
+    }
+}
+
+/// Returns whether a setting matches one of [`SettingRange::names`].
+fn matches_setting(pattern: &str, name: &str, value: &str) -> bool {
+    if let Some((wanted_name, wanted_value)) = pattern.split_once('=') {
+        // The value of `feature-gates` is a list of `GATE=true`.
+        return wanted_name == name && value.split(',').any(|part| part.split('=').next() == Some(wanted_value));
+    }
+
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => pattern == name,
     }
 }
 
@@ -501,6 +510,7 @@ pub fn find_unsupported(
     let rows = SETTINGS.iter().filter(|row| !row.support.includes(version));
     let (row, found) = rows.filter_map(|row| Some((row, row.find_name(name, value)?))).next()?;
     let value = found.split_once('=').map(|(_, value)| value);
+
     let effect = match (value, origin) {
         (_, SettingOrigin::Flag) | (Some(_), SettingOrigin::Variable) => SettingEffect::Refused,
         (Some(_), SettingOrigin::File) if CHECKED_IN_FILES.contains(&name) => SettingEffect::Refused,

@@ -60,6 +60,7 @@ impl Sandbox {
             let problem = format!("is {name:?}, which is not a valid directory name");
             return Err(BadArgument::invalid("name", problem, "use letters, digits, '-', '_' and '.'").into());
         }
+
         let directory = dirs.sandbox_dir().join(name);
         Ok(Sandbox {
             name: name.to_owned(),
@@ -153,11 +154,13 @@ impl Sandbox {
         if !self.directory.exists() {
             return Ok(Vec::new());
         }
+
         let lock = self.acquire_lock().await?;
         if SandboxState::load(&self.directory)?.is_none() {
             state::delete_path(&self.directory)?;
             return Ok(Vec::new());
         }
+
         let mut session = LockedSandbox::new(self, lock)?;
         let names = session.member_names();
         if !keep {
@@ -165,6 +168,7 @@ impl Sandbox {
             session.kill_members(&names).await?;
         }
         session.stop_members(&names).await?;
+
         let rows = self.member_rows()?;
         if !keep {
             state::delete_path(&self.directory)?;
@@ -183,12 +187,14 @@ impl Sandbox {
                 Some(name) => vec![session.member(name)?.name.clone()],
                 None => session.member_names(),
             };
+
             session.stop_members(&names).await?;
             for name in &names {
                 session.spawn_member(name)?;
             }
             names
         };
+
         self.wait_started(&names, wait).await?;
         names.iter().map(|name| self.member(name)?.to_row()).collect()
     }
@@ -197,9 +203,11 @@ impl Sandbox {
     /// host driver expects such members to start again.
     pub async fn restart_exited(&self) -> Result<()> {
         let mut session = self.lock_and_load().await?;
-        if !std::mem::replace(&mut session.state.supervised, true) {
+        if !session.state.supervised {
+            session.state.supervised = true;
             session.save_state()?;
         }
+
         for name in session.member_names() {
             if ProcessState::from(session.member(&name)?.condition()) == ProcessState::Exited {
                 session.save_exit_codes(std::slice::from_ref(&name))?;
@@ -217,7 +225,12 @@ impl Sandbox {
     pub async fn set_etcd(&self, member: Option<&str>, wanted: &str) -> Result<()> {
         let program = process::find_etcd(Some(wanted), &self.dirs)?;
         let mut session = self.lock_and_load().await?;
-        for name in member.map_or_else(|| session.member_names(), |name| vec![name.to_owned()]) {
+
+        let names = match member {
+            Some(name) => vec![name.to_owned()],
+            None => session.member_names(),
+        };
+        for name in names {
             session.update_member(&name, |member| member.etcd = program.clone())?;
         }
         Ok(())
@@ -369,8 +382,6 @@ impl Default for SandboxOptions {
     }
 }
 
-// Argument types for the names of sandboxes and their members. With these types, the shells can complete the names.
-
 /// The name of a sandbox as an argument. With this type and the next, the shells can complete the names.
 #[derive(Debug, Clone, Deserialize)]
 pub struct SandboxName(String);
@@ -424,6 +435,8 @@ impl Sandbox {
     /// Kills all processes without waiting, for use in `drop`.
     fn kill_now(&self) {
         let members = self.load_state().map(|state| state.members).unwrap_or_default();
-        members.iter().filter_map(|member| member.process.as_ref()).for_each(|process| process.kill_now());
+        for process in members.iter().filter_map(|member| member.process.as_ref()) {
+            process.kill_now();
+        }
     }
 }

@@ -8,6 +8,7 @@ use std::str::CharIndices;
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::version::Version;
+use itertools::Itertools;
 
 use crate::machine::HostMachine;
 use crate::releases::SettingOrigin;
@@ -49,11 +50,16 @@ pub struct EtcdSettings {
 impl EtcdSettings {
     /// Reads a command line, and variables of which the last one applies.
     pub(crate) fn new(words: &[&str], variables: &[(String, String)]) -> Self {
-        let from_variable = |(name, value): &(String, String)| {
-            let name = name.starts_with("ETCD_").then(|| flag_for_variable(name))?;
-            Some(StartSetting { name, value: value.clone(), origin: SettingOrigin::Variable })
-        };
-        let all = parse_flags(words).into_iter().chain(variables.iter().rev().filter_map(from_variable)).collect();
+        let mut all = parse_flags(words);
+        for (name, value) in variables.iter().rev() {
+            if name.starts_with("ETCD_") {
+                all.push(StartSetting {
+                    name: flag_for_variable(name),
+                    value: value.clone(),
+                    origin: SettingOrigin::Variable,
+                });
+            }
+        }
         EtcdSettings { all, ..EtcdSettings::default() }
     }
 
@@ -61,6 +67,7 @@ impl EtcdSettings {
     pub(crate) fn from_process(line: &str, environment: Option<&str>) -> Self {
         let variables = split_assignments(environment.unwrap_or_default().split('\0'));
         let mut settings = EtcdSettings::new(&line.split('\0').collect::<Vec<_>>(), &variables);
+
         // Of a repeated flag, etcd takes the last value.
         settings.all.reverse();
         settings.all.sort_by_key(|setting| setting.origin != SettingOrigin::Flag);
@@ -79,18 +86,26 @@ impl EtcdSettings {
         let mut options = serde_saphyr::Options::default();
         options.duplicate_keys = serde_saphyr::DuplicateKeyPolicy::LastWins;
         let file: serde_json::Value = serde_saphyr::from_str_with_options(text, options).ok()?;
+
         let find_table = |name: &str| file.get(name)?.as_object();
-        let mut all = Vec::new();
-        for (prefix, table) in [
+        let tables = [
             ("", find_table("client-transport-security")),
             ("peer-", find_table("peer-transport-security")),
             ("", Some(file.as_object()?)),
-        ] {
-            all.extend(table.into_iter().flatten().filter(|(_, value)| !value.is_null()).map(|(name, value)| {
-                let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-                StartSetting { name: format!("{prefix}{name}"), value, origin: SettingOrigin::File }
-            }));
+        ];
+
+        let mut all = Vec::new();
+        for (prefix, table) in tables {
+            for (name, value) in table.into_iter().flatten() {
+                let value = match value {
+                    serde_json::Value::Null => continue,
+                    serde_json::Value::String(text) => text.clone(),
+                    other => other.to_string(),
+                };
+                all.push(StartSetting { name: format!("{prefix}{name}"), value, origin: SettingOrigin::File });
+            }
         }
+
         Some(EtcdSettings { all, ..EtcdSettings::default() })
     }
 
@@ -122,7 +137,10 @@ impl EtcdSettings {
     pub(crate) fn get(&self, flag: &str) -> Option<&str> {
         let applies = |setting: &&StartSetting| self.config_file.is_none() || setting.origin == SettingOrigin::File;
         let found = self.all.iter().filter(applies).find(|setting| setting.name == flag)?;
-        (found.origin == SettingOrigin::Flag || !found.value.is_empty()).then_some(&found.value)
+        if found.value.is_empty() && found.origin != SettingOrigin::Flag {
+            return None;
+        }
+        Some(&found.value)
     }
 
     /// Returns a value unless it has an unresolved variable or specifier.
@@ -137,16 +155,19 @@ impl EtcdSettings {
 
     /// Returns the data directory of a process, which may be relative.
     pub(crate) fn data_dir(&self) -> String {
-        let by_default = || format!("{}.etcd", self.get("name").unwrap_or("default"));
-        self.get("data-dir").map_or_else(by_default, |dir| dir.trim_end_matches('/').to_owned())
+        match self.get("data-dir") {
+            Some(dir) => dir.trim_end_matches('/').to_owned(),
+            None => format!("{}.etcd", self.get("name").unwrap_or("default")),
+        }
     }
 
     /// Replaces the data directory and WAL directory of a container by their paths on the host. One without such a path
     /// becomes unknown.
     pub(crate) fn map_dirs(mut self, locate: impl Fn(&str) -> Option<String>) -> Self {
-        let is_dir = |setting: &&mut StartSetting| ["data-dir", "wal-dir"].contains(&&*setting.name);
-        for setting in self.all.iter_mut().filter(is_dir).filter(|setting| setting.value.starts_with('/')) {
-            setting.value = locate(&setting.value).unwrap_or_default();
+        for setting in &mut self.all {
+            if matches!(setting.name.as_str(), "data-dir" | "wal-dir") && setting.value.starts_with('/') {
+                setting.value = locate(&setting.value).unwrap_or_default();
+            }
         }
         self
     }
@@ -169,19 +190,26 @@ impl EtcdSettings {
             );
             return Some((why, "remove the discovery setting; etcd uses it only to bootstrap a new cluster"));
         }
+
         // A line cannot be added to other formats, such as JSON.
-        let file = self.config_file.as_ref().filter(|_| self.get("name").is_none())?;
-        let why = format!("the config file {file} is unreadable, or has no line like `name: {member}`");
-        Some((why, "make sure that the config file exists and has one setting per line"))
+        if let Some(file) = &self.config_file
+            && self.get("name").is_none()
+        {
+            let why = format!("the config file {file} is unreadable, or has no line like `name: {member}`");
+            return Some((why, "make sure that the config file exists and has one setting per line"));
+        }
+        None
     }
 }
 
 /// Returns the flag that makes this version of etcd defragment its database at startup; none before 3.5.
 pub fn defragment_flag(version: Version) -> Option<&'static str> {
-    match version {
-        version if version >= Version::new(3, 6, 0) => Some("bootstrap-defrag-threshold-megabytes"),
-        version if version >= Version::new(3, 5, 0) => Some("experimental-bootstrap-defrag-threshold-megabytes"),
-        _ => None,
+    if version >= Version::new(3, 6, 0) {
+        Some("bootstrap-defrag-threshold-megabytes")
+    } else if version >= Version::new(3, 5, 0) {
+        Some("experimental-bootstrap-defrag-threshold-megabytes")
+    } else {
+        None
     }
 }
 
@@ -208,14 +236,16 @@ pub fn parse_command_line(line: &[u8]) -> Vec<StartSetting> {
 /// Go accepts one dash or two, and `--flag=value` or `--flag value`. Quotes are removed: a unit that starts etcd with a shell, as on RHEL,
 /// has them in the command line.
 fn parse_flags(words: &[&str]) -> Vec<StartSetting> {
-    let parse = |(at, word): (usize, &&str)| {
-        let bare = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
+    let mut flags = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let Some(bare) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else { continue };
         let next = words.get(at + 1).copied().filter(|next| !next.starts_with('-')).unwrap_or_default();
         let (name, value) = bare.split_once('=').unwrap_or((bare, next));
+
         let value = value.trim_matches(['"', '\'']).to_owned();
-        Some(StartSetting { name: name.to_owned(), value, origin: SettingOrigin::Flag })
-    };
-    words.iter().enumerate().filter_map(parse).collect()
+        flags.push(StartSetting { name: name.to_owned(), value, origin: SettingOrigin::Flag });
+    }
+    flags
 }
 
 pub(crate) fn find_flag(words: &[&str], flag: &str) -> Option<String> {
@@ -261,10 +291,11 @@ pub(crate) fn etcd_command<'l, 'w>(line: &'l [&'w str]) -> &'l [&'w str] {
 }
 
 /// Finds programs on a command line. A word after a flag is its value, such as the container's name, and not a program.
-fn find_programs(line: &[&str], is_it: impl Fn(&str) -> bool) -> impl Iterator<Item = usize> {
+fn find_programs(line: &[&str], is_wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = usize> {
     let is_flag = |word: &&str| word.starts_with('-');
-    let flagged = move |at: usize| at.checked_sub(1).and_then(|at| line.get(at)).is_some_and(is_flag);
-    let found = line.iter().enumerate().filter(move |(at, word)| is_it(word) && !is_flag(word) && !flagged(*at));
+    let follows_flag = move |at: usize| at.checked_sub(1).and_then(|at| line.get(at)).is_some_and(is_flag);
+    let found =
+        line.iter().enumerate().filter(move |(at, word)| is_wanted(word) && !is_flag(word) && !follows_flag(*at));
     found.map(|(at, _)| at)
 }
 
@@ -273,26 +304,40 @@ fn find_programs(line: &[&str], is_it: impl Fn(&str) -> bool) -> impl Iterator<I
 /// Removes the quotes and the comment from a value in a config file.
 fn parse_scalar(value: &str) -> &str {
     let value = value.trim();
-    let quoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.split_once(quote));
-    let bare = || value.split_once(" #").map_or(value, |(value, _)| value.trim_end());
-    quoted.map_or_else(bare, |(value, _)| value)
+    for quote in ['"', '\''] {
+        if let Some(rest) = value.strip_prefix(quote)
+            && let Some((quoted, _)) = rest.split_once(quote)
+        {
+            return quoted;
+        }
+    }
+
+    match value.split_once(" #") {
+        Some((bare, _comment)) => bare.trim_end(),
+        None => value,
+    }
 }
 
 /// Sets what these variables say in a config file of etcd. All other lines stay.
 pub(crate) fn set_in_config_file(text: &str, variables: &[(&str, String)]) -> String {
+    let mut edited = String::new();
     let mut is_replaced = false;
-    let is_kept = |line: &&str| {
+    for line in text.lines() {
         // Indented lines belong to the setting above.
         if !line.starts_with(char::is_whitespace) {
             let name = line.split_once(':').map(|(name, _)| variable_for_flag(name.trim()));
             is_replaced = variables.iter().any(|(variable, _)| name.as_deref() == Some(*variable));
         }
-        *line != MARK && !is_replaced
-    };
-    let kept = text.lines().filter(is_kept).map(|line| format!("{line}\n"));
-    let set =
-        variables.iter().map(|(name, value)| format!("{}: '{}'\n", flag_for_variable(name), value.replace('\'', "''")));
-    kept.chain([format!("{MARK}\n")]).chain(set).collect()
+        if line != MARK && !is_replaced {
+            edited += &format!("{line}\n");
+        }
+    }
+
+    edited += &format!("{MARK}\n");
+    for (name, value) in variables {
+        edited += &format!("{}: '{}'\n", flag_for_variable(name), value.replace('\'', "''"));
+    }
+    edited
 }
 
 /// Runs a restart while a config file has this flag of [`defragment_flag`]. The flag is removed again afterwards.
@@ -303,9 +348,10 @@ pub(crate) async fn with_flag_in_config_file(
     restart: impl Future<Output = Result<()>>,
 ) -> Result<()> {
     let add_flag = |old: &str| {
-        let others: Vec<_> = old.lines().filter(|line| !line.starts_with(&format!("{flag}:"))).collect();
-        format!("{}\n{flag}: {DEFRAGMENT_THRESHOLD}\n", others.join("\n"))
+        let others = old.lines().filter(|line| !line.starts_with(&format!("{flag}:"))).join("\n");
+        format!("{others}\n{flag}: {DEFRAGMENT_THRESHOLD}\n")
     };
+
     let old = machine.edit_file(ctx, file, add_flag).await?;
     let restarted = restart.await;
     machine.replace_file(file, Some(&add_flag(&old)), &old).await?;
@@ -323,16 +369,22 @@ pub(crate) fn parse_env_file(text: &str) -> Vec<(String, String)> {
 /// Sets variables in an environment file, but none for a flag of the command: etcd refuses to start with both, even if they are
 /// equal. All other lines stay.
 pub(crate) fn set_in_env_file(text: &str, variables: &[(&str, String)], command: &[&str]) -> String {
-    let mut other = text.to_owned();
-    for old in
-        parse_assignments(text).into_iter().rev().filter(|old| variables.iter().any(|(name, _)| *name == old.name))
-    {
-        other.replace_range(old.span, "");
+    // Removing from the end keeps the earlier spans valid.
+    let mut kept = text.to_owned();
+    for old in parse_assignments(text).into_iter().rev() {
+        if variables.iter().any(|(name, _)| *name == old.name) {
+            kept.replace_range(old.span, "");
+        }
     }
-    let kept = other.lines().filter(|line| *line != MARK).map(|line| format!("{line}\n"));
-    let left = variables.iter().filter(|(name, _)| find_flag(command, &flag_for_variable(name)).is_none());
-    let set = left.map(|(name, value)| format!("{name}={}\n", quote_value(value)));
-    kept.chain([format!("{MARK}\n")]).chain(set).collect()
+
+    let mut edited: String = kept.lines().filter(|line| *line != MARK).map(|line| format!("{line}\n")).collect();
+    edited += &format!("{MARK}\n");
+    for (name, value) in variables {
+        if find_flag(command, &flag_for_variable(name)).is_none() {
+            edited += &format!("{name}={}\n", quote_value(value));
+        }
+    }
+    edited
 }
 
 /// Quotes a value for an environment file, but only if needed: docker takes quotes as part of the value.
@@ -340,8 +392,15 @@ fn quote_value(value: &str) -> String {
     if value.chars().all(|letter| letter.is_ascii_alphanumeric() || ".,:/=@%+-_[]".contains(letter)) {
         return value.to_owned();
     }
-    let escape = |letter| if matches!(letter, '"' | '\\' | '$' | '`') { vec!['\\', letter] } else { vec![letter] };
-    format!("\"{}\"", value.chars().flat_map(escape).collect::<String>())
+
+    let mut escaped = String::new();
+    for letter in value.chars() {
+        if ESCAPED.contains(&letter) {
+            escaped.push('\\');
+        }
+        escaped.push(letter);
+    }
+    format!("\"{escaped}\"")
 }
 
 struct EnvAssignment {
@@ -353,44 +412,50 @@ struct EnvAssignment {
 
 /// Returns the assignments in file order. The last one of a name applies.
 fn parse_assignments(text: &str) -> Vec<EnvAssignment> {
-    let mut left = text.char_indices().peekable();
+    let mut letters = text.char_indices().peekable();
     let mut found = Vec::new();
-    while let Some((start, first)) = left.next() {
+    while let Some((start, first)) = letters.next() {
         if first.is_ascii_whitespace() {
             continue;
         }
+
+        let is_comment = ['#', ';'].contains(&first);
         let mut name = String::from(first);
-        let mut last = first;
-        while !['#', ';'].contains(&first) && last != '=' {
-            let Some((_, next)) = left.next_if(|(_, next)| !LINE_ENDS.contains(next)) else { break };
+        while !is_comment && !name.ends_with('=') {
+            let Some((_, next)) = letters.next_if(|(_, next)| !LINE_ENDS.contains(next)) else { break };
             name.push(next);
-            last = next;
         }
         let Some(name) = name.strip_suffix('=') else {
             // A comment, or a line without a variable.
-            while left.next_if(|(_, next)| !LINE_ENDS.contains(next)).is_some() {}
+            while letters.next_if(|(_, next)| !LINE_ENDS.contains(next)).is_some() {}
             continue;
         };
-        let value = parse_value(&mut left);
-        let end = left.peek().map_or(text.len(), |(at, _)| *at);
+
+        let value = parse_value(&mut letters);
+        let end = letters.peek().map_or(text.len(), |(at, _)| *at);
         found.push(EnvAssignment { name: name.trim_end().to_owned(), value, span: start..end });
     }
     found
 }
 
 /// Reads a value up to the end of its line. Quotes are special only before the first unquoted character.
-fn parse_value(left: &mut Peekable<CharIndices<'_>>) -> String {
+fn parse_value(letters: &mut Peekable<CharIndices<'_>>) -> String {
     let mut value = String::new();
-    let mut kept = 0;
+    let mut kept_length = 0;
     let mut is_bare = false;
-    while let Some((_, next)) = left.next() {
+
+    while let Some((_, next)) = letters.next() {
         match next {
             next if LINE_ENDS.contains(&next) => break,
-            '\'' if !is_bare => value.extend(left.by_ref().map(|(_, next)| next).take_while(|next| *next != '\'')),
-            '"' if !is_bare => parse_double_quoted(left, &mut value),
+            '\'' if !is_bare => value.extend(letters.by_ref().map(|(_, next)| next).take_while(|next| *next != '\'')),
+            '"' if !is_bare => parse_double_quoted(letters, &mut value),
             '\\' => {
                 is_bare = true;
-                value.extend(left.next().map(|(_, next)| next).filter(|next| !LINE_ENDS.contains(next)));
+                if let Some((_, escaped)) = letters.next()
+                    && !LINE_ENDS.contains(&escaped)
+                {
+                    value.push(escaped);
+                }
             }
             next if next.is_ascii_whitespace() => {
                 // Spaces inside a value are kept, trailing ones are not.
@@ -404,17 +469,18 @@ fn parse_value(left: &mut Peekable<CharIndices<'_>>) -> String {
                 value.push(next);
             }
         }
-        kept = value.len();
+        kept_length = value.len();
     }
-    value.truncate(kept);
+
+    value.truncate(kept_length);
     value
 }
 
-fn parse_double_quoted(left: &mut Peekable<CharIndices<'_>>, value: &mut String) {
-    while let Some((_, next)) = left.next() {
+fn parse_double_quoted(letters: &mut Peekable<CharIndices<'_>>, value: &mut String) {
+    while let Some((_, next)) = letters.next() {
         match next {
             '"' => return,
-            '\\' => match left.next() {
+            '\\' => match letters.next() {
                 Some((_, next)) if ESCAPED.contains(&next) => value.push(next),
                 Some((_, '\n')) | None => {}
                 Some((_, next)) => value.extend(['\\', next]),

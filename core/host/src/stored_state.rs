@@ -85,6 +85,7 @@ impl MemberDriver {
         let dirs = self.resolve_dirs(ctx).await?;
         let snap = format!("{}/snap", dirs.member_dir());
         let names = dirs.machine.list_dir(ctx, &snap).await??.unwrap_or_default();
+
         let stored = if names.iter().any(|name| name == "db") {
             match dirs.read_stored_state(ctx).await {
                 Err(error) if error.code() == codes::HOST_DATA_DIR => Err(error.to_single_line()),
@@ -93,9 +94,10 @@ impl MemberDriver {
         } else {
             Err("its database is missing".to_owned())
         };
-        let snapshot = names.iter().filter_map(|name| wal::parse_name(name, ".snap")).max().unwrap_or_default().1;
+
+        let snapshot_index = names.iter().filter_map(|name| wal::parse_name(name, ".snap")).max().unwrap_or_default().1;
         Ok(DiskSummary {
-            reaches_snapshot: stored.as_ref().is_ok_and(|stored| stored.applied_index >= snapshot),
+            reaches_snapshot: stored.as_ref().is_ok_and(|stored| stored.applied_index >= snapshot_index),
             revision: stored.map(|stored| stored.revision),
             has_wal: !list_numbered_files(ctx, &dirs.machine, &dirs.wal_dir(), ".wal").await?.is_empty(),
         })
@@ -115,6 +117,7 @@ impl MemberDriver {
         let dirs = self.resolve_dirs(ctx).await?;
         let machine = &dirs.machine;
         let directory = dirs.wal_dir();
+
         let staged = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
         for name in list_segments_after(ctx, machine, &directory, applied_index).await? {
             let from = format!("{directory}/{name}");
@@ -129,12 +132,14 @@ fn read_state(image: &BoltFile) -> storage_error::Result<StoredState> {
     let mut records = ClusterRecords::default();
     let mut last = None;
     let mut visited_pages = PageSet::new(image.active_meta().pages);
+
     for bucket in image.read_buckets()? {
         match &*bucket.name {
             mvcc::KEY_BUCKET => {
                 let edge = RightmostPath::read_path(image, &bucket)?;
-                let wrong = |flaw| StorageError::new(image.file_location().in_bucket(mvcc::KEY_BUCKET), flaw);
-                last = edge.last_key(image)?.map(RowKey::parse).transpose().map_err(wrong)?.map(|change| change.rev);
+                let key = edge.last_key(image)?.map(RowKey::parse).transpose();
+                let locate_flaw = |flaw| StorageError::new(image.file_location().in_bucket(mvcc::KEY_BUCKET), flaw);
+                last = key.map_err(locate_flaw)?.map(|change| change.rev);
             }
             b"members" | b"members_removed" | b"meta" | b"auth" => {
                 let mut walk = TreeWalk::new(image, &bucket, &mut visited_pages, None);
@@ -145,6 +150,7 @@ fn read_state(image: &BoltFile) -> storage_error::Result<StoredState> {
             _ => {}
         }
     }
+
     let span = StoreRevisionRange { last, ..records.applied.compacted_range() };
     Ok(StoredState {
         revision: Revision(span.newest_revision()),
@@ -182,10 +188,11 @@ impl<'m> PartialCopy<'m> {
     ) -> Result<T> {
         self.load_blocks(ctx, 0..BLOCK_SIZE).await?;
         let head = BoltFile::open(&self.path).map_err(|problem| self.corruption_error(&problem))?;
-        let size = u64::from(head.active_meta().page_size);
+        let page_size = u64::from(head.active_meta().page_size);
+
         let path = self.path.with_extension("pages");
         let pages = create_sparse_file(&path, self.length)?;
-        let mut wanted = 0..2 * size;
+        let mut wanted = 0..2 * page_size;
         let mut present = BTreeSet::new();
         loop {
             let bytes = self.read_range(ctx, wanted.clone()).await?;
@@ -194,13 +201,18 @@ impl<'m> PartialCopy<'m> {
                 Ok(found) => return Ok(found),
                 Err(problem) => problem,
             };
-            let start = problem.file_location().page.and_then(|page| page.checked_mul(size));
-            let Some(start) = start.filter(|start| *start < self.length && present.insert(*start)) else {
-                return Err(self.corruption_error(&problem).into());
+
+            // The problem is real unless it is on a page that has yet to be copied.
+            let start = match problem.file_location().page.and_then(|page| page.checked_mul(page_size)) {
+                Some(start) if start < self.length && !present.contains(&start) => start,
+                _ => return Err(self.corruption_error(&problem).into()),
             };
-            let overflow = self.read_range(ctx, start + OVERFLOW_AT..start + OVERFLOW_AT + 4).await?;
-            let overflow = u32::from_le_bytes(overflow.try_into().unwrap_or_default());
-            wanted = start..start + size + u64::from(overflow).saturating_mul(size).min(LONGEST_PAGE);
+            present.insert(start);
+
+            let field = self.read_range(ctx, start + OVERFLOW_AT..start + OVERFLOW_AT + 4).await?;
+            let overflow = u32::from_le_bytes(field.try_into().unwrap_or_default());
+
+            wanted = start..start + page_size + u64::from(overflow).saturating_mul(page_size).min(LONGEST_PAGE);
         }
     }
 
@@ -225,9 +237,10 @@ impl<'m> PartialCopy<'m> {
     async fn load_blocks(&mut self, ctx: &CallerContext<'_>, range: Range<u64>) -> Result<()> {
         let blocks = range.start / BLOCK_SIZE..range.end.min(self.length).div_ceil(BLOCK_SIZE);
         let missing: Vec<u64> = blocks.filter(|block| !self.copied.contains(block)).collect();
+
         let from = format!("if={}", self.from);
         let size = format!("bs={BLOCK_SIZE}");
-        for run in missing.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(MAX_BLOCKS)) {
+        for run in missing.chunk_by(|block, next| block + 1 == *next).flat_map(|run| run.chunks(MAX_BLOCKS)) {
             let Some(first) = run.first() else { continue };
             let skip = format!("skip={first}");
             let count = format!("count={}", run.len());
@@ -255,9 +268,10 @@ impl<'m> PartialCopy<'m> {
 }
 
 fn create_sparse_file(path: &Path, length: u64) -> Result<File, FileWriteError> {
-    let file = File::options().read(true).write(true).create_new(true).open(path);
-    file.and_then(|file| file.set_len(length).map(|()| file))
-        .map_err(|source| FileWriteError::from_io("create", path, source))
+    let create_error = |source| FileWriteError::from_io("create", path, source);
+    let file = File::options().read(true).write(true).create_new(true).open(path).map_err(create_error)?;
+    file.set_len(length).map_err(create_error)?;
+    Ok(file)
 }
 
 #[cfg(test)]

@@ -71,8 +71,11 @@ impl MemberDriver {
         let minor = own.or(data).map(format_minor);
         let directory = self.resolve_dirs(ctx).await?.data.clone();
         let on_host = ProgramSearch { machine: self.site().machine.clone(), directory, minor: minor.clone() };
+
         let mut first = self.find_own_program(ctx).await?;
-        if let Some(path) = named.filter(|_| first.is_none()) {
+        if first.is_none()
+            && let Some(path) = named
+        {
             first = on_host.check_named(ctx, path).await;
         }
         if first.is_none() {
@@ -80,11 +83,13 @@ impl MemberDriver {
             paths.extend(on_host.list_paths(ctx, &["sh", "-c", "command -v etcd"]).await);
             first = on_host.find_first(ctx, paths).await;
         }
+
         let here = ProgramSearch::for_this_host(ctx, minor.clone()).find_installed(ctx).await;
         if first.is_none() {
             first = on_host.find_in_images(ctx).await;
         }
         ctx.check_cancelled()?;
+
         let found: Vec<_> = first.into_iter().chain(here).collect();
         if found.is_empty() {
             let member = self.member_name().to_owned();
@@ -157,7 +162,9 @@ impl ProgramSearch {
     async fn find_in_images(&self, ctx: &CallerContext<'_>) -> Option<EtcdProgram> {
         let stores = ["/var/lib/containerd", "/var/lib/containers", "/var/lib/docker", "/var/lib/rancher"];
         let test = ["-xdev", "-maxdepth", "12", "-type", "f", "-path", "*/usr/local/bin/etcd"];
-        self.find_first(ctx, self.list_paths(ctx, &[&["find"][..], &stores, &test].concat()).await).await
+        let command = [&["find"][..], &stores, &test].concat();
+        let paths = self.list_paths(ctx, &command).await;
+        self.find_first(ctx, paths).await
     }
 
     /// Searches the directories of this host in which sandboxes find their etcd.
@@ -169,6 +176,7 @@ impl ProgramSearch {
                 dirs.etcd.push(directory);
             }
         }
+
         find_etcd_path(self.minor.as_deref(), &dirs).map(|path| self.build_program(&path.to_string_lossy()))
     }
 }
@@ -196,6 +204,7 @@ impl EtcdProgram {
         } else {
             search.find_in_images(ctx).await
         };
+
         ctx.check_cancelled()?;
         Ok(found)
     }
@@ -210,16 +219,19 @@ impl EtcdProgram {
         if machine.is_direct() {
             return self.run_in(ctx, &from, timeout).await;
         }
+
         let result = directory.join("db");
         let apply = async |scratch: &str| {
-            let give = ["tar", "-C", &from, "-cSf", "-", "data"];
-            let take = ["tar", "-C", scratch, "-xof", "-"];
+            let pack = ["tar", "-C", &from, "-cSf", "-", "data"];
+            let unpack = ["tar", "-C", scratch, "-xof", "-"];
             machine.run_action(&["chmod", "700", "--", scratch]).await?;
-            ctx.run_cancellable(async { Ok(machine.pipe(&give, &take, &|_| {}).await?) }).await?;
+            ctx.run_cancellable(async { Ok(machine.pipe(&pack, &unpack, &|_| {}).await?) }).await?;
+
             self.run_in(ctx, scratch, timeout).await?;
             ctx.run_cancellable(machine.download(&format!("{scratch}/{DATABASE}"), &result, &|_| {})).await
         };
         machine.run_in_scratch(ctx, &self.directory, apply).await?;
+
         std::fs::rename(&result, directory.join(DATABASE))
             .map_err(|source| FileWriteError::from_io("rename", &result, source).into())
     }
@@ -228,6 +240,7 @@ impl EtcdProgram {
         if let Some(pod) = &self.image_of {
             return Box::pin(run_image(ctx, pod, directory, timeout)).await;
         }
+
         let tenths = (timeout.as_millis() / 100).to_string();
         let words = [&["sh", "-c", APPLY_SCRIPT, "sh", directory, &self.path, &tenths, READY_MESSAGE][..], &COPY_FLAGS]
             .concat();

@@ -21,9 +21,11 @@ impl MemberDirs {
         if self.has_guard(ctx).await? {
             return self.archive_data(ctx, None).await;
         }
+
         let part = choose_staged_path(&self.member_dir());
         self.machine.write_text(&part, &format!("{GUARD_MARK} {GUARD_ADVICE}")).await?;
         let guard = StagedData { machine: self.machine.clone(), parts: vec![(part, self.member_dir())] };
+
         let archive = async {
             let archived = self.archive_data(ctx, Some(&guard)).await?;
             guard.move_into_place().await?;
@@ -46,6 +48,7 @@ impl MemberDirs {
         let member = self.member_dir();
         let parts = new.parts.iter().filter(|(_, to)| *to != member).cloned().collect();
         StagedData { machine: new.machine.clone(), parts }.move_into_place().await?;
+
         let Some(part) = new.staged_path(&member) else { return Ok(()) };
         let delete = ["find", &member, "-maxdepth", "0", "-type", "f", "-delete"];
         let rename = ["-exec", "mv", "-n", "-T", "--", part, &member, ";"];

@@ -27,6 +27,7 @@ impl NodeAccess {
             Some(_) => machine.read_output(ctx, &["id", "-u"]).await?.trim().to_owned(),
             None => rustix::process::geteuid().as_raw().to_string(),
         };
+
         if host.is_some() && uid != "0" && machine.is_true(ctx, &["sudo", "-n", "--", "cat", "--", "/dev/null"]).await?
         {
             machine.sudo = true;
@@ -52,15 +53,22 @@ impl NodeAccess {
         if done.code == 0 {
             return Ok(Ok(String::from_utf8_lossy(&to_utf8(&done.stdout)).into_owned()));
         }
-        Ok(Err(self.find_denial(ctx, path).await?.unwrap_or_else(|| self.bad_file_error(path))))
+
+        let denial = self.find_denial(ctx, path).await?;
+        Ok(Err(denial.unwrap_or_else(|| self.bad_file_error(path))))
     }
 
     /// Returns the error for a path that may exist, but that this user cannot read.
     pub(super) async fn find_denial(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Option<DiscoveryError>> {
-        let is_denied = self.uid != "0"
-            && !self.machine.is_true(ctx, &["test", "-r", path]).await?
-            && !matches!(self.machine.list_dir(ctx, path).await?, Ok(None));
-        Ok(is_denied.then(|| DiscoveryError::Denied { place: self.machine.machine_name(), path: path.to_owned() }))
+        if self.uid == "0" || self.machine.is_true(ctx, &["test", "-r", path]).await? {
+            return Ok(None);
+        }
+
+        let is_missing = matches!(self.machine.list_dir(ctx, path).await?, Ok(None));
+        if is_missing {
+            return Ok(None);
+        }
+        Ok(Some(DiscoveryError::Denied { place: self.machine.machine_name(), path: path.to_owned() }))
     }
 
     pub(super) fn bad_file_error(&self, path: &str) -> DiscoveryError {
@@ -73,13 +81,11 @@ impl NodeAccess {
         let tests = "-maxdepth 1 -type f ! -name .* -user 0 ! -perm -002 ( -group 0 -o ! -perm -020 ) -print0";
         let words: Vec<_> = ["find", "-L", path].into_iter().chain(tests.split(' ')).collect();
         let mut files: Vec<_> = self.query(ctx, &words).await?.split_terminator('\0').map(str::to_owned).collect();
+
         files.sort_by_key(|file| {
-            (
-                ![".yaml", ".yml", ".json"].iter().any(|end| file.ends_with(end)),
-                !file.ends_with("/etcd.yaml"),
-                file.len(),
-                file.clone(),
-            )
+            let has_usual_suffix = [".yaml", ".yml", ".json"].iter().any(|suffix| file.ends_with(suffix));
+            let has_usual_name = file.ends_with("/etcd.yaml");
+            (!has_usual_suffix, !has_usual_name, file.len(), file.clone())
         });
         Ok(files)
     }
@@ -107,10 +113,12 @@ impl FileView {
         if self.mounts.is_empty() {
             return Ok(Ok(located));
         }
+
         let mut words = vec!["readlink", "-m", "-z", "--", &located];
-        words.extend(self.mounts.iter().filter_map(|(_, from)| from.as_ref()?.to_str()));
-        let resolved = machine.read_output(ctx, &words).await?;
-        let mut resolved = resolved.split_terminator('\0').map(Path::new);
+        words.extend(self.mounts.iter().filter_map(|(_, source)| source.as_ref()?.to_str()));
+        let output = machine.read_output(ctx, &words).await?;
+
+        let mut resolved = output.split_terminator('\0').map(Path::new);
         let is_inside = resolved.next().is_some_and(|real| resolved.any(|mount| real.starts_with(mount)));
         Ok(if is_inside { Ok(located) } else { Err(outside) })
     }
@@ -118,9 +126,9 @@ impl FileView {
     pub(crate) fn map_path(&self, path: &str) -> Option<String> {
         let mut path = normalize_path(&Path::new("/").join(&self.working_dir).join(path));
         if !self.mounts.is_empty() {
-            let covering = self.mounts.iter().filter(|(at, _)| path.starts_with(at));
-            let (at, from) = covering.max_by_key(|(at, _)| at.components().count())?;
-            path = normalize_path(&from.as_ref()?.join(path.strip_prefix(at).ok()?));
+            let covering = self.mounts.iter().filter(|(mount_point, _)| path.starts_with(mount_point));
+            let (mount_point, source) = covering.max_by_key(|(mount_point, _)| mount_point.components().count())?;
+            path = normalize_path(&source.as_ref()?.join(path.strip_prefix(mount_point).ok()?));
         }
         path.to_str().filter(|path| path.starts_with('/')).map(str::to_owned)
     }

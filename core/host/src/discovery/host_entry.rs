@@ -13,11 +13,15 @@ impl FoundEtcd {
         match &self.starter {
             EtcdStarter::Unit { unit, env_file } => {
                 settings.extend([("driver", "systemd"), ("unit", unit.as_str())]);
-                settings.extend(env_file.as_deref().map(|file| ("env_file", file)));
+                if let Some(file) = env_file {
+                    settings.push(("env_file", file.as_str()));
+                }
             }
             EtcdStarter::StaticPod { manifest, file_check } => {
                 settings.extend([("driver", "static_pod"), ("manifest", manifest.as_str())]);
-                settings.extend(file_check.as_deref().map(|interval| ("file_check", interval)));
+                if let Some(interval) = file_check {
+                    settings.push(("file_check", interval.as_str()));
+                }
             }
             EtcdStarter::K3s { unit } => settings.extend([("driver", "k3s"), ("unit", unit.as_deref()?)]),
             EtcdStarter::Caller { .. } => return None,
@@ -53,7 +57,9 @@ impl FoundEtcd {
         mut settings: Vec<(&'static str, &'s str)>,
     ) -> Option<Vec<(&'static str, &'s str)>> {
         settings.push(("data_dir", self.data_dir.as_deref()?));
-        settings.extend(self.wal_dir.as_deref().map(|directory| ("wal_dir", directory)));
+        if let Some(directory) = &self.wal_dir {
+            settings.push(("wal_dir", directory.as_str()));
+        }
         Some(settings)
     }
 }

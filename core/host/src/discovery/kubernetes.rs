@@ -22,6 +22,7 @@ pub(super) async fn add_etcds(ctx: &CallerContext<'_>, node: &NodeAccess, found:
     let file_check = kubelet.get("file-check-frequency").or(kubelet.get("fileCheckFrequency"));
     // kubeadm writes 0s for the default.
     let file_check = file_check.filter(|span| *span != "0s");
+
     let rke2 = format!("{}/agent/pod-manifests", find_rancher_dir(ctx, node, "rke2", "rke2-server.service").await?);
     let mut directories = vec![KUBEADM_MANIFESTS, &rke2];
     if let Some(own) = kubelet.find_dir("pod-manifest-path").or(kubelet.find_dir("staticPodPath")) {
@@ -31,14 +32,28 @@ pub(super) async fn add_etcds(ctx: &CallerContext<'_>, node: &NodeAccess, found:
     for directory in directories {
         add_static_pods(ctx, node, directory, file_check, found).await?;
     }
+
+    add_k3s(ctx, node, found).await
+}
+
+async fn add_k3s(ctx: &CallerContext<'_>, node: &NodeAccess, found: &mut NodeEtcds) -> Result<()> {
     let config = format!("{}/server/db/etcd/config", find_rancher_dir(ctx, node, "k3s", K3S_UNIT).await?);
     if node.list_root_files(ctx, &config).await?.is_empty() {
-        found.denied = found.denied.take().or(node.find_denial(ctx, &config).await?);
-    } else {
-        let settings = EtcdSettings::new(&["--config-file", &config], &[]);
-        let has_unit = read_unit(ctx, node, K3S_UNIT).await?.get("LoadState") == "loaded";
-        let starter = EtcdStarter::K3s { unit: has_unit.then(|| K3S_UNIT.to_owned()) };
-        found.etcds.push(FoundEtcd::read(ctx, node, starter, settings, FileView::default()).await?);
+        return note_denial(ctx, node, &config, found).await;
+    }
+
+    let settings = EtcdSettings::new(&["--config-file", &config], &[]);
+    let has_unit = read_unit(ctx, node, K3S_UNIT).await?.get("LoadState") == "loaded";
+    let starter = EtcdStarter::K3s { unit: has_unit.then(|| K3S_UNIT.to_owned()) };
+    found.etcds.push(FoundEtcd::read(ctx, node, starter, settings, FileView::default()).await?);
+    Ok(())
+}
+
+/// Remembers the first path that this user cannot read.
+async fn note_denial(ctx: &CallerContext<'_>, node: &NodeAccess, path: &str, found: &mut NodeEtcds) -> Result<()> {
+    let denial = node.find_denial(ctx, path).await?;
+    if found.denied.is_none() {
+        found.denied = denial;
     }
     Ok(())
 }
@@ -50,19 +65,25 @@ async fn add_static_pods(
     file_check: Option<&str>,
     found: &mut NodeEtcds,
 ) -> Result<()> {
-    found.denied = found.denied.take().or(node.find_denial(ctx, directory).await?);
+    note_denial(ctx, node, directory, found).await?;
     let mut files = node.list_root_files(ctx, directory).await?;
     files.extend(node.list_root_files(ctx, &format!("{}/{PARKED}", split_path(directory).0)).await?);
-    for file in files.iter().filter(|file| ![".before-", ".older-"].iter().any(|backup| file.contains(backup))) {
-        if file_name(file).contains("etcd") {
-            found.denied = found.denied.take().or(node.find_denial(ctx, file).await?);
-        }
-        let Some((settings, view)) = node.read_file(ctx, file).await?.ok().and_then(|text| parse_pod(&text)) else {
+
+    for file in &files {
+        let is_backup = file.contains(".before-") || file.contains(".older-");
+        if is_backup {
             continue;
-        };
+        }
+        if file_name(file).contains("etcd") {
+            note_denial(ctx, node, file, found).await?;
+        }
+
+        let Ok(text) = node.read_file(ctx, file).await? else { continue };
+        let Some((settings, view)) = parse_pod(&text) else { continue };
         let manifest = format!("{directory}/{}", file_name(file));
         let starter = EtcdStarter::StaticPod { manifest, file_check: file_check.map(str::to_owned) };
         let etcd = FoundEtcd::read(ctx, node, starter, settings, view).await?;
+
         let is_copy = |known: &FoundEtcd| {
             known.starter == etcd.starter
                 || (matches!(known.starter, EtcdStarter::StaticPod { .. }) && known.has_same_data(&etcd))
@@ -78,10 +99,8 @@ fn parse_pod(manifest: &str) -> Option<(EtcdSettings, FileView)> {
     let container = parse_etcd_container(manifest)?;
     let words: Vec<_> = container.words.iter().map(String::as_str).collect();
     let settings = EtcdSettings::new(find_etcd_arguments(&words)?, &container.variables).with_last_flags();
-    Some((
-        settings,
-        FileView { mounts: EtcdMounts::parse_manifest(manifest).ok()?.into_paths(), ..FileView::default() },
-    ))
+    let mounts = EtcdMounts::parse_manifest(manifest).ok()?.into_paths();
+    Some((settings, FileView { mounts, ..FileView::default() }))
 }
 
 /// Reads the kubelet's flags, followed by its config file. They have the same syntax as those of etcd.
@@ -90,6 +109,7 @@ async fn read_kubelet_settings(ctx: &CallerContext<'_>, node: &NodeAccess) -> Re
     if let Some(process) = list_running(ctx, node, "kubelet").await?.iter().find(|process| process.is_callers) {
         settings = process.read_setup(ctx, node).await?.unwrap_or_default().0;
     }
+
     let file = read_yaml(ctx, node, settings.find_dir("config").unwrap_or(KUBELET_CONFIG)).await?;
     settings.all.extend(file.all);
     Ok(settings)
@@ -98,12 +118,14 @@ async fn read_kubelet_settings(ctx: &CallerContext<'_>, node: &NodeAccess) -> Re
 /// Returns the data directory of k3s or RKE2.
 async fn find_rancher_dir(ctx: &CallerContext<'_>, node: &NodeAccess, product: &str, unit: &str) -> Result<String> {
     let mut settings = EtcdSettings::new(&read_unit(ctx, node, unit).await?.command_line(), &[]);
+
     let config = format!("/etc/rancher/{product}/config.yaml");
     let mut drop_ins = node.list_root_files(ctx, &format!("{config}.d")).await?;
     drop_ins.sort();
     for file in drop_ins.iter().rev().chain([&config]) {
         settings.all.extend(read_yaml(ctx, node, file).await?.all);
     }
+
     let own = settings.find_dir("d").or(settings.find_dir("data-dir"));
     Ok(own.map_or_else(|| format!("/var/lib/rancher/{product}"), str::to_owned))
 }

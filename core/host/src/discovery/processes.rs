@@ -29,8 +29,10 @@ pub(super) async fn list_running(ctx: &CallerContext<'_>, node: &NodeAccess, nam
     if rows.is_empty() {
         return Ok(Vec::new());
     }
+
     let words = ["stat", "-L", "-c", "%i", "--", "/proc/self/ns/mnt", "/proc/self/ns/pid", "/proc/self/ns/net"];
     let own_namespaces = node.query(ctx, &words).await?;
+
     let mut processes = Vec::new();
     for row in &rows {
         let [pid, uid, namespaces @ ..] = &row[..] else { continue };
@@ -56,7 +58,8 @@ fn is_container_group(groups: &str) -> bool {
 fn parse_unit(line: &str) -> Option<&str> {
     let (_, rest) = line.split_once(':')?;
     let (slices, unit) = rest.trim_start_matches("name=systemd").strip_prefix(":/")?.rsplit_once('/')?;
-    (slices.split('/').all(|slice| slice.ends_with(".slice")) && unit.ends_with(".service")).then_some(unit)
+    let is_service = slices.split('/').all(|slice| slice.ends_with(".slice")) && unit.ends_with(".service");
+    is_service.then_some(unit)
 }
 
 impl NodeProcess {
@@ -70,14 +73,21 @@ impl NodeProcess {
         let read = async |program: &str, file: &str| {
             node.query(ctx, &[program, "--", &format!("/proc/{}/{file}", self.pid)]).await
         };
+
         let working_dir = read("readlink", "cwd").await?;
         let working_dir = working_dir.trim_end_matches('\n').trim_end_matches(" (deleted)").to_owned();
-        let is_proxy = read("cat", "cmdline").await?.split('\0').nth(1).is_some_and(|it| PROXY_COMMANDS.contains(&it));
+        let is_proxy =
+            read("cat", "cmdline").await?.split('\0').nth(1).is_some_and(|command| PROXY_COMMANDS.contains(&command));
         if is_proxy || working_dir.is_empty() || working_dir.contains("/.etcdsh-try-") {
             return Ok(None);
         }
-        let process = node.machine.read_processes(ctx, vec![(self.pid.clone(), Duration::ZERO)]).await?.pop();
-        let Some(process) = process.filter(|process| !is_sandbox(&process.settings)) else { return Ok(None) };
+
+        let mut processes = node.machine.read_processes(ctx, vec![(self.pid.clone(), Duration::ZERO)]).await?;
+        let Some(process) = processes.pop() else { return Ok(None) };
+        if is_sandbox(&process.settings) {
+            return Ok(None);
+        }
+
         let mut mounts = Vec::new();
         if read("readlink", "ns/mnt").await? != node.query(ctx, &["readlink", "--", "/proc/self/ns/mnt"]).await? {
             let own = node.query(ctx, &["cat", "--", "/proc/self/mountinfo"]).await?;
@@ -89,25 +99,48 @@ impl NodeProcess {
 
 /// Recognizes a sandbox or a drill of any user and version, by its cheap password hashes and the time in its token.
 fn is_sandbox(settings: &EtcdSettings) -> bool {
-    let time = settings.get("initial-cluster-token").and_then(|token| token.rsplit_once('-'));
-    settings.all.iter().any(|setting| setting.name == "bcrypt-cost" && setting.value == "4")
-        && time.is_some_and(|(_, time)| time.len() == 16 && time.parse::<u64>().is_ok())
+    let Some(token) = settings.get("initial-cluster-token") else { return false };
+    let Some((_, time)) = token.rsplit_once('-') else { return false };
+
+    let has_cheap_hashes = settings.all.iter().any(|setting| setting.name == "bcrypt-cost" && setting.value == "4");
+    has_cheap_hashes && time.len() == 16 && time.parse::<u64>().is_ok()
 }
 
 /// Finds each mount of a process among those of the node; see proc_pid_mountinfo(5).
 pub(crate) fn map_mounts(process: &str, node: &str) -> Vec<(PathBuf, Option<PathBuf>)> {
-    let parse = |line: &str| {
+    let node_mounts: Vec<_> = node.lines().filter_map(MountInfo::parse).collect();
+
+    let mut mapped = Vec::new();
+    for mount in process.lines().filter_map(MountInfo::parse) {
+        let paths = node_mounts.iter().filter_map(|node_mount| node_mount.locate(&mount));
+        // If the node has the directory at the same path too, that one is preferred.
+        let on_node = paths.min_by_key(|path| *path != mount.mount_point);
+        mapped.push((mount.mount_point, on_node));
+    }
+    mapped
+}
+
+/// A line of `/proc/PID/mountinfo`.
+struct MountInfo {
+    device: String,
+    /// The directory of the device that is mounted.
+    root: PathBuf,
+    mount_point: PathBuf,
+}
+
+impl MountInfo {
+    fn parse(line: &str) -> Option<Self> {
         let mut fields = line.split(' ').skip(2).map(|field| field.replace(r"\040", " "));
-        Some((fields.next()?, PathBuf::from(fields.next()?), PathBuf::from(fields.next()?)))
-    };
-    let node: Vec<_> = node.lines().filter_map(parse).collect();
-    let locate = |(device, root, at): (String, PathBuf, PathBuf)| {
-        let same_device = node.iter().filter(|(known, ..)| *known == device);
-        let paths = same_device.filter_map(|(_, above, from)| Some(from.join(root.strip_prefix(above).ok()?)));
-        let from = paths.min_by_key(|path| *path != at);
-        (at, from)
-    };
-    process.lines().filter_map(parse).map(locate).collect()
+        Some(MountInfo { device: fields.next()?, root: fields.next()?.into(), mount_point: fields.next()?.into() })
+    }
+
+    /// Returns the path at which this mount shows the directory of another one.
+    fn locate(&self, other: &MountInfo) -> Option<PathBuf> {
+        if self.device != other.device {
+            return None;
+        }
+        Some(self.mount_point.join(other.root.strip_prefix(&self.root).ok()?))
+    }
 }
 
 #[cfg(test)]

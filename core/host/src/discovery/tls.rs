@@ -52,12 +52,16 @@ impl FoundEtcd {
         if !self.parse_urls("listen-client-urls", "").iter().any(Endpoint::uses_tls) {
             return Ok(files);
         }
+
         if own.cacert.is_none() && own.pin.is_none() {
             files.cacert = self.find_server_ca(ctx).await?;
         }
+
         // With a trusted CA, etcd requires client certificates even without --client-cert-auth.
         if own.cert.is_none() && (self.get("trusted-ca-file").is_some() || self.settings.is_on("client-cert-auth")) {
-            (files.cert, files.key) = Some(self.find_client_pair(ctx).await?).unzip();
+            let (cert, key) = self.find_client_pair(ctx).await?;
+            files.cert = Some(cert);
+            files.key = Some(key);
         }
         Ok(files)
     }
@@ -68,8 +72,11 @@ impl FoundEtcd {
     }
 
     fn server_certificate_path(&self) -> String {
-        let of_auto_tls = || format!("{}/fixtures/client/cert.pem", self.settings.data_dir());
-        self.get("cert-file").map_or_else(of_auto_tls, str::to_owned)
+        match self.get("cert-file") {
+            Some(path) => path.to_owned(),
+            // etcd creates this one for --auto-tls.
+            None => format!("{}/fixtures/client/cert.pem", self.settings.data_dir()),
+        }
     }
 
     async fn read_certificates(
@@ -77,10 +84,16 @@ impl FoundEtcd {
         ctx: &CallerContext<'_>,
         path: &str,
     ) -> Result<Result<CertificateFile, DiscoveryError>> {
-        Ok(self.read_file(ctx, path).await?.and_then(|(path, text)| match CertificateFacts::parse_pem(&text) {
-            chain if chain.is_empty() => Err(self.node.bad_file_error(&path)),
-            chain => Ok(CertificateFile { path, chain }),
-        }))
+        let (node_path, text) = match self.read_file(ctx, path).await? {
+            Ok(file) => file,
+            Err(problem) => return Ok(Err(problem)),
+        };
+
+        let chain = CertificateFacts::parse_pem(&text);
+        if chain.is_empty() {
+            return Ok(Err(self.node.bad_file_error(&node_path)));
+        }
+        Ok(Ok(CertificateFile { path: node_path, chain }))
     }
 
     /// Finds the CA of the server's certificate, which need not be the one that etcd trusts for clients. Without one,
@@ -90,6 +103,7 @@ impl FoundEtcd {
         let server = self.read_certificates(ctx, &path).await?;
         let named = ["trusted-ca-file", "peer-trusted-ca-file"].into_iter().filter_map(|flag| self.get(flag));
         let beside = ["ca.crt", "ca.pem", "server-ca.crt"].map(|name| format!("{}/{name}", split_path(&path).0));
+
         let mut problem = server.as_ref().err().cloned();
         for candidate in named.chain(beside.iter().map(String::as_str)) {
             match self.read_certificates(ctx, candidate).await? {
@@ -98,10 +112,12 @@ impl FoundEtcd {
                 _ => {}
             }
         }
-        match problem {
-            Some(problem) => Err(problem.into()),
-            None => Ok(server.ok().filter(|server| server.has_issued(server)).map(|server| server.path)),
+
+        if let Some(problem) = problem {
+            return Err(problem.into());
         }
+        let self_signed = server.ok().filter(|server| server.has_issued(server));
+        Ok(self_signed.map(|server| server.path))
     }
 
     /// Finds a certificate that etcd accepts from a client, and its key. An expired one is the last choice, so that
@@ -111,11 +127,12 @@ impl FoundEtcd {
             Some(path) => Some(self.read_certificates(ctx, path).await??),
             None => None,
         };
+
         let mut expired = None;
         let mut problem = None;
-        for (cert, key) in self.list_pairs(ctx).await? {
-            let cert = match self.read_certificates(ctx, &cert).await? {
-                Ok(cert) if trusted.iter().all(|trusted| trusted.has_issued(&cert)) => cert,
+        for (cert_path, key_path) in self.list_pairs(ctx).await? {
+            let cert = match self.read_certificates(ctx, &cert_path).await? {
+                Ok(cert) if trusted.as_ref().is_none_or(|ca| ca.has_issued(&cert)) => cert,
                 Err(denied @ DiscoveryError::Denied { .. }) => {
                     problem.get_or_insert(denied);
                     continue;
@@ -123,17 +140,26 @@ impl FoundEtcd {
                 _ => continue,
             };
             let Some(leaf) = cert.chain.first().filter(|leaf| leaf.is_for_clients()) else { continue };
-            match self.view.locate(ctx, &self.node.machine, &key).await? {
-                Err(outside) => problem = problem.or(Some(outside)),
-                Ok(key) if !self.node.machine.is_true(ctx, &["test", "-r", &key]).await? => {
-                    problem = problem.or(self.node.find_denial(ctx, &key).await?);
+
+            let key = match self.view.locate(ctx, &self.node.machine, &key_path).await? {
+                Ok(key) => key,
+                Err(outside) => {
+                    problem.get_or_insert(outside);
+                    continue;
                 }
-                Ok(key) if (leaf.not_before.0..leaf.not_after.0).contains(&UtcTimestamp::now().0) => {
-                    return Ok((cert.path, key));
-                }
-                Ok(key) => expired = expired.or(Some((cert.path, key))),
+            };
+            if !self.node.machine.is_true(ctx, &["test", "-r", &key]).await? {
+                problem = problem.or(self.node.find_denial(ctx, &key).await?);
+                continue;
             }
+
+            let is_valid_now = (leaf.not_before.0..leaf.not_after.0).contains(&UtcTimestamp::now().0);
+            if is_valid_now {
+                return Ok((cert.path, key));
+            }
+            expired.get_or_insert((cert.path, key));
         }
+
         let missing = DiscoveryError::NoClientCertificate { place: self.machine_name() };
         Ok(expired.ok_or(problem.unwrap_or(missing))?)
     }
@@ -147,22 +173,32 @@ impl FoundEtcd {
             Ok(directory) => self.node.machine.list_dir(ctx, &directory).await?.ok().flatten().unwrap_or_default(),
             Err(_) => Vec::new(),
         };
+
         // The client certificates of kubeadm, of k3s and RKE2, and of kubespray.
         let admin = format!("admin-{}", own.trim_start_matches("member-"));
         let is_usual = |name: &String| ["healthcheck-client.crt", "client.crt", &admin].contains(&name.as_str());
         names.sort_by_key(|name| !is_usual(name));
-        let find_key = |name: &String| {
-            let stem = name.strip_suffix(".crt").or(name.strip_suffix(".pem"))?;
-            let key = [format!("{stem}.key"), format!("{stem}-key.pem")].into_iter().find(|key| names.contains(key))?;
-            let is_for_clients =
-                is_usual(name) || (stem.contains("client") && !stem.split(['-', '_']).any(|it| it == "ca"));
-            is_for_clients.then(|| (format!("{directory}/{name}"), format!("{directory}/{key}")))
-        };
-        let find_named = |prefix: &str| {
-            let [cert, key] = ["cert", "key"].map(|kind| self.get(&format!("{prefix}{kind}-file")).map(str::to_owned));
-            cert.zip(key)
-        };
-        let named = ["client-", "", "peer-client-", "peer-"].into_iter().filter_map(find_named);
-        Ok(names.iter().filter_map(find_key).chain(named).collect())
+
+        let mut pairs = Vec::new();
+        for name in &names {
+            let Some(stem) = name.strip_suffix(".crt").or(name.strip_suffix(".pem")) else { continue };
+            let key_names = [format!("{stem}.key"), format!("{stem}-key.pem")];
+            let Some(key) = key_names.into_iter().find(|key| names.contains(key)) else { continue };
+
+            let is_ca = stem.split(['-', '_']).any(|word| word == "ca");
+            if is_usual(name) || (stem.contains("client") && !is_ca) {
+                pairs.push((format!("{directory}/{name}"), format!("{directory}/{key}")));
+            }
+        }
+
+        for prefix in ["client-", "", "peer-client-", "peer-"] {
+            let find_file = |kind: &str| self.get(&format!("{prefix}{kind}-file")).map(str::to_owned);
+            if let Some(cert) = find_file("cert")
+                && let Some(key) = find_file("key")
+            {
+                pairs.push((cert, key));
+            }
+        }
+        Ok(pairs)
     }
 }

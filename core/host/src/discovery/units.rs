@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
+use itertools::Itertools;
 
 use super::files::{FileView, NodeAccess};
 use super::processes::{NodeProcess, PROXY_COMMANDS};
@@ -35,6 +36,7 @@ pub(super) async fn find_units(
         if state.get("LoadState") != "loaded" || !seen.insert(state.get("Id").to_owned()) {
             continue;
         }
+
         let is_stopped = state.process_state() == HostProcessState::Stopped;
         let Some(etcd) = read_etcd(ctx, node, state, running).await? else { continue };
         let is_unused = match etcd.member_dirs() {
@@ -62,6 +64,7 @@ async fn list_unit_names(
         let listed = node.query(ctx, words).await?;
         names.extend(listed.lines().filter_map(|line| Some(file_name(line.split_whitespace().next()?).to_owned())));
     }
+
     names.retain(|name| name.ends_with(".service") && !name.ends_with("@.service") && !name.starts_with("etcdsh-"));
     Ok(names)
 }
@@ -77,15 +80,18 @@ async fn read_etcd(
     let command = read_command(ctx, node, &state).await?;
     let words: Vec<_> = command.split_whitespace().collect();
     let starts_etcd = find_etcd_arguments(&words).is_some();
+
     // Every user can start a process in the group of cron or sshd.
     let is_own = |process: &NodeProcess| {
         process.pid == state.main_pid()
             || (process.unit.as_ref() == Some(&unit) && (starts_etcd || unit.contains("etcd")))
     };
     let process = running.iter().position(is_own).map(|at| running.remove(at));
-    let sourced = words.iter().skip_while(|word| ![".", "source"].contains(word)).nth(1).map(|it| (*it).to_owned());
+
+    let sourced = words.iter().skip_while(|word| ![".", "source"].contains(word)).nth(1).map(|file| (*file).to_owned());
     let env_file = find_flag(&words, "env-file").or(sourced).filter(|file| file.starts_with('/'));
     let starter = EtcdStarter::Unit { unit, env_file: env_file.clone() };
+
     if let Some(process) = process
         && let Some((settings, view)) = process.read_setup(ctx, node).await?
     {
@@ -94,19 +100,23 @@ async fn read_etcd(
     if !starts_etcd {
         return Ok(None);
     }
+
     let mut denied = None;
-    for file in state.env_files().into_iter().map(str::to_owned).chain(env_file).collect::<Vec<_>>() {
+    let files: Vec<_> = state.env_files().into_iter().map(str::to_owned).chain(env_file).collect();
+    for file in files {
         denied = denied.or(node.find_denial(ctx, &file).await?);
         let text = node.read_file(ctx, &file).await?.unwrap_or_default();
         state.env_texts.push((file, text));
     }
-    let command = state.expand_variables(&command).replace(['"', '\''], "");
-    let words: Vec<_> = command.split_whitespace().collect();
-    let Some(arguments) = find_etcd_arguments(&words) else { return Ok(None) };
-    let assigned = split_assignments(words.iter().map(|word| word.trim_start_matches("--env=")));
+
+    let expanded = state.expand_variables(&command).replace(['"', '\''], "");
+    let expanded_words: Vec<_> = expanded.split_whitespace().collect();
+    let Some(arguments) = find_etcd_arguments(&expanded_words) else { return Ok(None) };
+    let assigned = split_assignments(expanded_words.iter().map(|word| word.trim_start_matches("--env=")));
     let variables = [state.variables(), assigned].concat();
     let settings = EtcdSettings::new(arguments, &variables).with_last_flags();
-    let etcd = FoundEtcd::read(ctx, node, starter, settings, build_view(&state, &words)).await?;
+
+    let etcd = FoundEtcd::read(ctx, node, starter, settings, build_view(&state, &expanded_words)).await?;
     Ok(Some(FoundEtcd { problem: denied.or(etcd.problem.clone()), ..etcd }))
 }
 
@@ -114,28 +124,33 @@ async fn read_etcd(
 async fn read_command(ctx: &CallerContext<'_>, node: &NodeAccess, state: &UnitState) -> Result<String> {
     let line = state.command_line();
     let Some((program, arguments)) = line.split_first() else { return Ok(String::new()) };
+
     // The script of another service may mention etcd for any reason.
     let is_for_etcd = state.get("Id").contains("etcd") || file_name(program).contains("etcd");
     let script = if is_for_etcd { node.machine.read_head(ctx, program).await? } else { String::new() };
     let words = if script.starts_with("#!") { [&split_script(&script), arguments].concat() } else { line };
-    Ok(words.into_iter().filter(|word| *word != "\\").collect::<Vec<_>>().join(" "))
+    Ok(words.into_iter().filter(|word| *word != "\\").join(" "))
 }
 
 /// Returns the arguments of etcd, if a command starts a member. Elsewhere, `etcd` may be a directory, user or unit.
 pub(super) fn find_etcd_arguments<'l, 'w>(words: &'l [&'w str]) -> Option<&'l [&'w str]> {
-    words.iter().enumerate().rev().find_map(|(at, word)| {
+    for (at, word) in words.iter().enumerate().rev() {
         let word = word.trim_matches(['"', '\'']);
-        let before = at.checked_sub(1).and_then(|at| words.get(at));
-        let is_command = before.is_none_or(|it| ["exec", "-c", "env"].contains(&file_name(it)) || it.contains("etcd:"));
+        let previous = words.get(..at)?.last();
+        let is_command = previous
+            .is_none_or(|previous| ["exec", "-c", "env"].contains(&file_name(previous)) || previous.contains("etcd:"));
         let is_program = file_name(word) == "etcd" && (is_command || word.ends_with("bin/etcd"));
+
         let arguments = words.get(at + 1..)?;
         let is_member = arguments.first().is_none_or(|first| !PROXY_COMMANDS.contains(first) && *first != "--version");
-        (is_program && is_member).then_some(arguments)
-    })
+        if is_program && is_member {
+            return Some(arguments);
+        }
+    }
+    None
 }
 
 fn build_view(state: &UnitState, words: &[&str]) -> FileView {
-    let to_mount = |(from, at): (&str, &str)| (PathBuf::from(at), from.starts_with('/').then(|| PathBuf::from(from)));
     if let Some(engine) = words.iter().position(|word| is_container_engine(word)) {
         let volumes = parse_volumes(words.get(engine..).unwrap_or_default());
         return FileView {
@@ -143,11 +158,20 @@ fn build_view(state: &UnitState, words: &[&str]) -> FileView {
             ..FileView::default()
         };
     }
-    let root = Some(state.get("RootDirectory")).filter(|root| !root.is_empty()).unwrap_or("/");
+
+    let root = match state.get("RootDirectory") {
+        "" => "/",
+        root => root,
+    };
     FileView {
         working_dir: state.get("WorkingDirectory").trim_start_matches(['!', '-']).to_owned(),
         mounts: [(root, "/")].into_iter().chain(state.bind_paths()).map(to_mount).collect(),
     }
+}
+
+/// Converts a volume to a mount of a [`FileView`]. A named volume has no path on the node.
+fn to_mount((source, mount_point): (&str, &str)) -> (PathBuf, Option<PathBuf>) {
+    (PathBuf::from(mount_point), source.starts_with('/').then(|| PathBuf::from(source)))
 }
 
 #[cfg(test)]

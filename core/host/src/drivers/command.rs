@@ -95,17 +95,22 @@ impl ProcessControl for CommandDriver {
         if !self.is_running(ctx).await? {
             return Ok(());
         }
+
         let words = self.fill(&self.commands.stop, "stop", &[]);
         let stopped = self.site.machine.with_timeout(timeout).run_action(&prefix_words(&["env"], &words)).await;
+
         let check_stopped = async || {
-            Ok(match self.find_process(ctx).await? {
-                Some(process) => WaitStatus::NotYet(format!("process {} is still running", process.pid)),
-                None if self.ask_state(ctx).await? == Some(true) => {
-                    WaitStatus::NotYet("etcd has exited, but the state command still exits with code 0".to_owned())
-                }
-                None => WaitStatus::Ready(()),
-            })
+            if let Some(process) = self.find_process(ctx).await? {
+                return Ok(WaitStatus::NotYet(format!("process {} is still running", process.pid)));
+            }
+            if self.ask_state(ctx).await? == Some(true) {
+                return Ok(WaitStatus::NotYet(
+                    "etcd has exited, but the state command still exits with code 0".to_owned(),
+                ));
+            }
+            Ok(WaitStatus::Ready(()))
         };
+
         let left = || format!("the stop command of {} was run", self.site.member);
         let what = format!("{} has stopped", self.site.member);
         match stopped {
@@ -117,53 +122,62 @@ impl ProcessControl for CommandDriver {
 
     async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
         if self.process_state(ctx).await? != HostProcessState::Stopped {
-            return with.map_or(Ok(()), |_| Err(self.site.running_error(START_IGNORED)));
-        }
-        match with {
-            Some(with) => {
-                self.check_start_config(ctx, Some(with)).await?;
-                self.start_without_data(ctx, &with.to_variables(), timeout).await
+            if with.is_some() {
+                return Err(self.site.running_error(START_IGNORED));
             }
-            None if self.commands.join == JoinMethod::Wal => match self.read_owner(ctx).await? {
-                DataOwner::Member { .. } => self.run_start(ctx, &[], &[], timeout, |_| None).await,
-                _ => Err(HostError::StartWithoutWal { member: self.site.member.clone() }.into()),
-            },
-            None if self.read_owner(ctx).await? == DataOwner::None => {
-                self.start_without_data(ctx, &join_only_variable(), timeout).await
-            }
-            None => self.run_start(ctx, &[], &[], timeout, |_| None).await,
+            return Ok(());
         }
+
+        if let Some(with) = with {
+            self.check_start_config(ctx, Some(with)).await?;
+            return self.start_without_data(ctx, &with.to_variables(), timeout).await;
+        }
+
+        let owner = self.read_owner(ctx).await?;
+        if self.commands.join == JoinMethod::Wal && !matches!(owner, DataOwner::Member { .. }) {
+            return Err(HostError::StartWithoutWal { member: self.site.member.clone() }.into());
+        }
+        if owner == DataOwner::None {
+            return self.start_without_data(ctx, &join_only_variable(), timeout).await;
+        }
+        self.run_start(ctx, &[], &[], timeout, |_| None).await
     }
 
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
-        let name = variable_for_flag(flag);
         if self.has_own_setting(ctx, flag).await? {
             return self.restart(ctx, timeout).await;
         }
         if let Some(file) = &self.commands.config_file {
             return with_flag_in_config_file(ctx, &self.site.machine, (file, flag), self.restart(ctx, timeout)).await;
         }
+
         self.stop(ctx, timeout).await?;
+        let name = variable_for_flag(flag);
         let variable = [(name.as_str(), DEFRAGMENT_THRESHOLD.to_owned())];
         self.run_start(ctx, &variable, &variable, timeout, |_| None).await?;
-        match self.find_process(ctx).await?.map(|process| process.settings) {
-            Some(settings) if !settings.is_on(flag) && !settings.hides_variables => Err(self
-                .site
-                .setting_error(format!("etcd was restarted, but did not receive the variable {name}"), flag)),
-            _ => Ok(()),
+
+        if let Some(process) = self.find_process(ctx).await?
+            && !process.settings.is_on(flag)
+            && !process.settings.hides_variables
+        {
+            let why = format!("etcd was restarted, but did not receive the variable {name}");
+            return Err(self.site.setting_error(why, flag));
         }
+        Ok(())
     }
 
     async fn is_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
-        match (self.ask_state(ctx).await?, self.find_process(ctx).await?) {
-            (Some(false), Some(process)) => Err(self
-                .site
-                .stray_process_error(&process.pid, "the start command, according to the state command")
-                .with_help(
-                    "correct `state` in the profile so that it exits with code 0 while etcd is running, or stop the process manually",
-                )),
-            (state, process) => Ok(state == Some(true) || process.is_some()),
+        let state = self.ask_state(ctx).await?;
+        let Some(process) = self.find_process(ctx).await? else { return Ok(state == Some(true)) };
+
+        if state == Some(false) {
+            let error =
+                self.site.stray_process_error(&process.pid, "the start command, according to the state command");
+            return Err(error.with_help(
+                "correct `state` in the profile so that it exits with code 0 while etcd is running, or stop the process manually",
+            ));
         }
+        Ok(true)
     }
 
     /// Without a process, the flags of the start script and the files that it reads count too, unless it chooses among several.
@@ -171,25 +185,14 @@ impl ProcessControl for CommandDriver {
         let mut settings = self.read_settings(ctx).await?;
         if self.find_process(ctx).await?.is_none() {
             let script = self.read_start_script(ctx).await?;
-            let mut variables = Vec::new();
-            for line in script.lines().filter_map(|line| shell_words::split(line).ok()) {
-                if let [command, path] = &line[..]
-                    && matches!(command.as_str(), "." | "source")
-                    && path.starts_with('/')
-                {
-                    let arguments = self.fill(&self.commands.start, "start", &[]).into_iter().enumerate();
-                    let path =
-                        arguments.fold(path.to_owned(), |path, (at, word)| path.replace(&format!("${at}"), &word));
-                    variables.extend(parse_env_file(&self.site.machine.read_head(ctx, &path).await?));
+            let variables = self.read_sourced_variables(ctx, &script).await?;
+            let flags = EtcdSettings::new(&split_words(&script), &variables).all;
+            for flag in &flags {
+                let has_one_value = flags.iter().all(|other| other.name != flag.name || other.value == flag.value);
+                if has_one_value {
+                    settings.all.push(flag.clone());
                 }
             }
-            let flags = EtcdSettings::new(&split_words(&script), &variables).all;
-            settings.all.extend(
-                flags
-                    .iter()
-                    .filter(|flag| flags.iter().all(|it| it.name != flag.name || it.value == flag.value))
-                    .cloned(),
-            );
         }
         Ok(TlsSource::Files { settings, mounts: Vec::new() })
     }
@@ -202,10 +205,12 @@ impl ProcessControl for CommandDriver {
             let wal = process.locate_file(process.settings.get("wal-dir").unwrap_or_default());
             let is_same_wal =
                 dirs.wal.is_some() && machine.is_true(ctx, &["test", &wal, "-ef", &dirs.wal_dir()]).await?;
+
             let mut settings = process.settings;
             settings.all.retain(|setting| setting.name != "data-dir" && !(setting.name == "wal-dir" && is_same_wal));
             return Ok(settings);
         }
+
         let variables = match &self.commands.env_file {
             Some(file) => parse_env_file(&machine.read_text(ctx, file).await.unwrap_or_default()),
             None => Vec::new(),
@@ -239,6 +244,7 @@ impl ProcessControl for CommandDriver {
             let log = self.site.machine.with_long_output().read_output(ctx, &words).await?;
             return Ok(log.lines().map(str::to_owned).collect());
         }
+
         match &self.site.log {
             Some(file) => self.site.machine.read_last_lines(ctx, file).await,
             None => Ok(self.read_start_output(ctx).await?.0),
@@ -252,8 +258,10 @@ impl ProcessControl for CommandDriver {
         }
 
         let (lines, code) = self.read_start_output(ctx).await?;
-        let ending = code.filter(|code| *code != 0).map(|code| ProcessEnding::from_exit_code(code.into()));
-        let last_exit = ending.map(|ending| ProcessExit::new(ending, None, &lines));
+        let last_exit = match code {
+            None | Some(0) => None,
+            Some(code) => Some(ProcessExit::new(ProcessEnding::from_exit_code(code.into()), None, &lines)),
+        };
         Ok(SupervisorReport { last_exit, ..SupervisorReport::default() })
     }
 }
@@ -291,36 +299,46 @@ impl SafetyGuards for CommandDriver {
 
     async fn check_profile_dirs(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let site = &self.site;
-        if find_flag(&split_words(&self.read_start_script(ctx).await?), "force-new-cluster").is_some() {
+        let script = self.read_start_script(ctx).await?;
+        if find_flag(&split_words(&script), "force-new-cluster").is_some() {
             return Err(HostError::ForceNewCluster { member: site.member.clone(), by: site.about.clone() }.into());
         }
+
         if self.find_process(ctx).await?.is_none()
             && let Some(process) = self.find_namesake(ctx).await?
         {
-            let member = site.member.clone();
-            let by = site.about.clone();
-            let profile = site.dirs.data.clone();
-            let dir = process.settings.data_dir();
-            return Err(HostError::DirMismatch { member, by, setting: "data_dir", dir, profile }.into());
+            return Err(HostError::DirMismatch {
+                member: site.member.clone(),
+                by: site.about.clone(),
+                setting: "data_dir",
+                dir: process.settings.data_dir(),
+                profile: site.dirs.data.clone(),
+            }
+            .into());
         }
+
         site.check_settings(&site.dirs, &self.read_settings(ctx).await?)
     }
 
     async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
         self.check_profile_dirs(ctx).await?;
+
         let settings = self.read_settings(ctx).await?;
         let script = self.read_start_script(ctx).await?;
-        let problem = match self.commands.join {
-            JoinMethod::Settings => settings
-                .find_start_problem(&self.site.member)
-                .or_else(|| Some((find_script_problem(&script, &self.commands)?, PASS_SETTINGS))),
-            JoinMethod::Wal => None,
-        };
-        let problem = problem.or_else(|| {
-            let name = find_other_name(&script, &self.site.member, &self.member_names)?;
-            Some((format!("etcd is started with the name {name}, so it would act as that member"), CORRECT_NAME))
-        });
-        problem.map_or(Ok(()), |(why, help)| Err(self.site.ignored_error(why, help)))
+        if self.commands.join == JoinMethod::Settings {
+            if let Some((why, help)) = settings.find_start_problem(&self.site.member) {
+                return Err(self.site.ignored_error(why, help));
+            }
+            if let Some(why) = find_script_problem(&script, &self.commands) {
+                return Err(self.site.ignored_error(why, PASS_SETTINGS));
+            }
+        }
+
+        if let Some(name) = find_other_name(&script, &self.site.member, &self.member_names) {
+            let why = format!("etcd is started with the name {name}, so it would act as that member");
+            return Err(self.site.ignored_error(why, CORRECT_NAME));
+        }
+        Ok(())
     }
 
     /// What could start etcd is unknown, so `stop` and `archive_data` look for its process.
@@ -340,13 +358,19 @@ impl SafetyGuards for CommandDriver {
         if self.commands.join == JoinMethod::Wal {
             return Ok(Some("according to `join` in the profile, the start command cannot pass settings".to_owned()));
         }
+
         let script = self.read_start_script(ctx).await?;
-        Ok(find_launcher(&script).filter(|_| !self.commands.start.has_field("start")))
+        if self.commands.start.has_field("start") {
+            return Ok(None);
+        }
+        Ok(find_launcher(&script))
     }
 
     /// `start` and `stop` cannot be tried, so it is checked that their programs can run. `state` is run.
     async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
-        let (machine, MemberCommands { start, stop, env_file, config_file, .. }) = (&self.site.machine, &self.commands);
+        let machine = &self.site.machine;
+        let MemberCommands { start, stop, env_file, config_file, .. } = &self.commands;
+
         for (task, command) in [("stop", stop), ("start", start)] {
             let program = self.fill(command, task, &[]).into_iter().next().unwrap_or_default();
             self.check_program(ctx, &program, &format!("the {task} command")).await?;
@@ -355,9 +379,11 @@ impl SafetyGuards for CommandDriver {
         if work == HostWork::Stop {
             return Ok(());
         }
+
         self.check_program(ctx, "setsid", "etcdsh").await?;
         let launch = async |scratch: &str| self.launch(&format!("{scratch}/a"), &[], &["true".to_owned()]).await;
         machine.run_in_scratch(ctx, &self.site.dirs.data, launch).await?;
+
         let edited = match work {
             HostWork::Replace if self.commands.join == JoinMethod::Settings => {
                 config_file.as_ref().or(env_file.as_ref())
@@ -412,18 +438,21 @@ impl CommandDriver {
         let Some(state) = &self.commands.state else { return Ok(None) };
         let words = self.fill(state, "state", &[]);
         let words = prefix_words(&["env"], &words);
-        match self.site.machine.run_query(ctx, &words).await? {
-            done if done.code <= 3 => Ok(Some(done.code == 0)),
-            done => Err(Error::from(self.site.machine.command_error(&words, &done)).with_help(
+
+        let done = self.site.machine.run_query(ctx, &words).await?;
+        if done.code > 3 {
+            return Err(Error::from(self.site.machine.command_error(&words, &done)).with_help(
                 "correct `state` in the profile so that it exits with code 0 while etcd is running, and with 1, 2 or 3 otherwise",
-            )),
+            ));
         }
+        Ok(Some(done.code == 0))
     }
 
     /// Finds an etcd with the member's name that listens on a port of the profile, whatever its data directory.
     async fn find_namesake(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
         let machine = &self.site.machine;
         let all = machine.read_processes(ctx, machine.list_processes(ctx, "etcd").await?).await?;
+
         Ok(all.into_iter().find(|EtcdProcess { settings, .. }| {
             let mut urls = settings.get("listen-client-urls").unwrap_or("http://localhost:2379").split(',');
             let has_port = |url: &str| self.client_ports.iter().any(|port| url.ends_with(&format!(":{port}")));
@@ -455,6 +484,7 @@ impl CommandDriver {
         let Some(path) = self.locate_program(ctx, program).await? else {
             return Err(HostError::ProgramMissing { program: program.to_owned(), user: user.to_owned(), place }.into());
         };
+
         let head = self.site.machine.read_head(ctx, &path).await?;
         let has_crlf = head.starts_with("#!") && head.split('\n').next().is_some_and(|line| line.ends_with('\r'));
         // The mark of UTF-16 is not valid UTF-8.
@@ -469,6 +499,7 @@ impl CommandDriver {
         let machine = &self.site.machine;
         let words = self.fill(&self.commands.start, "start", &[]);
         let program = self.locate_program(ctx, words.first().map_or("", String::as_str)).await?;
+
         let mut text = words.join(" ");
         for path in program.iter().chain(words.iter().skip(1).filter(|word| word.starts_with('/'))) {
             let head = machine.read_head(ctx, path).await?;
@@ -476,6 +507,7 @@ impl CommandDriver {
                 text = format!("{text}\n{head}");
             }
         }
+
         let mut sourced = String::new();
         for pair in split_words(&text).windows(2) {
             if let ["." | "source", path] = *pair
@@ -486,6 +518,25 @@ impl CommandDriver {
             }
         }
         Ok(text + &sourced)
+    }
+
+    /// Reads the variables of the files that the start script reads with `.` or `source`.
+    async fn read_sourced_variables(&self, ctx: &CallerContext<'_>, script: &str) -> Result<Vec<(String, String)>> {
+        let mut variables = Vec::new();
+        for line in script.lines().filter_map(|line| shell_words::split(line).ok()) {
+            if let [command, path] = &line[..]
+                && matches!(command.as_str(), "." | "source")
+                && path.starts_with('/')
+            {
+                // The path may contain arguments of the script, such as `$1`.
+                let mut path = path.clone();
+                for (at, argument) in self.fill(&self.commands.start, "start", &[]).iter().enumerate() {
+                    path = path.replace(&format!("${at}"), argument);
+                }
+                variables.extend(parse_env_file(&self.site.machine.read_head(ctx, &path).await?));
+            }
+        }
+        Ok(variables)
     }
 
     /// Starts a member that must join. One that would bootstrap a cluster, or take the ID of another member, is killed at
@@ -500,13 +551,17 @@ impl CommandDriver {
         let script = self.read_start_script(ctx).await?;
         let mut passed = variables.to_vec();
         passed.retain(|(name, _)| !has_own_flag(&script, &flag_for_variable(name)));
-        let mut environment = &[][..];
-        match (&self.commands.config_file, &self.commands.env_file) {
-            (Some(file), _) => drop(machine.edit_file(ctx, file, |old| set_in_config_file(old, variables)).await?),
-            (_, Some(file)) => machine.edit_or_create_file(ctx, file, |old| set_in_env_file(old, &passed, &[])).await?,
-            _ => environment = &passed,
+
+        let mut environment: &Variables<'_> = &[];
+        if let Some(file) = &self.commands.config_file {
+            machine.edit_file(ctx, file, |old| set_in_config_file(old, variables)).await?;
+        } else if let Some(file) = &self.commands.env_file {
+            machine.edit_or_create_file(ctx, file, |old| set_in_env_file(old, &passed, &[])).await?;
+        } else {
+            environment = &passed;
         }
         self.remove_join_guard(ctx).await?;
+
         let mut harmful_pid = None;
         let own_name = variables.iter().find(|(name, _)| *name == "ETCD_NAME").map(|(_, name)| name.as_str());
         let find_problem = |process: &EtcdProcess| {
@@ -514,11 +569,13 @@ impl CommandDriver {
             harmful_pid = Some(process.pid.clone());
             Some(self.site.ignored_error(format!("{why}, so the process was killed"), help))
         };
+
         // Ctrl-C must not leave a process whose settings were never checked.
         let ctx = &ctx.without_cancellation();
         let Err(error) = self.run_start(ctx, environment, &passed, timeout, find_problem).await else {
             return self.warn_of_hidden_settings(ctx).await;
         };
+
         if let Some(pid) = &harmful_pid {
             // It may have ended by itself. If it keeps running, the stop fails.
             let _ = machine.run_action(&["env", "sh", "-c", r#"kill -s KILL "$0""#, pid]).await;
@@ -528,10 +585,11 @@ impl CommandDriver {
             // This sets the guard again. The first error is the one that matters.
             let _ = self.archive_data(ctx, None).await;
         }
-        Err(match error.code() {
-            codes::HOST_MEMBER_ENDED if harmful_pid.is_none() => error.with_help(PASS_SETTINGS),
-            _ => error,
-        })
+
+        if error.code() == codes::HOST_MEMBER_ENDED && harmful_pid.is_none() {
+            return Err(error.with_help(PASS_SETTINGS));
+        }
+        Err(error)
     }
 
     async fn warn_of_hidden_settings(&self, ctx: &CallerContext<'_>) -> Result<()> {
@@ -558,32 +616,38 @@ impl CommandDriver {
         let words = self.fill(&self.commands.start, "start", field);
         self.create_data_dir(ctx).await?;
         self.launch(&self.output_path(), environment, &words).await?;
+
         let has_own_log = self.site.log.is_some() || self.commands.log.is_some();
-        let mut ended = None;
+        let mut succeeded_at = None;
         let read_progress = async || {
             if let Some(process) = self.find_process(ctx).await? {
-                return find_problem(&process).map_or(Ok(StartProgress::Running(process.pid)), Err);
+                return match find_problem(&process) {
+                    Some(problem) => Err(problem),
+                    None => Ok(StartProgress::Running(process.pid)),
+                };
             }
+
             let (lines, code) = self.read_start_output(ctx).await?;
-            Ok(match code {
-                None => StartProgress::Waiting(
+            let Some(code) = code else {
+                return Ok(StartProgress::Waiting(
                     "the start command is running, but no etcd process uses the data directory yet".to_owned(),
-                ),
-                Some(0)
-                    if ended.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD
-                        || self.ask_state(ctx).await? == Some(true) =>
-                {
-                    StartProgress::Waiting("no process named etcd uses the data directory yet".to_owned())
+                ));
+            };
+
+            if code == 0 {
+                let waited = succeeded_at.get_or_insert_with(Instant::now).elapsed();
+                if waited < GRACE_PERIOD || self.ask_state(ctx).await? == Some(true) {
+                    return Ok(StartProgress::Waiting("no process named etcd uses the data directory yet".to_owned()));
                 }
+            } else if has_own_log && !lines.is_empty() {
                 // With a log of its own, the output is that of the command and not of etcd.
-                Some(code) if code != 0 && has_own_log && !lines.is_empty() => {
-                    let stderr = end_of_log(&lines, SHOWN_LOG_LINES).join("\n");
-                    let done = CommandOutput { code, stdout: Vec::new(), stderr };
-                    return Err(machine.command_error(&prefix_words(&[], &words), &done).into());
-                }
-                Some(_) => StartProgress::Exited,
-            })
+                let stderr = end_of_log(&lines, SHOWN_LOG_LINES).join("\n");
+                let done = CommandOutput { code, stdout: Vec::new(), stderr };
+                return Err(machine.command_error(&prefix_words(&[], &words), &done).into());
+            }
+            Ok(StartProgress::Exited)
         };
+
         let left = || format!("the start command of {} was run", self.site.member);
         match wait_until_stable(self, ctx, timeout, read_progress).await.map_err(with_state_left(left)) {
             Err(error) if error.code() == codes::HOST_MEMBER_ENDED => {
@@ -629,6 +693,7 @@ impl CommandDriver {
         if !machine.is_true(ctx, &["test", "-f", &path]).await? {
             return Ok((Vec::new(), None));
         }
+
         let mut lines = machine.read_last_lines(ctx, &path).await?;
         let code = lines.iter().find_map(|line| line.rsplit_once(EXIT_MARK)?.1.parse().ok());
         lines.retain(|line| !line.starts_with(EXIT_MARK));
@@ -643,12 +708,20 @@ fn prefix_words<'w>(prefix: &[&'w str], words: &'w [String]) -> Vec<&'w str> {
 /// Returns why a process without data would not join as the member of this name, and a help text.
 fn find_join_problem(settings: &EtcdSettings, own_name: Option<&str>) -> Option<(String, &'static str)> {
     let state = settings.get(CLUSTER_STATE);
-    if state != Some("existing") && (state.is_some() || !settings.hides_variables) {
+    let may_bootstrap = match state {
+        Some(state) => state != "existing",
+        None => !settings.hides_variables,
+    };
+    if may_bootstrap {
         let state = state.unwrap_or("new");
         let why = format!("etcd was started with --{CLUSTER_STATE}={state}, which may bootstrap a new cluster");
         return Some((why, PASS_SETTINGS));
     }
-    let name = settings.get("name").filter(|name| own_name.is_some_and(|own| own != *name))?;
+
+    let name = settings.get("name")?;
+    if name == own_name? {
+        return None;
+    }
     Some((format!("etcd was started with the name {}, and may act as another member", escape_word(name)), CORRECT_NAME))
 }
 
@@ -659,20 +732,26 @@ fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String
     if commands.config_file.is_some() {
         return None;
     }
+
     let words = split_words(script);
     let knows_settings = has_variable(script, "initial-cluster");
     if find_flag(&words, CONFIG_FILE).is_some() && !knows_settings {
         return Some("etcd is started with --config-file, which makes it ignore environment variables".to_owned());
     }
+
     let launcher = find_launcher(script);
     let drops_variables =
         commands.env_file.is_some() || launcher.is_some() || words.contains(&"unset") || script.contains("env -u");
     for flag in START_FLAGS {
         let variable = variable_for_flag(flag);
         let value = find_flag(etcd_command(&words), flag);
+
         // The member keeps its name and URLs.
         let may_be_fixed = |value: &str| !flag.starts_with("initial-cluster") || value == "existing";
-        if let Some(value) = value.as_deref().filter(|value| has_own_flag(script, flag) && !may_be_fixed(value)) {
+        if let Some(value) = &value
+            && has_own_flag(script, flag)
+            && !may_be_fixed(value)
+        {
             return Some(format!("etcd is started with --{flag}={value}"));
         }
         if value.is_some() && has_variable(script, flag) && !drops_variables {
@@ -680,24 +759,39 @@ fn find_script_problem(script: &str, commands: &MemberCommands) -> Option<String
                 "etcd is started with --{flag} while {variable} is set, and rejects this combination"
             ));
         }
+
         let is_read = [format!("${variable}"), format!("${{{variable}")].iter().any(|start| has_word(script, start));
-        if let Some(value) = find_fixed_variable(&words, &variable).filter(|value| !is_read && !may_be_fixed(value)) {
+        if let Some(value) = find_fixed_variable(&words, &variable)
+            && !is_read
+            && !may_be_fixed(&value)
+        {
             return Some(format!("the script itself sets {variable}={value}"));
         }
     }
-    launcher.filter(|_| !knows_settings && commands.env_file.is_none() && !commands.start.has_field("start"))
+
+    let passes_settings = knows_settings || commands.env_file.is_some() || commands.start.has_field("start");
+    if passes_settings { None } else { launcher }
 }
 
 /// Finds the name of another member that a script gives to etcd. A script that has several names may choose among them.
 fn find_other_name<'n>(script: &str, member: &str, names: &'n [String]) -> Option<&'n String> {
     let words = split_words(script);
-    let find_name = |at| {
-        let rest = words.get(at..words.len().min(at + 2))?;
-        let value = find_flag(rest, "name").or_else(|| Some(rest.first()?.strip_prefix("ETCD_NAME=")?.to_owned()))?;
-        Some(value.trim_matches(['"', '\'']).to_owned()).filter(|value| !value.is_empty())
+    let given: Vec<String> = (0..words.len()).filter_map(|at| find_name_at(&words, at)).collect();
+
+    let only = given.iter().all_equal_value().ok()?;
+    names.iter().find(|name| *name != member && *name == only)
+}
+
+/// Returns the member name that a flag or a variable sets at this position of a script.
+fn find_name_at(words: &[&str], at: usize) -> Option<String> {
+    let pair = words.get(at..words.len().min(at + 2))?;
+    let value = match find_flag(pair, "name") {
+        Some(value) => value,
+        None => pair.first()?.strip_prefix("ETCD_NAME=")?.to_owned(),
     };
-    let given: Vec<String> = (0..words.len()).filter_map(find_name).collect();
-    names.iter().find(|name| *name != member && !given.is_empty() && given.iter().all(|given| given == *name))
+
+    let name = value.trim_matches(['"', '\'']);
+    if name.is_empty() { None } else { Some(name.to_owned()) }
 }
 
 /// Describes the program in a script that does not pass on environment variables, if any.

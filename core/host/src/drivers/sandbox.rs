@@ -32,9 +32,12 @@ impl SandboxDriver {
         let sandbox = Sandbox::open(dirs, name)?;
         let machine = HostMachine::new(dirs, None, limits);
         let data = sandbox.data_dir_of(member).to_string_lossy().into_owned();
-        let dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None, archives: None };
+        let member_dirs = MemberDirs { machine: machine.clone(), data, wal: None, inside: None, archives: None };
+
         let about = format!("the sandbox {}", sandbox.name());
-        let site = MemberSite { member: member.to_owned(), about, machine, dirs, log: None, peer_urls: None };
+        let site =
+            MemberSite { member: member.to_owned(), about, machine, dirs: member_dirs, log: None, peer_urls: None };
+
         Ok(SandboxDriver { site, sandbox })
     }
 
@@ -131,7 +134,9 @@ impl ProcessControl for SandboxDriver {
             let ending = row.exit_code.map_or(ProcessEnding::Unknown, ProcessEnding::from_exit_code);
             let exit = ProcessExit::new(ending, None, &self.read_log(ctx).await?);
             // The members of a sandbox are killed on purpose.
-            report.last_exit = exit.is_crash().then_some(exit);
+            if exit.is_crash() {
+                report.last_exit = Some(exit);
+            }
         }
         Ok(report)
     }
@@ -142,14 +147,16 @@ impl ProcessControl for SandboxDriver {
     }
 
     async fn read_log(&self, _: &CallerContext<'_>) -> Result<Vec<String>> {
-        Ok(self.find_member()?.map(|member| member.read_log()).transpose()?.unwrap_or_default())
+        let Some(member) = self.find_member()? else { return Ok(Vec::new()) };
+        member.read_log()
     }
 }
 
 #[async_trait(?Send)]
 impl DiskAccess for SandboxDriver {
     async fn read_owner(&self, _: &CallerContext<'_>) -> Result<DataOwner> {
-        Ok(self.find_member()?.map_or(DataOwner::None, |member| read_local_owner(&member.data_dir(), None)))
+        let Some(member) = self.find_member()? else { return Ok(DataOwner::None) };
+        Ok(read_local_owner(&member.data_dir(), None))
     }
 
     /// Copies the whole data directory: a sandbox archives it as a whole, not only its `member` directory.
@@ -162,6 +169,7 @@ impl DiskAccess for SandboxDriver {
         if self.find_member()?.is_none() {
             return Ok(None);
         }
+
         let archive = self.cancellable_sandbox(ctx).member(&self.site.member)?.archive_data().await?;
         Ok(archive.map(|path| ArchivedData { data: path.to_string_lossy().into_owned(), wal: None }))
     }

@@ -81,6 +81,7 @@ impl ProcessControl for PodDriver {
         ctx.hosts.open_disks.insert(&self.site.member);
         // The access pod proves that the node has the image.
         let (dirs, image_id) = self.open_volume(ctx).await?;
+
         let pod = self.read_pod(ctx, Duration::ZERO).await?;
         if !pod.is_stopped() {
             self.check_can_stop(ctx, &pod)?;
@@ -100,6 +101,7 @@ impl ProcessControl for PodDriver {
         if with.is_some() {
             return Err(self.site.ignored_error(SHARED_SETTINGS.to_owned(), "run `cluster recover`"));
         }
+
         let pod = self.read_pod(ctx, Duration::ZERO).await?;
         if pod.find_held_image().is_some() {
             self.release(ctx, &pod).await?;
@@ -120,9 +122,13 @@ impl ProcessControl for PodDriver {
 
         let check_order = async || {
             let awaited = self.read_objects(ctx).await?.find_awaited_pod(pod.name());
-            Ok(awaited.map_or(WaitStatus::Ready(()), |name| WaitStatus::NotYet(format!("{name} is not ready"))))
+            Ok(match awaited {
+                Some(name) => WaitStatus::NotYet(format!("{name} is not ready")),
+                None => WaitStatus::Ready(()),
+            })
         };
         poll_until(ctx, &format!("Kubernetes would create {} again", pod.name()), timeout, check_order).await?;
+
         self.delete_pod(ctx, &pod).await?;
         self.wait_for_start(ctx, &pod, timeout).await?;
         self.wait_for_final_start(ctx, timeout).await
@@ -137,13 +143,9 @@ impl ProcessControl for PodDriver {
             sleep(2 * READ_INTERVAL).await;
             Ok(WaitStatus::NotYet(pod.describe_problem().unwrap_or_else(|| "it may still stop etcd again".to_owned())))
         };
-        poll_until(
-            ctx,
-            &format!("the start script of {} has finished", self.site.about),
-            timeout + bitnami::SETUP_TIME,
-            check_log,
-        )
-        .await
+
+        let what = format!("the start script of {} has finished", self.site.about);
+        poll_until(ctx, &what, timeout + bitnami::SETUP_TIME, check_log).await
     }
 
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
@@ -176,7 +178,9 @@ impl ProcessControl for PodDriver {
     }
 
     async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        Ok(Some(self.resolve_dirs(ctx).await?.machine.read_output(ctx, &["id", "-u"]).await?.trim().to_owned()))
+        let dirs = self.resolve_dirs(ctx).await?;
+        let user = dirs.machine.read_output(ctx, &["id", "-u"]).await?;
+        Ok(Some(user.trim().to_owned()))
     }
 
     async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
@@ -188,12 +192,9 @@ impl ProcessControl for PodDriver {
         if pod.is_stopped() || !pod.has_log() {
             return Ok(Vec::new());
         }
-        Ok(self
-            .read_container_log(&pod, &format!("--tail={READ_LOG_LINES}"))
-            .await?
-            .lines()
-            .map(strip_ansi_escapes::strip_str)
-            .collect())
+
+        let log = self.read_container_log(&pod, &format!("--tail={READ_LOG_LINES}")).await?;
+        Ok(log.lines().map(strip_ansi_escapes::strip_str).collect())
     }
 
     /// A member that does not run has no container, so an access pod with its volume takes that place.
@@ -231,10 +232,12 @@ impl DiskAccess for PodDriver {
     async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         let dirs = self.resolve_dirs(ctx).await?;
         self.check_stopped(ctx).await?;
+
         let archived = dirs.replace_by_guard(ctx).await?;
         if self.read_pod(ctx, Duration::ZERO).await?.is_bitnami() {
             bitnami::archive_notes(dirs).await?;
         }
+
         if new.is_some() {
             dirs.archive_data(ctx, new).await?;
             self.check_stopped(ctx).await?;
@@ -250,7 +253,9 @@ impl EtcdRunner for PodDriver {
     }
 
     async fn find_own_program(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProgram>> {
-        Ok(Some(EtcdProgram::in_image(self.read_pod(ctx, READ_INTERVAL).await?, self.resolve_dirs(ctx).await?)))
+        let pod = self.read_pod(ctx, READ_INTERVAL).await?;
+        let dirs = self.resolve_dirs(ctx).await?;
+        Ok(Some(EtcdProgram::in_image(pod, dirs)))
     }
 }
 
@@ -298,7 +303,10 @@ impl SafetyGuards for PodDriver {
     }
 
     async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
-        Ok((!self.read_settings(ctx).await?.is_on(flag)).then(|| SHARED_SETTINGS.to_owned()))
+        if self.read_settings(ctx).await?.is_on(flag) {
+            return Ok(None);
+        }
+        Ok(Some(SHARED_SETTINGS.to_owned()))
     }
 
     async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
@@ -366,11 +374,14 @@ impl PodDriver {
         let session = self.session(ctx)?;
         let objects = ctx.run_cancellable(session.read(age)).await?;
         session.check_still_held(&objects, &self.member.pod)?;
+
         let pod = self.require_pod(&objects)?;
-        match pod.find_unavailability().filter(|_| pod.has_node()) {
-            Some(why) => Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into()),
-            None => Ok(pod.clone()),
+        if pod.has_node()
+            && let Some(why) = pod.find_unavailability()
+        {
+            return Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into());
         }
+        Ok(pod.clone())
     }
 
     /// Checks the StatefulSet, and returns the member's pod.
@@ -382,7 +393,8 @@ impl PodDriver {
 
     fn require_pod<'o>(&self, objects: &'o SetObjects) -> Result<&'o EtcdPod, SetObstacle> {
         let member = &self.site.member;
-        if let Some(layout) = self.hosts.find_layout().filter(|layout| layout.is_scaled_away(member))
+        if let Some(layout) = self.hosts.find_layout()
+            && layout.is_scaled_away(member)
             && objects.find_pod(&self.member.pod).is_none()
         {
             let remedy = layout.suggest_scaling_back();
@@ -426,7 +438,9 @@ impl PodDriver {
         let has_backed_off = Cell::new(pod.is_backing_off());
         let check_stopped = async || {
             let now = self.read_pod(ctx, READ_INTERVAL).await?;
-            has_backed_off.set(has_backed_off.get() || now.is_backing_off());
+            if now.is_backing_off() {
+                has_backed_off.set(true);
+            }
             if now.is_stopped() {
                 return Ok(WaitStatus::Ready(()));
             }
@@ -442,11 +456,12 @@ impl PodDriver {
 
         // An interrupted change can be resumed.
         let has_failed = waited.as_ref().is_err_and(|error| error.code() != CallInterrupted::CODE);
-        let is_released =
-            has_failed && !pod.is_stopped() && self.patch(ctx, pod, &pod.build_release(), false).await.is_ok();
-        if is_released && has_timed_out(&waited) {
-            let describe = self.hosts.kubectl.suggest(&format!("describe pod {}", pod.name()));
-            return Err(HostError::HoldUnconfirmed { pod: pod.name().to_owned(), describe }.into());
+        if has_failed && !pod.is_stopped() {
+            let released = self.patch(ctx, pod, &pod.build_release(), false).await;
+            if released.is_ok() && has_timed_out(&waited) {
+                let describe = self.hosts.kubectl.suggest(&format!("describe pod {}", pod.name()));
+                return Err(HostError::HoldUnconfirmed { pod: pod.name().to_owned(), describe }.into());
+            }
         }
         waited.map_err(with_state_left(|| format!("{about} is held")))
     }
@@ -459,9 +474,11 @@ impl PodDriver {
         }
         pod.check_volumes(&self.member)?;
         self.read_objects(ctx).await?.check_can_hold(&pod)?;
+
         let (machine, image_id) = self.session(ctx)?.open_access(ctx, &pod).await?;
         let archives = pod.is_bitnami().then(|| split_path(&self.site.dirs.data).0.to_owned());
-        Ok((self.dirs.get_or_init(|| MemberDirs { machine, archives, ..self.site.dirs.clone() }), image_id))
+        let dirs = self.dirs.get_or_init(|| MemberDirs { machine, archives, ..self.site.dirs.clone() });
+        Ok((dirs, image_id))
     }
 
     async fn patch(
@@ -480,6 +497,7 @@ impl PodDriver {
         if !matches!(dirs.read_owner(ctx).await?, DataOwner::Member { .. }) {
             return Err(HostError::StartWithoutWal { member: self.site.member.clone() }.into());
         }
+
         if pod.is_bitnami() {
             bitnami::unlink_data(dirs, pod).await?;
         }
@@ -497,11 +515,12 @@ impl PodDriver {
     }
 
     async fn is_in_setup(&self, pod: &EtcdPod) -> bool {
-        pod.is_bitnami()
-            && !self
-                .read_container_log(pod, "--limit-bytes=1000000")
-                .await
-                .is_ok_and(|log| bitnami::has_finished_setup(&log))
+        if !pod.is_bitnami() {
+            return false;
+        }
+
+        let log = self.read_container_log(pod, "--limit-bytes=1000000").await;
+        !log.is_ok_and(|log| bitnami::has_finished_setup(&log))
     }
 
     /// Waits until an etcd keeps running that has started since the pod was read as `before`.
@@ -516,16 +535,19 @@ impl PodDriver {
             let Some(pod) = objects.find_pod(before.name()) else {
                 return Ok(StartProgress::Waiting("Kubernetes has not created the pod yet".to_owned()));
             };
+
             if pod.has_started_since(before) {
-                return Ok(pod
-                    .find_container_id()
-                    .map_or(StartProgress::Exited, |id| StartProgress::Running(id.to_owned())));
+                return Ok(match pod.find_container_id() {
+                    Some(id) => StartProgress::Running(id.to_owned()),
+                    None => StartProgress::Exited,
+                });
             }
             if start.elapsed() > timeout
                 && let Some(why) = pod.find_pull_failure()
             {
                 return Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into());
             }
+
             if !pod.is_backing_off() {
                 return Ok(StartProgress::Waiting(
                     pod.describe_problem().unwrap_or_else(|| "etcd has not started yet".to_owned()),
@@ -536,6 +558,7 @@ impl PodDriver {
             }
             Ok(StartProgress::Waiting("after earlier failures, the kubelet waits for up to five minutes".to_owned()))
         };
+
         let started = wait_until_stable(self, ctx, timeout + MAX_BACK_OFF, read_progress).await;
         started.map_err(with_state_left(|| format!("Kubernetes is starting {}", self.site.about)))
     }

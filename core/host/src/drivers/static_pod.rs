@@ -95,19 +95,24 @@ impl MemberLocation for StaticPodDriver {
         if let Some(dirs) = self.dirs.get() {
             return Ok(dirs);
         }
+
         let (inside, mounts) = self.read_container(ctx, &self.read_manifest(ctx).await?).await;
         let locate = |profile: &String, flag: &str| {
-            let is_inside = inside.find_dir(flag) == Some(profile);
-            is_inside.then(|| mounts.host_path(profile)).flatten().unwrap_or_else(|| profile.clone())
+            if inside.find_dir(flag) == Some(profile)
+                && let Some(on_host) = mounts.host_path(profile)
+            {
+                return on_host;
+            }
+            profile.clone()
         };
+
         let MemberDirs { machine, data, wal, .. } = &self.site.dirs;
         let data = locate(data, "data-dir");
-        // A volume may be mounted at the default WAL directory.
-        let by_default = || {
-            let wal = container_wal_dir(&inside).filter(|_| inside.find_dir("wal-dir").is_none())?;
-            mounts.host_path(&wal).filter(|wal| *wal != format!("{data}/member/wal"))
+        let wal = match wal {
+            Some(wal) => Some(locate(wal, "wal-dir")),
+            None => find_wal_volume(&inside, &mounts, &data),
         };
-        let wal = wal.as_ref().map(|wal| locate(wal, "wal-dir")).or_else(by_default);
+
         let inside = inside.find_dir("data-dir").map(str::to_owned);
         Ok(self.dirs.get_or_init(|| MemberDirs { machine: machine.clone(), data, wal, inside, archives: None }))
     }
@@ -135,31 +140,35 @@ impl ProcessControl for StaticPodDriver {
             }
             self.move_manifest(ctx, &self.manifest, &parked).await?;
         }
+
         // The kubelet stops a process that has run for a while once it notices the moved manifest. In a crash loop the process ends
         // by itself, and the kubelet could start it again until it has noticed.
-        let steady = pod.process.is_some_and(|process| process.age > self.file_check);
-        let noticed = if pod.placed && !steady { self.file_check } else { Duration::ZERO };
+        let is_steady = pod.process.is_some_and(|process| process.age > self.file_check);
+        let time_to_notice = if pod.placed && !is_steady { self.file_check } else { Duration::ZERO };
+
         let mut away_since = None;
         let moved = Instant::now();
         let overdue = self.file_check + KUBELET_DELAY;
         let mut signals = [(overdue, "TERM"), (overdue + GRACE_PERIOD, "KILL")].into_iter().peekable();
         let check_stopped = async || {
-            Ok(match self.find_process(ctx).await? {
-                Some(EtcdProcess { pid, .. }) => {
-                    away_since = None;
-                    if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
-                        self.end_process(ctx, &pid, signal).await?;
-                    }
-                    WaitStatus::NotYet(format!("process {pid} is still running"))
+            if let Some(EtcdProcess { pid, .. }) = self.find_process(ctx).await? {
+                away_since = None;
+                if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
+                    self.end_process(ctx, &pid, signal).await?;
                 }
-                None if away_since.get_or_insert_with(Instant::now).elapsed() >= noticed => WaitStatus::Ready(()),
-                None => WaitStatus::NotYet("the kubelet may not have noticed the moved manifest yet".to_owned()),
-            })
+                return Ok(WaitStatus::NotYet(format!("process {pid} is still running")));
+            }
+
+            let time_away = away_since.get_or_insert_with(Instant::now).elapsed();
+            if time_away < time_to_notice {
+                return Ok(WaitStatus::NotYet("the kubelet may not have noticed the moved manifest yet".to_owned()));
+            }
+            Ok(WaitStatus::Ready(()))
         };
+
         let left = || format!("the manifest was moved to {parked}, so the kubelet will stop the pod");
-        match poll_until(ctx, &format!("{} has stopped", self.site.about), timeout + overdue + noticed, check_stopped)
-            .await
-        {
+        let what = format!("{} has stopped", self.site.about);
+        match poll_until(ctx, &what, timeout + overdue + time_to_notice, check_stopped).await {
             Err(source) if source.code() == WaitTimedOut::CODE => {
                 // Without a working kubelet the member keeps serving, but it would stop permanently once the kubelet is
                 // back.
@@ -177,10 +186,10 @@ impl ProcessControl for StaticPodDriver {
 
     async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
         let pod = self.read_pod_state(ctx).await?;
-        let parked = self.parked_path();
         if pod.process.is_none() {
             self.check_kubelet(ctx).await?;
         }
+
         if let Some(with) = with {
             if pod.process_state() != HostProcessState::Stopped {
                 return Err(self.site.running_error(START_IGNORED));
@@ -188,27 +197,32 @@ impl ProcessControl for StaticPodDriver {
             self.write_variables(ctx, &with.to_variables()).await?;
         }
         if !pod.placed {
-            self.move_manifest(ctx, &parked, &self.manifest).await?;
+            self.move_manifest(ctx, &self.parked_path(), &self.manifest).await?;
         }
+
         let left = || "the manifest is in place, so the kubelet will start the pod".to_owned();
-        self.wait_until_stable(ctx, timeout).await.map_err(with_state_left(left)).map_err(|error| match error.code() {
-            WaitTimedOut::CODE => {
-                error.with_help("restart the kubelet on that host; a kubelet that cannot reach an API server does not apply changed manifests")
-            }
-            _ => error,
-        })
+        match self.wait_until_stable(ctx, timeout).await.map_err(with_state_left(left)) {
+            Err(error) if error.code() == WaitTimedOut::CODE => Err(error.with_help(
+                "restart the kubelet on that host; a kubelet that cannot reach an API server does not apply changed manifests",
+            )),
+            started => started,
+        }
     }
 
     /// The flag stays in the manifest: the kubelet would restart the pod once more if it was removed.
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()> {
         self.stop(ctx, timeout).await?;
+
         let add_flag = |old: &str| {
-            let missing =
-                (!parse_settings(old).is_on(flag)).then(|| (flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
+            let mut missing = Vec::new();
+            if !parse_settings(old).is_on(flag) {
+                missing.push((flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
+            }
             // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four minutes.
-            set_flags(&extend_startup_probe(old), missing.into_iter().collect())
+            set_flags(&extend_startup_probe(old), missing)
         };
         self.site.machine.edit_file(ctx, &self.parked_path(), add_flag).await?;
+
         self.start(ctx, None, timeout).await
     }
 
@@ -217,6 +231,7 @@ impl ProcessControl for StaticPodDriver {
         if db_size.is_some_and(|size| size <= SMALL_DATABASE) {
             return Ok(());
         }
+
         let parked = self.parked_path();
         let old = self.site.machine.read_text(ctx, &parked).await?;
         let new = extend_startup_probe(&old);
@@ -244,7 +259,8 @@ impl ProcessControl for StaticPodDriver {
     async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         // The kubelet would create the directory for root, too.
         let manifest = self.read_manifest(ctx).await?;
-        Ok((manifest.contains("DirectoryOrCreate") && !manifest.contains("runAsUser")).then(|| "0".to_owned()))
+        let is_root = manifest.contains("DirectoryOrCreate") && !manifest.contains("runAsUser");
+        Ok(is_root.then(|| "0".to_owned()))
     }
 
     async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
@@ -262,7 +278,7 @@ impl ProcessControl for StaticPodDriver {
 
     async fn find_parked_manifest(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let (is_placed, _) = self.find_manifests(ctx).await?;
-        Ok((!is_placed).then(|| self.parked_path()))
+        Ok(if is_placed { None } else { Some(self.parked_path()) })
     }
 }
 
@@ -301,6 +317,7 @@ impl SafetyGuards for StaticPodDriver {
         self.check_stays_stopped(ctx).await?;
         let text = self.read_manifest(ctx).await?;
         self.check_mounts(ctx, &text).await?;
+
         let settings = self.read_host_settings(ctx, &text).await;
         if settings.find_dir("data-dir").is_none() {
             let what = format!("a line with --data-dir in the manifest {}", self.manifest);
@@ -316,6 +333,7 @@ impl SafetyGuards for StaticPodDriver {
     async fn check_start_config(&self, ctx: &CallerContext<'_>, _: Option<&StartConfiguration>) -> Result<()> {
         let text = self.read_manifest(ctx).await?;
         self.check_editable(ctx, &text).await?;
+
         let dirs = self.resolve_dirs(ctx).await?;
         let mounts = EtcdMounts::parse_manifest(&text).unwrap_or_default();
         let moved = [Some(dirs.member_dir()), dirs.wal.clone()];
@@ -335,6 +353,7 @@ impl SafetyGuards for StaticPodDriver {
         let (directory, own) = split_path(&self.manifest);
         let names = self.site.machine.list_dir(ctx, directory).await??.unwrap_or_default();
         let own_dir = &self.resolve_dirs(ctx).await?.data;
+
         for name in names.iter().filter(|name| *name != own && !name.starts_with('.')) {
             let path = format!("{directory}/{name}");
             // Something unreadable, such as a directory, is not a manifest.
@@ -356,9 +375,12 @@ impl SafetyGuards for StaticPodDriver {
         if flags.get(CONFIG_FILE).is_some() {
             return Ok(Some("etcd uses a config file, which makes it ignore flags".to_owned()));
         }
-        let has_anchor = flags.literal_value(ANCHOR).is_some();
-        Ok((!has_anchor)
-            .then(|| format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command")))
+        if flags.literal_value(ANCHOR).is_none() {
+            return Ok(Some(format!(
+                "the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command"
+            )));
+        }
+        Ok(None)
     }
 
     async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
@@ -377,17 +399,22 @@ impl SafetyGuards for StaticPodDriver {
         };
         // A kubelet ignores names that begin with a dot.
         machine.run_in_scratch(ctx, split_path(&self.manifest).0, park).await?;
+
         if matches!(work, HostWork::Replace | HostWork::RestartWithSetting) {
-            for file in [Some(parked), self.read_settings(ctx).await?.config_file].iter().flatten() {
+            let config_file = self.read_settings(ctx).await?.config_file;
+            machine.precheck_edit(ctx, &parked).await?;
+            if let Some(file) = &config_file {
                 machine.precheck_edit(ctx, file).await?;
             }
         }
+
         // Only a kubelet without an API server needs these two, and there is no way to tell in advance.
-        let signalled = match self.process_id(ctx).await? {
+        let may_signal = match self.process_id(ctx).await? {
             Some(pid) => machine.run_action(&["kill", "-s", "0", &pid]).await.map(drop).map_err(Into::into),
             None => Ok(()),
         };
-        if let Err(error) = signalled.and(machine.check_sudo_rule(ctx, &RESTART_KUBELET).await) {
+        let may_restart = machine.check_sudo_rule(ctx, &RESTART_KUBELET).await;
+        if let Err(error) = may_signal.and(may_restart) {
             let message = format!("the change will fail if the kubelet cannot reach an API server: {error}");
             ctx.send_event(&OperationEvent::Warning { message });
         }
@@ -422,17 +449,9 @@ impl StaticPodDriver {
     /// Returns whether the manifest is in the kubelet's directory, and whether one is in the directory for stopped
     /// members.
     async fn find_manifests(&self, ctx: &CallerContext<'_>) -> Result<(bool, bool)> {
-        let exists = async |path: &str| -> Result<bool> {
-            let (directory, name) = split_path(path);
-            Ok(self
-                .site
-                .machine
-                .list_dir(ctx, directory)
-                .await??
-                .is_some_and(|names| names.iter().any(|known| known == name)))
-        };
-        let placed = exists(&self.manifest).await?;
-        let parked = exists(&self.parked_path()).await?;
+        let placed = self.has_file(ctx, &self.manifest).await?;
+        let parked = self.has_file(ctx, &self.parked_path()).await?;
+
         if !placed && !parked {
             let what = format!("the manifest {}", self.manifest);
             let missing = HostError::NotFound { what, place: self.site.machine.machine_name() };
@@ -441,6 +460,12 @@ impl StaticPodDriver {
             ));
         }
         Ok((placed, parked))
+    }
+
+    async fn has_file(&self, ctx: &CallerContext<'_>, path: &str) -> Result<bool> {
+        let (directory, name) = split_path(path);
+        let names = self.site.machine.list_dir(ctx, directory).await??.unwrap_or_default();
+        Ok(names.iter().any(|known| known == name))
     }
 
     fn parked_path(&self) -> String {
@@ -463,6 +488,7 @@ impl StaticPodDriver {
             let place = self.site.machine.machine_name();
             return Err(HostError::MoveFailed { path, place, output: done.stderr }.into());
         }
+
         // A power failure must not bring the manifest back to an empty data directory.
         Ok(self.site.machine.sync_paths(&[split_path(from).0, split_path(to).0]).await?)
     }
@@ -489,11 +515,13 @@ impl StaticPodDriver {
         if let Err(why) = EtcdMounts::parse_manifest(text) {
             return Err(self.site.ignored_error(format!("the manifest is invalid: {why}"), "correct the manifest"));
         }
+
         let (inside, mounts) = self.read_container(ctx, text).await;
-        for (setting, dir) in
-            [("data_dir", inside.find_dir("data-dir").map(str::to_owned)), ("wal_dir", container_wal_dir(&inside))]
-        {
-            if let Some(dir) = dir.filter(|dir| mounts.host_path(dir).is_none()) {
+        let data_dir = inside.find_dir("data-dir").map(str::to_owned);
+        for (setting, dir) in [("data_dir", data_dir), ("wal_dir", container_wal_dir(&inside))] {
+            if let Some(dir) = dir
+                && mounts.host_path(&dir).is_none()
+            {
                 let member = self.site.member.clone();
                 let by = self.site.about.clone();
                 return Err(HostError::DataInContainer { member, by, setting, dir }.into());
@@ -507,6 +535,7 @@ impl StaticPodDriver {
         self.check_mounts(ctx, text).await?;
         let site = &self.site;
         let settings = self.read_host_settings(ctx, text).await;
+
         let link = site.machine.run_query(ctx, &["readlink", "--", &self.manifest]).await?.stdout_text();
         if !link.is_empty() && !link.starts_with('/') {
             let why = format!(
@@ -515,12 +544,16 @@ impl StaticPodDriver {
             );
             return Err(site.ignored_error(why, "use an absolute path in the symbolic link"));
         }
+
         if let Some((why, help)) = settings.find_start_problem(&site.member) {
             return Err(site.ignored_error(why, help));
         }
-        if let Some(why) = find_manifest_problem(text).filter(|_| settings.config_file.is_none()) {
+        if settings.config_file.is_none()
+            && let Some(why) = find_manifest_problem(text)
+        {
             return Err(site.ignored_error(why, "write etcd's flags into the manifest as kubeadm does, one per line"));
         }
+
         site.check_settings(self.resolve_dirs(ctx).await?, &settings)?;
         Ok(settings.config_file)
     }
@@ -534,19 +567,23 @@ impl StaticPodDriver {
             machine.edit_file(ctx, &file, |old| set_in_config_file(old, variables)).await?;
             return Ok(());
         }
+
         // A kubelet does not read this directory, so the backup may stay next to the manifest.
         Ok(machine.replace_file(&parked, Some(&text), &set_start_flags(&text, variables)).await?)
     }
 
     async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
         let overdue = self.file_check + KUBELET_DELAY;
-        let mut placed = Some(Instant::now());
+        let placed = Instant::now();
+        let mut may_restart_kubelet = true;
         let read_progress = async || {
             if let Some(process) = self.find_process(ctx).await? {
-                placed = None;
+                may_restart_kubelet = false;
                 return Ok(StartProgress::Running(process.pid));
             }
-            if placed.take_if(|placed| placed.elapsed() >= overdue.min(LONGEST_START)).is_some() {
+
+            if may_restart_kubelet && placed.elapsed() >= overdue.min(LONGEST_START) {
+                may_restart_kubelet = false;
                 self.restart_kubelet(ctx).await?;
             }
             Ok(StartProgress::Waiting("the kubelet has not started the pod yet".to_owned()))
@@ -557,38 +594,43 @@ impl StaticPodDriver {
     /// Sends a signal to an etcd that has outlived its manifest. Without a kubelet it is left alone, because nothing
     /// would start it again.
     async fn end_process(&self, ctx: &CallerContext<'_>, pid: &str, signal: &str) -> Result<()> {
-        if self.is_kubelet_running(ctx).await? {
-            let outcome = match self.site.machine.run_action(&["kill", "-s", signal, pid]).await {
-                Ok(_) => format!("SIG{signal} was sent to etcd"),
-                Err(error) => error.to_string(),
-            };
-            let message = format!(
-                "the kubelet has not stopped {}, possibly because it cannot reach an API server; {outcome}",
-                self.site.about
-            );
-            ctx.send_event(&OperationEvent::Warning { message });
+        if !self.is_kubelet_running(ctx).await? {
+            return Ok(());
         }
+
+        let outcome = match self.site.machine.run_action(&["kill", "-s", signal, pid]).await {
+            Ok(_) => format!("SIG{signal} was sent to etcd"),
+            Err(error) => error.to_string(),
+        };
+        let message = format!(
+            "the kubelet has not stopped {}, possibly because it cannot reach an API server; {outcome}",
+            self.site.about
+        );
+        ctx.send_event(&OperationEvent::Warning { message });
         Ok(())
     }
 
     /// Restarts a kubelet that runs but has not started the pod.
     async fn restart_kubelet(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        if self.is_kubelet_running(ctx).await? {
-            // RKE2 runs its kubelet itself, and a unit of that name would be a second one.
-            let is_unit =
-                self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
-            let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
-            let outcome = if is_restarted {
-                "the kubelet was restarted, and may need another minute"
-            } else {
-                "restart the kubelet on that host"
-            };
-            let message = format!(
-                "the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}",
-                self.site.about
-            );
-            ctx.send_event(&OperationEvent::Warning { message });
+        if !self.is_kubelet_running(ctx).await? {
+            return Ok(());
         }
+
+        // RKE2 runs its kubelet itself, and a unit of that name would be a second one.
+        let is_unit =
+            self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
+        let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
+
+        let outcome = if is_restarted {
+            "the kubelet was restarted, and may need another minute"
+        } else {
+            "restart the kubelet on that host"
+        };
+        let message = format!(
+            "the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}",
+            self.site.about
+        );
+        ctx.send_event(&OperationEvent::Warning { message });
         Ok(())
     }
 
@@ -599,10 +641,18 @@ impl StaticPodDriver {
 
 /// Returns the WAL directory in the container, if the manifest has a data directory or WAL directory.
 fn container_wal_dir(inside: &EtcdSettings) -> Option<String> {
-    inside
-        .find_dir("wal-dir")
-        .map(str::to_owned)
-        .or_else(|| Some(format!("{}/member/wal", inside.find_dir("data-dir")?)))
+    if let Some(wal) = inside.find_dir("wal-dir") {
+        return Some(wal.to_owned());
+    }
+    Some(format!("{}/member/wal", inside.find_dir("data-dir")?))
+}
+
+/// Returns the host path of a volume that is mounted at the default WAL directory, if etcd uses that.
+fn find_wal_volume(inside: &EtcdSettings, mounts: &EtcdMounts, data: &str) -> Option<String> {
+    if inside.find_dir("wal-dir").is_some() {
+        return None;
+    }
+    mounts.host_path(&container_wal_dir(inside)?).filter(|wal| *wal != format!("{data}/member/wal"))
 }
 
 fn split_path(path: &str) -> (&str, &str) {
@@ -627,21 +677,18 @@ struct ManifestFlag<'l> {
 
 /// Splits a list item into the text before its value, the quote, the value, and the rest of the line.
 fn parse_list_item(line: &str) -> Option<(&str, &'static str, &str, &str)> {
-    let dash = line.find("- ")?;
-    let (before, rest) = line.split_at_checked(dash + 2)?;
-    if !before.trim_start().starts_with("- ") {
-        return None;
-    }
-    let start = rest.len() - rest.trim_start().len();
-    let (before, rest) = line.split_at_checked(before.len() + start)?;
+    let rest = line.trim_start().strip_prefix("- ")?.trim_start();
+    let before = line.strip_suffix(rest)?;
+
     for quote in ["\"", "'"] {
         if let Some((text, after)) = rest.strip_prefix(quote).and_then(|rest| rest.split_once(quote)) {
             return Some((before, quote, text, after));
         }
     }
+
     // A comment begins after a space or tab.
-    let end = [" #", "\t#"].iter().filter_map(|mark| rest.find(mark)).min().unwrap_or(rest.len());
-    let end = rest.split_at_checked(end)?.0.trim_end().len();
+    let comment = [" #", "\t#"].iter().filter_map(|mark| rest.find(mark)).min().unwrap_or(rest.len());
+    let end = rest.get(..comment)?.trim_end().len();
     let (text, after) = rest.split_at_checked(end)?;
     Some((before, "", text, after))
 }
@@ -658,30 +705,52 @@ fn parse_flag(line: &str) -> Option<ManifestFlag<'_>> {
 /// Returns the line range of etcd's container. Other containers in the pod may have flags with the same names.
 fn find_etcd_container(manifest: &str) -> Range<usize> {
     let lines: Vec<&str> = manifest.lines().collect();
-    let all = 0..lines.len();
-    let indent = |line: &str| line.len() - line.trim_start().len();
-    let begins = |line: &str| line.trim_start().starts_with("- ");
-    let says_nothing = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
-    let Some(head) = lines.iter().position(|line| line.trim() == "containers:") else { return all };
-    let behind = || lines.iter().enumerate().skip(head + 1).filter(|(_, line)| !says_nothing(line));
-    let Some(dash) = behind().next().filter(|(_, line)| begins(line)).map(|(_, line)| indent(line)) else { return all };
-    let over = |line: &str| indent(line) < dash || indent(line) == dash && !begins(line);
-    let end = behind().find(|(_, line)| over(line)).map_or(lines.len(), |(at, _)| at);
-    let starts = behind().filter(|(at, line)| *at < end && indent(line) == dash).map(|(at, _)| at);
-    let starts: Vec<usize> = starts.collect();
-    let ends = starts.iter().skip(1).copied().chain([end]);
-    let runs_etcd = |range: &Range<usize>| {
-        let words = |line: &str| -> bool {
-            let listed = parse_list_item(line).map(|(_, _, word, _)| word);
-            let inline = line.split_once("command:").map(|(_, rest)| rest.trim_matches([' ', '[', ']']));
-            let first =
-                inline.and_then(|words| words.split(',').next()).map(|word| word.trim_matches([' ', '"', '\'']));
-            listed.into_iter().chain(first).any(|word| word == "etcd" || word.ends_with("/etcd"))
-        };
-        lines.get(range.clone()).unwrap_or_default().iter().any(|line| words(line))
-    };
-    let mut blocks = starts.iter().copied().zip(ends).map(|(start, end)| start..end);
-    blocks.find(runs_etcd).unwrap_or(all)
+    let runs_etcd =
+        |container: &Range<usize>| lines.get(container.clone()).unwrap_or_default().iter().any(|line| names_etcd(line));
+    list_containers(&lines).into_iter().find(runs_etcd).unwrap_or(0..lines.len())
+}
+
+/// Returns the line range of each item below `containers:`.
+fn list_containers(lines: &[&str]) -> Vec<Range<usize>> {
+    let Some(head) = lines.iter().position(|line| line.trim() == "containers:") else { return Vec::new() };
+
+    let mut starts = Vec::new();
+    let mut end = lines.len();
+    let mut first_indent = None;
+    for (at, line) in lines.iter().enumerate().skip(head + 1) {
+        let content = line.trim_start();
+        if content.is_empty() || content.starts_with('#') {
+            continue;
+        }
+
+        let list_indent = *first_indent.get_or_insert(indent(line));
+        if indent(line) == list_indent && content.starts_with("- ") {
+            starts.push(at);
+        } else if indent(line) <= list_indent {
+            end = at;
+            break;
+        }
+    }
+
+    starts.into_iter().chain([end]).tuple_windows().map(|(start, next)| start..next).collect()
+}
+
+/// Returns whether a line has etcd as a list item, or as the first word of `command: […]`.
+fn names_etcd(line: &str) -> bool {
+    let is_etcd = |word: &str| word == "etcd" || word.ends_with("/etcd");
+    if let Some((_, _, word, _)) = parse_list_item(line)
+        && is_etcd(word)
+    {
+        return true;
+    }
+
+    let Some((_, command)) = line.split_once("command:") else { return false };
+    let program = command.trim_matches([' ', '[', ']']).split(',').next().unwrap_or_default();
+    is_etcd(program.trim_matches([' ', '"', '\'']))
+}
+
+fn indent(line: &str) -> usize {
+    line.len() - line.trim_start().len()
 }
 
 fn etcd_flags(manifest: &str) -> impl Iterator<Item = ManifestFlag<'_>> {
@@ -700,15 +769,16 @@ fn parse_settings(manifest: &str) -> EtcdSettings {
 fn image_version(manifest: &str) -> Option<&str> {
     let images = manifest.lines().filter_map(|line| line.trim().trim_start_matches("- ").strip_prefix("image:"));
     let names = images.filter_map(|image| image.trim().trim_matches(['"', '\'']).rsplit('/').next());
+
     let tag = names.filter_map(|name| name.strip_prefix("etcd:")).next()?;
-    let tag = tag.trim_start_matches('v').split(['-', '@', '_']).next()?;
-    etcdsh_base::version::Version::parse(tag).map(|_| tag)
+    let version = tag.trim_start_matches('v').split(['-', '@', '_']).next()?;
+    etcdsh_base::version::Version::parse(version).map(|_| version)
 }
 
 /// Returns why a start configuration cannot be written into a manifest, or none if it can.
 fn find_manifest_problem(manifest: &str) -> Option<String> {
-    let apart = |line: &ManifestFlag<'_>| line.value.is_none() && START_FLAGS.contains(&line.flag);
-    if let Some(line) = etcd_flags(manifest).find(apart) {
+    let lacks_value = |line: &ManifestFlag<'_>| line.value.is_none() && START_FLAGS.contains(&line.flag);
+    if let Some(line) = etcd_flags(manifest).find(lacks_value) {
         return Some(format!("--{} is not written as --{}=VALUE", line.flag, line.flag));
     }
     if parse_settings(manifest).get(ANCHOR).is_none_or(str::is_empty) {
@@ -721,23 +791,37 @@ fn find_manifest_problem(manifest: &str) -> Option<String> {
 /// kills it when its startup probe, or else its liveness probe, has failed too often. The transfer would start over each time.
 fn extend_startup_probe(manifest: &str) -> String {
     let mut lines: Vec<&str> = manifest.lines().collect();
-    let indent = |line: &str| line.len() - line.trim_start().len();
-    let within = find_etcd_container(manifest);
-    let probe = |name: &str| {
-        let head = within.clone().find(|at| lines.get(*at).is_some_and(|line| line.trim() == name))?;
-        let (first, below) = lines.get(head..within.end)?.split_first()?;
-        let len = below.iter().take_while(|line| indent(line) > indent(first)).count();
-        Some((head, below.get(..len)?.to_vec(), " ".repeat(indent(first))))
+    let container = find_etcd_container(manifest);
+
+    // A startup probe is replaced. Without one, the liveness probe is copied.
+    let (replaced, probe) = if let Some(startup) = find_probe(&lines, &container, "startupProbe:") {
+        (startup.body.len() + 1, startup)
+    } else if let Some(liveness) = find_probe(&lines, &container, "livenessProbe:") {
+        (0, liveness)
+    } else {
+        return manifest.to_owned();
     };
-    let startup = probe("startupProbe:");
-    let liveness = probe("livenessProbe:");
-    let replaced = startup.as_ref().map_or(0, |(_, below, _)| below.len() + 1);
-    let Some((head, mut below, margin)) = startup.or(liveness) else { return manifest.to_owned() };
-    below.retain(|line| !line.trim_start().starts_with("failureThreshold:"));
+
+    let ManifestProbe { head, margin, mut body } = probe;
+    body.retain(|line| !line.trim_start().starts_with("failureThreshold:"));
     let name = format!("{margin}startupProbe:");
     let threshold = format!("{margin}  failureThreshold: {FAILURE_THRESHOLD}");
-    lines.splice(head..head + replaced, [name.as_str(), &threshold].into_iter().chain(below));
+    lines.splice(head..head + replaced, [name.as_str(), &threshold].into_iter().chain(body));
     join_lines(&lines, manifest)
+}
+
+struct ManifestProbe<'l> {
+    /// The index of the line with its name.
+    head: usize,
+    margin: String,
+    body: Vec<&'l str>,
+}
+
+fn find_probe<'l>(lines: &[&'l str], container: &Range<usize>, name: &str) -> Option<ManifestProbe<'l>> {
+    let head = container.clone().find(|at| lines.get(*at).is_some_and(|line| line.trim() == name))?;
+    let (first, below) = lines.get(head..container.end)?.split_first()?;
+    let body = below.iter().copied().take_while(|line| indent(line) > indent(first)).collect();
+    Some(ManifestProbe { head, margin: " ".repeat(indent(first)), body })
 }
 
 /// Joins lines, with a line end after the last one only if the original text has one.
@@ -755,21 +839,21 @@ fn set_flags(manifest: &str, mut missing: Vec<(String, String)>) -> String {
     let mut lines: Vec<String> = Vec::new();
     let mut anchor = None;
     for (at, text) in manifest.lines().enumerate() {
-        let line = parse_flag(text).filter(|_| within.contains(&at));
-        let set = line.as_ref().and_then(|line| missing.iter().position(|(flag, _)| *flag == line.flag));
-        match (line, set) {
-            (Some(ManifestFlag { before, quote, after, .. }), Some(at)) => {
-                let (flag, value) = missing.swap_remove(at);
+        if within.contains(&at)
+            && let Some(ManifestFlag { before, quote, flag, after, .. }) = parse_flag(text)
+        {
+            if let Some(position) = missing.iter().position(|(name, _)| *name == flag) {
+                let (_, value) = missing.swap_remove(position);
                 lines.push(format!("{before}{quote}--{flag}={value}{quote}{after}"));
+                continue;
             }
-            (line, _) => {
-                if let Some(line) = line.filter(|line| line.flag == ANCHOR) {
-                    anchor = Some((lines.len() + 1, line.before.to_owned()));
-                }
-                lines.push(text.to_owned());
+            if flag == ANCHOR {
+                anchor = Some((lines.len() + 1, before));
             }
         }
+        lines.push(text.to_owned());
     }
+
     if let Some((at, before)) = anchor {
         let more = missing.iter().map(|(flag, value)| format!("{before}--{flag}={value}"));
         lines.splice(at..at, more.collect::<Vec<_>>());
@@ -824,10 +908,15 @@ pub(crate) struct EtcdContainer {
 pub(crate) fn parse_etcd_container(manifest: &str) -> Option<EtcdContainer> {
     let PodManifest { spec, .. } = serde_saphyr::from_str(manifest).ok()?;
     let PodContainer { command, args, env, .. } = spec.containers.into_iter().find(PodContainer::runs_etcd)?;
-    let variables: Vec<_> = env.into_iter().flatten().filter_map(|it| Some((it.name, it.value?))).collect();
-    let expand =
-        |word: String| variables.iter().fold(word, |word, (name, value)| word.replace(&format!("$({name})"), value));
-    let words = command.into_iter().chain(args).flatten().map(expand).collect();
+    let variables: Vec<_> =
+        env.into_iter().flatten().filter_map(|variable| Some((variable.name, variable.value?))).collect();
+
+    let mut words: Vec<String> = command.into_iter().chain(args).flatten().collect();
+    for word in &mut words {
+        for (name, value) in &variables {
+            *word = word.replace(&format!("$({name})"), value);
+        }
+    }
     Some(EtcdContainer { words, variables })
 }
 
@@ -877,6 +966,22 @@ struct ContainerMount {
     must_exist: bool,
 }
 
+impl ContainerMount {
+    fn new(mount: &VolumeMount, volumes: &[PodVolume]) -> Self {
+        let at = PathBuf::from(&mount.mount_path);
+        let volume = volumes.iter().find(|volume| volume.name == mount.name);
+        let Some(PodVolume { host_path: Some(host), .. }) = volume else {
+            return ContainerMount { at, from: None, must_exist: false };
+        };
+
+        let sub_path = mount.sub_path.as_deref().unwrap_or_default().trim_start_matches('/');
+        // Only the kubelet can expand `subPathExpr`.
+        let from = if mount.sub_path_expr.is_some() { None } else { Some(Path::new(&host.path).join(sub_path)) };
+        let must_exist = sub_path.is_empty() && host.kind.as_deref() == Some("Directory");
+        ContainerMount { at, from, must_exist }
+    }
+}
+
 /// The volume mounts of the container that runs etcd.
 #[derive(Debug, Default)]
 pub(crate) struct EtcdMounts(Vec<ContainerMount>);
@@ -888,21 +993,11 @@ impl EtcdMounts {
     /// The manifest is not a valid pod.
     pub(crate) fn parse_manifest(manifest: &str) -> Result<Self, String> {
         let PodManifest { spec, .. } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
+        let Some(etcd) = spec.find_etcd() else { return Ok(EtcdMounts::default()) };
+
         let volumes = spec.volumes.as_deref().unwrap_or_default();
-        let etcd = spec.find_etcd();
-        let mounts = etcd.and_then(|container| container.volume_mounts.as_ref()).into_iter().flatten();
-        let mount = |mount: &VolumeMount| {
-            let volume = volumes.iter().find(|volume| volume.name == mount.name);
-            let host_path = volume.and_then(|volume| volume.host_path.as_ref());
-            let sub_path = mount.sub_path.as_deref().unwrap_or_default().trim_start_matches('/');
-            // Only the kubelet can expand `subPathExpr`.
-            let from =
-                host_path.filter(|_| mount.sub_path_expr.is_none()).map(|host| Path::new(&host.path).join(sub_path));
-            let must_exist =
-                sub_path.is_empty() && host_path.is_some_and(|host| host.kind.as_deref() == Some("Directory"));
-            ContainerMount { at: PathBuf::from(&mount.mount_path), from, must_exist }
-        };
-        Ok(EtcdMounts(mounts.map(mount).collect()))
+        let mounts = etcd.volume_mounts.iter().flatten().map(|mount| ContainerMount::new(mount, volumes));
+        Ok(EtcdMounts(mounts.collect()))
     }
 
     /// Returns each mount point with its path on the host.
@@ -912,10 +1007,10 @@ impl EtcdMounts {
 
     /// Returns whether the pod cannot start while this host directory is missing.
     fn is_required(&self, directory: &str) -> bool {
-        let is_it = |mount: &ContainerMount| {
+        let mounts_directory = |mount: &ContainerMount| {
             mount.from.as_deref().is_some_and(|from| from.components().eq(Path::new(directory).components()))
         };
-        self.0.iter().any(|mount| mount.must_exist && is_it(mount))
+        self.0.iter().any(|mount| mount.must_exist && mounts_directory(mount))
     }
 
     /// Returns the host path for a path in the container, or none if it is in the container only. The innermost mount applies. Without any
@@ -924,6 +1019,7 @@ impl EtcdMounts {
         if self.0.is_empty() {
             return Some(inside.to_owned());
         }
+
         let covering = self.0.iter().filter_map(|mount| Some((mount, Path::new(inside).strip_prefix(&mount.at).ok()?)));
         let (mount, rest) = covering.max_by_key(|(mount, _)| mount.at.components().count())?;
         // Collecting the components removes the trailing slash that an empty rest would leave.

@@ -96,6 +96,7 @@ impl ProcessControl for SystemdDriver {
         if !self.is_running(ctx).await? {
             return Ok(());
         }
+
         self.run_systemctl(&["--no-block", "stop"]).await?;
         let check_stopped = async || {
             let state = self.read_unit_state(ctx).await?;
@@ -106,14 +107,14 @@ impl ProcessControl for SystemdDriver {
             })
         };
         let left = || format!("a stop of {} was requested", self.site.about);
-        poll_until(ctx, &format!("{} has stopped", self.site.about), timeout, check_stopped)
-            .await
-            .map_err(with_state_left(left))?;
+        let what = format!("{} has stopped", self.site.about);
+        poll_until(ctx, &what, timeout, check_stopped).await.map_err(with_state_left(left))?;
+
         let check_gone = async || {
-            let found = self.find_process(ctx).await?;
-            Ok(found.map_or(WaitStatus::Ready(()), |found| {
-                WaitStatus::NotYet(format!("process {} is still running", found.pid))
-            }))
+            Ok(match self.find_process(ctx).await? {
+                Some(process) => WaitStatus::NotYet(format!("process {} is still running", process.pid)),
+                None => WaitStatus::Ready(()),
+            })
         };
         // A container may end shortly after the client that started it. A process that stays is reported below.
         let _ = poll_until(ctx, &format!("the process of {} has stopped", self.site.about), LINGER_TIMEOUT, check_gone)
@@ -123,22 +124,24 @@ impl ProcessControl for SystemdDriver {
 
     async fn start(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>, timeout: Duration) -> Result<()> {
         let state = self.read_unit_state(ctx).await?;
-        let stopped = state.process_state() == HostProcessState::Stopped;
-        match with {
-            Some(_) if !stopped => return Err(self.site.running_error(START_IGNORED)),
-            Some(with) => {
-                self.check_start_config(ctx, Some(with)).await?;
-                self.write_variables(ctx, &with.to_variables(), &self.drop_in_dir(), START_FILES).await?;
-                // The guard of an abandoned change would keep the member from starting.
-                self.remove_drop_in(ctx, &[RESTORE_FILE, JOIN_WAL_FILE]).await?;
+        if state.process_state() != HostProcessState::Stopped {
+            if with.is_some() {
+                return Err(self.site.running_error(START_IGNORED));
             }
             // The pause before an automatic restart can be long.
-            None if !stopped && state.get("SubState").starts_with("auto-restart") => {
+            if state.get("SubState").starts_with("auto-restart") {
                 return self.restart(ctx, timeout).await;
             }
-            None if !stopped => return Ok(()),
-            None => {}
+            return Ok(());
         }
+
+        if let Some(with) = with {
+            self.check_start_config(ctx, Some(with)).await?;
+            self.write_variables(ctx, &with.to_variables(), &self.drop_in_dir(), START_FILES).await?;
+            // The guard of an abandoned change would keep the member from starting.
+            self.remove_drop_in(ctx, &[RESTORE_FILE, JOIN_WAL_FILE]).await?;
+        }
+
         // systemd refuses to start a unit that has reached its start limit. For other units this may fail.
         let _ = self.run_systemctl(&["reset-failed"]).await;
         self.run_systemctl(&["--no-block", "start"]).await?;
@@ -152,18 +155,20 @@ impl ProcessControl for SystemdDriver {
         if old.process_state() == HostProcessState::Stopped {
             return self.start(ctx, None, timeout).await;
         }
+
         let _ = self.run_systemctl(&["reset-failed"]).await;
         self.run_systemctl(&["--no-block", "restart"]).await?;
+
         let check_stopped = async || {
             let state = self.read_unit_state(ctx).await?;
             // A unit that was waiting for its automatic restart had no process, so its invocation is compared too.
-            let same = state.main_pid() == old.main_pid() && state.get("InvocationID") == old.get("InvocationID");
-            Ok(if same { WaitStatus::NotYet(state.describe_state()) } else { WaitStatus::Ready(()) })
+            let is_same = state.main_pid() == old.main_pid() && state.get("InvocationID") == old.get("InvocationID");
+            Ok(if is_same { WaitStatus::NotYet(state.describe_state()) } else { WaitStatus::Ready(()) })
         };
+
         let left = || format!("a restart of {} was requested", self.site.about);
-        poll_until(ctx, &format!("{} has stopped", self.site.about), timeout, check_stopped)
-            .await
-            .map_err(with_state_left(left))?;
+        let what = format!("{} has stopped", self.site.about);
+        poll_until(ctx, &what, timeout, check_stopped).await.map_err(with_state_left(left))?;
         self.wait_until_stable(ctx, timeout, old.get("InvocationID")).await.map_err(with_state_left(left))
     }
 
@@ -176,6 +181,7 @@ impl ProcessControl for SystemdDriver {
             drop_in += &format!("Environment={}={DEFRAGMENT_THRESHOLD}\n", variable_for_flag(flag));
         }
         self.write_drop_in(&file, &drop_in).await?;
+
         let restart = self.restart(ctx, timeout);
         let restarted = match &settings.config_file {
             Some(config) if !settings.is_on(flag) => {
@@ -183,6 +189,7 @@ impl ProcessControl for SystemdDriver {
             }
             _ => restart.await,
         };
+
         // Later starts must not defragment. This one may still be defragmenting, so the start timeout stays disabled.
         self.write_drop_in(&file, NO_START_TIMEOUT).await?;
         restarted
@@ -194,7 +201,7 @@ impl ProcessControl for SystemdDriver {
 
     async fn process_id(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         match self.read_unit_state(ctx).await?.main_pid() {
-            "" => Ok(self.find_process(ctx).await?.map(|found| found.pid)),
+            "" => Ok(self.find_process(ctx).await?.map(|process| process.pid)),
             pid => Ok(Some(pid.to_owned())),
         }
     }
@@ -210,8 +217,9 @@ impl ProcessControl for SystemdDriver {
     async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
         let (state, settings) = self.read_setup(ctx).await?;
         let line = state.expand_command_line();
-        let mut paths: Vec<_> =
-            state.bind_paths().chain(parse_volumes(&line.split_whitespace().collect::<Vec<_>>())).collect();
+        let words: Vec<_> = line.split_whitespace().collect();
+
+        let mut paths: Vec<_> = state.bind_paths().chain(parse_volumes(&words)).collect();
         if !paths.is_empty() {
             paths.insert(0, ("/", "/"));
         }
@@ -231,11 +239,15 @@ impl ProcessControl for SystemdDriver {
         if state.get("DynamicUser") == "yes" || !self.read_start_script(ctx, &line).await?.is_empty() {
             return Ok(None);
         }
-        Ok(match state.get("User") {
-            // Another program may switch to another user.
-            "" => line.first().is_some_and(|program| program.ends_with("/etcd")).then(|| "0".to_owned()),
-            user => Some(user.to_owned()),
-        })
+
+        let user = state.get("User");
+        if !user.is_empty() {
+            return Ok(Some(user.to_owned()));
+        }
+
+        // Another program may switch to another user.
+        let runs_etcd = line.first().is_some_and(|program| program.ends_with("/etcd"));
+        Ok(runs_etcd.then(|| "0".to_owned()))
     }
 
     async fn read_log_history(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
@@ -253,6 +265,7 @@ impl ProcessControl for SystemdDriver {
         if let Some(file) = &self.site.log {
             return self.site.machine.read_last_lines(ctx, file).await;
         }
+
         // Log lines of earlier processes do not tell why this one ended.
         let invocation = match self.read_unit_state(ctx).await?.get("InvocationID") {
             "" => format!("_SYSTEMD_UNIT={}", self.unit),
@@ -282,31 +295,27 @@ impl DiskAccess for SystemdDriver {}
 
 #[async_trait(?Send)]
 impl EtcdRunner for SystemdDriver {
+    /// Runs `etcd --version`, but only if the unit starts etcd itself. A script named etcd might start a member instead
+    /// of printing the version.
     async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let state = self.read_unit_state(ctx).await?;
-        let Some(program) = state.command_line().first().copied().filter(|program| program.ends_with("/etcd")) else {
-            return Ok(None);
-        };
-        if !self.read_start_script(ctx, &[program]).await?.is_empty() {
+        let Some(program) = state.command_line().first().copied() else { return Ok(None) };
+        if !program.ends_with("/etcd") || !self.read_start_script(ctx, &[program]).await?.is_empty() {
             return Ok(None);
         }
+
         let done = self.site.machine.run_query(ctx, &[program, "--version"]).await?;
         Ok(parse_version(&done.stdout_text()))
     }
 
-    /// Runs `etcd --version`, but only if the unit starts etcd itself. A script named etcd might start a member instead of printing the
-    /// version.
     async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
         // A script that starts etcd would ignore the flags.
         let is_binary = self.etcd_version(ctx).await?.is_some();
         let state = self.read_unit_state(ctx).await?;
-        Ok(state
-            .command_line()
-            .first()
-            .filter(|_| is_binary)
-            .map(|program| (*program).to_owned())
-            .into_iter()
-            .collect())
+        if is_binary && let Some(&program) = state.command_line().first() {
+            return Ok(vec![program.to_owned()]);
+        }
+        Ok(Vec::new())
     }
 }
 
@@ -345,17 +354,22 @@ impl SafetyGuards for SystemdDriver {
 
     async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
         let (state, settings) = self.read_setup(ctx).await?;
-        let (has_problem, why) = match settings.config_file {
-            _ if settings.is_on(flag) => return Ok(None),
-            Some(_) => {
-                (settings.get("name").is_none(), "the config file is unreadable, or does not have one setting per line")
+        if settings.is_on(flag) {
+            return Ok(None);
+        }
+
+        if settings.config_file.is_some() {
+            if settings.get("name").is_some() {
+                return Ok(None);
             }
-            None => (
-                !self.read_start_script(ctx, &state.command_line()).await?.is_empty(),
-                "etcd is started by a script or a container engine, which may not pass on environment variables",
-            ),
-        };
-        Ok(has_problem.then(|| why.to_owned()))
+            return Ok(Some("the config file is unreadable, or does not have one setting per line".to_owned()));
+        }
+
+        if self.read_start_script(ctx, &state.command_line()).await?.is_empty() {
+            return Ok(None);
+        }
+        let why = "etcd is started by a script or a container engine, which may not pass on environment variables";
+        Ok(Some(why.to_owned()))
     }
 
     /// A stop cannot be tried, so sudo and systemd are asked whether they would allow it.
@@ -368,6 +382,7 @@ impl SafetyGuards for SystemdDriver {
             HostWork::Restart | HostWork::RestartWithSetting => &["start"],
             HostWork::Replace | HostWork::Restore => &["stop", "start"],
         };
+
         for (setting, harmless) in [("RefuseManualStop", ["start"]), ("RefuseManualStart", ["stop"])] {
             if state.get(setting) == "yes" && verbs != harmless {
                 return Err(HostError::UnitRefuses { by: self.site.about.clone(), setting }.into());
@@ -376,6 +391,7 @@ impl SafetyGuards for SystemdDriver {
         for verb in verbs {
             self.site.machine.check_sudo_rule(ctx, &self.systemctl_command(&["--no-block", verb])).await?;
         }
+
         // `reset-failed` needs the same permission as a stop. It also clears the failed state and the restart count, so
         // for root, who always has the permission, it is skipped unless there is nothing to clear.
         let is_root = self.site.machine.sudo || self.site.machine.read_output(ctx, &["id", "-u"]).await?.trim() == "0";
@@ -386,27 +402,8 @@ impl SafetyGuards for SystemdDriver {
         if verbs.contains(&"stop") {
             self.find_process(ctx).await?;
         }
-        let (file, drop_ins) = match work {
-            HostWork::Stop | HostWork::Restart | HostWork::Restore => return Ok(()),
-            HostWork::RestartWithSetting => (self.read_settings(ctx).await?.config_file, vec![self.drop_in_dir()]),
-            HostWork::Replace if self.choose_join_method(ctx).await? == JoinMethod::Wal => {
-                self.precheck_join_wal(ctx).await?;
-                (None, vec![self.persistent_drop_in_dir()])
-            }
-            HostWork::Replace => match self.read_settings(ctx).await?.config_file.or_else(|| self.env_file.clone()) {
-                None => (None, vec![self.drop_in_dir(), self.persistent_drop_in_dir()]),
-                file => (file, Vec::new()),
-            },
-        };
-        if let Some(file) = file {
-            self.site.machine.precheck_edit(ctx, &file).await?;
-        }
-        for directory in &drop_ins {
-            self.site.machine.check_sudo_rule(ctx, &DAEMON_RELOAD).await?;
-            let write = async |scratch: &str| Ok(self.site.machine.write_text(&format!("{scratch}/a"), "a").await?);
-            self.site.machine.run_in_scratch(ctx, directory, write).await?;
-        }
-        Ok(())
+
+        self.precheck_written_files(ctx, work).await
     }
 
     async fn set_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
@@ -436,6 +433,7 @@ impl SystemdDriver {
     async fn read_unit_state(&self, ctx: &CallerContext<'_>) -> Result<UnitState> {
         let words = ["systemctl", "--no-pager", "show", "-p", UNIT_PROPERTIES, "--", &self.unit];
         let state = UnitState::parse(&self.site.machine.read_output(ctx, &words).await?);
+
         let place = self.site.machine.machine_name();
         if state.get("LoadState") == "masked" {
             return Err(HostError::UnitMasked { unit: self.unit.clone(), place }.into());
@@ -464,6 +462,7 @@ impl SystemdDriver {
             let text = self.site.machine.read_text(ctx, &file).await.unwrap_or_default();
             state.env_texts.push((file, text));
         }
+
         let mut settings = state.parse_settings();
         let config_file = settings.get(CONFIG_FILE).and_then(|file| state.host_path(file));
         settings.read_config_file(ctx, &self.site.machine, config_file).await;
@@ -486,13 +485,16 @@ impl SystemdDriver {
     async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration, before: &str) -> Result<()> {
         let read_progress = async || {
             let state = self.read_unit_state(ctx).await?;
+            if !state.main_pid().is_empty() {
+                return Ok(StartProgress::Running(state.main_pid().to_owned()));
+            }
+
             let has_run = state.get("InvocationID") != before || state.get("ActiveState") == "failed";
-            Ok(match state.main_pid() {
-                "" if has_run && state.process_state() == HostProcessState::Stopped => StartProgress::Exited,
-                "" if state.get("SubState").starts_with("auto-restart") => StartProgress::Exited,
-                "" => StartProgress::Waiting(state.describe_state()),
-                pid => StartProgress::Running(pid.to_owned()),
-            })
+            let has_ended = has_run && state.process_state() == HostProcessState::Stopped;
+            if has_ended || state.get("SubState").starts_with("auto-restart") {
+                return Ok(StartProgress::Exited);
+            }
+            Ok(StartProgress::Waiting(state.describe_state()))
         };
         wait_until_stable(self, ctx, timeout, read_progress).await
     }
@@ -505,6 +507,39 @@ impl SystemdDriver {
         self.site.machine.run_action(&self.systemctl_command(words)).await.map(drop)
     }
 
+    /// Tries to write the settings and the drop-ins that some work needs.
+    async fn precheck_written_files(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        match work {
+            HostWork::Stop | HostWork::Restart | HostWork::Restore => Ok(()),
+            HostWork::RestartWithSetting => {
+                if let Some(file) = self.read_settings(ctx).await?.config_file {
+                    self.site.machine.precheck_edit(ctx, &file).await?;
+                }
+                self.precheck_drop_in(ctx, &self.drop_in_dir()).await
+            }
+            HostWork::Replace => {
+                if self.choose_join_method(ctx).await? == JoinMethod::Wal {
+                    self.precheck_join_wal(ctx).await?;
+                    return self.precheck_drop_in(ctx, &self.persistent_drop_in_dir()).await;
+                }
+
+                let config_file = self.read_settings(ctx).await?.config_file;
+                if let Some(file) = config_file.as_ref().or(self.env_file.as_ref()) {
+                    return self.site.machine.precheck_edit(ctx, file).await;
+                }
+
+                self.precheck_drop_in(ctx, &self.drop_in_dir()).await?;
+                self.precheck_drop_in(ctx, &self.persistent_drop_in_dir()).await
+            }
+        }
+    }
+
+    async fn precheck_drop_in(&self, ctx: &CallerContext<'_>, directory: &str) -> Result<()> {
+        self.site.machine.check_sudo_rule(ctx, &DAEMON_RELOAD).await?;
+        let write = async |scratch: &str| Ok(self.site.machine.write_text(&format!("{scratch}/a"), "a").await?);
+        self.site.machine.run_in_scratch(ctx, directory, write).await
+    }
+
     /// Returns the directory for drop-ins that a reboot may remove.
     fn drop_in_dir(&self) -> String {
         self.drop_ins.clone().unwrap_or_else(|| format!("/run/systemd/system/{}.d", self.unit))
@@ -512,8 +547,10 @@ impl SystemdDriver {
 
     /// Returns the directory for drop-ins that persist across reboots.
     fn persistent_drop_in_dir(&self) -> String {
-        let own = self.drop_ins.clone().filter(|directory| !directory.trim_start_matches("/var").starts_with("/run/"));
-        own.unwrap_or_else(|| format!("/etc/systemd/system/{}.d", self.unit))
+        match &self.drop_ins {
+            Some(directory) if !directory.trim_start_matches("/var").starts_with("/run/") => directory.clone(),
+            _ => format!("/etc/systemd/system/{}.d", self.unit),
+        }
     }
 
     /// Writes variables to the config file, the environment file in the profile, or else these files of a drop-in.
@@ -526,18 +563,18 @@ impl SystemdDriver {
     ) -> Result<()> {
         let (state, settings) = self.read_setup(ctx).await?;
         let line = state.command_line();
+
         if let Some(file) = &settings.config_file {
             return self.site.machine.edit_file(ctx, file, |old| set_in_config_file(old, variables)).await.map(drop);
         }
         if let Some(file) = &self.env_file {
-            return self
-                .site
-                .machine
-                .edit_or_create_file(ctx, file, |old| set_in_env_file(old, variables, etcd_command(&line)))
-                .await;
+            let set_variables = |old: &str| set_in_env_file(old, variables, etcd_command(&line));
+            return self.site.machine.edit_or_create_file(ctx, file, set_variables).await;
         }
+
         let file = format!("{directory}/{env_file}");
         self.site.machine.write_text(&file, &set_in_env_file("", variables, &line)).await?;
+
         // A new member reports ready only after it has received all data. With the default timeout of 90 s, systemd would kill it again
         // and again.
         let text = format!("[Service]\nEnvironmentFile={file}\nTimeoutStartSec=0\n");
@@ -561,6 +598,7 @@ impl SystemdDriver {
     async fn remove_drop_in(&self, ctx: &CallerContext<'_>, names: &[&str]) -> Result<()> {
         let directory = self.persistent_drop_in_dir();
         let found = self.site.machine.list_dir(ctx, &directory).await??.unwrap_or_default();
+
         for name in names.iter().filter(|name| found.iter().any(|known| known == *name)) {
             self.site.machine.run_action(&["rm", "-f", "--", &format!("{directory}/{name}")]).await?;
             self.site.machine.run_action(&DAEMON_RELOAD).await?;
@@ -591,7 +629,10 @@ impl UnitState {
     }
 
     pub(crate) fn main_pid(&self) -> &str {
-        Some(self.get("MainPID")).filter(|pid| *pid != "0").unwrap_or_default()
+        match self.get("MainPID") {
+            "0" => "",
+            pid => pid,
+        }
     }
 
     /// Returns the state of the process. A unit with a queued job counts as running: it may start at any time.
@@ -610,8 +651,9 @@ impl UnitState {
 
     /// Returns the words of the command line in `ExecStart`.
     pub(crate) fn command_line(&self) -> Vec<&str> {
-        let argv = self.get("ExecStart").split_once("argv[]=").map(|(_, rest)| rest).unwrap_or_default();
-        argv.split_once(" ; ").map_or(argv, |(argv, _)| argv).split_whitespace().collect()
+        let Some((_, fields)) = self.get("ExecStart").split_once("argv[]=") else { return Vec::new() };
+        let argv = fields.split(" ; ").next().unwrap_or_default();
+        argv.split_whitespace().collect()
     }
 
     /// Returns the environment files in reading order.
@@ -621,12 +663,8 @@ impl UnitState {
 
     /// Returns the bind mounts of the unit: the host path and the path that the process sees.
     pub(crate) fn bind_paths(&self) -> impl Iterator<Item = (&str, &str)> {
-        let bind = self
-            .property_values("BindPaths")
-            .chain(self.property_values("BindReadOnlyPaths"))
-            .flat_map(str::split_whitespace);
-        bind.filter_map(|bind| bind.trim_start_matches('-').split_once(':'))
-            .map(|(from, to)| (from, to.split(':').next().unwrap_or_default()))
+        let lists = self.property_values("BindPaths").chain(self.property_values("BindReadOnlyPaths"));
+        lists.flat_map(str::split_whitespace).filter_map(|bind| split_mount(bind.trim_start_matches('-')))
     }
 
     /// Returns the unit's own variables, which systemd shows with shell quotes, and those of its files. The last one of a name applies.
@@ -644,16 +682,18 @@ impl UnitState {
     pub(crate) fn expand_variables(&self, line: &str) -> String {
         let variables = self.variables();
         let mut parts = line.split('$');
-        let first = parts.next().unwrap_or_default().to_owned();
-        parts.fold(first, |line, part| {
+        let mut expanded = parts.next().unwrap_or_default().to_owned();
+
+        for part in parts {
             let end = part.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(part.len());
             let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
             let (name, rest) = braced.or_else(|| part.split_at_checked(end)).unwrap_or_default();
             match variables.iter().rfind(|(known, _)| known == name) {
-                Some((_, value)) if !value.is_empty() => format!("{line}{value}{rest}"),
-                _ => format!("{line}${part}"),
+                Some((_, value)) if !value.is_empty() => expanded.extend([value.as_str(), rest]),
+                _ => expanded.extend(["$", part]),
             }
-        })
+        }
+        expanded
     }
 
     /// Returns etcd's flags and variables, with the paths that the process sees.
@@ -670,9 +710,13 @@ impl UnitState {
             let rest = path.strip_prefix(to).filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
             Some((to.len(), format!("{from}{rest}")))
         });
-        let path = mapped.max_by_key(|(length, _)| *length).map_or_else(|| path.to_owned(), |(_, path)| path);
+        let on_host = match mapped.max_by_key(|(length, _)| *length) {
+            Some((_, innermost)) => innermost,
+            None => path.to_owned(),
+        };
+
         // Only the container engine knows the path of a named volume.
-        Some(path).filter(|path| path.starts_with('/'))
+        on_host.starts_with('/').then_some(on_host)
     }
 }
 
@@ -681,29 +725,40 @@ pub(crate) fn parse_volumes<'w>(line: &[&'w str]) -> Vec<(&'w str, &'w str)> {
     if !line.first().is_some_and(|program| is_container_engine(program)) {
         return Vec::new();
     }
+
     let values = line.iter().enumerate().filter_map(|(at, word)| match word.split_once('=') {
         Some((flag, value)) if flag.starts_with('-') => Some((flag, value)),
         _ => Some((*word, *line.get(at + 1)?)),
     });
-    let part = |value: &'w str, names: &[&str]| {
-        value
-            .split(',')
-            .filter_map(|part| part.split_once('='))
-            .find_map(|(name, to)| names.contains(&name).then_some(to))
-    };
-    let directories = values.filter_map(|(flag, value)| match flag {
-        "-v" | "--volume" => value.split_once(':').map(|(from, to)| (from, to.split(':').next().unwrap_or_default())),
-        "--mount" => Some((part(value, &["source", "src"])?, part(value, &["target", "destination", "dst"])?)),
+    let volumes = values.filter_map(|(flag, value)| match flag {
+        "-v" | "--volume" => split_mount(value),
+        "--mount" => {
+            let source = find_mount_field(value, &["source", "src"])?;
+            let target = find_mount_field(value, &["target", "destination", "dst"])?;
+            Some((source, target))
+        }
         _ => None,
     });
-    directories.collect()
+    volumes.collect()
+}
+
+/// Returns the two paths of `SOURCE:TARGET[:OPTIONS]`.
+fn split_mount(mount: &str) -> Option<(&str, &str)> {
+    mount.split(':').next_tuple()
+}
+
+/// Finds the field with one of these names in the value of `--mount`.
+fn find_mount_field<'w>(mount: &'w str, names: &[&str]) -> Option<&'w str> {
+    let mut fields = mount.split(',').filter_map(|field| field.split_once('='));
+    let (_, value) = fields.find(|(name, _)| names.contains(name))?;
+    Some(value)
 }
 
 /// Returns the first flag on a command line that contradicts the start configuration, with its value. Without a configuration, only the
 /// name and the cluster state are known.
 fn find_conflict(words: &[&str], member: &str, with: Option<&StartConfiguration>) -> Option<(&'static str, String)> {
-    START_FLAGS.into_iter().find_map(|flag| {
-        let value = find_flag(words, flag)?;
+    for flag in START_FLAGS {
+        let Some(value) = find_flag(words, flag) else { continue };
         let is_same = match (with, flag) {
             (Some(with), _) => with.to_variables().contains(&(&variable_for_flag(flag), value.clone())),
             (None, "name") => value == member,
@@ -711,8 +766,11 @@ fn find_conflict(words: &[&str], member: &str, with: Option<&StartConfiguration>
             // The member may be added with the URLs that it has now.
             (None, _) => flag == "initial-advertise-peer-urls" && !value.contains('$'),
         };
-        (!is_same).then_some((flag, value))
-    })
+        if !is_same {
+            return Some((flag, value));
+        }
+    }
+    None
 }
 
 /// Returns what would override the environment file with the start configuration.
@@ -738,15 +796,22 @@ fn find_override(state: &UnitState, script: &str, env_file: Option<&str>) -> Opt
 /// that is itself a variable may come from that file, and is accepted. The flags of a command line without a script are checked elsewhere.
 fn find_file_override(script: &str) -> Option<String> {
     let words = split_script(script);
-    START_FLAGS.into_iter().find_map(|flag| {
-        let is_fixed = |value: &String| script.starts_with("#!") && !value.is_empty() && !value.contains('$');
+    let is_fixed = |value: &String| script.starts_with("#!") && !value.is_empty() && !value.contains('$');
+
+    for flag in START_FLAGS {
         if let Some(value) = find_flag(etcd_command(&words), flag).filter(is_fixed) {
             return Some(format!("--{flag}={value}"));
         }
+
         // The name stays the same in any case.
         let variable = variable_for_flag(flag);
-        find_fixed_variable(&words, &variable).filter(|_| flag != "name").map(|value| format!("{variable}={value}"))
-    })
+        if flag != "name"
+            && let Some(value) = find_fixed_variable(&words, &variable)
+        {
+            return Some(format!("{variable}={value}"));
+        }
+    }
+    None
 }
 
 /// Finds in a start script or container command line what may override the unit's variables: files that it reads, or
@@ -763,10 +828,11 @@ fn find_own_settings(script: &str) -> Option<&str> {
         "--initial-cluster",
         "--config-file",
     ];
+
     let mut lines = script.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     lines.find_map(|line| {
-        let reads = [". ", "source "].iter().any(|word| line.starts_with(word));
-        if reads { Some(line) } else { OWN.into_iter().find(|word| line.contains(word)) }
+        let reads_file = [". ", "source "].iter().any(|word| line.starts_with(word));
+        if reads_file { Some(line) } else { OWN.into_iter().find(|word| line.contains(word)) }
     })
 }
 
@@ -775,12 +841,24 @@ fn find_hidden_flag(text: &str) -> Option<&str> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
     let words =
         lines.flat_map(|line| line.split(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'')));
-    let mut words = words.flat_map(|word| [Some(word), word.split_once('=').map(|(_, value)| value)]).flatten();
-    words.find(|word| {
-        let bare = word.trim_start_matches('-').split('=').next().unwrap_or_default();
-        let is_flag = bare == CONFIG_FILE || START_FLAGS.contains(&bare) || DISCOVERY_FLAGS.contains(&bare);
-        (word.starts_with('-') && is_flag) || word.starts_with("ETCD_CONFIG_FILE=")
-    })
+
+    for word in words {
+        if overrides_variables(word) {
+            return Some(word);
+        }
+        if let Some((_, value)) = word.split_once('=')
+            && overrides_variables(value)
+        {
+            return Some(value);
+        }
+    }
+    None
+}
+
+fn overrides_variables(word: &str) -> bool {
+    let bare = word.trim_start_matches('-').split('=').next().unwrap_or_default();
+    let is_flag = bare == CONFIG_FILE || START_FLAGS.contains(&bare) || DISCOVERY_FLAGS.contains(&bare);
+    (word.starts_with('-') && is_flag) || word.starts_with("ETCD_CONFIG_FILE=")
 }
 
 /// Parses the output of `etcd --version`.

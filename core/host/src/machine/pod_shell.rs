@@ -1,9 +1,9 @@
 //! Commands in a pod. A `kubectl exec` takes far longer than a usual command, so its shell is kept for the next one.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcdsh_client::kubectl::Kubectl;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
@@ -26,7 +26,7 @@ impl PodShell {
     }
 
     pub(crate) fn close(&self) {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.idle.lock().clear();
     }
 
     /// Builds a `kubectl exec` for one command.
@@ -41,22 +41,28 @@ impl PodShell {
 
     /// Runs a command without input. The shell prints its output, its exit code and its error output, each followed by the mark.
     pub(super) async fn run(&self, words: &[&str], mark: &str) -> Result<CommandOutput, HostError> {
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let mut shell = match idle.filter(|(_, since)| since.elapsed() < MAX_IDLE_TIME) {
+        let idle = self.idle.lock().pop();
+        let fresh = idle.filter(|(_, since)| since.elapsed() < MAX_IDLE_TIME);
+        let mut shell = match fresh {
             Some((shell, _)) => shell,
             None => self.build_command(&["sh"])?.kill_on_drop(true).spawn().map_err(io_error(&["kubectl"]))?,
         };
+
         let line = shell_line(words);
         // A shell runs a group only when it has read all of it.
         let script =
             format!("{{ errors=$({line} 2>&1 >&3 </dev/null); printf '{mark}%s %s{mark}.' $? \"$errors\"; }} 3>&1\n");
         let end = format!("{mark}.");
+
         let mut received = Vec::new();
-        if let (Some(input), Some(output)) = (&mut shell.stdin, &mut shell.stdout)
+        if let Some(input) = &mut shell.stdin
+            && let Some(output) = &mut shell.stdout
             && input.write_all(script.as_bytes()).await.is_ok()
         {
-            while !received.ends_with(end.as_bytes()) && output.read_buf(&mut received).await.is_ok_and(|read| read > 0)
-            {
+            while !received.ends_with(end.as_bytes()) {
+                if let Ok(0) | Err(_) = output.read_buf(&mut received).await {
+                    break;
+                }
                 if received.len() > MAX_OUTPUT_BYTES {
                     return Err(HostError::OutputTooLarge {
                         place: self.pod.clone(),
@@ -66,11 +72,12 @@ impl PodShell {
                 }
             }
         }
+
         let Some(done) = received.strip_suffix(end.as_bytes()).and_then(|answer| parse_answer(answer, mark)) else {
             let (.., errors) = exchange_io(&mut shell, async {}).await.map_err(io_error(&["kubectl"]))?;
             return Err(self.explain(&String::from_utf8_lossy(&errors)));
         };
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((shell, Instant::now()));
+        self.idle.lock().push((shell, Instant::now()));
         Ok(done)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::args::BadArgument;
@@ -76,17 +76,19 @@ impl Sandbox {
                 BadArgument::invalid("how", "needs certificates", "start the test cluster without `--no-tls`").into()
             );
         }
+
         let find_writers = async {
-            match (breakage, leaves_stopped) {
-                (Breakage::StaleData | Breakage::Wiped | Breakage::BadDisk, false) => {
+            match breakage {
+                Breakage::StaleData if leaves_stopped => session.require_serving(name).await.map(|own| vec![own]),
+                Breakage::StaleData | Breakage::Wiped | Breakage::BadDisk if !leaves_stopped => {
                     session.others_with_quorum(name).await
                 }
-                (Breakage::StaleData, true) => session.require_serving(name).await.map(|own| vec![own]),
                 _ => Ok(Vec::new()),
             }
         };
         let untouched = || format!("{name} was not changed");
         let writers = self.unless_cancelled(find_writers).await.map_err(with_state_left(untouched))?;
+
         let half_way = || format!("the data of {name} may already be corrupt; check its state with `sandbox list`");
         session.apply_breakage(name, breakage, &writers, leaves_stopped).await.map_err(with_state_left(half_way))?;
         self.member(name)?.to_row()
@@ -103,6 +105,7 @@ impl LockedSandbox<'_> {
     ) -> Result<()> {
         let names = [name.to_owned()];
         let files = data_dir(&self.sandbox.directory, name).join("member");
+
         let how = match breakage {
             Breakage::Killed => return self.kill_members(&names).await,
             Breakage::Frozen => return self.set_paused(name, true).await,
@@ -143,6 +146,7 @@ impl LockedSandbox<'_> {
         if leaves_stopped {
             return Ok(());
         }
+
         self.spawn_member(name)?;
         match self.wait_ended(&names, EXIT_TIMEOUT).await {
             Err(error) if error.code() == WaitTimedOut::CODE => Err(survived_error(name, how).into()),
@@ -160,6 +164,7 @@ impl LockedSandbox<'_> {
         let names = [name.to_owned()];
         self.stop_members(&names).await?;
         self.archive_data_dir(name)?;
+
         let alone = format!("--initial-cluster={name}={}", self.state.peer_url(self.member(name)?));
         self.spawn_member_with(name, &[alone, "--initial-cluster-state=new".to_owned()])?;
         self.sandbox.wait_ready(&names, SERVE_TIMEOUT).await
@@ -175,6 +180,7 @@ impl LockedSandbox<'_> {
             self.sandbox.unless_cancelled(self.write_keys(name, &[self.client_endpoint(name)?], 1)).await?;
             self.stop_members(&names).await?;
         }
+
         let (offset, byte) = find_newest_value(db)?.ok_or_else(|| Error::internal("the written key is missing"))?;
         // Each member gets another value, so that two broken members do not form a majority.
         let earlier = self.state.members.iter().take_while(|member| member.name != name);
@@ -206,15 +212,23 @@ impl LockedSandbox<'_> {
             Ok(list) => list,
             Err(_) => cluster.list_members(consistency, Instant::now() + REQUEST_TIMEOUT).await?,
         };
+
         let voters = list.members.iter().filter(|member| !member.is_learner);
-        let others = voters.clone().filter(|member| member.name != name).flat_map(|member| member.client_urls.first());
-        let others: Vec<_> = others.map(|url| Endpoint::parse(url, self.state.tls)).collect::<Result<_, _>>()?;
+        let urls = voters.clone().filter(|member| member.name != name).flat_map(|member| member.client_urls.first());
+        let others: Vec<_> = urls.map(|url| Endpoint::parse(url, self.state.tls)).collect::<Result<_, _>>()?;
+
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let probe = async |endpoint: &Endpoint| {
             cluster.node(endpoint)?.probe_read(ReadConsistency::Linearizable, deadline).await
         };
         let answers = join_all(others.iter().map(probe)).await;
-        let healthy: Vec<_> = others.into_iter().zip(answers).filter(|(_, a)| a.is_ok()).map(|(e, _)| e).collect();
+        let healthy: Vec<_> = others
+            .into_iter()
+            .zip(answers)
+            .filter(|(_, answer)| answer.is_ok())
+            .map(|(endpoint, _)| endpoint)
+            .collect();
+
         let voters = voters.count();
         let quorum = super::start::quorum_size(voters);
         if healthy.len() < quorum {
@@ -231,19 +245,23 @@ impl LockedSandbox<'_> {
         let names = [name.to_owned()];
         let dir = data_dir(&self.sandbox.directory, name);
         let old = self.sandbox.directory.join(format!("{name}.data.old"));
+
         self.stop_members(&names).await?;
         delete_path(&old)?;
         copy_data_dir(&dir, &old).await?;
+
         for _ in 0..ATTEMPTS {
             self.spawn_member(name)?;
             self.sandbox.wait_ready(&names, SERVE_TIMEOUT).await?;
             self.sandbox.unless_cancelled(self.write_keys(name, writers, KEYS)).await?;
+
             self.stop_members(&names).await?;
             self.archive_data_dir(name)?;
             copy_data_dir(&old, &dir).await?;
             if leaves_stopped {
                 return Ok(());
             }
+
             self.spawn_member(name)?;
             match self.wait_ended(&names, EXIT_TIMEOUT).await {
                 Err(error) if error.code() == WaitTimedOut::CODE => self.stop_members(&names).await?,
@@ -262,6 +280,7 @@ impl LockedSandbox<'_> {
             let deadline = Instant::now() + REQUEST_TIMEOUT;
             writer.sandbox_client().put_key(&key, "written by etcdsh to simulate a failure", deadline).await?;
         }
+
         let wanted = writer.member_status(Instant::now() + REQUEST_TIMEOUT).await?.raft_applied_index;
         let member = cluster.node(&self.client_endpoint(name)?)?;
         let check = async || {
@@ -282,7 +301,8 @@ fn survived_error(name: &str, how: &'static str) -> SandboxError {
 
 /// Copies a data directory on a blocking thread: it may be large.
 async fn copy_data_dir(from: &Path, to: &Path) -> Result<()> {
-    let (from, to): (PathBuf, PathBuf) = (from.to_owned(), to.to_owned());
+    let from = from.to_owned();
+    let to = to.to_owned();
     let copied = tokio::task::spawn_blocking(move || copy_dir(&from, &to)).await;
     Ok(copied.map_err(Error::internal)??)
 }
@@ -291,13 +311,14 @@ async fn copy_data_dir(from: &Path, to: &Path) -> Result<()> {
 fn find_newest_value(db: &Path) -> Result<Option<(u64, u8)>> {
     let mut current = BTreeMap::new();
     for_each_row(&BoltFile::open(db)?, None, |row, change, pair| {
-        match pair.value.first().filter(|_| pair.lease == 0) {
-            Some(byte) => {
-                let within_row = pair.value.as_ptr().addr() - row.value.as_ptr().addr();
-                current.insert(pair.key.to_vec(), (change.rev, row.offset + within_row as u64, *byte))
-            }
-            None => current.remove(pair.key),
-        };
+        if pair.lease == 0
+            && let Some(byte) = pair.value.first()
+        {
+            let within_row = pair.value.as_ptr().addr() - row.value.as_ptr().addr();
+            current.insert(pair.key.to_vec(), (change.rev, row.offset + within_row as u64, *byte));
+        } else {
+            current.remove(pair.key);
+        }
         true
     })?;
     Ok(current.into_values().max().map(|(_, offset, byte)| (offset, byte)))
@@ -307,6 +328,7 @@ fn find_newest_value(db: &Path) -> Result<Option<(u64, u8)>> {
 fn corrupt_wal(directory: &Path) -> Result<()> {
     let newest = summarize_wal(directory)?.segments.pop().ok_or_else(|| Error::internal("a WAL without files"))?.path;
     let bytes = std::fs::read(&newest).map_err(io_error(format!("read {}", newest.display())))?;
+
     // A record follows its length, and is padded to a multiple of 8 bytes. A length of 0 ends the data.
     let read_length = |at: usize| usize::try_from(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?)).ok();
     let mut last_bytes = Vec::new();
@@ -315,6 +337,7 @@ fn corrupt_wal(directory: &Path) -> Result<()> {
         last_bytes.push(at + 8 + length - 1);
         at += 8 + length.next_multiple_of(8);
     }
+
     let middle = last_bytes.get(last_bytes.len() / 2).and_then(|at| Some((*at, bytes.get(*at)?)));
     let (at, byte) = middle.ok_or_else(|| Error::internal("a WAL file without records"))?;
     Ok(overwrite(&newest, at as u64, &[!byte])?)

@@ -33,12 +33,15 @@ impl EphemeralSandbox {
     pub async fn new(dirs: &CallerDirs) -> Result<(Self, Vec<String>)> {
         make_dir(&dirs.sandbox_dir())?;
         let deleted = delete_leftovers(dirs).await;
+
         let name = format!("drill-{:08x}", etcdsh_base::random::random_number() & 0xffff_ffff);
         let sandbox = Sandbox::with_name(dirs, &name)?;
+
         let alive = dirs.sandbox_dir().join(format!(".{name}{ALIVE}"));
         let part = alive.with_extension("part");
         let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
         let lock = opened.map_err(io_error(format!("write {}", part.display())))?;
+
         // The file is locked before it gets the name that other calls look for. Without file locks, nothing is cleaned up.
         let _ = lock.try_lock();
         rename_path(&part, &alive)?;
@@ -83,8 +86,15 @@ async fn delete_leftovers(dirs: &CallerDirs) -> Vec<String> {
     for entry in std::fs::read_dir(dirs.sandbox_dir()).into_iter().flatten().flatten() {
         let file = entry.file_name().to_string_lossy().into_owned();
         let Some(name) = file.strip_prefix('.').and_then(|name| name.strip_suffix(ALIVE)) else { continue };
-        let (Ok(sandbox), Ok(lock)) = (Sandbox::with_name(dirs, name), File::open(entry.path())) else { continue };
-        if lock.try_lock().is_ok() && delete_sandbox(&sandbox).await.is_ok() && delete_path(&entry.path()).is_ok() {
+        let Ok(sandbox) = Sandbox::with_name(dirs, name) else { continue };
+
+        // A call that still runs holds this lock.
+        let Ok(lock) = File::open(entry.path()) else { continue };
+        if lock.try_lock().is_err() {
+            continue;
+        }
+
+        if delete_sandbox(&sandbox).await.is_ok() && delete_path(&entry.path()).is_ok() {
             deleted.push(name.to_owned());
         }
     }

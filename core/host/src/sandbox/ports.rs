@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::Sandbox;
 use super::error::{SandboxError, io_error};
@@ -65,7 +66,7 @@ impl PortPool {
     }
 
     fn reserve_except(&self, taken: &[u16]) -> std::io::Result<ReservedPort> {
-        let mut blocks = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.lock();
         for _ in self.range.clone() {
             let Some(port) = blocks.unused.pop() else {
                 blocks.claim_next(self.range.clone())?;

@@ -45,13 +45,15 @@ impl ProcessHandle {
     ) -> Result<Self, SandboxError> {
         let what = || format!("start {}", program.display());
         let start = |mut command: Command| {
-            let output = (log.try_clone()?, log.try_clone()?);
+            let stdout = log.try_clone()?;
+            let stderr = log.try_clone()?;
             command.args(["-c", r#"read -r _ && exec "$0" "$@" </dev/null"#]).arg(program).args(args);
             command.env_clear().envs(environment.iter().cloned());
-            command.stdin(Stdio::piped()).stdout(output.0).stderr(output.1).spawn()
+            command.stdin(Stdio::piped()).stdout(stdout).stderr(stderr).spawn()
         };
+
         let mut direct = Command::new("/bin/sh");
-        let child = if detached {
+        let spawned = if detached {
             let mut in_session = Command::new("setsid");
             in_session.arg("/bin/sh");
             // setsid(1) replaces itself by the program. Without setsid, the process gets its own process group.
@@ -62,13 +64,18 @@ impl ProcessHandle {
         } else {
             start(direct)
         };
-        let mut child = child.map_err(io_error(what()))?;
+        let mut child = spawned.map_err(io_error(what()))?;
+
         let pid = Pid::from_child(&child);
         // A child that has ended stays in the process table until it is waited for, so it is always found here.
         let started = read_process_stat(pid).map(|stat| stat.started).unwrap_or_default();
         let process = ProcessHandle { pid: pid.as_raw_nonzero().get(), started };
         record(process.clone())?;
-        child.stdin.iter_mut().try_for_each(|input| input.write_all(b"\n")).map_err(io_error(what()))?;
+
+        // The shell waits for this line before it runs the program.
+        if let Some(input) = &mut child.stdin {
+            input.write_all(b"\n").map_err(io_error(what()))?;
+        }
         Ok(process)
     }
 
@@ -88,6 +95,10 @@ impl ProcessHandle {
         }
     }
 
+    fn has_ended(&self) -> bool {
+        matches!(self.condition(), ProcessCondition::Ended(_))
+    }
+
     /// Reads the exit code, and leaves the child waitable.
     fn exit_code(&self, pid: Pid) -> Option<i64> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
@@ -99,16 +110,22 @@ impl ProcessHandle {
 
     /// Sends a signal, unless the process has ended.
     pub(super) fn send_signal(&self, signal: Signal) -> Result<(), SandboxError> {
-        let pid = Pid::from_raw(self.pid).filter(|_| !matches!(self.condition(), ProcessCondition::Ended(_)));
-        match pid.map(|pid| kill_process(pid, signal)) {
-            None | Some(Ok(()) | Err(rustix::io::Errno::SRCH)) => Ok(()),
-            Some(Err(error)) => Err(io_error(format!("send a signal to process {}", self.pid))(error.into())),
+        let Some(pid) = Pid::from_raw(self.pid) else { return Ok(()) };
+        if self.has_ended() {
+            return Ok(());
+        }
+
+        match kill_process(pid, signal) {
+            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+            Err(error) => Err(io_error(format!("send a signal to process {}", self.pid))(error.into())),
         }
     }
 
     /// Removes the process from the process table, if it is an ended child.
     pub(super) fn reap_child(&self) {
-        if let (Some(pid), ProcessCondition::Ended(_)) = (Pid::from_raw(self.pid), self.condition()) {
+        if let Some(pid) = Pid::from_raw(self.pid)
+            && self.has_ended()
+        {
             // This fails for the child of another process, which reaps it itself.
             let _ = waitpid(Some(pid), WaitOptions::NOHANG);
         }
@@ -117,7 +134,7 @@ impl ProcessHandle {
     /// Kills the process, for use in `drop`. Only the end of a child is waited for.
     pub(super) fn kill_now(&self) {
         let Some(pid) = Pid::from_raw(self.pid) else { return };
-        if !matches!(self.condition(), ProcessCondition::Ended(_)) && kill_process(pid, Signal::KILL).is_ok() {
+        if !self.has_ended() && kill_process(pid, Signal::KILL).is_ok() {
             // This fails if the process is not a child. It is killed in any case.
             let _ = waitpid(Some(pid), WaitOptions::empty());
         }
@@ -140,6 +157,7 @@ fn read_process_stat(pid: Pid) -> Option<ProcessStat> {
     let state = fields.next()?.chars().next()?;
     let threads = fields.nth(16)?;
     let ticks = fields.nth(1)?;
+
     // The main thread may have ended before the others, which still have the files and ports open.
     let state = if state == 'Z' && threads.parse().unwrap_or(1) > 1 { 'R' } else { state };
     // The start time is in ticks since boot, so the boot ID is needed too.
@@ -179,10 +197,13 @@ pub(super) fn find_etcd(wanted: Option<&str>, dirs: &CallerDirs) -> Result<EtcdB
     if wanted.is_some_and(|wanted| wanted.trim().is_empty()) {
         return Err(SandboxError::EtcdEmpty);
     }
-    if let Some(path) = wanted.filter(|wanted| wanted.contains('/')) {
+    if let Some(path) = wanted
+        && path.contains('/')
+    {
         let path = dirs.absolute_path(path);
         return identify_binary(if path.is_dir() { path.join("etcd") } else { path });
     }
+
     // The directories are sorted by preference, so the first binary of a version is kept.
     let mut found: Vec<EtcdBinary> = Vec::new();
     for etcd in dirs.etcd.iter().flat_map(|directory| find_in_dir(directory)) {
@@ -191,18 +212,20 @@ pub(super) fn find_etcd(wanted: Option<&str>, dirs: &CallerDirs) -> Result<EtcdB
         }
     }
     found.sort_by_key(|etcd| std::cmp::Reverse(parse_version_numbers(&etcd.version)));
-    let versions = || found.iter().map(|etcd| etcd.version.clone()).collect();
-    let newest = |of: &str| found.iter().find(|etcd| etcd.is_minor(&parse_version_numbers(of)));
+
+    let newest = |version: &str| found.iter().find(|etcd| etcd.is_minor(&parse_version_numbers(version)));
     let chosen = match wanted {
         Some(version) if parse_version_numbers(version).is_empty() => None,
         Some(version) => newest(version),
         None => newest(PREFERRED).or(found.first()),
     };
-    match chosen {
-        // The version in a directory's name is used only to choose; the binary reports the real one.
-        Some(etcd) => identify_binary(etcd.path.clone()),
-        None => Err(SandboxError::EtcdNotFound { wanted: wanted.map(str::to_owned), found: versions() }),
-    }
+
+    let Some(chosen) = chosen else {
+        let versions = found.iter().map(|etcd| etcd.version.clone()).collect();
+        return Err(SandboxError::EtcdNotFound { wanted: wanted.map(str::to_owned), found: versions });
+    };
+    // The version in a directory's name is used only to choose; the binary reports the real one.
+    identify_binary(chosen.path.clone())
 }
 
 /// Finds the binary of a version on this host.
@@ -214,7 +237,12 @@ fn find_in_dir(directory: &Path) -> Vec<EtcdBinary> {
     let mut found = Vec::new();
     let own = directory.join("etcd");
     // A binary that cannot run, for example one for another architecture, is skipped.
-    found.extend(own.is_file().then(|| identify_binary(own).ok()).flatten());
+    if own.is_file()
+        && let Ok(binary) = identify_binary(own)
+    {
+        found.push(binary);
+    }
+
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let version = entry.file_name().to_string_lossy().trim_start_matches('v').to_owned();
         let path = entry.path().join("etcd");
@@ -234,6 +262,7 @@ fn identify_binary(path: PathBuf) -> Result<EtcdBinary, SandboxError> {
         .stdin(Stdio::null())
         .output()
         .map_err(|error| unusable(format!("the binary cannot be run: {error}")))?;
+
     let text = String::from_utf8_lossy(&output.stdout);
     match text.lines().next().and_then(|line| line.strip_prefix("etcd Version: ")) {
         Some(version) if !parse_version_numbers(version).is_empty() => {
@@ -254,15 +283,18 @@ const MAX_READ_BYTES: u64 = 256 * 1024;
 
 /// Returns the lines of a log from an offset on, at most the last 256 KiB. Returns none if the log cannot be read.
 pub(super) fn read_log_lines(path: &Path, from: u64) -> Vec<String> {
-    let read = || -> std::io::Result<String> {
-        let mut file = File::open(path)?;
-        let end = file.metadata()?.len();
-        file.seek(SeekFrom::Start(from.max(end.saturating_sub(MAX_READ_BYTES))))?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    read().unwrap_or_default().lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
+    let text = read_log_text(path, from).unwrap_or_default();
+    text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
+}
+
+fn read_log_text(path: &Path, from: u64) -> std::io::Result<String> {
+    let mut file = File::open(path)?;
+    let end = file.metadata()?.len();
+    file.seek(SeekFrom::Start(from.max(end.saturating_sub(MAX_READ_BYTES))))?;
+
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The messages that etcd's two loggers write at its start.
@@ -272,30 +304,36 @@ const STOP_MESSAGES: [&str; 2] = ["received signal; shutting down", "signal, shu
 
 /// etcd exits after these errors, although their level does not say so.
 fn is_flag_error(line: &str) -> bool {
-    ["flag provided but not defined", "invalid value \"", "invalid boolean value \""]
-        .iter()
-        .any(|it| line.starts_with(it))
-        || ["failed to verify flags", "error verifying flags"].iter().any(|it| line.contains(it))
+    let beginnings = ["flag provided but not defined", "invalid value \"", "invalid boolean value \""];
+    let messages = ["failed to verify flags", "error verifying flags"];
+    beginnings.iter().any(|beginning| line.starts_with(beginning))
+        || messages.iter().any(|message| line.contains(message))
 }
 
 /// Returns the messages of the last log lines. After a fatal error or panic, they end with the line that names the cause, without
 /// the stack trace.
 pub(crate) fn last_messages(lines: &[String], count: usize) -> Vec<String> {
     let lines = select_last_process(lines);
-    let why = find_fatal_line(lines);
-    let shown = lines.get(..why.map_or(lines.len(), |at| at + 1)).unwrap_or_default();
+    let shown = match find_fatal_line(lines) {
+        Some(fatal) => lines.get(..=fatal).unwrap_or_default(),
+        None => lines,
+    };
     shown.iter().skip(shown.len().saturating_sub(count)).map(|line| log_message(line)).collect()
 }
 
 /// Returns the message of the last line that is an error. A process that was told to stop has none: it logs each closed port as one.
 pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
-    let lines = select_last_process(lines);
-    let is_stopped = has_stop_message(lines);
+    if let Some(message) = find_exit_message(lines) {
+        return Some(message);
+    }
+    if has_stop_message(lines) {
+        return None;
+    }
+
     // etcd 3.6 logs this at the first start of every member.
     let is_error =
         |line: &&String| log_level(line) == Some(LogLevel::Error) && !line.contains("missing term information");
-    let fatal = find_fatal_line(lines).and_then(|at| lines.get(at));
-    fatal.or_else(|| lines.iter().rfind(is_error).filter(|_| !is_stopped)).map(|line| log_message(line))
+    select_last_process(lines).iter().rfind(is_error).map(|line| log_message(line))
 }
 
 /// Returns true if the last process was told to stop.
@@ -333,11 +371,12 @@ fn log_level(line: &str) -> Option<LogLevel> {
 fn log_message(line: &str) -> String {
     let json: Json = serde_json::from_str(line).unwrap_or_default();
     let text = |field: &str| json.get(field).and_then(Json::as_str);
+    let Some(message) = text("msg") else { return line.to_owned() };
+
     // The line about a flag whose variable is set too has the variable in a field of its own.
-    match (text("msg"), text("error").or_else(|| text("environment-variable"))) {
-        (Some(message), Some(error)) => format!("{message}: {error}"),
-        (Some(message), None) => message.to_owned(),
-        (None, _) => line.to_owned(),
+    match text("error").or_else(|| text("environment-variable")) {
+        Some(error) => format!("{message}: {error}"),
+        None => message.to_owned(),
     }
 }
 

@@ -35,6 +35,7 @@ impl Sandbox {
                 None => WaitStatus::NotYet("another command is changing the sandbox".to_owned()),
             })
         };
+
         let result = poll_until(self, "the sandbox is unlocked", LOCK_TIMEOUT, try_lock).await;
         result.map_err(|error| match error.code() {
             WaitTimedOut::CODE => SandboxError::Busy { name: self.name.clone() }.into(),
@@ -91,14 +92,18 @@ impl<'a> LockedSandbox<'a> {
         let member = self.member(name)?;
         let log = open_log(&log_path(directory, name))?;
         let log_from = log.metadata().map_err(io_error("read the size of the log"))?.len();
+
         let mut flags = self.state.etcd_flags(directory, member);
         flags.extend_from_slice(more);
         let program = member.etcd.path.clone();
         let environment = self.state.environment.clone();
         let detached = self.state.detached;
+
         let record = |process| {
             self.update_member(name, |member| {
-                (member.process, member.exit_code, member.log_from) = (Some(process), None, log_from)
+                member.process = Some(process);
+                member.exit_code = None;
+                member.log_from = log_from;
             })
         };
         ProcessHandle::spawn(&program, &flags, &environment, &log, detached, record).map(drop)
@@ -114,11 +119,13 @@ impl<'a> LockedSandbox<'a> {
         self.signal_members(names, Signal::TERM)?;
         // A suspended process handles SIGTERM only after it is resumed.
         self.signal_members(names, Signal::CONT)?;
+
         let left = || format!("{} asked to stop; check the state with `sandbox list`", members_were(names));
         match self.wait_ended(names, grace).await {
             Err(error) if error.code() == WaitTimedOut::CODE => self.kill_members(names).await?,
             other => other.map_err(with_state_left(left))?,
         }
+
         for name in names {
             self.update_member(name, |member| member.process = None)?;
         }
@@ -134,12 +141,14 @@ impl<'a> LockedSandbox<'a> {
     /// Suspends a running member, or resumes a paused one.
     pub(super) async fn set_paused(&self, name: &str, is_paused: bool) -> Result<()> {
         use ProcessState::{Paused, Running};
-        let (from, signal, to, help) = match is_paused {
-            true => (Running, Signal::STOP, Paused, "only a running member can be paused; see `sandbox list`"),
-            false => (Paused, Signal::CONT, Running, "only a paused member can be resumed"),
+        let (from, signal, to, help) = if is_paused {
+            (Running, Signal::STOP, Paused, "only a running member can be paused; see `sandbox list`")
+        } else {
+            (Paused, Signal::CONT, Running, "only a paused member can be resumed")
         };
         self.check_state(name, &[from], help)?;
         self.signal_members(&[name.to_owned()], signal)?;
+
         let check = async || {
             let state = ProcessState::from(self.member(name)?.condition());
             Ok(if state == to { WaitStatus::Ready(()) } else { WaitStatus::NotYet(format!("the process is {state}")) })
@@ -149,8 +158,10 @@ impl<'a> LockedSandbox<'a> {
 
     fn check_state(&self, name: &str, allowed: &[ProcessState], help: &'static str) -> Result<(), SandboxError> {
         let state = ProcessState::from(self.member(name)?.condition());
-        let error = || SandboxError::WrongMemberState { member: name.to_owned(), state: state.word(), help };
-        allowed.contains(&state).then_some(()).ok_or_else(error)
+        if !allowed.contains(&state) {
+            return Err(SandboxError::WrongMemberState { member: name.to_owned(), state: state.word(), help });
+        }
+        Ok(())
     }
 
     /// Checks that a member does not run, so that its files can be changed.
@@ -166,6 +177,7 @@ impl<'a> LockedSandbox<'a> {
         if !dir.exists() {
             return Ok(None);
         }
+
         let stamp = chrono::Utc::now().format("%Y%m%dT%H%M%S%.6f");
         let archive = dir.with_file_name(format!("{name}.data.aside-{stamp}"));
         rename_path(&dir, &archive)?;
@@ -192,6 +204,7 @@ impl<'a> LockedSandbox<'a> {
                 WaitStatus::NotYet(format!("still running: {}", up.join(", ")))
             })
         };
+
         poll_until(self.sandbox, &format!("etcd has stopped on {}", names.join(", ")), timeout, check).await?;
         Ok(self.save_exit_codes(names)?)
     }
@@ -312,20 +325,27 @@ impl MemberHandle {
     pub fn to_row(&self) -> Result<MemberRow> {
         let state = self.sandbox.load_state()?;
         let member = self.sandbox.find_member(&state, &self.name)?;
-        let up = member.is_up();
-        let last = || process::last_messages(&process::read_log_lines(&self.log_path(), member.log_from), 1).pop();
+
+        let mut pid = None;
+        let mut last_log = None;
+        if member.is_up() {
+            pid = member.process.as_ref().map(|process| process.pid.into());
+        } else {
+            last_log = process::last_messages(&process::read_log_lines(&self.log_path(), member.log_from), 1).pop();
+        }
+
         Ok(MemberRow {
             sandbox: self.sandbox.name.clone(),
             name: self.name.clone(),
             state: member.condition().into(),
-            pid: member.process.as_ref().filter(|_| up).map(|process| process.pid.into()),
+            pid,
             exit_code: member.find_exit_code(),
             client_url: self.client_url.clone(),
             peer_url: self.peer_url.clone(),
             version: member.etcd.version.clone(),
             data_dir: self.data_dir(),
             log: self.log_path(),
-            last_log: if up { None } else { last() },
+            last_log,
         })
     }
 

@@ -12,6 +12,7 @@ use etcdsh_base::wait::{WaitStatus, WaitTimedOut, WaitingCall, poll_until};
 use etcdsh_client::profile::is_valid_sandbox_name;
 use etcdsh_client::rpc::{Cluster, ReadConsistency};
 use futures_util::future::join_all;
+use itertools::Itertools;
 
 use super::error::{SandboxError, members_were, with_state_left};
 use super::ports::{ReservedPort, SANDBOX_PORTS};
@@ -30,6 +31,7 @@ impl Sandbox {
                 BadArgument::invalid("members", "should be from 1 to 9", "a typical cluster has 3 members").into()
             );
         }
+
         make_dir(&self.dirs.sandbox_dir())?;
         for attempt in 1.. {
             let lock = self.acquire_lock().await?;
@@ -37,11 +39,12 @@ impl Sandbox {
                 return Err(SandboxError::Exists { name: self.name.clone() }.into());
             }
             delete_path(&self.directory)?;
-            let mut undo = StartRollback(Some(self));
-            let nothing = || "nothing was left running".to_owned();
-            match self.unless_cancelled(self.start_members(options, lock)).await.map_err(with_state_left(nothing)) {
+
+            let mut rollback = StartRollback(Some(self));
+            let left = || "nothing was left running".to_owned();
+            match self.unless_cancelled(self.start_members(options, lock)).await.map_err(with_state_left(left)) {
                 Ok(()) => {
-                    undo.0 = None;
+                    rollback.0 = None;
                     break;
                 }
                 Err(_) if attempt < ATTEMPTS && self.has_port_conflict() => {}
@@ -52,19 +55,21 @@ impl Sandbox {
     }
 
     async fn start_members(&self, options: &SandboxOptions, lock: SandboxLock) -> Result<()> {
-        let (state, mut held) = self.prepare_members(options)?;
+        let (state, mut reserved_ports) = self.prepare_members(options)?;
         state.save(&self.directory)?;
         if let Some(seed) = &options.seed {
             self.seed_members(&state, seed).await?;
         }
+
         let mut session = LockedSandbox::new(self, lock)?;
         let names = session.member_names();
         for name in &names {
             // Released right before etcd binds them; see `ATTEMPTS`.
-            held.drain(..2.min(held.len()));
+            reserved_ports.drain(..2.min(reserved_ports.len()));
             session.spawn_member(name)?;
         }
         self.wait_ready(&names, options.wait).await?;
+
         if options.auth {
             session.state.password = Some(self.enable_auth().await?);
             session.save_state()?;
@@ -75,7 +80,7 @@ impl Sandbox {
 
     /// Writes the initial data of all members in parallel.
     async fn seed_members(&self, state: &SandboxState, seed: &DataSeed) -> Result<()> {
-        let all: Vec<_> = state.members.iter().map(|m| (m.name.clone(), state.peer_url(m))).collect();
+        let all: Vec<_> = state.members.iter().map(|member| (member.name.clone(), state.peer_url(member))).collect();
         let targets = all.iter().map(|(name, peer_url)| SeedTarget {
             name: name.clone(),
             initial_cluster: all.clone(),
@@ -83,6 +88,7 @@ impl Sandbox {
             peer_url: peer_url.clone(),
             data_dir: data_dir(&self.directory, name),
         });
+
         let writes = targets.map(|target| {
             let seed = seed.clone();
             tokio::task::spawn_blocking(move || (seed.0)(&target))
@@ -98,6 +104,7 @@ impl Sandbox {
         let mut bytes = [0; 16];
         aws_lc_rs::rand::fill(&mut bytes).map_err(Error::internal)?;
         let password = etcdsh_base::file::to_hex(&bytes);
+
         let cluster = Cluster::new(self.profile()?)?;
         cluster
             .node(first_endpoint(&cluster)?)?
@@ -115,17 +122,19 @@ impl Sandbox {
 
     /// Chooses the settings of all members, and creates their files.
     fn prepare_members(&self, options: &SandboxOptions) -> Result<(SandboxState, Vec<ReservedPort>)> {
-        let etcd = find_etcd(options.etcd.as_deref(), &self.dirs)?;
+        let default_etcd = find_etcd(options.etcd.as_deref(), &self.dirs)?;
         for directory in ["logs", "ca", "certs"] {
             make_dir(&self.directory.join(directory))?;
         }
-        let mut held = Vec::new();
+
+        let mut reserved_ports = Vec::new();
         let mut take_port = || -> Result<u16> {
             let new = self.reserve_port(options.ports)?;
             let port = new.port;
-            held.push(new);
+            reserved_ports.push(new);
             Ok(port)
         };
+
         let mut state = SandboxState {
             tls: options.tls,
             detached: options.detached,
@@ -146,14 +155,20 @@ impl Sandbox {
                 advertise_client_url: advertise_client,
                 advertise_peer_url: advertise_peer,
             } = only;
-            let etcd = own.map_or_else(|| Ok(etcd.clone()), |own| find_etcd(Some(&own), &self.dirs))?;
+            let etcd = match own {
+                Some(own) => find_etcd(Some(&own), &self.dirs)?,
+                None => default_etcd.clone(),
+            };
             let member = StoredMember::new(name, etcd, take_port()?, take_port()?);
             state.members.push(StoredMember { flags, advertise_client, advertise_peer, ..member });
         }
-        let all: Vec<_> = state.members.iter().map(|m| format!("{}={}", m.name, state.peer_url(m))).collect();
+
+        let initial_cluster =
+            state.members.iter().map(|member| format!("{}={}", member.name, state.peer_url(member))).join(",");
         for member in &mut state.members {
-            member.initial_cluster = all.join(",");
+            member.initial_cluster.clone_from(&initial_cluster);
         }
+
         if options.tls {
             state::create_ca(&self.directory)?;
             state::issue_client(&self.directory)?;
@@ -161,15 +176,15 @@ impl Sandbox {
                 state::issue_server(&self.directory, &member.name)?;
             }
         }
-        Ok((state, held))
+        Ok((state, reserved_ports))
     }
 
     fn has_port_conflict(&self) -> bool {
         let members = self.load_state().map(|state| state.members).unwrap_or_default();
-        let logs = members
+        members
             .iter()
-            .flat_map(|member| process::read_log_lines(&log_path(&self.directory, &member.name), member.log_from));
-        logs.into_iter().any(|line| line.contains("address already in use"))
+            .flat_map(|member| process::read_log_lines(&log_path(&self.directory, &member.name), member.log_from))
+            .any(|line| line.contains("address already in use"))
     }
 }
 
@@ -207,6 +222,7 @@ impl Sandbox {
             session.spawn_member(name)?;
             self.write_profile(&session.state)?;
         }
+
         self.wait_started(&[name.to_owned()], wait).await?;
         self.member(name)?.to_row()
     }
@@ -222,6 +238,7 @@ impl LockedSandbox<'_> {
         if dir.exists() {
             return Err(SandboxError::DataDirExists { member: name.to_owned(), path: dir }.into());
         }
+
         self.configure_joining_member(name, initial_cluster, find_peer_url(name, initial_cluster)?, "initial_cluster")
     }
 
@@ -234,17 +251,16 @@ impl LockedSandbox<'_> {
         argument: &str,
     ) -> Result<StoredMember> {
         check_member_name(name)?;
+
         let known = self.state.find_member(name);
-        let mut member = match (known, self.state.members.first()) {
-            (Some(member), _) => member.clone(),
-            (None, Some(other)) => StoredMember::new(
-                name.to_owned(),
-                other.etcd.clone(),
-                self.sandbox.reserve_port(&SANDBOX_PORTS)?.port,
-                0,
-            ),
-            (None, None) => return Err(etcdsh_base::Error::internal("a sandbox without members")),
+        let mut member = if let Some(known) = known {
+            known.clone()
+        } else {
+            let other = self.state.members.first().ok_or_else(|| Error::internal("a sandbox without members"))?;
+            let client_port = self.sandbox.reserve_port(&SANDBOX_PORTS)?.port;
+            StoredMember::new(name.to_owned(), other.etcd.clone(), client_port, 0)
         };
+
         if known.is_none_or(|known| self.state.peer_url(known) != url) {
             member.peer_port = self.local_port(url, argument)?;
             member.advertise_peer = None;
@@ -265,6 +281,7 @@ impl LockedSandbox<'_> {
                 "add the member with a peer URL on 127.0.0.1 that uses the sandbox's scheme",
             )
         };
+
         let endpoint = Endpoint::parse(url, self.state.tls).map_err(|_| invalid())?;
         if endpoint.uses_tls() != self.state.tls || endpoint.host() != "127.0.0.1" {
             return Err(invalid());
@@ -275,20 +292,25 @@ impl LockedSandbox<'_> {
 
 /// Checks that a name can be part of a path.
 fn check_member_name(name: &str) -> Result<(), BadArgument> {
-    let invalid =
-        || BadArgument::invalid("member", "is not a valid file name", "use letters, digits, '-', '_' and '.'");
-    is_valid_sandbox_name(name).then_some(()).ok_or_else(invalid)
+    if !is_valid_sandbox_name(name) {
+        return Err(BadArgument::invalid(
+            "member",
+            "is not a valid file name",
+            "use letters, digits, '-', '_' and '.'",
+        ));
+    }
+    Ok(())
 }
 
 /// Finds the peer URL of a member in a start configuration.
 fn find_peer_url<'c>(name: &str, initial_cluster: &'c str) -> Result<&'c str, BadArgument> {
     let entries = || initial_cluster.split(',').filter_map(|entry| entry.trim().split_once('='));
-    let own = entries().find(|(member, _)| *member == name).map(|(_, url)| url);
-    own.ok_or_else(|| {
-        let names: Vec<_> = entries().map(|(name, _)| name).collect();
-        let problem = format!("does not include {name}; it lists {}", names.join(", "));
-        BadArgument::invalid("initial_cluster", problem, "pass ETCD_INITIAL_CLUSTER from the output of `member add`")
-    })
+    if let Some((_, url)) = entries().find(|(member, _)| *member == name) {
+        return Ok(url);
+    }
+
+    let problem = format!("does not include {name}; it lists {}", entries().map(|(member, _)| member).join(", "));
+    Err(BadArgument::invalid("initial_cluster", problem, "pass ETCD_INITIAL_CLUSTER from the output of `member add`"))
 }
 
 /// The time for which a started process must keep running. With wrong flags or files it exits earlier.
@@ -312,15 +334,17 @@ impl Sandbox {
     ) -> Result<()> {
         {
             let mut session = self.lock_and_load().await?;
-            match with {
-                Some(with) => session.apply_start_config(name, with)?,
-                None if session.member(name)?.is_up() => return Ok(()),
-                None => {}
+            if let Some(with) = with {
+                session.apply_start_config(name, with)?;
+            } else if session.member(name)?.is_up() {
+                return Ok(());
             }
             session.spawn_member_with(name, more_flags)?;
             self.write_profile(&session.state)?;
         }
-        self.save_exit_codes_after(self.wait_until_stable(name, timeout).await, &[name.to_owned()]).await
+
+        let waited = self.wait_until_stable(name, timeout).await;
+        self.save_exit_codes_after(waited, &[name.to_owned()]).await
     }
 
     pub(super) async fn wait_until_stable(&self, name: &str, timeout: Duration) -> Result<()> {
@@ -328,11 +352,13 @@ impl Sandbox {
         let check = async || {
             let state = self.load_state()?;
             let member = self.find_member(&state, name)?;
-            match (member.is_up(), since.elapsed() >= STABLE_TIME) {
-                (true, true) => Ok(WaitStatus::Ready(())),
-                (true, false) => Ok(WaitStatus::NotYet("the process is running".to_owned())),
-                (false, _) => Err(self.exited_error(member).into()),
+            if !member.is_up() {
+                return Err(self.exited_error(member).into());
             }
+            if since.elapsed() < STABLE_TIME {
+                return Ok(WaitStatus::NotYet("the process is running".to_owned()));
+            }
+            Ok(WaitStatus::Ready(()))
         };
         poll_until(self, &format!("{name} has started and keeps running"), timeout.max(STABLE_TIME), check).await
     }
@@ -344,6 +370,7 @@ impl LockedSandbox<'_> {
         if self.state.find_member(name).is_some() {
             self.check_stopped(name)?;
         }
+
         let url = with.peer_urls.first().map(String::as_str).unwrap_or_default();
         let member = self.configure_joining_member(name, &with.initial_cluster, url, "peer_urls")?;
         self.save_member(member)
@@ -354,9 +381,10 @@ impl LockedSandbox<'_> {
         if self.state.tls {
             state::issue_server(&self.sandbox.directory, &member.name)?;
         }
+
         self.state.members.retain(|known| known.name != member.name);
         self.state.members.push(member);
-        self.state.members.sort_by(|a, b| a.name.cmp(&b.name));
+        self.state.members.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(self.save_state()?)
     }
 }
@@ -382,8 +410,11 @@ impl QuorumShortage {
         let with_state = |member: &state::StoredMember| (member.name.clone(), ProcessState::from(member.condition()));
         let (up, down): (Vec<_>, Vec<_>) =
             state.members.iter().map(with_state).partition(|(_, state)| *state == ProcessState::Running);
-        let short = up.len() < quorum_size(state.members.len());
-        short.then(|| QuorumShortage {
+        if up.len() >= quorum_size(state.members.len()) {
+            return None;
+        }
+
+        Some(QuorumShortage {
             up: up.len(),
             all: state.members.len(),
             paused: down.iter().any(|(_, state)| *state == ProcessState::Paused),
@@ -420,22 +451,30 @@ impl Sandbox {
         if timeout.is_zero() {
             return Ok(());
         }
+
         let cluster = Cluster::new(self.profile()?)?;
         let members = names.join(", ");
         let mut shortage = QuorumShortage::find_in_state(&self.load_state()?);
         if let Some(shortage) = &shortage {
             self.send_event(&OperationEvent::Warning { message: format!("{shortage}; {}", shortage.help_text()) });
         }
+
         let check = async || {
             let state = self.load_state()?;
             let asked = join_all(names.iter().map(|name| self.find_serving_problem(&cluster, &state, name)));
-            let asked = self.unless_cancelled(async { asked.await.into_iter().collect::<Result<Vec<_>>>() }).await?;
-            let missing: Vec<String> = asked.into_iter().flatten().collect();
+            let answers = self.unless_cancelled(async { asked.await.into_iter().collect::<Result<Vec<_>>>() }).await?;
+            let mut problems: Vec<String> = answers.into_iter().flatten().collect();
             shortage = QuorumShortage::find_in_state(&state);
-            let short = shortage.as_ref().map(QuorumShortage::describe_counts);
-            let status = || short.into_iter().chain(missing.iter().cloned()).collect::<Vec<_>>().join("; ");
-            Ok(if missing.is_empty() { WaitStatus::Ready(()) } else { WaitStatus::NotYet(status()) })
+            if problems.is_empty() {
+                return Ok(WaitStatus::Ready(()));
+            }
+
+            if let Some(shortage) = &shortage {
+                problems.insert(0, shortage.describe_counts());
+            }
+            Ok(WaitStatus::NotYet(problems.join("; ")))
         };
+
         let waited = poll_until(self, &format!("{members} can serve requests"), timeout, check).await;
         waited.map_err(|error| match shortage {
             Some(shortage) if error.code() == WaitTimedOut::CODE => {
@@ -475,6 +514,7 @@ impl Sandbox {
         if !member.is_up() {
             return Err(self.exited_error(member).into());
         }
+
         let node = cluster.node(&Endpoint::parse(&state.client_url(member), state.tls)?)?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let answer = match node.member_status(deadline).await {
@@ -488,7 +528,7 @@ impl Sandbox {
     /// Returns the error for a member whose process has exited.
     fn exited_error(&self, member: &state::StoredMember) -> SandboxError {
         let path = state::log_path(&self.directory, &member.name);
-        let exit_code = member.find_exit_code().filter(|_| member.process.is_some());
+        let exit_code = if member.process.is_some() { member.find_exit_code() } else { None };
         let lines = process::last_messages(&process::read_log_lines(&path, member.log_from), SHOWN_LOG_LINES);
         SandboxError::MemberExited { member: member.name.clone(), exit_code, lines, log: path }
     }

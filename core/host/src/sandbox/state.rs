@@ -79,6 +79,7 @@ impl SandboxState {
         if !path.is_file() {
             return Ok(None);
         }
+
         let state = serde_json::from_str(&read_text(&path)?);
         state.map(Some).map_err(|source| SandboxError::Unreadable { path, source })
     }
@@ -112,6 +113,7 @@ impl SandboxState {
         let locate = |below: &str| directory.join(below).to_string_lossy().into_owned();
         let mut flags = Vec::new();
         let mut add_flag = |name: &str, value: &str| flags.push(format!("--{name}={value}"));
+
         add_flag("name", &member.name);
         add_flag("data-dir", &data_dir(directory, &member.name).to_string_lossy());
         add_flag("listen-client-urls", &client_url);
@@ -121,12 +123,14 @@ impl SandboxState {
         add_flag("initial-cluster", &member.initial_cluster);
         add_flag("initial-cluster-token", &self.token);
         add_flag("initial-cluster-state", if member.joins { "existing" } else { "new" });
+
         // By default a login takes 75 ms of CPU time, to protect stolen hashes. Here the password is stored next to them.
         add_flag("bcrypt-cost", "4");
         if member.etcd.is_minor(&[3, 4]) {
             // The default from 3.5 on. The old format has no log levels that can be parsed.
             add_flag("logger", "zap");
         }
+
         if self.tls {
             for (prefix, auth) in [("", "client-cert-auth"), ("peer-", "peer-client-cert-auth")] {
                 add_flag(&format!("{prefix}cert-file"), &locate(&cert_path(&member.name)));
@@ -135,6 +139,7 @@ impl SandboxState {
                 add_flag(auth, "true");
             }
         }
+
         flags.extend(self.flags.iter().chain(&member.flags).cloned());
         flags
     }
@@ -166,7 +171,9 @@ impl StoredMember {
 
     /// Saves the exit code, if the process has ended.
     pub(super) fn save_exit_code(&mut self) {
-        if let (Some(ProcessCondition::Ended(code)), Some(process)) = (self.condition(), &self.process) {
+        if let Some(ProcessCondition::Ended(code)) = self.condition()
+            && let Some(process) = &self.process
+        {
             process.reap_child();
             self.exit_code = code;
         }
@@ -204,6 +211,7 @@ impl SandboxLock {
         let what = || format!("lock {}", path.display());
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
         let file = file.map_err(io_error(what()))?;
+
         match file.try_lock() {
             Ok(()) => Ok(Some(SandboxLock(file))),
             Err(std::fs::TryLockError::WouldBlock) => Ok(None),
@@ -225,6 +233,7 @@ impl Sandbox {
             key: Some(path(&key_path(CLIENT))),
             ..TlsSettings::default()
         };
+
         let endpoints = state.members.iter().map(|member| Endpoint::parse(&state.client_url(member), state.tls));
         Ok(Profile {
             name: Some(self.name.clone()),
@@ -251,6 +260,7 @@ impl Sandbox {
         let mut table = toml::Table::new();
         let endpoints = state.members.iter().map(|member| text(state.client_url(member))).collect();
         table.insert("endpoints".to_owned(), toml::Value::Array(endpoints));
+
         if state.tls {
             let files = [("cacert", CA_CERT.to_owned()), ("cert", cert_path(CLIENT)), ("key", key_path(CLIENT))];
             table.extend(files.map(|(name, path)| (name.to_owned(), text(path))));
@@ -262,9 +272,11 @@ impl Sandbox {
         if let Some(timeout) = state.timeout {
             table.insert("timeout".to_owned(), text(format!("{}ms", timeout.as_millis())));
         }
+
         let hosts = [("driver", "sandbox"), ("sandbox", self.name())];
         let hosts = hosts.map(|(name, value)| (name.to_owned(), text(value.to_owned())));
         table.insert("hosts".to_owned(), toml::Value::Table(hosts.into_iter().collect()));
+
         let content = toml::to_string(&table).map_err(Error::internal)?;
         Ok(write_private(&self.directory.join(SANDBOX_PROFILE), content.as_bytes())?)
     }
@@ -316,11 +328,13 @@ fn issue_certificate(
 ) -> Result<(), SandboxError> {
     // The CA is loaded from its key, so that a member can join long after the start.
     let issuer = Issuer::new(ca_params(), KeyPair::from_pem(&read_text(&directory.join(CA_KEY))?)?);
+
     let mut params = valid_for_ten_years(params);
     params.distinguished_name = distinguished_name(name);
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = usages.to_vec();
+
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &issuer)?;
     write_private(&directory.join(cert_path(name)), certificate.pem().as_bytes())?;
@@ -330,15 +344,18 @@ fn issue_certificate(
 /// Makes a member's certificate one that was valid for a year, and expired yesterday. Its key stays.
 pub(super) fn expire_certificate(directory: &Path, member: &str) -> Result<()> {
     const DAY: i64 = 86_400_000_000_000;
+
     let path = directory.join(cert_path(member));
     let own = CertificateFacts::parse_pem(&read_text(&path)?);
     let ca = CertificateFacts::parse_pem(&read_text(&directory.join(CA_CERT))?);
     let keys = PrivateKey::parse_pem(read_text(&directory.join(CA_KEY))?.as_bytes()).unwrap_or_default();
+
     let end = UtcTimestamp::now().0 - DAY;
     let terms =
         RenewalTerms { not_before: UtcTimestamp(end - 365 * DAY), not_after: UtcTimestamp(end), added_names: &[] };
     let expired = keys.first().and_then(|key| key.renew(own.first()?, ca.first()?, terms));
     let expired = expired.ok_or_else(|| Error::internal("the sandbox's CA has not signed the certificate"))?;
+
     Ok(write_private(&path, expired.to_pem().as_bytes())?)
 }
 
@@ -368,8 +385,6 @@ fn valid_for_ten_years(mut params: CertificateParams) -> CertificateParams {
     params
 }
 
-// The files of a sandbox. Only their owner may read them, because they include keys and passwords.
-
 /// Creates a directory and its parents.
 pub(super) fn make_dir(path: &Path) -> Result<(), SandboxError> {
     let result = DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -380,6 +395,7 @@ pub(super) fn make_dir(path: &Path) -> Result<(), SandboxError> {
 fn write_private(path: &Path, content: &[u8]) -> Result<(), SandboxError> {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
+
     let write = || {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
         file.write_all(content)?;

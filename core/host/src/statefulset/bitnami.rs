@@ -28,7 +28,7 @@ impl EtcdPod {
     pub(super) fn has_bitnami_hook(&self) -> bool {
         let command = get_list(get_value(&self.container, "/lifecycle/preStop"), "/exec/command");
         self.is_bitnami()
-            && matches!(command, [script] if script.as_str().is_some_and(|it| it.ends_with("/prestop.sh")))
+            && matches!(command, [script] if script.as_str().is_some_and(|path| path.ends_with("/prestop.sh")))
     }
 
     /// Returns true if that script does nothing.

@@ -41,14 +41,15 @@ impl EtcdPod {
         let spec = get_value(&self.object, "/spec");
         let is_claim = |volume: &&Json| container.mounts_claims && volume.get("persistentVolumeClaim").is_some();
         let volumes: Vec<_> = get_list(spec, "/volumes").iter().filter(is_claim).collect();
-        let mounts = get_list(&self.container, "/volumeMounts").iter();
-        let mounts: Vec<_> =
-            mounts.filter(|mount| is_claim(&get_named(spec, "/volumes", get_text(mount, "/name")))).collect();
+        let mounts: Vec<_> = get_list(&self.container, "/volumeMounts")
+            .iter()
+            .filter(|mount| is_claim(&get_named(spec, "/volumes", get_text(mount, "/name"))))
+            .collect();
+
         let mut security = get_value(spec, "/securityContext").as_object().cloned().unwrap_or_default();
         // The user may come from etcd's image.
-        let user =
-            get_value(self.container_status(), "/user/linux/uid").as_u64().filter(|_| self.find_held_image().is_none());
-        security.entry("runAsUser").or_insert(json!(user.or(self.is_bitnami().then_some(bitnami::USER_ID))));
+        security.entry("runAsUser").or_insert(json!(self.user_id()));
+
         json!({
             "apiVersion": "v1",
             "kind": "Pod",
@@ -80,6 +81,17 @@ impl EtcdPod {
                 }],
             },
         })
+    }
+
+    /// Returns the user that etcd runs as, if the status or the kind of image shows it.
+    fn user_id(&self) -> Option<u64> {
+        // The status of a held pod has the user of the access image.
+        if self.find_held_image().is_none()
+            && let Some(user) = get_value(self.container_status(), "/user/linux/uid").as_u64()
+        {
+            return Some(user);
+        }
+        self.is_bitnami().then_some(bitnami::USER_ID)
     }
 
     /// Builds the patch that holds the pod, and records etcd's image in the same write.

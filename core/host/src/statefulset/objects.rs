@@ -2,6 +2,7 @@
 
 use etcdsh_base::error::Result;
 use etcdsh_client::kubectl::Kubectl;
+use itertools::Itertools;
 use serde_json::{Value as Json, json};
 
 use super::EtcdPod;
@@ -42,15 +43,12 @@ impl SetObjects {
         let pods = pods.iter().map(|pod| format!("pod/{pod}"));
         let names: Vec<_> = pods.chain([format!("statefulsets.apps/{name}")]).collect();
         let items = kubectl.get(&names.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-        Self::from_items(items)
-            .map(|it| SetObjects { kubectl: kubectl.suggest("").trim().to_owned(), ..it })
-            .ok_or_else(|| {
-                HostError::NoStatefulSet {
-                    set: format!("{}/{name}", kubectl.namespace),
-                    list: kubectl.suggest("get statefulsets"),
-                }
-                .into()
-            })
+
+        let Some(objects) = Self::from_items(items) else {
+            let set = format!("{}/{name}", kubectl.namespace);
+            return Err(HostError::NoStatefulSet { set, list: kubectl.suggest("get statefulsets") }.into());
+        };
+        Ok(SetObjects { kubectl: kubectl.suggest("").trim().to_owned(), ..objects })
     }
 
     pub(super) fn from_items(items: Vec<Json>) -> Option<Self> {
@@ -76,16 +74,18 @@ impl SetObjects {
 
     /// Returns a pod as it is, or else as the template would make it.
     pub fn predict_pod(&self, name: &str) -> EtcdPod {
-        self.find_pod(name).cloned().unwrap_or_else(|| {
-            let metadata = json!({ "name": name, "namespace": get_value(&self.set, "/metadata/namespace") });
-            EtcdPod::new(json!({ "metadata": metadata, "spec": get_value(&self.set, "/spec/template/spec") }))
-        })
+        if let Some(pod) = self.find_pod(name) {
+            return pod.clone();
+        }
+
+        let metadata = json!({ "name": name, "namespace": get_value(&self.set, "/metadata/namespace") });
+        EtcdPod::new(json!({ "metadata": metadata, "spec": get_value(&self.set, "/spec/template/spec") }))
     }
 
     /// Returns the DNS name that Kubernetes gives a pod.
     pub fn name_host(&self, pod: &str) -> String {
         let labels = [pod, get_text(&self.set, "/spec/serviceName"), get_text(&self.set, "/metadata/namespace"), "svc"];
-        labels.into_iter().filter(|label| !label.is_empty()).collect::<Vec<_>>().join(".")
+        labels.into_iter().filter(|label| !label.is_empty()).join(".")
     }
 
     fn is_ordered(&self) -> bool {
@@ -94,8 +94,12 @@ impl SetObjects {
 
     /// Returns a pod for which the controller would wait before it creates this one again.
     pub(crate) fn find_awaited_pod(&self, pod: &str) -> Option<String> {
+        if !self.is_ordered() {
+            return None;
+        }
+
         let mut earlier = self.list_pod_names().into_iter().take_while(|name| name != pod);
-        earlier.find(|name| self.is_ordered() && !self.find_pod(name).is_some_and(EtcdPod::is_ready))
+        earlier.find(|name| !self.find_pod(name).is_some_and(EtcdPod::is_ready))
     }
 
     /// Returns true if a pod would come back at once and with the same settings, if it were deleted.

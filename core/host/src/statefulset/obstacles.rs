@@ -117,10 +117,12 @@ impl SetObjects {
             let owner = format!("the {} {}", get_text(owner, "/kind"), get_text(owner, "/name"));
             return Err(SetObstacle::Owned { set, owner: escape_word(&owner) });
         }
+
         let replicas = self.list_pod_names().len();
         if replicas != members.len() {
             return Err(SetObstacle::Scaled { set, replicas, members: members.len() });
         }
+
         for member in members {
             let pod = self.require_pod(&member.pod)?;
             pod.check_volumes(member)?;
@@ -153,11 +155,13 @@ impl SetObjects {
 
     /// Checks that a pod can be held, and get other data. Its command then runs in the access image.
     pub(crate) fn check_can_hold(&self, pod: &EtcdPod) -> Result<(), SetObstacle> {
-        let mut modes =
-            get_list(&self.set, "/spec/volumeClaimTemplates").iter().flat_map(|it| get_list(it, "/spec/accessModes"));
+        let mut modes = get_list(&self.set, "/spec/volumeClaimTemplates")
+            .iter()
+            .flat_map(|template| get_list(template, "/spec/accessModes"));
         if modes.any(|mode| mode == "ReadWriteOncePod") {
             return Err(SetObstacle::SinglePodClaim { set: self.name().to_owned() });
         }
+
         let mut programs =
             pod.list_words().into_iter().flat_map(|word| word.split(['(', '`', ';', '&', '|'])).map(file_name);
         let is_hidden = !get_list(&pod.container, "/command").is_empty() && pod.find_program().is_none();
@@ -190,6 +194,7 @@ impl EtcdPod {
     pub(crate) fn check_volumes(&self, member: &MemberPod) -> Result<(), SetObstacle> {
         let pod = member.pod.clone();
         let Some(data) = &member.data_dir else { return Err(SetObstacle::DirUnknown { pod }) };
+
         let archives = self.is_bitnami().then(|| crate::machine::split_path(data).0);
         for path in [Some(data.as_str()), member.wal_dir.as_deref(), archives].into_iter().flatten() {
             let place = match self.find_mount(path) {
@@ -211,6 +216,7 @@ impl EtcdPod {
     pub fn check_can_restart(&self, is_removable: bool) -> Result<(), SetObstacle> {
         let pod = self.name().to_owned();
         let hook = get_value(&self.container, "/lifecycle/preStop");
+
         if self.is_on("disaster-recovery") {
             Err(SetObstacle::DisasterRecovery { pod })
         } else if hook.is_null() || hook.get("sleep").is_some() {

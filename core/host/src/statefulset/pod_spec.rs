@@ -22,11 +22,12 @@ pub struct EtcdPod {
 
 impl EtcdPod {
     pub(super) fn new(object: Json) -> Self {
-        let containers =
-            get_list(&object, "/spec/containers").iter().map(|it| (it.clone(), read_settings(&object, it)));
+        let containers = get_list(&object, "/spec/containers")
+            .iter()
+            .map(|container| (container.clone(), read_settings(&object, container)));
         // A sidecar may have some of etcd's settings too.
-        let best = containers.min_by_key(|(it, settings)| {
-            (settings.get("listen-client-urls").is_none(), get_text(it, "/name") != "etcd")
+        let best = containers.min_by_key(|(container, settings)| {
+            (settings.get("listen-client-urls").is_none(), get_text(container, "/name") != "etcd")
         });
         let (container, settings) = best.unwrap_or_default();
         EtcdPod { object, container, settings }
@@ -57,21 +58,20 @@ impl EtcdPod {
 
     /// Returns the name of its member. Where the pod does not show it, it is usually the pod's own.
     pub fn name_member(&self) -> &str {
-        let may_be_set =
-            self.settings.hides_variables || ["name", "config-file"].iter().any(|it| self.settings.get(it).is_some());
-        self.find_setting("name").unwrap_or(if may_be_set || self.find_setting("data-dir").is_none() {
-            self.name()
-        } else {
-            "default"
-        })
+        if let Some(name) = self.find_setting("name") {
+            return name;
+        }
+
+        let may_be_set = self.settings.hides_variables
+            || ["name", "config-file"].iter().any(|flag| self.settings.get(flag).is_some());
+        if may_be_set || self.find_setting("data-dir").is_none() { self.name() } else { "default" }
     }
 
     /// Returns false if its settings show that a port forward cannot reach it.
     pub fn listens_on_loopback(&self) -> bool {
-        let urls = self.settings.get("listen-client-urls").filter(|urls| urls.contains("://"));
-        urls.is_none_or(|urls| {
-            ["//0.0.0.0", "//127.0.0.1", "//localhost", "//[::", "//:"].iter().any(|host| urls.contains(host))
-        })
+        let Some(urls) = self.settings.get("listen-client-urls") else { return true };
+        let reachable = ["//0.0.0.0", "//127.0.0.1", "//localhost", "//[::", "//:"];
+        !urls.contains("://") || reachable.iter().any(|host| urls.contains(host))
     }
 
     /// Returns the image of etcd, also while the pod is held.
@@ -82,7 +82,10 @@ impl EtcdPod {
     pub(crate) fn etcd_version(&self) -> Option<String> {
         let (_, tag) = file_name(self.etcd_image().split('@').next()?).split_once(':')?;
         let version = tag.trim_start_matches('v').split(['-', '_']).next()?;
-        Version::parse(version).filter(|it| it.major == 3).map(|_| version.to_owned())
+        if Version::parse(version)?.major != 3 {
+            return None;
+        }
+        Some(version.to_owned())
     }
 
     /// Lists the words of its command, including those of a script in it.
@@ -107,17 +110,13 @@ impl EtcdPod {
     pub fn find_secret(&self, flag: &str) -> Option<SecretKey> {
         let path = self.find_setting(flag)?;
         let (mount, volume) = self.find_mount(path)?;
-        let inside = Path::new(get_text(mount, "/subPath"))
-            .join(Path::new(path).strip_prefix(get_text(mount, "/mountPath")).ok()?);
-        let inside = inside.to_str()?.trim_end_matches('/');
-        get_list(volume, "/projected/sources").iter().chain([volume]).find_map(|source| {
-            let name = source.pointer("/secret/secretName").or(source.pointer("/secret/name"))?.as_str()?;
-            let key = match get_list(source, "/secret/items") {
-                [] => inside,
-                items => get_text(items.iter().find(|item| get_text(item, "/path") == inside)?, "/key"),
-            };
-            Some(SecretKey { name: name.to_owned(), key: key.to_owned() })
-        })
+
+        let below_mount = Path::new(path).strip_prefix(get_text(mount, "/mountPath")).ok()?;
+        let in_volume = Path::new(get_text(mount, "/subPath")).join(below_mount);
+        let file = in_volume.to_str()?.trim_end_matches('/');
+
+        let mut sources = get_list(volume, "/projected/sources").iter().chain([volume]);
+        sources.find_map(|source| find_secret_key(source, file))
     }
 
     pub fn find_password_secret(&self) -> Option<SecretKey> {
@@ -130,6 +129,16 @@ impl EtcdPod {
     }
 }
 
+/// Returns the key of a Secret that a volume, or one of its projected sources, shows as this file.
+fn find_secret_key(source: &Json, file: &str) -> Option<SecretKey> {
+    let name = source.pointer("/secret/secretName").or(source.pointer("/secret/name"))?.as_str()?;
+    let key = match get_list(source, "/secret/items") {
+        [] => file,
+        items => get_text(items.iter().find(|item| get_text(item, "/path") == file)?, "/key"),
+    };
+    Some(SecretKey { name: name.to_owned(), key: key.to_owned() })
+}
+
 fn list_arguments(container: &Json) -> impl Iterator<Item = &str> {
     ["/command", "/args"].into_iter().flat_map(|part| get_list(container, part)).filter_map(Json::as_str)
 }
@@ -138,17 +147,19 @@ fn list_arguments(container: &Json) -> impl Iterator<Item = &str> {
 fn read_settings(pod: &Json, container: &Json) -> EtcdSettings {
     let name = get_text(pod, "/metadata/name");
     let mut variables = vec![("HOSTNAME".to_owned(), name.to_owned()), ("hostname".to_owned(), name.to_owned())];
-    for variable in get_list(container, "/env").iter().filter(|it| get_text(it, "/name") != ROOT_PASSWORD) {
-        let value = match get_text(variable, "/valueFrom/fieldRef/fieldPath") {
-            "metadata.name" => name.to_owned(),
-            "metadata.namespace" => get_text(pod, "/metadata/namespace").to_owned(),
-            _ if get_value(variable, "/valueFrom").is_null() => {
-                expand_variables(get_text(variable, "/value"), &variables)
+    for variable in get_list(container, "/env").iter().filter(|variable| get_text(variable, "/name") != ROOT_PASSWORD) {
+        let value = if get_value(variable, "/valueFrom").is_null() {
+            expand_variables(get_text(variable, "/value"), &variables)
+        } else {
+            match get_text(variable, "/valueFrom/fieldRef/fieldPath") {
+                "metadata.name" => name.to_owned(),
+                "metadata.namespace" => get_text(pod, "/metadata/namespace").to_owned(),
+                _ => format!("$({})", get_text(variable, "/name")),
             }
-            _ => format!("$({})", get_text(variable, "/name")),
         };
         variables.push((get_text(variable, "/name").to_owned(), value));
     }
+
     let arguments: Vec<_> =
         list_arguments(container).map(|word| expand_variables(word, &variables).replace("\\\n", "")).collect();
     let words: Vec<_> = arguments.iter().flat_map(|word| split_script(word)).collect();
@@ -163,7 +174,9 @@ fn expand_variables(text: &str, variables: &[(String, String)]) -> String {
     for part in parts {
         let (name, rest) = match part.strip_prefix(['(', '{']) {
             Some(inner) => inner.split_once([')', '}']).unwrap_or_default(),
-            None => part.split_at(part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len())),
+            None => part.split_at(
+                part.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(part.len()),
+            ),
         };
         match variables.iter().rfind(|(known, _)| known == name) {
             Some((_, value)) => expanded.extend([value, rest]),

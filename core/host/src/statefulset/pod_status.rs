@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use etcdsh_base::units::escape_text;
+use itertools::Itertools;
 use serde_json::Value as Json;
 
 use super::EtcdPod;
@@ -62,25 +63,29 @@ impl EtcdPod {
     /// Returns the ID of etcd's container, if that is running.
     pub(crate) fn find_container_id(&self) -> Option<&str> {
         let status = self.container_status();
-        (status.pointer("/state/running").is_some() && !self.is_stopped()).then(|| get_text(status, "/containerID"))
+        if status.pointer("/state/running").is_none() || self.is_stopped() {
+            return None;
+        }
+        Some(get_text(status, "/containerID"))
     }
 
     /// Returns true if its newest container is an etcd that has started since the pod was read as `earlier`.
     pub(crate) fn has_started_since(&self, earlier: &EtcdPod) -> bool {
-        let count = |pod: &EtcdPod| get_value(pod.container_status(), "/restartCount").as_u64();
         if !self.has_log() || self.is_deleted() {
-            false
-        } else if earlier.find_held_image().is_some() && !earlier.lacks_program() {
-            earlier.find_annotation(HOLDING_IMAGE_ID) != Some(self.image_id())
-        } else {
-            self.uid() != earlier.uid() || count(self) > count(earlier) || !earlier.has_log()
+            return false;
         }
+        if earlier.find_held_image().is_some() && !earlier.lacks_program() {
+            return earlier.find_annotation(HOLDING_IMAGE_ID) != Some(self.image_id());
+        }
+
+        let restarts = |pod: &EtcdPod| get_value(pod.container_status(), "/restartCount").as_u64();
+        self.uid() != earlier.uid() || restarts(self) > restarts(earlier) || !earlier.has_log()
     }
 
     fn find_condition(&self, kind: &str) -> &Json {
         get_list(&self.object, "/status/conditions")
             .iter()
-            .find(|it| get_text(it, "/type") == kind)
+            .find(|condition| get_text(condition, "/type") == kind)
             .unwrap_or(&Json::Null)
     }
 
@@ -112,34 +117,34 @@ impl EtcdPod {
     /// Returns why neither its process nor its volume can be reached.
     pub(crate) fn find_unavailability(&self) -> Option<String> {
         let node = self.node_name();
+        if self.is_deleted() {
+            return Some(format!("is being deleted, and may still run on the node {node}"));
+        }
+
+        if node.is_empty() {
+            let message = get_text(self.find_condition("PodScheduled"), "/message");
+            let reason = message.split(" preemption:").next().unwrap_or_default().trim_end_matches(['.', ',']);
+            let volumes = get_list(&self.object, "/spec/volumes").iter();
+            let mut claims = volumes.filter_map(|volume| volume.pointer("/persistentVolumeClaim/claimName")?.as_str());
+            return Some(format!("with the claim {} has no node: {}", claims.join(", "), escape_text(reason)));
+        }
+
         // The controller of a silent node changes only this one condition.
         let is_status_outdated = !self.is_ready()
             && get_text(self.find_condition("ContainersReady"), "/status") == "True"
             && get_list(&self.object, "/spec/readinessGates").is_empty();
-        if self.is_deleted() {
-            Some(format!("is being deleted, and may still run on the node {node}"))
-        } else if node.is_empty() {
-            let message = get_text(self.find_condition("PodScheduled"), "/message");
-            let claims = get_list(&self.object, "/spec/volumes")
-                .iter()
-                .filter_map(|it| it.pointer("/persistentVolumeClaim/claimName")?.as_str());
-            Some(format!(
-                "with the claim {} has no node: {}",
-                claims.collect::<Vec<_>>().join(", "),
-                escape_text(message.split(" preemption:").next().unwrap_or_default().trim_end_matches(['.', ',']))
-            ))
-        } else {
-            is_status_outdated.then(|| format!("may still run on the node {node}, which has stopped reporting"))
-        }
+        is_status_outdated.then(|| format!("may still run on the node {node}, which has stopped reporting"))
     }
 
     pub(crate) fn find_pull_failure(&self) -> Option<String> {
         let waiting = get_value(self.container_status(), "/state/waiting");
+        if !get_text(waiting, "/reason").contains("Image") {
+            return None;
+        }
+
         let image = get_text(&self.container, "/image");
         let message = get_text(waiting, "/message");
-        get_text(waiting, "/reason")
-            .contains("Image")
-            .then(|| escape_text(&format!("cannot pull the image {image}: {message}")))
+        Some(escape_text(&format!("cannot pull the image {image}: {message}")))
     }
 
     /// Returns why its container cannot start, or has ended.
@@ -150,39 +155,61 @@ impl EtcdPod {
                 escape_text(get_text(&self.object, "/status/message"))
             ));
         }
-        let status = self.container_status();
-        let reason = get_text(status, "/state/waiting/reason");
-        let message = escape_text(get_text(status, "/state/waiting/message"));
         if let Some(failure) = self.find_pull_failure() {
             return Some(failure);
         }
+
+        let status = self.container_status();
+        let reason = get_text(status, "/state/waiting/reason");
         if reason.contains("Error") {
+            let message = escape_text(get_text(status, "/state/waiting/message"));
             return Some(format!("cannot start its container ({reason}): {message}"));
         }
-        let ended = status
-            .pointer("/state/terminated")
-            .or(status.pointer("/lastState/terminated").filter(|_| !self.is_ready()))?;
+        self.describe_termination()
+    }
+
+    /// Describes how its last container has ended, if that still matters.
+    fn describe_termination(&self) -> Option<String> {
+        let status = self.container_status();
+        let ended = match status.pointer("/state/terminated") {
+            Some(ended) => ended,
+            None if self.is_ready() => return None,
+            None => status.pointer("/lastState/terminated")?,
+        };
+
+        let reason = get_text(ended, "/reason");
         let restarts = get_value(status, "/restartCount");
+        if reason == "OOMKilled" {
+            return Some(format!(
+                "was killed for lack of memory (OOMKilled; restarts: {restarts}), so raise its memory limit"
+            ));
+        }
+        if self.find_container_id().is_some() {
+            return None;
+        }
+        if reason == "StartError" {
+            return Some(format!("cannot start its container: {}", escape_text(get_text(ended, "/message"))));
+        }
+
         let code = get_value(ended, "/exitCode");
-        Some(match get_text(ended, "/reason") {
-            "OOMKilled" => {
-                format!("was killed for lack of memory (OOMKilled; restarts: {restarts}), so raise its memory limit")
-            }
-            _ if self.find_container_id().is_some() => return None,
-            "StartError" => format!("cannot start its container: {}", escape_text(get_text(ended, "/message"))),
-            _ if *restarts == 0 => format!("has exited with code {code}"),
-            _ => format!("is in a crash loop (exit code {code}; restarts: {restarts})"),
-        })
+        if *restarts == 0 {
+            return Some(format!("has exited with code {code}"));
+        }
+        Some(format!("is in a crash loop (exit code {code}; restarts: {restarts})"))
     }
 
     /// Describes what keeps its etcd from running.
     pub fn describe_problem(&self) -> Option<String> {
-        let held = || self.find_held_image().map(|_| "is held by etcdsh, so it runs no etcd".to_owned());
-        let waiting = || {
+        let problem = if let Some(why) = self.find_unavailability() {
+            why
+        } else if self.find_held_image().is_some() {
+            "is held by etcdsh, so it runs no etcd".to_owned()
+        } else if let Some(failure) = self.find_failure() {
+            failure
+        } else {
             let reason = self.container_status().pointer("/state/waiting/reason")?.as_str()?;
-            Some(format!("has not started etcd yet ({reason})"))
+            format!("has not started etcd yet ({reason})")
         };
-        let problem = self.find_unavailability().or_else(held).or_else(|| self.find_failure()).or_else(waiting)?;
         Some(format!("the pod {} {problem}", self.name()))
     }
 }

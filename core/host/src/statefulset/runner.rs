@@ -22,37 +22,37 @@ pub(crate) async fn run_image(
 ) -> Result<()> {
     let session = SetSession::find(ctx).ok_or_else(|| Error::internal("the volume was not opened"))?;
     let name = format!("etcdsh-{:06x}-copy", etcdsh_base::random::random_number() >> 40);
+
     let command = [member.find_program().unwrap_or("etcd")].into_iter().chain(COPY_FLAGS).collect();
     // The member is stopped, but its requests still count on the node.
     let resources = serde_json::json!({
         "requests": { "cpu": "10m", "memory": "32Mi" },
         "limits": get_value(&member.container, "/resources/limits"),
     });
+    let container = SideContainer { image: member.etcd_image(), command, directory, resources, mounts_claims: true };
+
     let read_log = async || session.hosts.kubectl.run(&["logs", &name], "").await;
     let apply = async {
-        session
-            .start_pod(
-                ctx,
-                member,
-                &name,
-                &SideContainer { image: member.etcd_image(), command, directory, resources, mounts_claims: true },
-            )
-            .await?;
+        session.start_pod(ctx, member, &name, &container).await?;
         poll_until(ctx, "etcd has applied the WAL", timeout, async || {
             let log = read_log().await?;
             sleep(READ_INTERVAL).await;
             session.require_own_pod(&name).await?;
+
             let is_ready = log.contains(READY_MESSAGE) && log.contains("serving");
             Ok(if is_ready { WaitStatus::Ready(()) } else { WaitStatus::NotYet(format!("it runs in the pod {name}")) })
         })
         .await
     };
+
     let mut applied = apply.await;
-    if applied.is_err()
-        && let Some(line) =
-            read_log().await.unwrap_or_default().lines().find(|it| it.contains("fatal") || it.contains("panic"))
-    {
-        applied = applied.map_err(|error| error.with_help(&format!("its log says: {}", quote_log_line(line))));
+    if applied.is_err() {
+        let log = read_log().await.unwrap_or_default();
+        if let Some(line) = log.lines().find(|line| line.contains("fatal") || line.contains("panic")) {
+            applied = applied.map_err(|error| error.with_help(&format!("its log says: {}", quote_log_line(line))));
+        }
     }
-    applied.and(session.delete_pod(&ctx.without_cancellation(), &name).await)
+
+    let deleted = session.delete_pod(&ctx.without_cancellation(), &name).await;
+    applied.and(deleted)
 }

@@ -1,7 +1,7 @@
 //! What the drivers of a StatefulSet share during one call: the last reading of its objects, the held pods, and the access pods.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::caller::{CallerContext, SharedNames};
@@ -10,6 +10,7 @@ use etcdsh_base::units::quote_argument;
 use etcdsh_base::wait::{WaitStatus, poll_until, sleep};
 use etcdsh_client::profile::StatefulSetHosts;
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::manifests::{ACCESS_LABEL, SideContainer};
@@ -77,7 +78,10 @@ impl SetSession {
                 access: hosts.members.values().map(|member| plan_access(&member.pod)).collect(),
             })
         });
-        Self::find(ctx).filter(|it| it.hosts == *hosts).ok_or_else(|| Error::internal("a call uses two StatefulSets"))
+
+        Self::find(ctx)
+            .filter(|session| session.hosts == *hosts)
+            .ok_or_else(|| Error::internal("a call uses two StatefulSets"))
     }
 
     pub(crate) fn find(ctx: &CallerContext<'_>) -> Option<Arc<Self>> {
@@ -87,9 +91,12 @@ impl SetSession {
     /// Returns a reading that has at most this age.
     pub(crate) async fn read(&self, age: Duration) -> Result<Arc<SetObjects>> {
         let mut last = self.objects.lock().await;
-        if let Some((_, objects)) = last.as_ref().filter(|(time, _)| time.elapsed() < age) {
+        if let Some((time, objects)) = &*last
+            && time.elapsed() < age
+        {
             return Ok(Arc::clone(objects));
         }
+
         let pods: Vec<_> = self.access.keys().cloned().collect();
         let objects = Arc::new(SetObjects::read(&self.hosts.kubectl, &self.hosts.name, &pods).await?);
         *last = Some((Instant::now(), Arc::clone(&objects)));
@@ -101,20 +108,27 @@ impl SetSession {
         let mut last = self.objects.lock().await;
         *last = None;
         self.hosts.kubectl.run(arguments, "").await?;
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        held.remove(pod.name());
-        held.extend(is_held.then(|| (pod.name().to_owned(), pod.uid().to_owned())));
+
+        let mut held = self.held.lock();
+        if is_held {
+            held.insert(pod.name().to_owned(), pod.uid().to_owned());
+        } else {
+            held.remove(pod.name());
+        }
         Ok(())
     }
 
     /// Checks that a pod is still held if it was. A deleted one comes back with etcd within a second.
     pub(crate) fn check_still_held(&self, objects: &SetObjects, name: &str) -> Result<(), HostError> {
-        let now = objects.find_pod(name).filter(|pod| pod.find_held_image().is_some()).map(EtcdPod::uid);
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        if held.get(name).is_some_and(|uid| Some(uid.as_str()) != now) {
+        let held_uid = objects.find_pod(name).filter(|pod| pod.find_held_image().is_some()).map(EtcdPod::uid);
+        let mut held = self.held.lock();
+        if held.get(name).is_some_and(|uid| Some(uid.as_str()) != held_uid) {
             return Err(HostError::PodReplaced { pod: name.to_owned() });
         }
-        held.extend(now.map(|uid| (name.to_owned(), uid.to_owned())));
+
+        if let Some(uid) = held_uid {
+            held.insert(name.to_owned(), uid.to_owned());
+        }
         Ok(())
     }
 
@@ -128,6 +142,7 @@ impl SetSession {
             let denied = HostError::NotPermitted { request, namespace: kubectl.namespace.clone() };
             if answer.starts_with("yes") { Ok(()) } else { Err(denied.into()) }
         };
+
         try_join_all(requests.iter().copied().filter(|request| !permitted.contains(request)).map(ask)).await?;
         permitted.extend(requests);
         Ok(())
@@ -221,11 +236,12 @@ impl SetSession {
         container: &SideContainer<'_>,
     ) -> Result<EtcdPod> {
         let manifest = beside.build_side_pod(&self.hosts.name, name, container).to_string();
-        let is_new = self.created.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        let is_new = self.created.lock().insert(name.to_owned());
         // A caller with a time limit may have given up earlier.
         if is_new || self.read_own_pod(name).await?.is_none() {
             self.hosts.kubectl.run(&["create", "--validate=false", "--filename=-"], &manifest).await?;
         }
+
         poll_until(ctx, &format!("the pod {name} runs"), START_TIMEOUT, async || {
             sleep(READ_INTERVAL).await;
             let pod = self.require_own_pod(name).await?;
@@ -243,18 +259,20 @@ impl SetSession {
     pub(super) async fn require_own_pod(&self, name: &str) -> Result<EtcdPod> {
         let failed = |why| Error::from(HostError::PodUnavailable { pod: name.to_owned(), why });
         let pod = self.read_own_pod(name).await?.ok_or_else(|| failed("was deleted".to_owned()))?;
-        pod.find_failure().map_or(Ok(pod), |why| Err(failed(why)))
+        match pod.find_failure() {
+            Some(why) => Err(failed(why)),
+            None => Ok(pod),
+        }
     }
 
     /// Deletes one of etcdsh's own pods, and waits until it has ended.
     pub(super) async fn delete_pod(&self, ctx: &CallerContext<'_>, name: &str) -> Result<()> {
         self.hosts.kubectl.run(&["delete", "--ignore-not-found", "--wait=false", "pod", name], "").await?;
+
         poll_until(ctx, &format!("the pod {name} has ended"), START_TIMEOUT, async || {
             sleep(READ_INTERVAL).await;
-            Ok(self
-                .read_own_pod(name)
-                .await?
-                .map_or(WaitStatus::Ready(()), |_| WaitStatus::NotYet("it is terminating".to_owned())))
+            let is_gone = self.read_own_pod(name).await?.is_none();
+            Ok(if is_gone { WaitStatus::Ready(()) } else { WaitStatus::NotYet("it is terminating".to_owned()) })
         })
         .await
     }
@@ -265,14 +283,16 @@ impl SetSession {
 
     /// Deletes the pods of this call. A repair that has succeeded also deletes those of killed runs.
     pub(crate) async fn end(&self, has_succeeded: bool) -> Result<()> {
-        let created = std::mem::take(&mut *self.created.lock().unwrap_or_else(PoisonError::into_inner));
+        let created = std::mem::take(&mut *self.created.lock());
         if created.is_empty() && !has_succeeded {
             return Ok(());
         }
+
         let selection = if has_succeeded { BTreeSet::from([self.select_own_pods()]) } else { created };
         let mut arguments = vec!["delete", "--ignore-not-found", "--wait=false", "pods"];
         arguments.extend(selection.iter().map(String::as_str));
-        Ok(self.hosts.kubectl.run(&arguments, "").await.map(drop)?)
+        self.hosts.kubectl.run(&arguments, "").await?;
+        Ok(())
     }
 
     /// Lists the held pods, and etcdsh's own.
@@ -290,6 +310,7 @@ impl SetSession {
                 ),
             });
         }
+
         let own = kubectl.get(&["pods", &self.select_own_pods()]).await?.into_iter().map(EtcdPod::new);
         let names: Vec<_> =
             own.filter(|pod| pod.find_unavailability().is_none()).map(|pod| pod.name().to_owned()).collect();

@@ -48,28 +48,36 @@ impl MemberDriver {
             TlsSource::Files { settings, mounts } => (settings, mounts),
             TlsSource::Platform(owner) => return Ok(TlsFiles { owner: Some(owner), ..TlsFiles::default() }),
         };
+
         let host = TlsHost::of_member(self);
         let process = self.find_process(ctx).await?;
         let settings = host.complete_settings(ctx, settings, process.as_ref()).await;
         let view = host.complete_view(ctx, FileView { working_dir: String::new(), mounts }, process.as_ref()).await?;
-        let allowed_names = settings.literal_value("peer-cert-allowed-cn").into_iter().flat_map(|it| it.split(','));
+
+        let allowed_names =
+            settings.literal_value("peer-cert-allowed-cn").into_iter().flat_map(|names| names.split(','));
         let mut tls = TlsFiles {
             allowed_names: allowed_names.map(str::to_owned).collect(),
             has_gateway: settings.get("enable-grpc-gateway").is_none() || settings.is_on("enable-grpc-gateway"),
             ..TlsFiles::default()
         };
+
         let mut user = String::new();
-        if let Some(EtcdProcess { pid, .. }) = process.as_ref().filter(|_| !self.is_sandbox()) {
+        if let Some(EtcdProcess { pid, .. }) = &process
+            && !self.is_sandbox()
+        {
             user = host.query(ctx, &["stat", "-c", "%u", "--", &format!("/proc/{pid}")]).await?;
         }
         let reads = FILE_FLAGS.map(|(flag, role)| host.read_setting(ctx, &view, &settings, user.trim(), flag, role));
         tls.files = try_join_all(reads).await?.into_iter().flatten().collect();
-        tls.owner = FILE_FLAGS.iter().find_map(|(flag, _)| TlsOwner::from_path(settings.get(flag)?));
-        tls.owner = tls.owner.or(find_owner(&tls.files));
+
+        let owner_by_settings = FILE_FLAGS.iter().find_map(|(flag, _)| TlsOwner::from_path(settings.get(flag)?));
+        tls.owner = owner_by_settings.or(find_owner(&tls.files));
         // The paths may be those of a container that does not exist now.
         if process.is_none() && tls.files.iter().all(|file| file.certificates.is_empty()) {
             tls.files.clear();
         }
+
         host.add_kubernetes_files(ctx, &mut tls, if self.is_sandbox() { &[] } else { &KUBERNETES_DIRS }).await?;
         host.compare_times(ctx, &mut tls, process.as_ref()).await?;
         Ok(tls)
@@ -100,11 +108,14 @@ impl TlsHost {
     /// Reads the client certificate and the CAs of a profile.
     pub async fn read_profile_files(&self, ctx: &CallerContext<'_>, settings: &TlsSettings) -> Result<TlsFiles> {
         let view = self.complete_view(ctx, FileView::default(), None).await?;
+
         let mut files = Vec::new();
         for (role, path) in [(TlsRole::Client, &settings.cert), (TlsRole::ClientCa, &settings.cacert)] {
-            if let Some(path) = path.as_ref().filter(|path| path.is_file()) {
+            if let Some(path) = path
+                && path.is_file()
+            {
                 let mut file = self.read_file(ctx, role, &path.to_string_lossy()).await?;
-                file.is_mount = view.mounts.iter().any(|(at, _)| at == Path::new(&file.path));
+                file.is_mount = view.mounts.iter().any(|(mount_point, _)| mount_point == Path::new(&file.path));
                 files.push(file);
             }
         }
@@ -126,8 +137,13 @@ impl TlsHost {
             let unread = Some(format!("the path of {} on the host is not known", escape_word(inside)));
             return Ok(Some(HostTlsFile { unread, ..HostTlsFile::new(role, inside) }));
         };
+
         let mut file = self.read_file(ctx, role, &path).await?;
-        file.is_mount = view.mounts.iter().any(|(at, _)| at == Path::new(inside) || at == Path::new(&file.path));
+        file.is_mount = view
+            .mounts
+            .iter()
+            .any(|(mount_point, _)| mount_point == Path::new(inside) || mount_point == Path::new(&file.path));
+
         if role.is_leaf()
             && let Some(key) = settings.get(&flag.replace("cert-file", "key-file"))
             && let Some(key) = self.locate_file(ctx, view, key).await?
@@ -150,8 +166,12 @@ impl TlsHost {
         if ["", "0"].contains(&user) {
             return Ok(());
         }
+
         let access = self.query(ctx, &["stat", "-L", "-c", "%u %a", "--", path]).await?;
-        if access.trim().split_once(' ').is_some_and(|(owner, mode)| owner != user && mode.ends_with("00")) {
+        if let Some((owner, mode)) = access.trim().split_once(' ')
+            && owner != user
+            && mode.ends_with("00")
+        {
             file.fault = Some(format!("{} is not readable for etcd's user {user}", escape_word(path)));
         }
         Ok(())
@@ -169,17 +189,22 @@ impl TlsHost {
             Err(error) => return Ok(HostTlsFile { unread: Some(error.to_single_line()), ..file }),
         };
         file.path = self.0.read_output(ctx, &["readlink", "-f", "--", path]).await?.trim_end_matches('\n').to_owned();
+
         if matches!(role, TlsRole::ClientCrl | TlsRole::PeerCrl) {
             file.revoked = RevocationList::parse(&bytes);
-            file.fault = file.revoked.is_none().then(|| format!("{name} is not a revocation list"));
-        } else {
-            file.certificates = CertificateFacts::parse_pem(&String::from_utf8_lossy(&bytes));
-            file.fault = file.certificates.is_empty().then(|| format!("{name} contains no certificate in PEM format"));
-            // etcd parses every block of a CA file as a certificate.
-            if role.is_ca() && String::from_utf8_lossy(&bytes).matches("-----BEGIN ").count() > file.certificates.len()
-            {
-                file.fault.get_or_insert(format!("{name} has a PEM block that is no certificate"));
+            if file.revoked.is_none() {
+                file.fault = Some(format!("{name} is not a revocation list"));
             }
+            return Ok(file);
+        }
+
+        let text = String::from_utf8_lossy(&bytes);
+        file.certificates = CertificateFacts::parse_pem(&text);
+        if file.certificates.is_empty() {
+            file.fault = Some(format!("{name} contains no certificate in PEM format"));
+        } else if role.is_ca() && text.matches("-----BEGIN ").count() > file.certificates.len() {
+            // etcd parses every block of a CA file as a certificate.
+            file.fault = Some(format!("{name} has a PEM block that is no certificate"));
         }
         Ok(file)
     }
@@ -188,9 +213,11 @@ impl TlsHost {
     pub async fn list_key_files(&self, ctx: &CallerContext<'_>, ca: &HostTlsFile) -> Result<Vec<String>> {
         let mut paths = Vec::new();
         for (directory, name) in [split_path(&ca.path), split_path(&ca.link)] {
-            for stem in [name.rsplit_once('.').map_or(name, |(stem, _)| stem), "ca"] {
-                paths
-                    .extend([".key", "-key.pem", ".key.pem", "_key.pem"].map(|end| format!("{directory}/{stem}{end}")));
+            let own_stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
+            for stem in [own_stem, "ca"] {
+                for end in [".key", "-key.pem", ".key.pem", "_key.pem"] {
+                    paths.push(format!("{directory}/{stem}{end}"));
+                }
             }
         }
         self.list_existing(ctx, &paths).await
@@ -237,10 +264,15 @@ impl TlsHost {
         {
             settings = process.settings.clone();
         }
+
         let Some(file) = settings.config_file.as_deref().or(settings.get(CONFIG_FILE)).map(str::to_owned) else {
             return settings;
         };
-        for path in process.map(|process| process.locate_file(&file)).into_iter().chain([file]) {
+        let paths = match process {
+            Some(process) => vec![process.locate_file(&file), file],
+            None => vec![file],
+        };
+        for path in paths {
             if let Ok(text) = self.0.read_text(ctx, &path).await {
                 return EtcdSettings::parse_config_file(&text).unwrap_or(settings);
             }
@@ -258,6 +290,7 @@ impl TlsHost {
         if !view.mounts.is_empty() {
             return Ok(view);
         }
+
         let of_host = self.query(ctx, &["cat", "--", "/proc/self/mountinfo"]).await?;
         let mut of_etcd = of_host.clone();
         if let Some(EtcdProcess { pid, .. }) = process {
@@ -265,6 +298,7 @@ impl TlsHost {
             directory.trim_end_matches('\n').clone_into(&mut view.working_dir);
             of_etcd = self.query(ctx, &["cat", "--", &format!("/proc/{pid}/mountinfo")]).await?;
         }
+
         // The root of a chroot is not listed. Otherwise the later entry applies.
         view.mounts.push(("/".into(), Some("/".into())));
         view.mounts.extend(map_mounts(&of_etcd, &of_host));
@@ -272,11 +306,14 @@ impl TlsHost {
     }
 
     async fn locate_file(&self, ctx: &CallerContext<'_>, view: &FileView, path: &str) -> Result<Option<String>> {
-        if path.contains(['$', '%']) || !path.starts_with('/') && view.working_dir.is_empty() {
+        let lacks_working_dir = !path.starts_with('/') && view.working_dir.is_empty();
+        if path.contains(['$', '%']) || lacks_working_dir {
             return Ok(None);
         }
-        let is_host_root = |(_, from): &(_, Option<std::path::PathBuf>)| from.as_deref() == Some(Path::new("/"));
-        if view.mounts.iter().rfind(|(at, _)| at == Path::new("/")).is_some_and(is_host_root) {
+
+        let root_mount = view.mounts.iter().rfind(|(mount_point, _)| mount_point == Path::new("/"));
+        let has_host_root = root_mount.is_some_and(|(_, source)| source.as_deref() == Some(Path::new("/")));
+        if has_host_root {
             return Ok(view.map_path(path));
         }
         Ok(view.locate(ctx, &self.0, path).await?.ok())
@@ -300,6 +337,7 @@ impl TlsHost {
     /// Adds kubeadm's client certificates for etcd, and the certificates of an API server.
     async fn add_kubernetes_files(&self, ctx: &CallerContext<'_>, tls: &mut TlsFiles, usual: &[&str]) -> Result<()> {
         let Some(server) = tls.find(TlsRole::Server).filter(|file| file.unread.is_none()) else { return Ok(()) };
+
         let directory = split_path(&server.link).0;
         let parent = split_path(directory).0;
         let clients = [format!("{directory}/healthcheck-client.crt"), format!("{parent}/apiserver-etcd-client.crt")];
@@ -310,6 +348,7 @@ impl TlsHost {
                 paths.push(format!("{place}/ca.crt"));
             }
         }
+
         let existing = self.list_existing(ctx, &paths).await?;
         let find_role = |path: &String| if clients.contains(path) { TlsRole::Client } else { TlsRole::Kubernetes };
         tls.files.extend(try_join_all(existing.iter().map(|path| self.read_file(ctx, find_role(path), path))).await?);
@@ -325,16 +364,17 @@ impl TlsHost {
     ) -> Result<()> {
         let mut user = self.clone();
         user.0.sudo = false;
-        let clocks = user.query(ctx, &["sh", "-c", "cat /proc/uptime; date +%s.%N"]).await?;
-        let mut clocks = clocks.lines().map(parse_seconds);
-        let (Some(Some(uptime)), Some(Some(now))) = (clocks.next(), clocks.next()) else { return Ok(()) };
+        let output = user.query(ctx, &["sh", "-c", "cat /proc/uptime; date +%s.%N"]).await?;
+        let mut clocks = output.lines().map(parse_seconds);
+        let Some(uptime) = clocks.next().flatten() else { return Ok(()) };
+        let Some(now) = clocks.next().flatten() else { return Ok(()) };
         tls.clock_offset = now - UtcTimestamp::now().0;
+
         let Some(EtcdProcess { pid, .. }) = process else { return Ok(()) };
         let status = self.query(ctx, &["cat", "--", &format!("/proc/{pid}/stat")]).await?;
-        // The field `starttime` of proc_pid_stat(5).
-        let ticks = status.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(19)?.parse::<i64>().ok());
-        let Some(ticks) = ticks else { return Ok(()) };
+        let Some(ticks) = parse_start_ticks(&status) else { return Ok(()) };
         let started = (now - uptime).saturating_add(ticks.saturating_add(2).saturating_mul(TICK));
+
         for file in tls.files.iter_mut().filter(|file| file.role.is_ca() && !file.certificates.is_empty()) {
             // A copy can keep the old modification time, so the time of the inode's last change is used.
             let changed = self.query(ctx, &["stat", "-c", "%.9Z", "--", &file.link, &file.path]).await?;
@@ -344,6 +384,12 @@ impl TlsHost {
         }
         Ok(())
     }
+}
+
+/// Reads the field `starttime` of proc_pid_stat(5).
+fn parse_start_ticks(stat: &str) -> Option<i64> {
+    let (_, fields) = stat.rsplit_once(") ")?;
+    fields.split(' ').nth(19)?.parse().ok()
 }
 
 /// Converts the seconds at the start of a line to nanoseconds.

@@ -6,6 +6,7 @@ use etcdsh_base::file::random_suffix;
 use etcdsh_base::units::escape_word;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_client::signing::replace_in_pem;
+use itertools::Itertools;
 use zeroize::Zeroizing;
 
 use super::TlsHost;
@@ -36,9 +37,11 @@ impl TlsHost {
             }
             return Err(ReplacementError::Changed { path: escape_word(path), place: self.machine_name() }.into());
         };
+
         self.0.run_action(&["cp", "-a", "--", path, backup]).await?;
         let part = self.stage_file(ctx, path, &after).await?;
         self.0.sync_paths(&[backup, &part]).await?;
+
         self.0.run_action(&["mv", "-f", "--", &part, path]).await?;
         self.0.sync_paths(&[split_path(path).0]).await?;
         Ok(true)
@@ -48,17 +51,24 @@ impl TlsHost {
     pub async fn list_hard_links(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Vec<Option<String>>> {
         let listed = self.0.read_output(ctx, &["ls", "-ln", "--", path]).await?;
         let count = listed.split_whitespace().nth(1).and_then(|count| count.parse().ok()).unwrap_or(1_u16).into();
+
         let mut links = vec![Some(path.to_owned())];
-        let above = std::path::Path::new(path).ancestors().skip(1).filter_map(|it| it.to_str()).filter(|it| *it != "/");
+        let above = std::path::Path::new(path)
+            .ancestors()
+            .skip(1)
+            .filter_map(|directory| directory.to_str())
+            .filter(|directory| *directory != "/");
         for directory in above.chain(["/etc"]) {
             if links.len() >= count {
                 break;
             }
+
             let found = self.query(ctx, &["find", directory, "-xdev", "-samefile", path]).await.unwrap_or_default();
             links.extend(found.lines().map(|link| Some(link.to_owned())));
             links.sort();
             links.dedup();
         }
+
         links.resize(count, None);
         Ok(links)
     }
@@ -69,6 +79,7 @@ impl TlsHost {
         let write = async {
             let access = self.read_access(ctx, path).await?;
             let is_read_only = access.chars().nth(2) != Some('w');
+
             self.0.run_action(&["cp", "-a", "--", path, &part]).await?;
             if is_read_only {
                 self.0.run_action(&["chmod", "--", "u+w", &part]).await?;
@@ -77,12 +88,14 @@ impl TlsHost {
             if is_read_only {
                 self.0.run_action(&["chmod", "--", "u-w", &part]).await?;
             }
+
             // cp does not report that it may not set the owner.
             if self.read_access(ctx, &part).await? != access {
                 return Err(ReplacementError::Owner { path: escape_word(path), place: self.machine_name() }.into());
             }
             Ok(())
         };
+
         let written: Result<()> = write.await;
         if written.is_err() {
             // The first error is the one that matters.
@@ -94,7 +107,7 @@ impl TlsHost {
     /// Returns the mode, the owner and the group of a file.
     async fn read_access(&self, ctx: &CallerContext<'_>, path: &str) -> Result<String> {
         let listed = self.0.read_output(ctx, &["ls", "-ln", "--", path]).await?;
-        let owners: Vec<_> = listed.split_whitespace().skip(2).take(2).collect();
+        let mut owners = listed.split_whitespace().skip(2).take(2);
         Ok(format!("{listed:.10} {}", owners.join(":")))
     }
 }

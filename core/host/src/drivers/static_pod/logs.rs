@@ -50,6 +50,7 @@ pub(super) fn select_pod_logs(manifest: &str, found: &str) -> Option<Vec<String>
     let PodMetadata { name, namespace, uid: own_uid } = metadata?;
     let prefix = format!("{}_{}-", namespace.as_deref().unwrap_or("default"), name?);
     let container = spec.find_etcd()?.name.as_deref()?;
+
     let mut logs = Vec::new();
     for (time, path) in found.lines().filter_map(|line| line.split_once(' ')) {
         let (pod_dir, container_dir) = split_path(split_path(path).0);
@@ -60,6 +61,7 @@ pub(super) fn select_pod_logs(manifest: &str, found: &str) -> Option<Vec<String>
             logs.push((pod.len(), parse_number(time), path));
         }
     }
+
     // All static pods end with the same node, so a longer name is that of another one, such as `etcd-events`.
     let shortest = logs.iter().map(|(length, ..)| *length).min()?;
     logs.retain(|(length, ..)| *length == shortest);

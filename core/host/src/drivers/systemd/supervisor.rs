@@ -93,7 +93,10 @@ impl UnitState {
     ) -> Result<Option<Self>> {
         let words = ["systemctl", "--no-pager", "show", "-p", PROPERTIES, "--", unit];
         let state = UnitState::parse(&machine.read_output(ctx, &words).await?);
-        Ok((!matches!(state.get("LoadState"), "not-found" | "")).then_some(state))
+        if matches!(state.get("LoadState"), "not-found" | "") {
+            return Ok(None);
+        }
+        Ok(Some(state))
     }
 
     /// Returns none for a unit that is not enabled itself, but that another one may start.
