@@ -268,7 +268,7 @@ impl FoundEtcd {
     }
 
     fn describe_as_choice(&self) -> String {
-        match self.list_client_urls().first() {
+        match self.client_urls().first() {
             Some(url) if self.problem.is_none() => self.describe_at(url),
             _ => self.starter.to_string(),
         }
@@ -288,7 +288,7 @@ impl FoundEtcd {
             url.is_loopback() && url.port() == endpoint.port() && url.uses_tls() == endpoint.uses_tls()
         };
         let is_listed = members.iter().any(|member| member.name == self.name() && self.has_peer_url(member));
-        is_listed && self.list_client_urls().iter().any(is_endpoint)
+        is_listed && self.client_urls().iter().any(is_endpoint)
     }
 
     pub fn has_peer_url(&self, member: &Member) -> bool {
@@ -297,7 +297,7 @@ impl FoundEtcd {
     }
 
     /// Lists the URLs at which this host may reach it, the most promising first.
-    fn list_client_urls(&self) -> Vec<Endpoint> {
+    fn client_urls(&self) -> Vec<Endpoint> {
         let listened = self.parse_urls("listen-client-urls", "http://localhost:2379");
         let advertised = self.parse_urls("advertise-client-urls", "");
 
@@ -336,7 +336,7 @@ impl FoundEtcd {
             entries.extend(self.list_peer_urls().into_iter().map(|url| (self.name(), url)));
         }
 
-        let own_client_url = self.list_client_urls().into_iter().find(is_routable);
+        let own_client_url = self.client_urls().into_iter().find(is_routable);
         let mut members: Vec<Member> = Vec::new();
         for (name, peer) in entries {
             if let Some(known) = members.iter_mut().find(|known| known.name == name) {

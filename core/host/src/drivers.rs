@@ -1,4 +1,4 @@
-//! The implementations of [`HostDriver`](crate::HostDriver), one in each file.
+//! The implementations of [`HostDriver`](crate::HostDriver), one in each module.
 
 pub(crate) mod command;
 pub(crate) mod sandbox;

@@ -4,7 +4,9 @@
 //! Login scripts and sudo may print anything. So a command runs between two marks of our own, and only its exit code
 //! and the standard output between the marks count. Its error output is for messages.
 
+mod files;
 mod pod_shell;
+mod processes;
 mod user_program;
 
 use std::cell::Cell;
@@ -27,11 +29,11 @@ use tokio::sync::Notify;
 use tokio::time;
 
 pub(crate) use pod_shell::PodShell;
+pub(crate) use processes::EtcdProcess;
 pub use user_program::UserProgram;
 
 use crate::HostError;
 use crate::local_copy::copy_local_file;
-use crate::settings::{CONFIG_FILE, EtcdSettings};
 
 /// The exit codes of `timeout` after it has sent SIGTERM, and after it had to send SIGKILL.
 const TIMEOUT_EXIT_CODES: [i32; 2] = [124, 137];
@@ -552,238 +554,6 @@ impl HostMachine {
         // ssh expands tokens that begin with a percent sign.
         Some(text.replace('%', "%%"))
     }
-}
-
-// Files. Only standard programs are used, so that the same commands work on this host and over ssh.
-impl HostMachine {
-    /// Lists the names in a directory, or returns none if it does not exist. The inner error is a directory that cannot
-    /// be read.
-    pub(crate) async fn list_dir(
-        &self,
-        ctx: &CallerContext<'_>,
-        directory: &str,
-    ) -> Result<Result<Option<Vec<String>>, HostError>> {
-        // With -H, a link to a volume that is not mounted is an error, and no missing directory.
-        let words = ["ls", "-A1H", "--", directory];
-        let mut done = self.run_query(ctx, &words).await?;
-        if done.code != 0 {
-            // A failure does not say why. The name is missing if its parent is, or lacks it.
-            let (parent, name) = split_path(directory.trim_end_matches('/'));
-            if ["", "."].contains(&name) {
-                return Ok(Err(self.command_error(&words, &done)));
-            }
-            match Box::pin(self.list_dir(ctx, parent)).await? {
-                Ok(names) if !names.iter().flatten().any(|known| known == name) => return Ok(Ok(None)),
-                // It may have been created meanwhile.
-                Ok(_) => done = self.run_query(ctx, &words).await?,
-                Err(_) => {}
-            }
-        }
-
-        if done.code != 0 {
-            return Ok(Err(self.command_error(&words, &done)));
-        }
-        Ok(Ok(Some(done.stdout_text().lines().map(str::to_owned).collect())))
-    }
-
-    /// Reads a text file.
-    pub(crate) async fn read_text(&self, ctx: &CallerContext<'_>, path: &str) -> Result<String> {
-        self.read_output(ctx, &["cat", "--", path]).await
-    }
-
-    /// Returns a directory if it exists, or else the nearest one above it.
-    pub(crate) async fn find_existing<'p>(&self, ctx: &CallerContext<'_>, mut directory: &'p str) -> Result<&'p str> {
-        while self.list_dir(ctx, directory).await??.is_none() {
-            directory = split_path(directory).0;
-        }
-        Ok(directory)
-    }
-
-    /// Writes a file atomically: a reader sees the old content or the new content, never a part. The file survives a
-    /// power failure.
-    pub(crate) async fn write_text(&self, path: &str, content: &str) -> Result<(), HostError> {
-        let part = format!("{path}.part");
-        let (directory, _) = split_path(path);
-
-        self.run_action(&["mkdir", "-p", "--", directory]).await?;
-        self.run_action_with_input(&["tee", "--", &part], content.as_bytes()).await?;
-        self.sync_paths(&[&part]).await?;
-        self.run_action(&["mv", "-f", "-T", "--", &part, path]).await?;
-        self.sync_paths(&[directory]).await
-    }
-
-    /// Replaces the content of a file, keeps its owner and mode, and keeps a backup next to it.
-    pub(crate) async fn replace_file(&self, path: &str, old: Option<&str>, new: &str) -> Result<(), HostError> {
-        if old == Some(new) {
-            return Ok(());
-        }
-
-        if old.is_none() {
-            return self.write_text(path, new).await;
-        }
-
-        // A symbolic link stays, and its target is written.
-        let resolved = self.run_action(&["readlink", "-f", "--", path]).await?.stdout_text();
-        let path = resolved.trim_end_matches('\n');
-        self.run_action(&["cp", "-p", "--", path, &format!("{path}.before-{}", current_timestamp())]).await?;
-
-        // `write_text` fills this copy, which has the owner and the mode.
-        self.run_action(&["cp", "-p", "--", path, &format!("{path}.part")]).await?;
-        self.write_text(path, new).await
-    }
-
-    /// Writes files, or the names in directories, to the disk.
-    pub(crate) async fn sync_paths(&self, paths: &[&str]) -> Result<(), HostError> {
-        self.run_action(&[&["sync", "--"], paths].concat()).await.map(drop)
-    }
-
-    /// Tries to replace a file in the directory of this one, or of its target if it is a link.
-    pub(crate) async fn precheck_edit(&self, ctx: &CallerContext<'_>, file: &str) -> Result<()> {
-        let real = self.run_query(ctx, &["readlink", "-m", "--", file]).await?.stdout_text();
-        let edit = async |scratch: &str| {
-            let path = format!("{scratch}/a");
-            self.run_action_with_input(&["tee", "--", &path], b"a").await?;
-            Ok(self.replace_file(&path, Some(&self.read_text(ctx, &path).await?), "b").await?)
-        };
-        self.run_in_scratch(ctx, split_path(real.lines().next().unwrap_or(file)).0, edit).await
-    }
-
-    /// Runs commands in a new directory, which is removed afterwards. It is inside `directory`, or where that would be
-    /// created.
-    pub(crate) async fn run_in_scratch(
-        &self,
-        ctx: &CallerContext<'_>,
-        directory: &str,
-        commands: impl AsyncFnOnce(&str) -> Result<()>,
-    ) -> Result<()> {
-        let directory = self.find_existing(ctx, directory).await?;
-        let scratch = format!("{directory}/.etcdsh-try-{:016x}", etcdsh_base::random::random_number());
-        self.run_action(&["mkdir", "-p", "--", &scratch]).await?;
-
-        let tried = commands(&scratch).await;
-        let removed = self.run_action(&["rm", "-rf", "--", &scratch]).await;
-        tried?;
-        removed?;
-        Ok(self.sync_paths(&[directory]).await?)
-    }
-
-    /// Replaces a text file by an edited one, and returns the old text.
-    pub(crate) async fn edit_file(
-        &self,
-        ctx: &CallerContext<'_>,
-        path: &str,
-        edit: impl FnOnce(&str) -> String,
-    ) -> Result<String> {
-        let old = self.read_text(ctx, path).await?;
-        self.replace_file(path, Some(&old), &edit(&old)).await?;
-        Ok(old)
-    }
-
-    /// Does the same for a file that need not exist yet.
-    pub(crate) async fn edit_or_create_file(
-        &self,
-        ctx: &CallerContext<'_>,
-        path: &str,
-        edit: impl FnOnce(&str) -> String,
-    ) -> Result<()> {
-        match self.list_dir(ctx, path).await?? {
-            Some(_) => self.edit_file(ctx, path, edit).await.map(drop),
-            None => Ok(self.write_text(path, &edit("")).await?),
-        }
-    }
-
-    pub(crate) async fn read_last_lines(&self, ctx: &CallerContext<'_>, file: &str) -> Result<Vec<String>> {
-        let text = self.read_output(ctx, &["tail", "-n", READ_LOG_LINES, "--", file]).await?;
-        Ok(text.lines().map(str::to_owned).collect())
-    }
-
-    /// Returns the beginning of a file, or an empty string if it cannot be read.
-    pub(crate) async fn read_head(&self, ctx: &CallerContext<'_>, file: &str) -> Result<String> {
-        Ok(self.run_query(ctx, &["head", "-c", HEAD_BYTES, "--", file]).await?.stdout_text())
-    }
-}
-
-/// A running etcd process.
-#[derive(Debug, Clone)]
-pub struct EtcdProcess {
-    pub(crate) pid: String,
-    /// The time since its start.
-    pub(crate) age: Duration,
-    /// Directories are paths as the process sees them.
-    pub(crate) settings: EtcdSettings,
-}
-
-impl EtcdProcess {
-    /// Returns the path that leads to a file of the process, also into a container.
-    pub(crate) fn locate_file(&self, path: &str) -> String {
-        format!("/proc/{}/{}/{path}", self.pid, if path.starts_with('/') { "root" } else { "cwd" })
-    }
-}
-
-// Processes. The host's process table includes those of containers.
-impl HostMachine {
-    /// Returns the ID and age of the processes with one of these names, which commas separate.
-    pub(crate) async fn list_processes(&self, ctx: &CallerContext<'_>, names: &str) -> Result<Vec<(String, Duration)>> {
-        let words = ["ps", "-C", names, "-o", "pid,etimes"];
-        let done = self.run_query(ctx, &words).await?;
-        let text = done.stdout_text();
-
-        // ps exits with 1 if there is no such process, and so does a sudo that refuses it. Only ps prints the heading.
-        if done.code > 1 || !text.contains("PID") {
-            return Err(self.command_error(&words, &done).into());
-        }
-
-        let rows = text.lines().skip(1).filter_map(|line| line.split_whitespace().next_tuple::<(_, _)>());
-        Ok(rows.map(|(pid, age)| (pid.to_owned(), Duration::from_secs(age.parse().unwrap_or_default()))).collect())
-    }
-
-    /// Reads the settings of etcd processes. One command reads all of them: there may be many. Those that have ended
-    /// are omitted.
-    pub(crate) async fn read_processes(
-        &self,
-        ctx: &CallerContext<'_>,
-        listed: Vec<(String, Duration)>,
-    ) -> Result<Vec<EtcdProcess>> {
-        if listed.is_empty() {
-            return Ok(Vec::new());
-        }
-
-        let paths = listed.iter().flat_map(|(pid, _)| ["cmdline", "environ"].map(|file| format!("/proc/{pid}/{file}")));
-        let paths: Vec<String> = paths.collect();
-
-        // head always reads the first file. Without it, a sudo that refuses head would look like processes that have ended.
-        let mut words = vec!["head", "-v", "-c", HEAD_BYTES, "--", "/dev/null"];
-        words.extend(paths.iter().map(String::as_str));
-        let done = self.run_query(ctx, &words).await?;
-        let text = done.stdout_text();
-        if text.is_empty() {
-            return Err(self.command_error(&words, &done).into());
-        }
-
-        let mut processes = Vec::new();
-        for (pid, age) in listed {
-            let Some(line) = find_process_file(&text, &pid, "cmdline") else { continue };
-            let settings = EtcdSettings::from_process(line, find_process_file(&text, &pid, "environ"));
-
-            let mut process = EtcdProcess { pid, age, settings };
-
-            if let Some(file) = process.settings.get(CONFIG_FILE).map(str::to_owned) {
-                let config = match self.read_text(ctx, &process.locate_file(&file)).await {
-                    Err(_) if file.starts_with('/') => self.read_text(ctx, &file).await,
-                    config => config,
-                };
-                process.settings.add_config_file(&file, &config.unwrap_or_default());
-            }
-            processes.push(process);
-        }
-        Ok(processes)
-    }
-}
-
-/// Finds a file of a process in the output of `head -v`, unless it is empty.
-fn find_process_file<'o>(output: &'o str, pid: &str, file: &str) -> Option<&'o str> {
-    let (_, rest) = output.split_once(&format!("\n==> /proc/{pid}/{file} <==\n"))?;
-    rest.split("\n==> /proc/").next().filter(|content| !content.is_empty())
 }
 
 fn find_mark(bytes: &[u8], mark: &str) -> Option<usize> {

@@ -222,7 +222,7 @@ impl SupervisorReport {
     /// Describes what the supervisor shows to be wrong with a member that does not serve.
     pub fn describe_problem(&self) -> Option<String> {
         if self.is_down() {
-            return Some(format!("{} is not running on its host, so nothing starts etcd", self.name_supervisor()));
+            return Some(format!("{} is not running on its host, so nothing starts etcd", self.supervisor_name()));
         }
 
         let Some(exit) = self.find_failure() else { return self.problem.clone() };
@@ -238,14 +238,14 @@ impl SupervisorReport {
         let exit = self.find_loop()?;
         let text = format!(
             "etcd is in a restart loop: {} counts {} restarts, and {}",
-            self.name_supervisor(),
+            self.supervisor_name(),
             self.restarts?,
             exit.describe()
         );
         Some(add_last_line(&text, exit))
     }
 
-    fn name_supervisor(&self) -> &'static str {
+    fn supervisor_name(&self) -> &'static str {
         match self.kind {
             SupervisorKind::Systemd => "systemd",
             SupervisorKind::Kubelet => "the kubelet",
@@ -255,7 +255,7 @@ impl SupervisorReport {
 
     /// Says how to start a supervisor that is down.
     pub fn suggest_start(&self) -> String {
-        let name = self.name_supervisor();
+        let name = self.supervisor_name();
         let Some(unit) = self.unit.as_deref().map(quote_argument) else { return format!("start {name}") };
 
         let verb = if self.starts_at_boot == Some(false) { "enable --now" } else { "start" };

@@ -43,7 +43,7 @@ impl FoundEtcd {
         let server = self.read_certificates(ctx, &self.server_certificate_path()).await?.ok();
         let leaf = server.as_ref().and_then(|server| server.chain.first());
         let is_rejected = |url: &Endpoint| url.uses_tls() && leaf.is_some_and(|leaf| !leaf.is_valid_for(url.host()));
-        Ok(self.list_client_urls().into_iter().min_by_key(is_rejected))
+        Ok(self.client_urls().into_iter().min_by_key(is_rejected))
     }
 
     /// Finds the files that a client needs besides those that it has. No private key is read.

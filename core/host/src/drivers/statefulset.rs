@@ -103,9 +103,9 @@ impl ProcessControl for PodDriver {
         }
 
         let pod = self.read_pod(ctx, Duration::ZERO).await?;
-        if pod.find_held_image().is_some() {
+        if pod.held_image().is_some() {
             self.release(ctx, &pod).await?;
-        } else if pod.find_container_id().is_some() {
+        } else if pod.container_id().is_some() {
             return Ok(());
         }
         self.wait_for_start(ctx, &pod, timeout).await
@@ -114,7 +114,7 @@ impl ProcessControl for PodDriver {
     /// A new pod needs no access image, and gets the current template.
     async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
         let pod = self.read_pod(ctx, Duration::ZERO).await?;
-        if pod.find_held_image().is_some() || pod.find_container_id().is_none() {
+        if pod.held_image().is_some() || pod.container_id().is_none() {
             self.start(ctx, None, timeout).await?;
             return self.wait_for_final_start(ctx, timeout).await;
         }
@@ -158,7 +158,7 @@ impl ProcessControl for PodDriver {
     /// The ID of the container stands for that of the process.
     async fn find_process(&self, ctx: &CallerContext<'_>) -> Result<Option<EtcdProcess>> {
         let pod = self.read_pod(ctx, READ_INTERVAL).await?;
-        Ok(pod.find_container_id().map(|id| EtcdProcess {
+        Ok(pod.container_id().map(|id| EtcdProcess {
             pid: id.to_owned(),
             age: Duration::ZERO,
             settings: pod.settings.clone(),
@@ -200,7 +200,7 @@ impl ProcessControl for PodDriver {
     /// A member that does not run has no container, so an access pod with its volume takes that place.
     async fn run_program(&self, ctx: &CallerContext<'_>, program: UserProgram<'_>) -> Result<CommandOutput> {
         let pod = self.read_pod(ctx, READ_INTERVAL).await?;
-        if pod.find_container_id().is_some() {
+        if pod.container_id().is_some() {
             return program.run_in_container(ctx, &self.hosts.kubectl, pod.name(), pod.container_name()).await;
         }
 
@@ -265,7 +265,7 @@ impl SafetyGuards for PodDriver {
     async fn check_recoverable(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let pod = self.check_set(ctx).await?;
         self.session(ctx)?.check_permitted(&HOLD_REQUESTS).await?;
-        if pod.find_unavailability().is_none() && self.may_mount(ctx).await? {
+        if pod.unavailability().is_none() && self.may_mount(ctx).await? {
             self.open_volume(ctx).await?;
         }
         Ok(())
@@ -312,7 +312,7 @@ impl SafetyGuards for PodDriver {
     async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
         let pod = self.check_set(ctx).await?;
         let is_restart = matches!(work, HostWork::Restart | HostWork::RestartWithSetting);
-        pod.check_can_restart(is_restart && self.has_peers() && pod.find_container_id().is_some())?;
+        pod.check_can_restart(is_restart && self.has_peers() && pod.container_id().is_some())?;
 
         self.session(ctx)?.check_permitted(if is_restart { &RESTART_REQUESTS } else { &HOLD_REQUESTS }).await
     }
@@ -377,7 +377,7 @@ impl PodDriver {
 
         let pod = self.require_pod(&objects)?;
         if pod.has_node()
-            && let Some(why) = pod.find_unavailability()
+            && let Some(why) = pod.unavailability()
         {
             return Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into());
         }
@@ -414,7 +414,7 @@ impl PodDriver {
 
     fn check_can_stop(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<(), SetObstacle> {
         // A hook runs only in a running container.
-        let runs_hook = pod.find_container_id().is_some();
+        let runs_hook = pod.container_id().is_some();
         pod.check_can_restart(runs_hook && self.has_peers() && ctx.hosts.removable.contains(&self.site.member))
     }
 
@@ -425,7 +425,7 @@ impl PodDriver {
         }
 
         let member = &self.site.member;
-        if self.read_pod(ctx, READ_INTERVAL).await?.find_container_id().is_none() {
+        if self.read_pod(ctx, READ_INTERVAL).await?.container_id().is_none() {
             ctx.hosts.open_disks.insert(member);
         }
         Ok(ctx.hosts.open_disks.contains(member))
@@ -469,7 +469,7 @@ impl PodDriver {
     /// Returns the directories in the access pod, and the ID of its image.
     async fn open_volume(&self, ctx: &CallerContext<'_>) -> Result<(&MemberDirs, String)> {
         let pod = self.read_pod(ctx, READ_INTERVAL).await?;
-        if let Some(why) = pod.find_unavailability() {
+        if let Some(why) = pod.unavailability() {
             return Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into());
         }
         pod.check_volumes(&self.member)?;
@@ -537,13 +537,13 @@ impl PodDriver {
             };
 
             if pod.has_started_since(before) {
-                return Ok(match pod.find_container_id() {
+                return Ok(match pod.container_id() {
                     Some(id) => StartProgress::Running(id.to_owned()),
                     None => StartProgress::Exited,
                 });
             }
             if start.elapsed() > timeout
-                && let Some(why) = pod.find_pull_failure()
+                && let Some(why) = pod.pull_failure()
             {
                 return Err(HostError::PodUnavailable { pod: self.member.pod.clone(), why }.into());
             }

@@ -7,11 +7,10 @@
 //! to delete the mirror pod, and reads no manifest meanwhile. A new kubelet waits for only one such request, of 34 s.
 
 mod logs;
+mod manifest_text;
+mod pod_manifest;
 mod supervisor;
 
-use std::borrow::Borrow;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -20,21 +19,21 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
-use serde::Deserialize;
 
 use crate::data_dirs::{ArchivedData, MemberDirs};
 use crate::error::with_state_left;
 use crate::machine::{EtcdProcess, current_timestamp};
-use crate::settings::{
-    CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, START_FLAGS, flag_for_variable, join_only_variable,
-    set_in_config_file,
-};
+use crate::settings::{CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, join_only_variable, set_in_config_file};
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
     DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress, wait_until_stable,
 };
+use manifest_text::{
+    ANCHOR, extend_startup_probe, find_manifest_problem, image_version, parse_settings, set_flags, set_start_flags,
+};
+pub(crate) use pod_manifest::{EtcdMounts, parse_etcd_container};
 
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
 const KUBELET_DELAY: Duration = Duration::from_secs(3);
@@ -48,11 +47,7 @@ const RESTART_KUBELET: [&str; 6] = ["systemctl", "--no-ask-password", "--no-bloc
 pub(crate) const PARKED: &str = "etcdsh-parked";
 /// The directory where kubelets keep pod logs.
 const POD_LOGS: &str = "/var/log/pods";
-/// The flag below which new flags are written. Every etcd that keeps its data has it.
-const ANCHOR: &str = "data-dir";
-/// The failure threshold of the startup probe: a day, at one probe every 10 s.
-const FAILURE_THRESHOLD: u32 = 8640;
-/// The largest database that a new member receives without that threshold. In kubeadm's four minutes, it needs 0.4 MB/s.
+/// The largest database that a new member receives without a longer startup probe. In kubeadm's four minutes, it needs 0.4 MB/s.
 const SMALL_DATABASE: u64 = 100_000_000;
 
 #[derive(Debug)]
@@ -661,371 +656,6 @@ fn split_path(path: &str) -> (&str, &str) {
 
 fn parse_number(text: &str) -> f64 {
     text.parse().unwrap_or_default()
-}
-
-// The manifest is edited as text, so that everything else stays as it is, including comments and order.
-
-/// A flag in a manifest: `- --name=value`, with optional quotes and an optional comment.
-struct ManifestFlag<'l> {
-    before: &'l str,
-    quote: &'static str,
-    flag: &'l str,
-    /// None if there is no `=value`.
-    value: Option<&'l str>,
-    after: &'l str,
-}
-
-/// Splits a list item into the text before its value, the quote, the value, and the rest of the line.
-fn parse_list_item(line: &str) -> Option<(&str, &'static str, &str, &str)> {
-    let rest = line.trim_start().strip_prefix("- ")?.trim_start();
-    let before = line.strip_suffix(rest)?;
-
-    for quote in ["\"", "'"] {
-        if let Some((text, after)) = rest.strip_prefix(quote).and_then(|rest| rest.split_once(quote)) {
-            return Some((before, quote, text, after));
-        }
-    }
-
-    // A comment begins after a space or tab.
-    let comment = [" #", "\t#"].iter().filter_map(|mark| rest.find(mark)).min().unwrap_or(rest.len());
-    let end = rest.get(..comment)?.trim_end().len();
-    let (text, after) = rest.split_at_checked(end)?;
-    Some((before, "", text, after))
-}
-
-fn parse_flag(line: &str) -> Option<ManifestFlag<'_>> {
-    let (before, quote, word, after) = parse_list_item(line)?;
-    let bare = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
-    Some(match bare.split_once('=') {
-        Some((flag, value)) => ManifestFlag { before, quote, flag, value: Some(value), after },
-        None => ManifestFlag { before, quote, flag: bare, value: None, after },
-    })
-}
-
-/// Returns the line range of etcd's container. Other containers in the pod may have flags with the same names.
-fn find_etcd_container(manifest: &str) -> Range<usize> {
-    let lines: Vec<&str> = manifest.lines().collect();
-    let runs_etcd =
-        |container: &Range<usize>| lines.get(container.clone()).unwrap_or_default().iter().any(|line| names_etcd(line));
-    list_containers(&lines).into_iter().find(runs_etcd).unwrap_or(0..lines.len())
-}
-
-/// Returns the line range of each item below `containers:`.
-fn list_containers(lines: &[&str]) -> Vec<Range<usize>> {
-    let Some(head) = lines.iter().position(|line| line.trim() == "containers:") else { return Vec::new() };
-
-    let mut starts = Vec::new();
-    let mut end = lines.len();
-    let mut first_indent = None;
-    for (at, line) in lines.iter().enumerate().skip(head + 1) {
-        let content = line.trim_start();
-        if content.is_empty() || content.starts_with('#') {
-            continue;
-        }
-
-        let list_indent = *first_indent.get_or_insert(indent(line));
-        if indent(line) == list_indent && content.starts_with("- ") {
-            starts.push(at);
-        } else if indent(line) <= list_indent {
-            end = at;
-            break;
-        }
-    }
-
-    starts.into_iter().chain([end]).tuple_windows().map(|(start, next)| start..next).collect()
-}
-
-/// Returns whether a line has etcd as a list item, or as the first word of `command: […]`.
-fn names_etcd(line: &str) -> bool {
-    let is_etcd = |word: &str| word == "etcd" || word.ends_with("/etcd");
-    if let Some((_, _, word, _)) = parse_list_item(line)
-        && is_etcd(word)
-    {
-        return true;
-    }
-
-    let Some((_, command)) = line.split_once("command:") else { return false };
-    let program = command.trim_matches([' ', '[', ']']).split(',').next().unwrap_or_default();
-    is_etcd(program.trim_matches([' ', '"', '\'']))
-}
-
-fn indent(line: &str) -> usize {
-    line.len() - line.trim_start().len()
-}
-
-fn etcd_flags(manifest: &str) -> impl Iterator<Item = ManifestFlag<'_>> {
-    let within = find_etcd_container(manifest);
-    manifest.lines().skip(within.start).take(within.len()).filter_map(parse_flag)
-}
-
-/// Returns the flags of etcd's command, with the paths in the container.
-fn parse_settings(manifest: &str) -> EtcdSettings {
-    let flags: Vec<_> =
-        etcd_flags(manifest).map(|line| format!("--{}={}", line.flag, line.value.unwrap_or_default())).collect();
-    EtcdSettings::new(&flags.iter().map(String::as_str).collect::<Vec<_>>(), &[])
-}
-
-/// Returns the version in the tag of etcd's image, such as 3.6.16 for `registry.k8s.io/etcd:3.6.16-0`.
-fn image_version(manifest: &str) -> Option<&str> {
-    let images = manifest.lines().filter_map(|line| line.trim().trim_start_matches("- ").strip_prefix("image:"));
-    let names = images.filter_map(|image| image.trim().trim_matches(['"', '\'']).rsplit('/').next());
-
-    let tag = names.filter_map(|name| name.strip_prefix("etcd:")).next()?;
-    let version = tag.trim_start_matches('v').split(['-', '@', '_']).next()?;
-    etcdsh_base::version::Version::parse(version).map(|_| version)
-}
-
-/// Returns why a start configuration cannot be written into a manifest, or none if it can.
-fn find_manifest_problem(manifest: &str) -> Option<String> {
-    let lacks_value = |line: &ManifestFlag<'_>| line.value.is_none() && START_FLAGS.contains(&line.flag);
-    if let Some(line) = etcd_flags(manifest).find(lacks_value) {
-        return Some(format!("--{} is not written as --{}=VALUE", line.flag, line.flag));
-    }
-    if parse_settings(manifest).get(ANCHOR).is_none_or(str::is_empty) {
-        return Some(format!("the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command"));
-    }
-    None
-}
-
-/// Raises the failure threshold of the startup probe to a day. A new member is not ready until it has received all data, and the kubelet
-/// kills it when its startup probe, or else its liveness probe, has failed too often. The transfer would start over each time.
-fn extend_startup_probe(manifest: &str) -> String {
-    let mut lines: Vec<&str> = manifest.lines().collect();
-    let container = find_etcd_container(manifest);
-
-    // A startup probe is replaced. Without one, the liveness probe is copied.
-    let (replaced, probe) = if let Some(startup) = find_probe(&lines, &container, "startupProbe:") {
-        (startup.body.len() + 1, startup)
-    } else if let Some(liveness) = find_probe(&lines, &container, "livenessProbe:") {
-        (0, liveness)
-    } else {
-        return manifest.to_owned();
-    };
-
-    let ManifestProbe { head, margin, mut body } = probe;
-    body.retain(|line| !line.trim_start().starts_with("failureThreshold:"));
-    let name = format!("{margin}startupProbe:");
-    let threshold = format!("{margin}  failureThreshold: {FAILURE_THRESHOLD}");
-    lines.splice(head..head + replaced, [name.as_str(), &threshold].into_iter().chain(body));
-    join_lines(&lines, manifest)
-}
-
-struct ManifestProbe<'l> {
-    /// The index of the line with its name.
-    head: usize,
-    margin: String,
-    body: Vec<&'l str>,
-}
-
-fn find_probe<'l>(lines: &[&'l str], container: &Range<usize>, name: &str) -> Option<ManifestProbe<'l>> {
-    let head = container.clone().find(|at| lines.get(*at).is_some_and(|line| line.trim() == name))?;
-    let (first, below) = lines.get(head..container.end)?.split_first()?;
-    let body = below.iter().copied().take_while(|line| indent(line) > indent(first)).collect();
-    Some(ManifestProbe { head, margin: " ".repeat(indent(first)), body })
-}
-
-/// Joins lines, with a line end after the last one only if the original text has one.
-fn join_lines<L: Borrow<str>>(lines: &[L], from: &str) -> String {
-    lines.join("\n") + if from.ends_with('\n') { "\n" } else { "" }
-}
-
-fn set_start_flags(manifest: &str, variables: &[(&str, String)]) -> String {
-    set_flags(manifest, variables.iter().map(|(name, value)| (flag_for_variable(name), value.clone())).collect())
-}
-
-/// Sets flags of etcd's command in a manifest.
-fn set_flags(manifest: &str, mut missing: Vec<(String, String)>) -> String {
-    let within = find_etcd_container(manifest);
-    let mut lines: Vec<String> = Vec::new();
-    let mut anchor = None;
-    for (at, text) in manifest.lines().enumerate() {
-        if within.contains(&at)
-            && let Some(ManifestFlag { before, quote, flag, after, .. }) = parse_flag(text)
-        {
-            if let Some(position) = missing.iter().position(|(name, _)| *name == flag) {
-                let (_, value) = missing.swap_remove(position);
-                lines.push(format!("{before}{quote}--{flag}={value}{quote}{after}"));
-                continue;
-            }
-            if flag == ANCHOR {
-                anchor = Some((lines.len() + 1, before));
-            }
-        }
-        lines.push(text.to_owned());
-    }
-
-    if let Some((at, before)) = anchor {
-        let more = missing.iter().map(|(flag, value)| format!("{before}--{flag}={value}"));
-        lines.splice(at..at, more.collect::<Vec<_>>());
-    }
-    join_lines(&lines, manifest)
-}
-
-// `--data-dir` in a manifest is a path in the container, which may be another one on the host.
-
-#[derive(Deserialize)]
-struct PodManifest {
-    metadata: Option<PodMetadata>,
-    spec: PodSpec,
-}
-
-#[derive(Deserialize)]
-struct PodMetadata {
-    name: Option<String>,
-    namespace: Option<String>,
-    uid: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct PodSpec {
-    containers: Vec<PodContainer>,
-    volumes: Option<Vec<PodVolume>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct PodContainer {
-    name: Option<String>,
-    command: Option<Vec<String>>,
-    args: Option<Vec<String>>,
-    env: Option<Vec<PodVariable>>,
-    volume_mounts: Option<Vec<VolumeMount>>,
-}
-
-#[derive(Deserialize)]
-struct PodVariable {
-    name: String,
-    value: Option<String>,
-}
-
-/// The command line and the environment of etcd's container.
-pub(crate) struct EtcdContainer {
-    pub(crate) words: Vec<String>,
-    pub(crate) variables: Vec<(String, String)>,
-}
-
-/// Parses a manifest in any style of YAML, and expands `$(NAME)` as the kubelet does.
-pub(crate) fn parse_etcd_container(manifest: &str) -> Option<EtcdContainer> {
-    let PodManifest { spec, .. } = serde_saphyr::from_str(manifest).ok()?;
-    let PodContainer { command, args, env, .. } = spec.containers.into_iter().find(PodContainer::runs_etcd)?;
-    let variables: Vec<_> =
-        env.into_iter().flatten().filter_map(|variable| Some((variable.name, variable.value?))).collect();
-
-    let mut words: Vec<String> = command.into_iter().chain(args).flatten().collect();
-    for word in &mut words {
-        for (name, value) in &variables {
-            *word = word.replace(&format!("$({name})"), value);
-        }
-    }
-    Some(EtcdContainer { words, variables })
-}
-
-impl PodSpec {
-    fn find_etcd(&self) -> Option<&PodContainer> {
-        self.containers.iter().find(|container| container.runs_etcd()).or(self.containers.first())
-    }
-}
-
-impl PodContainer {
-    fn runs_etcd(&self) -> bool {
-        let mut words = self.command.iter().chain(&self.args).flatten();
-        words.any(|word| word == "etcd" || word.ends_with("/etcd"))
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct VolumeMount {
-    name: String,
-    mount_path: String,
-    sub_path: Option<String>,
-    sub_path_expr: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct PodVolume {
-    name: String,
-    host_path: Option<HostPath>,
-}
-
-#[derive(Deserialize)]
-struct HostPath {
-    path: String,
-    #[serde(rename = "type")]
-    kind: Option<String>,
-}
-
-/// A volume mount of a container.
-#[derive(Debug)]
-struct ContainerMount {
-    at: PathBuf,
-    /// The path on the host, or none for a volume without a host directory.
-    from: Option<PathBuf>,
-    /// True if the pod cannot start while the directory is missing.
-    must_exist: bool,
-}
-
-impl ContainerMount {
-    fn new(mount: &VolumeMount, volumes: &[PodVolume]) -> Self {
-        let at = PathBuf::from(&mount.mount_path);
-        let volume = volumes.iter().find(|volume| volume.name == mount.name);
-        let Some(PodVolume { host_path: Some(host), .. }) = volume else {
-            return ContainerMount { at, from: None, must_exist: false };
-        };
-
-        let sub_path = mount.sub_path.as_deref().unwrap_or_default().trim_start_matches('/');
-        // Only the kubelet can expand `subPathExpr`.
-        let from = if mount.sub_path_expr.is_some() { None } else { Some(Path::new(&host.path).join(sub_path)) };
-        let must_exist = sub_path.is_empty() && host.kind.as_deref() == Some("Directory");
-        ContainerMount { at, from, must_exist }
-    }
-}
-
-/// The volume mounts of the container that runs etcd.
-#[derive(Debug, Default)]
-pub(crate) struct EtcdMounts(Vec<ContainerMount>);
-
-impl EtcdMounts {
-    /// Parses the volume mounts in a manifest.
-    ///
-    /// # Errors
-    /// The manifest is not a valid pod.
-    pub(crate) fn parse_manifest(manifest: &str) -> Result<Self, String> {
-        let PodManifest { spec, .. } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
-        let Some(etcd) = spec.find_etcd() else { return Ok(EtcdMounts::default()) };
-
-        let volumes = spec.volumes.as_deref().unwrap_or_default();
-        let mounts = etcd.volume_mounts.iter().flatten().map(|mount| ContainerMount::new(mount, volumes));
-        Ok(EtcdMounts(mounts.collect()))
-    }
-
-    /// Returns each mount point with its path on the host.
-    pub(crate) fn into_paths(self) -> Vec<(PathBuf, Option<PathBuf>)> {
-        self.0.into_iter().map(|mount| (mount.at, mount.from)).collect()
-    }
-
-    /// Returns whether the pod cannot start while this host directory is missing.
-    fn is_required(&self, directory: &str) -> bool {
-        let mounts_directory = |mount: &ContainerMount| {
-            mount.from.as_deref().is_some_and(|from| from.components().eq(Path::new(directory).components()))
-        };
-        self.0.iter().any(|mount| mount.must_exist && mounts_directory(mount))
-    }
-
-    /// Returns the host path for a path in the container, or none if it is in the container only. The innermost mount applies. Without any
-    /// mounts, paths are taken as host paths.
-    fn host_path(&self, inside: &str) -> Option<String> {
-        if self.0.is_empty() {
-            return Some(inside.to_owned());
-        }
-
-        let covering = self.0.iter().filter_map(|mount| Some((mount, Path::new(inside).strip_prefix(&mount.at).ok()?)));
-        let (mount, rest) = covering.max_by_key(|(mount, _)| mount.at.components().count())?;
-        // Collecting the components removes the trailing slash that an empty rest would leave.
-        let path: PathBuf = mount.from.as_ref()?.join(rest).components().collect();
-        Some(path.to_string_lossy().into_owned())
-    }
 }
 
 #[cfg(test)]

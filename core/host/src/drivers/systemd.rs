@@ -10,7 +10,9 @@
 mod boot;
 mod join;
 mod k3s;
+mod overrides;
 mod supervisor;
+mod unit_state;
 
 use std::time::Duration;
 
@@ -22,9 +24,8 @@ use etcdsh_base::wait::{WaitStatus, poll_until};
 use crate::error::with_state_left;
 use crate::machine::{EtcdProcess, READ_LOG_LINES};
 use crate::settings::{
-    CLUSTER_STATE, CONFIG_FILE, DEFRAGMENT_THRESHOLD, DISCOVERY_FLAGS, EtcdSettings, START_FLAGS, etcd_command,
-    find_fixed_variable, find_flag, is_container_engine, join_only_variable, parse_env_file, set_in_config_file,
-    set_in_env_file, split_assignments, split_script, variable_for_flag, with_flag_in_config_file,
+    CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, etcd_command, is_container_engine, join_only_variable,
+    set_in_config_file, set_in_env_file, variable_for_flag, with_flag_in_config_file,
 };
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
@@ -32,14 +33,13 @@ use crate::{
     BootChange, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, START_IGNORED, SafetyGuards, StartConfiguration, StartProgress, wait_until_stable,
 };
+pub(crate) use unit_state::{UnitState, parse_volumes};
 
 /// The time that a process may take to end after its unit has stopped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,DynamicUser";
 /// The command that makes systemd read changed units.
 const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
-/// The property with the variables that are set in the unit itself.
-const ENVIRONMENT: &str = "Environment";
 /// The names of our files in the unit's drop-in directory. Drop-ins are read in alphabetical order, and `~` sorts after
 /// all usual names.
 const START_FILES: [&str; 2] = ["~etcdsh-start.conf", "etcdsh-start.env"];
@@ -606,259 +606,6 @@ impl SystemdDriver {
         }
         Ok(())
     }
-}
-
-/// The properties of a unit, as `systemctl show` prints them.
-pub(crate) struct UnitState {
-    fields: Vec<(String, String)>,
-    /// The path and content of each environment file, once they were read.
-    pub(crate) env_texts: Vec<(String, String)>,
-}
-
-impl UnitState {
-    pub(crate) fn parse(text: &str) -> Self {
-        UnitState { fields: split_assignments(text.lines().map(str::trim_start)), env_texts: Vec::new() }
-    }
-
-    fn property_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
-        self.fields.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
-    }
-
-    pub(crate) fn get(&self, name: &'static str) -> &str {
-        self.property_values(name).next().unwrap_or_default()
-    }
-
-    pub(crate) fn main_pid(&self) -> &str {
-        match self.get("MainPID") {
-            "0" => "",
-            pid => pid,
-        }
-    }
-
-    /// Returns the state of the process. A unit with a queued job counts as running: it may start at any time.
-    pub(crate) fn process_state(&self) -> HostProcessState {
-        let is_queued = !["", "0"].contains(&self.get("Job"));
-        match self.get("ActiveState") {
-            "inactive" | "failed" if self.main_pid().is_empty() && !is_queued => HostProcessState::Stopped,
-            "" => HostProcessState::Unknown,
-            _ => HostProcessState::Running,
-        }
-    }
-
-    fn describe_state(&self) -> String {
-        format!("{} ({})", self.get("ActiveState"), self.get("SubState"))
-    }
-
-    /// Returns the words of the command line in `ExecStart`.
-    pub(crate) fn command_line(&self) -> Vec<&str> {
-        let Some((_, fields)) = self.get("ExecStart").split_once("argv[]=") else { return Vec::new() };
-        let argv = fields.split(" ; ").next().unwrap_or_default();
-        argv.split_whitespace().collect()
-    }
-
-    /// Returns the environment files in reading order.
-    pub(crate) fn env_files(&self) -> Vec<&str> {
-        self.property_values("EnvironmentFiles").filter_map(|file| file.split(" (").next()).collect()
-    }
-
-    /// Returns the bind mounts of the unit: the host path and the path that the process sees.
-    pub(crate) fn bind_paths(&self) -> impl Iterator<Item = (&str, &str)> {
-        let lists = self.property_values("BindPaths").chain(self.property_values("BindReadOnlyPaths"));
-        lists.flat_map(str::split_whitespace).filter_map(|bind| split_mount(bind.trim_start_matches('-')))
-    }
-
-    /// Returns the unit's own variables, which systemd shows with shell quotes, and those of its files. The last one of a name applies.
-    pub(crate) fn variables(&self) -> Vec<(String, String)> {
-        let own = shell_words::split(self.get(ENVIRONMENT)).unwrap_or_default();
-        let in_files = self.env_texts.iter().flat_map(|(_, text)| parse_env_file(text));
-        split_assignments(own.iter().map(String::as_str)).into_iter().chain(in_files).collect()
-    }
-
-    fn expand_command_line(&self) -> String {
-        self.expand_variables(&self.command_line().join(" "))
-    }
-
-    /// Expands `$NAME` and `${NAME}` in a command line, as systemd and shells do. Unset variables are kept as they are.
-    pub(crate) fn expand_variables(&self, line: &str) -> String {
-        let variables = self.variables();
-        let mut parts = line.split('$');
-        let mut expanded = parts.next().unwrap_or_default().to_owned();
-
-        for part in parts {
-            let end = part.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(part.len());
-            let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
-            let (name, rest) = braced.or_else(|| part.split_at_checked(end)).unwrap_or_default();
-            match variables.iter().rfind(|(known, _)| known == name) {
-                Some((_, value)) if !value.is_empty() => expanded.extend([value.as_str(), rest]),
-                _ => expanded.extend(["$", part]),
-            }
-        }
-        expanded
-    }
-
-    /// Returns etcd's flags and variables, with the paths that the process sees.
-    fn parse_settings(&self) -> EtcdSettings {
-        let line = self.expand_command_line();
-        EtcdSettings::new(etcd_command(&line.split_whitespace().collect::<Vec<_>>()), &self.variables())
-    }
-
-    /// Returns the host path for a path that the process sees. The innermost bind mount or volume applies.
-    fn host_path(&self, path: &str) -> Option<String> {
-        let line = self.expand_command_line();
-        let mounts = self.bind_paths().chain(parse_volumes(&line.split_whitespace().collect::<Vec<_>>()));
-        let mapped = mounts.filter_map(|(from, to)| {
-            let rest = path.strip_prefix(to).filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
-            Some((to.len(), format!("{from}{rest}")))
-        });
-        let on_host = match mapped.max_by_key(|(length, _)| *length) {
-            Some((_, innermost)) => innermost,
-            None => path.to_owned(),
-        };
-
-        // Only the container engine knows the path of a named volume.
-        on_host.starts_with('/').then_some(on_host)
-    }
-}
-
-/// Returns the volumes of a container: the host path and the container path.
-pub(crate) fn parse_volumes<'w>(line: &[&'w str]) -> Vec<(&'w str, &'w str)> {
-    if !line.first().is_some_and(|program| is_container_engine(program)) {
-        return Vec::new();
-    }
-
-    let values = line.iter().enumerate().filter_map(|(at, word)| match word.split_once('=') {
-        Some((flag, value)) if flag.starts_with('-') => Some((flag, value)),
-        _ => Some((*word, *line.get(at + 1)?)),
-    });
-    let volumes = values.filter_map(|(flag, value)| match flag {
-        "-v" | "--volume" => split_mount(value),
-        "--mount" => {
-            let source = find_mount_field(value, &["source", "src"])?;
-            let target = find_mount_field(value, &["target", "destination", "dst"])?;
-            Some((source, target))
-        }
-        _ => None,
-    });
-    volumes.collect()
-}
-
-/// Returns the two paths of `SOURCE:TARGET[:OPTIONS]`.
-fn split_mount(mount: &str) -> Option<(&str, &str)> {
-    mount.split(':').next_tuple()
-}
-
-/// Finds the field with one of these names in the value of `--mount`.
-fn find_mount_field<'w>(mount: &'w str, names: &[&str]) -> Option<&'w str> {
-    let mut fields = mount.split(',').filter_map(|field| field.split_once('='));
-    let (_, value) = fields.find(|(name, _)| names.contains(name))?;
-    Some(value)
-}
-
-/// Returns the first flag on a command line that contradicts the start configuration, with its value. Without a configuration, only the
-/// name and the cluster state are known.
-fn find_conflict(words: &[&str], member: &str, with: Option<&StartConfiguration>) -> Option<(&'static str, String)> {
-    for flag in START_FLAGS {
-        let Some(value) = find_flag(words, flag) else { continue };
-        let is_same = match (with, flag) {
-            (Some(with), _) => with.to_variables().contains(&(&variable_for_flag(flag), value.clone())),
-            (None, "name") => value == member,
-            (None, CLUSTER_STATE) => value == "existing",
-            // The member may be added with the URLs that it has now.
-            (None, _) => flag == "initial-advertise-peer-urls" && !value.contains('$'),
-        };
-        if !is_same {
-            return Some((flag, value));
-        }
-    }
-    None
-}
-
-/// Returns what would override the environment file with the start configuration.
-fn find_override(state: &UnitState, script: &str, env_file: Option<&str>) -> Option<String> {
-    if let Some(own) = env_file {
-        if state.env_files().last() != Some(&own) && !script.contains(own) {
-            return Some(format!("{own} is not the last environment file that the unit reads"));
-        }
-        if let Some(word) = find_file_override(script) {
-            return Some(format!("the start command runs etcd with {word}, which overrides {own}"));
-        }
-    } else if let Some(word) = find_own_settings(script) {
-        return Some(format!("the start command contains `{word}`, which may override the unit's environment"));
-    }
-
-    let in_files = state.env_texts.iter().map(|(file, text)| (file.as_str(), text.as_str()));
-    [(ENVIRONMENT, state.get(ENVIRONMENT))].into_iter().chain(in_files).find_map(|(origin, text)| {
-        Some(format!("{origin} contains {}, which overrides the environment", find_hidden_flag(text)?))
-    })
-}
-
-/// Finds a setting in a script or a container's command line that overrides or conflicts with the variables of an environment file. A value
-/// that is itself a variable may come from that file, and is accepted. The flags of a command line without a script are checked elsewhere.
-fn find_file_override(script: &str) -> Option<String> {
-    let words = split_script(script);
-    let is_fixed = |value: &String| script.starts_with("#!") && !value.is_empty() && !value.contains('$');
-
-    for flag in START_FLAGS {
-        if let Some(value) = find_flag(etcd_command(&words), flag).filter(is_fixed) {
-            return Some(format!("--{flag}={value}"));
-        }
-
-        // The name stays the same in any case.
-        let variable = variable_for_flag(flag);
-        if flag != "name"
-            && let Some(value) = find_fixed_variable(&words, &variable)
-        {
-            return Some(format!("{variable}={value}"));
-        }
-    }
-    None
-}
-
-/// Finds in a start script or container command line what may override the unit's variables: files that it reads, or
-/// settings of its own.
-fn find_own_settings(script: &str) -> Option<&str> {
-    const OWN: [&str; 9] = [
-        "docker run",
-        "podman run",
-        "docker",
-        "podman",
-        "nerdctl",
-        "env-file",
-        "ETCD_INITIAL_CLUSTER",
-        "--initial-cluster",
-        "--config-file",
-    ];
-
-    let mut lines = script.lines().map(str::trim).filter(|line| !line.starts_with('#'));
-    lines.find_map(|line| {
-        let reads_file = [". ", "source "].iter().any(|word| line.starts_with(word));
-        if reads_file { Some(line) } else { OWN.into_iter().find(|word| line.contains(word)) }
-    })
-}
-
-/// Finds flags in the values of an environment that would override etcd's variables.
-fn find_hidden_flag(text: &str) -> Option<&str> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-    let words =
-        lines.flat_map(|line| line.split(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'')));
-
-    for word in words {
-        if overrides_variables(word) {
-            return Some(word);
-        }
-        if let Some((_, value)) = word.split_once('=')
-            && overrides_variables(value)
-        {
-            return Some(value);
-        }
-    }
-    None
-}
-
-fn overrides_variables(word: &str) -> bool {
-    let bare = word.trim_start_matches('-').split('=').next().unwrap_or_default();
-    let is_flag = bare == CONFIG_FILE || START_FLAGS.contains(&bare) || DISCOVERY_FLAGS.contains(&bare);
-    (word.starts_with('-') && is_flag) || word.starts_with("ETCD_CONFIG_FILE=")
 }
 
 /// Parses the output of `etcd --version`.

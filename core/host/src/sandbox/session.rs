@@ -339,7 +339,7 @@ impl MemberHandle {
             name: self.name.clone(),
             state: member.condition().into(),
             pid,
-            exit_code: member.find_exit_code(),
+            exit_code: member.read_exit_code(),
             client_url: self.client_url.clone(),
             peer_url: self.peer_url.clone(),
             version: member.etcd.version.clone(),

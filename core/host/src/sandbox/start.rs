@@ -528,7 +528,7 @@ impl Sandbox {
     /// Returns the error for a member whose process has exited.
     fn exited_error(&self, member: &state::StoredMember) -> SandboxError {
         let path = state::log_path(&self.directory, &member.name);
-        let exit_code = if member.process.is_some() { member.find_exit_code() } else { None };
+        let exit_code = if member.process.is_some() { member.read_exit_code() } else { None };
         let lines = process::last_messages(&process::read_log_lines(&path, member.log_from), SHOWN_LOG_LINES);
         SandboxError::MemberExited { member: member.name.clone(), exit_code, lines, log: path }
     }

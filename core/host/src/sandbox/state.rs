@@ -160,7 +160,7 @@ impl StoredMember {
     }
 
     /// Returns the exit code of the last process, if it is known.
-    pub(super) fn find_exit_code(&self) -> Option<i64> {
+    pub(super) fn read_exit_code(&self) -> Option<i64> {
         if let Some(ProcessCondition::Ended(code)) = self.condition() { code } else { self.exit_code }
     }
 

@@ -86,7 +86,7 @@ impl EtcdPod {
     /// Returns the user that etcd runs as, if the status or the kind of image shows it.
     fn user_id(&self) -> Option<u64> {
         // The status of a held pod has the user of the access image.
-        if self.find_held_image().is_none()
+        if self.held_image().is_none()
             && let Some(user) = get_value(self.container_status(), "/user/linux/uid").as_u64()
         {
             return Some(user);

@@ -104,7 +104,7 @@ impl SetObjects {
 
     /// Returns true if a pod would come back at once and with the same settings, if it were deleted.
     pub(crate) fn comes_back_unchanged(&self, pod: &EtcdPod) -> bool {
-        pod.find_unavailability().is_none() && self.find_awaited_pod(pod.name()).is_none() && !self.is_outdated(pod)
+        pod.unavailability().is_none() && self.find_awaited_pod(pod.name()).is_none() && !self.is_outdated(pod)
     }
 
     /// Returns true if the template has changed since a pod was created.

@@ -163,8 +163,8 @@ impl SetObjects {
         }
 
         let mut programs =
-            pod.list_words().into_iter().flat_map(|word| word.split(['(', '`', ';', '&', '|'])).map(file_name);
-        let is_hidden = !get_list(&pod.container, "/command").is_empty() && pod.find_program().is_none();
+            pod.command_words().into_iter().flat_map(|word| word.split(['(', '`', ';', '&', '|'])).map(file_name);
+        let is_hidden = !get_list(&pod.container, "/command").is_empty() && pod.etcd_program().is_none();
         if is_hidden || programs.any(|name| ["etcdctl", "etcdutl", "rm", "mv"].contains(&name)) {
             return Err(SetObstacle::StartScript { pod: pod.name().to_owned() });
         }

@@ -13,7 +13,7 @@ impl EtcdPod {
         let previous = [current.as_slice(), &["--previous"]].concat();
 
         let logs = match tokio::join!(kubectl.run(&previous, ""), kubectl.run(&current, "")) {
-            (Ok(previous), Err(_)) if self.find_container_id().is_none() => vec![previous],
+            (Ok(previous), Err(_)) if self.container_id().is_none() => vec![previous],
             (previous, current) => vec![previous.unwrap_or_default(), current?],
         };
 

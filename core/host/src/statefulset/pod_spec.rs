@@ -76,7 +76,7 @@ impl EtcdPod {
 
     /// Returns the image of etcd, also while the pod is held.
     pub(crate) fn etcd_image(&self) -> &str {
-        self.find_held_image().unwrap_or_else(|| get_text(&self.container, "/image"))
+        self.held_image().unwrap_or_else(|| get_text(&self.container, "/image"))
     }
 
     pub(crate) fn etcd_version(&self) -> Option<String> {
@@ -89,13 +89,13 @@ impl EtcdPod {
     }
 
     /// Lists the words of its command, including those of a script in it.
-    pub(super) fn list_words(&self) -> Vec<&str> {
+    pub(super) fn command_words(&self) -> Vec<&str> {
         list_arguments(&self.container).flat_map(split_script).collect()
     }
 
     /// Returns the path or the name of etcd's binary in its command.
-    pub(super) fn find_program(&self) -> Option<&str> {
-        self.list_words().into_iter().find(|word| ["etcd", "/etcd"].contains(word) || word.ends_with("bin/etcd"))
+    pub(super) fn etcd_program(&self) -> Option<&str> {
+        self.command_words().into_iter().find(|word| ["etcd", "/etcd"].contains(word) || word.ends_with("bin/etcd"))
     }
 
     /// Returns the mount that has a path of the container, and its volume.

@@ -25,7 +25,7 @@ impl EtcdPod {
     }
 
     /// Returns etcd's image if the pod is held. Someone may have set it back, and left the annotation.
-    pub(crate) fn find_held_image(&self) -> Option<&str> {
+    pub(crate) fn held_image(&self) -> Option<&str> {
         self.find_annotation(HELD_IMAGE).filter(|image| *image != get_text(&self.container, "/image"))
     }
 
@@ -40,7 +40,7 @@ impl EtcdPod {
     /// Returns true if the kubelet has carried out the hold. That no etcd runs right now would not show it in a crash loop.
     pub(crate) fn is_stopped(&self) -> bool {
         let has_access_image = self.find_annotation(HOLDING_IMAGE_ID) == Some(self.image_id());
-        self.find_held_image().is_some() && (has_access_image || self.lacks_program())
+        self.held_image().is_some() && (has_access_image || self.lacks_program())
     }
 
     /// CRI-O creates no container whose program is missing, so the status still has the image of the last one.
@@ -48,7 +48,7 @@ impl EtcdPod {
         let waiting = get_value(self.container_status(), "/state/waiting");
         get_text(waiting, "/reason") == "CreateContainerError"
             && ["executable file", "no such file"].iter().any(|words| get_text(waiting, "/message").contains(words))
-            && self.find_program().is_some_and(|program| get_text(waiting, "/message").contains(program))
+            && self.etcd_program().is_some_and(|program| get_text(waiting, "/message").contains(program))
     }
 
     /// Returns the time that its kubelet gives etcd to stop.
@@ -61,7 +61,7 @@ impl EtcdPod {
     }
 
     /// Returns the ID of etcd's container, if that is running.
-    pub(crate) fn find_container_id(&self) -> Option<&str> {
+    pub(crate) fn container_id(&self) -> Option<&str> {
         let status = self.container_status();
         if status.pointer("/state/running").is_none() || self.is_stopped() {
             return None;
@@ -74,7 +74,7 @@ impl EtcdPod {
         if !self.has_log() || self.is_deleted() {
             return false;
         }
-        if earlier.find_held_image().is_some() && !earlier.lacks_program() {
+        if earlier.held_image().is_some() && !earlier.lacks_program() {
             return earlier.find_annotation(HOLDING_IMAGE_ID) != Some(self.image_id());
         }
 
@@ -115,7 +115,7 @@ impl EtcdPod {
     }
 
     /// Returns why neither its process nor its volume can be reached.
-    pub(crate) fn find_unavailability(&self) -> Option<String> {
+    pub(crate) fn unavailability(&self) -> Option<String> {
         let node = self.node_name();
         if self.is_deleted() {
             return Some(format!("is being deleted, and may still run on the node {node}"));
@@ -136,7 +136,7 @@ impl EtcdPod {
         is_status_outdated.then(|| format!("may still run on the node {node}, which has stopped reporting"))
     }
 
-    pub(crate) fn find_pull_failure(&self) -> Option<String> {
+    pub(crate) fn pull_failure(&self) -> Option<String> {
         let waiting = get_value(self.container_status(), "/state/waiting");
         if !get_text(waiting, "/reason").contains("Image") {
             return None;
@@ -155,7 +155,7 @@ impl EtcdPod {
                 escape_text(get_text(&self.object, "/status/message"))
             ));
         }
-        if let Some(failure) = self.find_pull_failure() {
+        if let Some(failure) = self.pull_failure() {
             return Some(failure);
         }
 
@@ -184,7 +184,7 @@ impl EtcdPod {
                 "was killed for lack of memory (OOMKilled; restarts: {restarts}), so raise its memory limit"
             ));
         }
-        if self.find_container_id().is_some() {
+        if self.container_id().is_some() {
             return None;
         }
         if reason == "StartError" {
@@ -200,9 +200,9 @@ impl EtcdPod {
 
     /// Describes what keeps its etcd from running.
     pub fn describe_problem(&self) -> Option<String> {
-        let problem = if let Some(why) = self.find_unavailability() {
+        let problem = if let Some(why) = self.unavailability() {
             why
-        } else if self.find_held_image().is_some() {
+        } else if self.held_image().is_some() {
             "is held by etcdsh, so it runs no etcd".to_owned()
         } else if let Some(failure) = self.find_failure() {
             failure

@@ -23,7 +23,7 @@ pub(crate) async fn run_image(
     let session = SetSession::find(ctx).ok_or_else(|| Error::internal("the volume was not opened"))?;
     let name = format!("etcdsh-{:06x}-copy", etcdsh_base::random::random_number() >> 40);
 
-    let command = [member.find_program().unwrap_or("etcd")].into_iter().chain(COPY_FLAGS).collect();
+    let command = [member.etcd_program().unwrap_or("etcd")].into_iter().chain(COPY_FLAGS).collect();
     // The member is stopped, but its requests still count on the node.
     let resources = serde_json::json!({
         "requests": { "cpu": "10m", "memory": "32Mi" },

@@ -120,7 +120,7 @@ impl SetSession {
 
     /// Checks that a pod is still held if it was. A deleted one comes back with etcd within a second.
     pub(crate) fn check_still_held(&self, objects: &SetObjects, name: &str) -> Result<(), HostError> {
-        let held_uid = objects.find_pod(name).filter(|pod| pod.find_held_image().is_some()).map(EtcdPod::uid);
+        let held_uid = objects.find_pod(name).filter(|pod| pod.held_image().is_some()).map(EtcdPod::uid);
         let mut held = self.held.lock();
         if held.get(name).is_some_and(|uid| Some(uid.as_str()) != held_uid) {
             return Err(HostError::PodReplaced { pod: name.to_owned() });
@@ -246,7 +246,7 @@ impl SetSession {
             sleep(READ_INTERVAL).await;
             let pod = self.require_own_pod(name).await?;
             let status = pod.describe_problem().unwrap_or_else(|| "its node has not reported yet".to_owned());
-            Ok(if pod.find_container_id().is_some() { WaitStatus::Ready(pod) } else { WaitStatus::NotYet(status) })
+            Ok(if pod.container_id().is_some() { WaitStatus::Ready(pod) } else { WaitStatus::NotYet(status) })
         })
         .await
     }
@@ -277,7 +277,7 @@ impl SetSession {
         .await
     }
 
-    fn select_own_pods(&self) -> String {
+    fn own_pods_selector(&self) -> String {
         format!("--selector={ACCESS_LABEL}={}", self.hosts.name)
     }
 
@@ -288,7 +288,7 @@ impl SetSession {
             return Ok(());
         }
 
-        let selection = if has_succeeded { BTreeSet::from([self.select_own_pods()]) } else { created };
+        let selection = if has_succeeded { BTreeSet::from([self.own_pods_selector()]) } else { created };
         let mut arguments = vec!["delete", "--ignore-not-found", "--wait=false", "pods"];
         arguments.extend(selection.iter().map(String::as_str));
         self.hosts.kubectl.run(&arguments, "").await?;
@@ -299,7 +299,7 @@ impl SetSession {
     pub(crate) async fn list_leftovers(&self) -> Result<Vec<HostLeftover>> {
         let kubectl = &self.hosts.kubectl;
         let mut found = Vec::new();
-        for pod in self.read(READ_INTERVAL).await?.pods.iter().filter(|pod| pod.find_held_image().is_some()) {
+        for pod in self.read(READ_INTERVAL).await?.pods.iter().filter(|pod| pod.held_image().is_some()) {
             let member = self.hosts.members.iter().find(|(_, member)| member.pod == pod.name());
             let name = quote_argument(member.map_or(pod.name(), |(name, _)| name));
             found.push(HostLeftover {
@@ -311,11 +311,10 @@ impl SetSession {
             });
         }
 
-        let own = kubectl.get(&["pods", &self.select_own_pods()]).await?.into_iter().map(EtcdPod::new);
-        let names: Vec<_> =
-            own.filter(|pod| pod.find_unavailability().is_none()).map(|pod| pod.name().to_owned()).collect();
+        let own = kubectl.get(&["pods", &self.own_pods_selector()]).await?.into_iter().map(EtcdPod::new);
+        let names: Vec<_> = own.filter(|pod| pod.unavailability().is_none()).map(|pod| pod.name().to_owned()).collect();
         if !names.is_empty() {
-            let delete = kubectl.suggest(&format!("delete pods {}", self.select_own_pods()));
+            let delete = kubectl.suggest(&format!("delete pods {}", self.own_pods_selector()));
             found.push(HostLeftover {
                 message: format!(
                     "etcdsh has left access pods, which keep the volumes on their nodes: {}",

@@ -17,7 +17,7 @@ impl EtcdPod {
 
         let mut report = SupervisorReport {
             kind: SupervisorKind::Kubelet,
-            is_running: self.find_unavailability().is_none().then_some(true),
+            is_running: self.unavailability().is_none().then_some(true),
             restarts: get_value(status, "/restartCount").as_u64(),
             uptime: start.map(|start| now.saturating_sub(start)),
             problem: self.describe_problem(),
@@ -39,7 +39,7 @@ impl EtcdPod {
 
     /// Returns how the last container has ended, unless a hold, a new image or a reboot has ended it.
     pub(super) fn find_last_ending(&self, now: Duration) -> Option<(ProcessEnding, ExitTimes)> {
-        if self.find_held_image().is_some() || self.find_pull_failure().is_some() {
+        if self.held_image().is_some() || self.pull_failure().is_some() {
             return None;
         }
 

@@ -70,7 +70,7 @@ fn inline_script_is_read_beside_a_sidecar() {
 fn cause_is_named_and_is_no_stop(#[case] name: &str, #[case] cause: &str) {
     let pod = read_pod(name, |_| {});
     assert!(pod.describe_problem().unwrap().contains(cause), "{:?}", pod.describe_problem());
-    assert_eq!((pod.is_stopped(), pod.find_container_id()), (false, None));
+    assert_eq!((pod.is_stopped(), pod.container_id()), (false, None));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn pod_on_a_silent_node_is_unknown() {
         conditions.find(|it| it["type"] == "Ready").unwrap()["status"] = "False".into();
     });
     let evicted = read_pod("plain", |pod| pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into());
-    assert!([silent, evicted].iter().all(|pod| pod.find_unavailability().unwrap().contains("may still run")));
+    assert!([silent, evicted].iter().all(|pod| pod.unavailability().unwrap().contains("may still run")));
 }
 
 #[rstest]

@@ -3,7 +3,8 @@
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 
-use super::{POD_LOGS, PodManifest, PodMetadata, StaticPodDriver, parse_number, split_path};
+use super::pod_manifest::{PodManifest, PodMetadata};
+use super::{POD_LOGS, StaticPodDriver, parse_number, split_path};
 use crate::log_line::split_log_prefix;
 
 impl StaticPodDriver {
@@ -49,7 +50,7 @@ pub(super) fn select_pod_logs(manifest: &str, found: &str) -> Option<Vec<String>
     let PodManifest { metadata, spec } = serde_saphyr::from_str(manifest).ok()?;
     let PodMetadata { name, namespace, uid: own_uid } = metadata?;
     let prefix = format!("{}_{}-", namespace.as_deref().unwrap_or("default"), name?);
-    let container = spec.find_etcd()?.name.as_deref()?;
+    let container = spec.etcd_container()?.name.as_deref()?;
 
     let mut logs = Vec::new();
     for (time, path) in found.lines().filter_map(|line| line.split_once(' ')) {

@@ -7,7 +7,8 @@ use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::units::escape_word;
 
-use super::{SystemdDriver, UnitState, find_conflict, find_override};
+use super::overrides::{find_conflict, find_override};
+use super::{SystemdDriver, UnitState};
 use crate::settings::{EtcdSettings, etcd_command, split_script, variable_for_flag};
 use crate::{HostError, HostWork, JoinMethod, ProcessControl, StartConfiguration, find_owner_of_missing_dir};
 

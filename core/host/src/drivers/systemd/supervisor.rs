@@ -63,7 +63,7 @@ impl UnitHistory {
     }
 
     /// Finds the last invocation that has ended.
-    fn find_last_ending(&self) -> Option<(&str, ProcessEnding)> {
+    fn last_ending(&self) -> Option<(&str, ProcessEnding)> {
         let end = self.events.iter().rfind(|event| event.is_end())?;
         let exit = self.list_events(&end.invocation_id).find(|event| !event.exit_code.is_empty()).unwrap_or(end);
         Some((&end.invocation_id, parse_ending(&end.unit_result, &exit.exit_code, &exit.exit_status)))
@@ -147,7 +147,7 @@ impl SystemdDriver {
         let Some(start) = history.find_start(invocation) else { return Ok(report) };
         report.uptime = Some(history.now.saturating_sub(start));
         if report.may_be_looping()
-            && let Some((previous, ending)) = history.find_last_ending()
+            && let Some((previous, ending)) = history.last_ending()
         {
             let log = self.read_journal(ctx, &format!("_SYSTEMD_INVOCATION_ID={previous}")).await.unwrap_or_default();
             report.last_exit = Some(ProcessExit::new(ending, history.find_times(previous), &log));

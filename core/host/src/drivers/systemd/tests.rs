@@ -2,6 +2,7 @@
 
 use rstest::rstest;
 
+use super::overrides::{find_conflict, find_file_override, find_hidden_flag, find_own_settings};
 use super::*;
 
 fn unit_state(text: &str) -> UnitState {
