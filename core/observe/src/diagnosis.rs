@@ -25,6 +25,7 @@ fn assess_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
         || view.has_different_data(member.member.id)
         || view.member_state(member) == MemberState::Diverged
         || !view.list_member_alarms(member).is_empty();
+
     match view.assess_member(member) {
         MemberVerdict::Healthy | MemberVerdict::NotReached if is_affected => MemberVerdict::Degraded,
         verdict => verdict,
@@ -37,6 +38,7 @@ pub fn assess_with_findings(view: &ClusterView, member: &MemberView, findings: &
     let is_parked = |found: &ClusterFinding| {
         found.code == FindingCode::MANIFEST_PARKED && found.member_id == Some(member.member.id)
     };
+
     match assess_in_cluster(view, member) {
         MemberVerdict::Healthy if findings.iter().any(is_parked) || describe_wrong_cluster(view, member).is_some() => {
             MemberVerdict::Degraded
@@ -62,11 +64,15 @@ pub fn describe_wrong_cluster(view: &ClusterView, member: &MemberView) -> Option
 /// Describes the failed request to a member, and any evidence that the member is running nevertheless.
 pub fn describe_failure(view: &ClusterView, member: &MemberView) -> Option<String> {
     let why = &member.first_failure()?.message;
-    Some(match member.evidence {
-        _ if !view.is_not_reached(member) => why.clone(),
-        PeerEvidence::Linked => format!("unreachable from this host, but connected to the quorum: {why}"),
-        _ => format!("unreachable from this host, but the cluster has a quorum: {why}"),
-    })
+    if !view.is_not_reached(member) {
+        return Some(why.clone());
+    }
+
+    if member.evidence == PeerEvidence::Linked {
+        Some(format!("unreachable from this host, but connected to the quorum: {why}"))
+    } else {
+        Some(format!("unreachable from this host, but the cluster has a quorum: {why}"))
+    }
 }
 
 /// Describes why a member is not healthy: its failure, and the causes with their remedies.
@@ -74,6 +80,7 @@ pub fn describe_problem(view: &ClusterView, member: &MemberView, findings: &[Clu
     if assess_with_findings(view, member, findings) == MemberVerdict::Healthy {
         return None;
     }
+
     let causes = list_causes(member, findings).into_iter().map(|found| format!("{}; {}", found.message, found.remedy));
     let wrong = describe_wrong_cluster(view, member).map(|reason| format!("{reason}; {RECOVER_ADVICE}"));
     let parts: Vec<_> = describe_failure(view, member).into_iter().chain(wrong).chain(causes).collect();
@@ -89,10 +96,11 @@ pub fn list_causes<'f>(member: &MemberView, findings: &'f [ClusterFinding]) -> V
         FindingCode::MEMBER_UNSTARTED,
         FindingCode::MEMBER_WAITING,
     ];
+
     let is_cause = |found: &&ClusterFinding| {
         let explains = found.refusal.is_some() || CAUSES.contains(&found.code);
-        ([FindingCode::ORPHAN_ALARM, FindingCode::SECOND_CLUSTER].contains(&found.code) && member.is_serving())
-            || (explains && found.member_id == Some(member.member.id))
+        let affects_all = [FindingCode::ORPHAN_ALARM, FindingCode::SECOND_CLUSTER].contains(&found.code);
+        (affects_all && member.is_serving()) || (explains && found.member_id == Some(member.member.id))
     };
     findings.iter().filter(is_cause).collect()
 }

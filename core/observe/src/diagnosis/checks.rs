@@ -20,6 +20,7 @@ pub use network::{REACH_ALL, diagnose_no_response};
 
 use etcdsh_client::profile::HostOrigin;
 use etcdsh_host::releases::ReleaseSeverity::{Info, Warning};
+use itertools::Itertools;
 
 use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};
 use super::finding::{ClusterFinding, FindingCode, add_conditions, finding_codes};
@@ -64,7 +65,10 @@ pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     list_unchecked(facts, &mut found);
     // The advice for a member depends on the causes that were found.
     members::check_subject(facts, &mut found);
-    found.iter_mut().for_each(|finding| finding.remedy = add_conditions(&facts.view, &finding.remedy));
+
+    for finding in &mut found {
+        finding.remedy = add_conditions(&facts.view, &finding.remedy);
+    }
     found
 }
 
@@ -73,6 +77,7 @@ pub fn check_tls(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     let mut found = Vec::new();
     certificates::check_subject(facts, &mut found);
     tls_files::check_subject(facts, &mut found);
+
     let unread = describe_problems(&facts.each_member().collect::<Vec<_>>(), |known| match known.tls.as_ref()? {
         Ok(tls) => tls.files.iter().find_map(|file| file.unread.as_ref()),
         Err(why) => Some(why),
@@ -93,9 +98,11 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let finding = ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy);
         found.push(ClusterFinding { unchecked: Some(subject), ..finding });
     };
+
     if let Some(failure) = &facts.view.diagnosis_failure {
         add("member states", failure.clone(), "pass a longer `--timeout`, or run `cluster recover --dry-run`");
     }
+
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
     let has_responded = facts.view.members.iter().any(|member| member.known_status().is_some());
     if has_responded && facts.later.is_none() || facts.members.iter().any(is_incomplete) {
@@ -105,14 +112,18 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             "run the command again; a slow connection needs a longer `--timeout`",
         );
     }
+
     // A member that does not respond has a finding of its own.
     let responding: Vec<_> = facts.each_member().filter(|(member, _)| member.known_status().is_some()).collect();
-    if let Some(missing) =
-        describe_problems(&responding, |known| known.metrics[0].as_ref().err().filter(|_| !known.has_metrics_address))
-    {
+    let without_metrics = describe_problems(&responding, |known| match &known.metrics[0] {
+        Err(why) if !known.has_metrics_address => Some(why),
+        _ => None,
+    });
+    if let Some(missing) = without_metrics {
         let remedy = "with `hosts`, etcdsh reads the port of --listen-metrics-urls; otherwise set the metrics URLs under `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
         add("metrics", format!("disk, peer connections and load were not checked for {missing}"), remedy);
     }
+
     let lacks_settings = |known: &'_ MemberFacts| known.settings.is_err();
     if facts.read_only_hosts.is_some() {
         if let Some((message, remedy)) = describe_unread_hosts(facts) {
@@ -127,6 +138,7 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let message = "free disk space and memory were not checked: a check creates no pod that could read them";
         add("volumes", message.to_owned(), "watch them with the monitoring of Kubernetes");
     }
+
     let remedy = "run the command on a host that can reach these ports, such as the host of a member";
     if let Some(missing) = describe_problems(&responding, |known| known.client_port.as_ref()?.as_ref().err()) {
         add("certificates", format!("server certificates were not checked for {missing}"), remedy);
@@ -138,9 +150,10 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     if let Some(missing) = closed {
         add("peer ports", format!("peer ports were not checked for {missing}"), remedy);
     }
+
     let quiet: Vec<_> = responding.iter().filter(|(_, known)| storage::has_too_few_writes(facts, known)).collect();
     if !quiet.is_empty() {
-        let names = quiet.iter().map(|(member, _)| member.member.display_name()).collect::<Vec<_>>().join(", ");
+        let names = quiet.iter().map(|(member, _)| member.member.display_name()).join(", ");
         let message =
             format!("disk latency was not checked for {names}: there were too few writes between the two samples");
         add(
@@ -149,6 +162,7 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             "run the command while clients are writing, or with a longer `--sample`, such as 1min",
         );
     }
+
     if matches!(facts.backups, BackupFacts::NoLocation) && facts.view.cluster_id != UNKNOWN_CLUSTER {
         add(
             "backups",
@@ -186,6 +200,7 @@ fn check_configured(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
                 ClusterFinding::new(Warning, FindingCode::METRICS_UNREADABLE, message, remedy).for_member(member),
             );
         }
+
         if let Some(Err(why)) = &known.machine
             && facts.read_only_hosts != Some(HostOrigin::Discovery)
         {
@@ -205,6 +220,6 @@ fn describe_problems<'f>(
     let failed: Vec<_> =
         members.iter().filter_map(|(member, known)| Some((member.member.display_name(), find(known)?))).collect();
     let (_, why) = failed.first()?;
-    let names = failed.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+    let names = failed.iter().map(|(name, _)| name.as_str()).join(", ");
     Some(format!("{names}: {why}"))
 }

@@ -64,12 +64,16 @@ impl ClusterView {
 
     /// Returns the names of the members that are unreachable from this host.
     pub fn list_not_reached(&self) -> Vec<String> {
-        self.members.iter().filter(|m| self.is_not_reached(m)).map(|m| m.member.display_name()).collect()
+        self.members
+            .iter()
+            .filter(|member| self.is_not_reached(member))
+            .map(|member| member.member.display_name())
+            .collect()
     }
 
     /// Returns the number of voters that are known to work, whether or not this host reaches them.
     pub fn working_voters(&self) -> usize {
-        let count = |evidence| self.voters().filter(|m| self.find_evidence(m) == evidence).count();
+        let count = |evidence| self.voters().filter(|member| self.find_evidence(member) == evidence).count();
         let known = self.healthy_voters() + count(PeerEvidence::Linked);
         known.max(self.quorum_size().min(known + count(PeerEvidence::Possible)))
     }
@@ -81,10 +85,11 @@ impl ClusterView {
 
     /// Returns whether a member is running with its data, and is only waiting for the others to form a quorum.
     pub fn is_waiting_for_quorum(&self, member: &MemberView) -> bool {
-        let is_waiting = |m: &MemberView| m.known_status().is_some() || self.member_state(m) == MemberState::Waiting;
+        let is_waiting =
+            |other: &MemberView| other.known_status().is_some() || self.member_state(other) == MemberState::Waiting;
         is_waiting(member)
             && self.healthy_voters() == 0
-            && self.voters().filter(|m| is_waiting(m)).count() < self.quorum_size()
+            && self.voters().filter(|other| is_waiting(other)).count() < self.quorum_size()
     }
 }
 
@@ -93,19 +98,23 @@ pub(crate) async fn add_peer_evidence(cluster: &Arc<Cluster>, view: &mut Cluster
     if !view.members.iter().any(|member| is_in_doubt(view, member)) {
         return;
     }
+
     let mut links = read_links(cluster, view).await;
-    let is_linked = |m: &MemberView| links.as_ref().is_some_and(|links| links.contains(&m.member.id));
-    if !needs_unresponsive_voters(view) && view.members.iter().any(|m| is_in_doubt(view, m) && is_linked(m)) {
+    let is_linked = |member: &MemberView| links.as_ref().is_some_and(|links| links.contains(&member.member.id));
+    if !needs_unresponsive_voters(view)
+        && view.members.iter().any(|member| is_in_doubt(view, member) && is_linked(member))
+    {
         sleep(LINK_LOSS_DELAY).await;
         links = read_links(cluster, view).await;
     }
+
     weigh_links(view, links.as_deref());
 }
 
 /// Returns the voters that prove a quorum: a linearizable request cannot succeed without one.
 fn list_witnesses(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
-    let has_leader = |m: &MemberView| m.known_status().is_some_and(|status| status.leader.is_some());
-    view.voters().filter(move |m| view.confirmed && has_leader(m) && m.first_failure().is_none())
+    let has_leader = |member: &MemberView| member.known_status().is_some_and(|status| status.leader.is_some());
+    view.voters().filter(move |member| view.confirmed && has_leader(member) && member.first_failure().is_none())
 }
 
 /// Returns whether the voters that respond are too few for a quorum.
@@ -121,16 +130,22 @@ fn is_in_doubt(view: &ClusterView, member: &MemberView) -> bool {
 /// Sets the evidence of unresponsive members, from the links of a member of the quorum if they are known.
 pub fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
     // Behind a load balancer, the links may be those of a partitioned member.
-    let links =
-        links.filter(|links| view.voters().filter(|m| links.contains(&m.member.id)).count() >= view.quorum_size());
+    let links = links
+        .filter(|links| view.voters().filter(|member| links.contains(&member.member.id)).count() >= view.quorum_size());
     let is_indirect = needs_unresponsive_voters(view) || !view.members.iter().any(MemberView::is_reached_directly);
-    let weigh = |member: &MemberView| match links {
-        _ if !is_in_doubt(view, member) => PeerEvidence::None,
-        Some(links) if links.contains(&member.member.id) => PeerEvidence::Linked,
-        None if is_indirect => PeerEvidence::Possible,
-        _ => PeerEvidence::None,
+
+    let weigh = |member: &MemberView| {
+        if !is_in_doubt(view, member) {
+            return PeerEvidence::None;
+        }
+        match links {
+            Some(links) if links.contains(&member.member.id) => PeerEvidence::Linked,
+            None if is_indirect => PeerEvidence::Possible,
+            _ => PeerEvidence::None,
+        }
     };
     let weighed: Vec<_> = view.members.iter().map(weigh).collect();
+
     for (member, evidence) in view.members.iter_mut().zip(weighed) {
         member.evidence = evidence;
         // Where all members share one URL, or a forward fails, the lost link alone shows that one is down.
@@ -138,8 +153,8 @@ pub fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
             && links.is_some_and(|links| !links.contains(&member.member.id))
             && let Some(Err(failure)) = &mut member.status
         {
-            (failure.code, failure.message) =
-                (codes::UNREACHABLE, format!("the member is not connected to the quorum; {}", failure.message));
+            failure.code = codes::UNREACHABLE;
+            failure.message = format!("the member is not connected to the quorum; {}", failure.message);
         }
     }
 }
@@ -149,25 +164,29 @@ pub fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
 /// nothing that their metrics count.
 async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<MemberId>> {
     let leader = view.find_leader().map(|leader| leader.member.id);
-    let witness = list_witnesses(view).min_by_key(|m| Some(m.member.id) != leader)?;
+    let witness = list_witnesses(view).min_by_key(|member| Some(member.member.id) != leader)?;
     let node = super::facts::metrics_node(cluster, witness)?;
     let read = async || {
         let deadline = cluster.quick_deadline(LINKS_TIMEOUT);
         Some(MemberMetrics::parse(&node.read_http_page("/metrics", deadline).await.ok()?.text))
     };
+
     let first = read().await?;
     let start = Instant::now();
     let open = first.samples("etcd_network_active_peers").iter().filter(|link| link.value > 0.0);
     let mut links: Vec<MemberId> =
         open.flat_map(|link| ["Local", "Remote"].map(|end| link.label(end).parse().ok())).flatten().collect();
+
     let is_leader = links.first() == leader.as_ref();
-    let doubted = view.members.iter().filter(|m| is_leader && is_in_doubt(view, m)).map(|m| m.member.id);
+    let doubted =
+        view.members.iter().filter(|member| is_leader && is_in_doubt(view, member)).map(|member| member.member.id);
     let mut quiet: Vec<_> = doubted.filter(|id| links.contains(id) && Some(*id) != leader).collect();
     while !quiet.is_empty() && start.elapsed() < HEARTBEAT_WAIT {
         sleep(MAX_PAUSE).await;
         let later = read().await?;
         quiet.retain(|id| count_received(&later, *id) == count_received(&first, *id));
     }
+
     links.retain(|id| !quiet.contains(id));
     Some(links)
 }

@@ -203,9 +203,10 @@ impl RecoveryWindow {
 
     /// Describes a gap by the whole seconds around it, so that `--at` accepts both. A short one has milliseconds.
     pub fn describe_gap((before, after): (UtcTimestamp, UtcTimestamp)) -> String {
-        match after.0 - before.0 < Self::SHORT_GAP {
-            true => Self::describe_exactly((before, after)),
-            false => Self::format_times(before.0, after.0.saturating_add(Self::SECOND - 1), "%T"),
+        if after.0 - before.0 < Self::SHORT_GAP {
+            Self::describe_exactly((before, after))
+        } else {
+            Self::format_times(before.0, after.0.saturating_add(Self::SECOND - 1), "%T")
         }
     }
 
@@ -222,13 +223,14 @@ impl RecoveryWindow {
 
 impl std::fmt::Display for RecoveryWindow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Some(first), Some(last)) = (self.spans.first(), self.spans.last()) else {
+        let (Some(&(start, first_end)), Some(&(_, end))) = (self.spans.first(), self.spans.last()) else {
             return f.write_str("no recovery window: no base snapshot is followed by a change log");
         };
+
         // A first span without a whole second would seem to begin after its end.
-        let has_second = first.0.0.saturating_add(Self::SECOND - 1) / Self::SECOND <= first.1.0 / Self::SECOND;
+        let has_second = start.0.saturating_add(Self::SECOND - 1) / Self::SECOND <= first_end.0 / Self::SECOND;
         let describe = if has_second { Self::describe_span } else { Self::describe_exactly };
-        write!(f, "recovery window {}, ", describe((first.0, last.1)))?;
+        write!(f, "recovery window {}, ", describe((start, end)))?;
         match self.list_gaps().as_slice() {
             [] => f.write_str("no gaps"),
             [gap] => write!(f, "with a gap {}", Self::describe_gap(*gap)),
@@ -310,7 +312,8 @@ impl MemberFacts {
     pub fn peer_certificates(&self) -> Option<&PresentedCertificates> {
         let Some(PeerPort::Tls(presented)) = &self.peer_port else { return None };
         let leaf = presented.chain.first()?;
-        (leaf.subject != "O=etcd" || leaf.issuer != leaf.subject).then_some(presented)
+        let is_automatic = leaf.subject == "O=etcd" && leaf.issuer == leaf.subject;
+        if is_automatic { None } else { Some(presented) }
     }
 
     pub fn find_tls_files(&self) -> Option<&TlsFiles> {
@@ -354,7 +357,7 @@ impl ClusterFacts {
             members: view
                 .members
                 .iter()
-                .map(|m| MemberFacts::unknown(m.member.id, "the member was not queried"))
+                .map(|member| MemberFacts::unknown(member.member.id, "the member was not queried"))
                 .collect(),
             now: UtcTimestamp::now(),
             own_certificates: Vec::new(),
@@ -457,7 +460,12 @@ const UNRESPONSIVE_PORT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
 /// # Errors
 /// The host settings in the profile are invalid.
 pub async fn ask_hosts_of_unreached(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
-    let names: Vec<_> = view.members.iter().filter(|m| view.is_not_reached(m)).map(|m| m.member.name.clone()).collect();
+    let names: Vec<_> = view
+        .members
+        .iter()
+        .filter(|member| view.is_not_reached(member))
+        .map(|member| member.member.name.clone())
+        .collect();
     if !names.is_empty() {
         view.hosting = observe_hosts_within(ctx, &names, &[], ctx.limits().at_least(UNRESPONSIVE_HOST_TIMEOUT)).await?;
     }
@@ -469,6 +477,7 @@ pub async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> Result<C
     if let Some(replay) = ctx.replay() {
         return Ok(replay.gather_facts(view));
     }
+
     let cluster = ctx.require_cluster()?;
     let mut facts = ClusterFacts::from_profile(cluster.profile(), view);
     let samplings = view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
@@ -490,8 +499,11 @@ pub async fn gather_ports_and_hosts(ctx: &CallContext<'_>, view: &ClusterView) -
     let cluster = ctx.require_cluster()?;
     let hosts = join_all(view.members.iter().map(|member| read_host(ctx, cluster, view, member)));
     let (facts, hosts) = join(gather_ports(ctx, view), hosts).await;
+
     let mut facts = facts?;
-    facts.members.iter_mut().zip(hosts).for_each(|(known, host)| add_host_facts(known, host));
+    for (known, host) in facts.members.iter_mut().zip(hosts) {
+        add_host_facts(known, host);
+    }
     add_quotas(ctx, &mut facts).await;
     Ok(ClusterFacts { is_auth_enabled: ask_auth(cluster, view).await, ..facts })
 }
@@ -510,6 +522,7 @@ pub async fn add_quotas(ctx: &CallContext<'_>, facts: &mut ClusterFacts) {
     if let Some(replay) = ctx.replay() {
         *facts = replay.gather_facts(&facts.view);
     }
+
     let Some(cluster) = &ctx.cluster else { return };
     let limit = cluster.limits().explicit_or(PORT_TIMEOUT);
     let reads = facts.view.members.iter().zip(&mut facts.members).map(async |(member, known)| {
@@ -537,8 +550,10 @@ pub async fn sample_cluster(
     let (view, seeds) = join(observe_with_hosts(ctx, ObserveDepth::Reads), seeds).await;
     let mut view = view?;
     ask_hosts_of_unreached(ctx, &mut view).await?;
+
     let backups = read_backups(&view).await;
     let last_seen_revision = find_last_sample(ctx.caller_dirs(), view.cluster_id);
+
     let first_metrics = Instant::now();
     let firsts = join_all(view.members.iter().map(|member| take_first_sample(ctx, cluster, &view, member)));
     let mut diagnosed = view.clone();
@@ -547,10 +562,12 @@ pub async fn sample_cluster(
     added?;
     view.diagnosis = diagnosed.diagnosis;
     view.diagnosis_failure = diagnosed.diagnosis_failure;
+
     let what = "the second sample is due".to_owned();
     let status = "members are sampled twice to rule out transient problems".to_owned();
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
     sleep_cancellable(ctx, (start + sample).saturating_duration_since(Instant::now())).await?;
+
     let second = Arc::new(cluster.with_timeout(cluster.limits().explicit_or(SECOND_SAMPLE_TIMEOUT)));
     let window = first_metrics.elapsed();
     let again = join_all(view.members.iter().zip(&mut samplings).map(async |(member, sampling)| {
@@ -562,6 +579,7 @@ pub async fn sample_cluster(
     let (later, _, one_way_followers) =
         futures_util::join!(observe_cluster(&second, ObserveDepth::Reads), again, forwarded);
     let later = later.ok().filter(|later| later.cluster_id == view.cluster_id);
+
     let profile = cluster.profile();
     let now = UtcTimestamp::now();
     let newest = later.as_ref().unwrap_or(&view);
@@ -629,8 +647,9 @@ async fn take_first_sample(
     let id = member.member.id;
     // A member that hangs has already timed out once.
     let is_asked = matches!(view.assess_member(member), MemberVerdict::Healthy | MemberVerdict::Degraded);
-    let port = read_port(cluster, client_port(cluster, member).filter(|_| is_asked));
+    let port = read_port(cluster, if is_asked { client_port(cluster, member) } else { None });
     let host = read_host(ctx, cluster, view, member);
+
     let is_responding = member.known_status().is_some();
     let mut source = None;
     let mut facts = MemberFacts::unknown(id, "the member does not respond");
@@ -643,21 +662,27 @@ async fn take_first_sample(
             read_flags(cluster, member),
             read_list(cluster, member),
         );
-        let metrics = opened.map(|(found, (metrics, clock_offset))| {
-            source = Some(found);
-            facts.clock_offset = clock_offset;
-            metrics
-        });
+        let metrics = match opened {
+            Ok((found, (metrics, clock_offset))) => {
+                source = Some(found);
+                facts.clock_offset = clock_offset;
+                Ok(metrics)
+            }
+            Err(why) => Err(why),
+        };
         facts.metrics = [metrics, Err("no second sample was taken".to_owned())];
         facts.settings = settings;
         facts.lists = [list, None];
     };
+
     let supervisor = supervisors::read_supervisor(ctx, view, member);
     let (client_port, host, supervisor, tls, ()) =
         futures_util::join!(port, host, supervisor, certificates::read_tls_files(ctx, view, member), pages);
+
     facts.tls = tls;
     facts.supervisor = supervisor;
-    (facts.client_port, facts.has_metrics_address) = (client_port, has_own_metrics(cluster, member));
+    facts.client_port = client_port;
+    facts.has_metrics_address = has_own_metrics(cluster, member);
     add_host_facts(&mut facts, host);
     if !matches!(facts.machine, Some(Err(_))) {
         add_process_facts(ctx, view, member, &mut facts).await;
@@ -674,13 +699,15 @@ async fn take_second_sample(
     let Some(source) = &sampling.source else { return };
     let limit = cluster.limits().explicit_or(SECOND_SAMPLE_TIMEOUT);
     let (metrics, list) = join(source.read(ctx, member, limit), read_list(cluster, member)).await;
+
+    // The offset lies in the ranges of both samples.
     if let Ok((_, Some(later))) = &metrics {
         let first = sampling.facts.clock_offset.unwrap_or(*later);
         sampling.facts.clock_offset = Some((first.0.max(later.0), first.1.min(later.1)));
     }
-    let ([_, second_metrics], [_, second_list]) = (&mut sampling.facts.metrics, &mut sampling.facts.lists);
-    *second_metrics = metrics.map(|(metrics, _)| metrics);
-    *second_list = list;
+
+    sampling.facts.metrics[1] = metrics.map(|(metrics, _)| metrics);
+    sampling.facts.lists[1] = list;
 }
 
 /// Returns whether the profile names an address for the metrics. It may respond although the member does not.
@@ -709,12 +736,14 @@ async fn read_flags(cluster: &Arc<Cluster>, member: &MemberView) -> Fact<Vec<Sta
     struct DebugVariables {
         cmdline: Vec<String>,
     }
+
     let endpoint = member.endpoint.as_ref().ok_or("the member has no client URL")?;
     let node = cluster.page_node(endpoint).map_err(|error| error.to_single_line())?;
     let page =
         node.read_http_page("/debug/vars", cluster.call_deadline()).await.map_err(|error| error.to_single_line())?;
     let variables: DebugVariables = serde_json::from_str(&page.text).map_err(|error| error.to_string())?;
     let flags = parse_command_line(variables.cmdline.join("\0").as_bytes());
+
     let is_other = flags.iter().rfind(|flag| flag.name == "name").is_some_and(|name| name.value != member.member.name);
     if is_other { Err(format!("{endpoint} returns the flags of another member")) } else { Ok(flags) }
 }
@@ -773,6 +802,7 @@ async fn read_peer_port(
     let answers = join_all(urls.iter().map(|url| probe_peer_url(cluster, url, is_unresponsive))).await;
     let rank = |port: &PeerPort| (matches!(port, PeerPort::Failed(_)), matches!(port, PeerPort::OtherScheme(_)));
     let best = answers.into_iter().min_by_key(rank)?;
+
     if matches!(best, PeerPort::Failed(_))
         && let Some(other) = find_other_address(view, member, known, urls.first()?)
         && matches!(probe_peer_url(cluster, &other, false).await, PeerPort::Tls(_) | PeerPort::Plain)
@@ -792,16 +822,19 @@ fn find_other_address(
     let text = match known.setting(&["initial-advertise-peer-urls"]) {
         Some(urls) => urls.split(',').next()?.to_owned(),
         None => {
-            let client =
-                member.endpoint.as_ref().filter(|_| view.members.len() == 1 && member.is_reached_directly())?;
+            if view.members.len() != 1 || !member.is_reached_directly() {
+                return None;
+            }
+            let client = member.endpoint.as_ref()?;
             // A name may resolve for members only.
             listed.host().parse::<std::net::IpAddr>().ok()?;
             listed.to_string().replacen(listed.host(), client.host(), 1)
         }
     };
+
     let other = parse_peer_urls(member, &[text]).pop().filter(|other| listed.is_loopback() || !other.is_loopback())?;
-    let is_listed = view.members.iter().any(|m| parse_peer_urls(member, &m.member.peer_urls).contains(&other));
-    (!is_listed).then_some(other)
+    let is_listed = view.members.iter().any(|peer| parse_peer_urls(member, &peer.member.peer_urls).contains(&other));
+    if is_listed { None } else { Some(other) }
 }
 
 /// Adds the problems that a member's host reports: why the member is unhealthy, and a parked manifest. The request
@@ -818,18 +851,22 @@ pub async fn add_process_facts(
     if let Some(replay) = ctx.replay()
         && let Some(recorded) = replay.lock().facts.members.iter().find(|other| other.id == known.id)
     {
-        (known.outage, known.parked_manifest) = (recorded.outage.clone(), recorded.parked_manifest.clone());
+        known.outage = recorded.outage.clone();
+        known.parked_manifest = recorded.parked_manifest.clone();
     }
-    let is_asked = member.member.has_started() && !view.is_not_reached(member) && !view.is_host_unresponsive(member);
-    let Some(profile) = ctx.require_cluster().ok().filter(|_| is_asked).map(|cluster| cluster.profile()) else {
+
+    if !member.member.has_started() || view.is_not_reached(member) || view.is_host_unresponsive(member) {
         return;
-    };
+    }
+    let Ok(cluster) = ctx.require_cluster() else { return };
+    let profile = cluster.profile();
     if profile.find_layout().is_some_and(|layout| layout.is_scaled_away(&member.member.name)) {
         return;
     }
     if known.tls.is_none() && !member.is_serving() {
         known.tls = certificates::read_tls_files(ctx, view, member).await;
     }
+
     let has_leader = member.known_status().is_some_and(|status| status.leader.is_some());
     let read = async {
         let Some(host) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &member.member.name)? else {
@@ -860,7 +897,8 @@ fn add_host_facts(facts: &mut MemberFacts, answers: Option<HostFacts>) {
     facts.machine = machine;
     // The settings on the host include variables and files.
     if settings.is_ok() {
-        (facts.settings, facts.knows_all_settings) = (settings, true);
+        facts.settings = settings;
+        facts.knows_all_settings = true;
     }
 }
 
@@ -876,27 +914,37 @@ async fn read_host(
     view: &ClusterView,
     member: &MemberView,
 ) -> Option<HostFacts> {
-    let name = Some(&member.member.name).filter(|name| !name.is_empty())?;
+    let name = &member.member.name;
+    if name.is_empty() {
+        return None;
+    }
+
     let host = match MemberDriver::find_in_profile(cluster.profile(), ctx.caller_dirs(), name) {
         Ok(host) => host?,
         Err(error) => return Some((Err(error.to_single_line()), Some(Err(error.to_single_line())))),
     };
+
     if view.is_host_unresponsive(member) {
         let why = format!("{} is unreachable", host.machine_name());
         return Some((Err(why.clone()), Some(Err(why))));
     }
+
     let limit = cluster.limits().at_least(choose_host_timeout(view, member));
     let describe_timeout = || format!("{} did not respond within {} s", host.machine_name(), limit.as_secs());
     let settings = timeout(limit, host.start_settings(ctx));
     let machine = timeout(limit, host.read_machine_facts(ctx));
     let (settings, machine) = join(settings, machine).await;
-    let is_skipped = matches!(&machine, Ok(Err(error)) if error.code() == codes::DISK_NOT_READ);
-    Some((
-        settings.map_err(|_| describe_timeout()).and_then(|read| read.map_err(|error| error.to_single_line())),
-        (!is_skipped).then(|| {
-            machine.map_err(|_| describe_timeout()).and_then(|read| read.map_err(|error| error.to_single_line()))
-        }),
-    ))
+
+    let settings = match settings {
+        Ok(read) => read.map_err(|error| error.to_single_line()),
+        Err(_) => Err(describe_timeout()),
+    };
+    let machine = match machine {
+        Ok(Err(error)) if error.code() == codes::DISK_NOT_READ => None,
+        Ok(read) => Some(read.map_err(|error| error.to_single_line())),
+        Err(_) => Some(Err(describe_timeout())),
+    };
+    Some((settings, machine))
 }
 
 #[cfg(test)]

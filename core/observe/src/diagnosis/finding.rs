@@ -41,7 +41,9 @@ const WORDS: ([&str; 256], usize) = {
     while let [subject, further @ ..] = subjects {
         let mut codes = *subject;
         while let [code, rest @ ..] = codes {
-            (words[count], count, codes) = (code.word, count + 1, rest);
+            words[count] = code.word;
+            count += 1;
+            codes = rest;
         }
         subjects = further;
     }
@@ -210,6 +212,7 @@ pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRo
                 && other.evidence.get("state") == finding.evidence.get("state")
         };
         let alike: Vec<&ClusterFinding> = findings.iter().filter(is_same).collect();
+
         // The version of a member that is down is not known.
         let is_shared = alike.len() >= members
             || [FindingCode::VERSION_FAULTY, FindingCode::VERSION_UNSUPPORTED].contains(&finding.code)
@@ -220,6 +223,7 @@ pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRo
             merged.push(merge_findings(finding, &alike, members));
         }
     }
+
     merged.sort_by(|a, b| (a.severity, a.code, &a.member).cmp(&(b.severity, b.code, &b.member)));
     shorten_repeated_recovery(&mut merged);
     merged.into_iter().map(ClusterFinding::into_row).collect()
@@ -249,6 +253,7 @@ fn merge_findings(first: &ClusterFinding, alike: &[&ClusterFinding], members: us
     } else {
         format!("all {} members, for example {member}: {}", alike.len(), first.message)
     };
+
     let evidence =
         alike.iter().filter_map(|other| Some((other.member.clone()?, Value::Record(other.evidence.clone()))));
     ClusterFinding { member: None, message, evidence: evidence.collect(), ..first.clone() }
@@ -262,6 +267,7 @@ pub fn add_conditions(view: &ClusterView, remedy: &str) -> String {
         completed.push_str(text);
         let Some(command) = parts.next() else { break };
         completed.push_str(&format!("`{command}`"));
+
         let Some(condition) = find_condition(view, command) else { continue };
         let suffix = format!(" (once {condition})");
         // A refusal may come from a finding, whose remedy already has the condition.
@@ -274,37 +280,45 @@ pub fn add_conditions(view: &ClusterView, remedy: &str) -> String {
 
 fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {
     let is_command = |names: &[&str]| names.iter().any(|name| command.starts_with(name));
-    let list_others = || view.voters().filter(|m| !command.split(' ').any(|word| word == m.member.command_name()));
-    let is_full = |m: &MemberView| m.size_and_quota(None).is_some_and(|(size, quota)| is_nearly_full(size, quota));
+    let list_others =
+        || view.voters().filter(|member| !command.split(' ').any(|word| word == member.member.command_name()));
+    let is_full =
+        |member: &MemberView| member.size_and_quota(None).is_some_and(|(size, quota)| is_nearly_full(size, quota));
+
     let stops_each = is_command(&["defrag", "space recover"]) || command == "rolling-restart";
     let replaces = is_command(&["member replace "]);
     let removes = is_command(&["member remove "]);
     let affects_members = stops_each || replaces || removes || is_command(&["member promote ", "member update "]);
     let needs_others = (replaces || is_command(&["member update "])) && view.voters().count() > 2;
-    let conditions = [
-        (
-            (affects_members || is_command(&["alarm disarm", "compact", "downgrade cancel"])) && !view.accepts_writes(),
-            "there is a quorum",
-        ),
-        (affects_members && view.downgrade_target().is_some(), "the downgrade has ended"),
-        (stops_each && !view.voters().all(MemberView::is_serving), "all voters are healthy and reachable"),
-        (
-            needs_others && list_others().filter(|m| m.is_serving()).count() < view.quorum_size(),
-            "the other voters are healthy and reachable",
-        ),
-        (
-            (stops_each || replaces || removes)
-                && !command.contains("MEMBER")
-                && list_others().any(|m| view.has_alarm(m.member.id, AlarmKind::Corrupt)),
-            "the corrupt member is replaced",
-        ),
-        (
-            replaces && list_others().count() < view.voters().count() && view.learners().next().is_some(),
-            "the cluster has no learners",
-        ),
-        (is_command(&["space recover"]) && view.learners().any(is_full), "the cluster has no learners"),
-    ];
-    conditions.into_iter().find_map(|(applies, condition)| applies.then_some(condition))
+
+    let needs_quorum = affects_members || is_command(&["alarm disarm", "compact", "downgrade cancel"]);
+    if needs_quorum && !view.accepts_writes() {
+        return Some("there is a quorum");
+    }
+    if affects_members && view.downgrade_target().is_some() {
+        return Some("the downgrade has ended");
+    }
+
+    if stops_each && !view.voters().all(MemberView::is_serving) {
+        return Some("all voters are healthy and reachable");
+    }
+    if needs_others && list_others().filter(|voter| voter.is_serving()).count() < view.quorum_size() {
+        return Some("the other voters are healthy and reachable");
+    }
+
+    let is_other_corrupt = list_others().any(|voter| view.has_alarm(voter.member.id, AlarmKind::Corrupt));
+    if (stops_each || replaces || removes) && !command.contains("MEMBER") && is_other_corrupt {
+        return Some("the corrupt member is replaced");
+    }
+
+    let replaces_voter = replaces && list_others().count() < view.voters().count();
+    if replaces_voter && view.learners().next().is_some() {
+        return Some("the cluster has no learners");
+    }
+    if is_command(&["space recover"]) && view.learners().any(is_full) {
+        return Some("the cluster has no learners");
+    }
+    None
 }
 
 /// Returns true from 90 % of the quota on, where the next writes may exceed it.

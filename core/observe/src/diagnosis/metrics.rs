@@ -137,7 +137,7 @@ impl MemberMetrics {
         let mut buckets: Vec<(f64, f64)> =
             samples.iter().filter(|sample| is_wanted(sample)).filter_map(read_bucket).collect();
         buckets.sort_by(|(a, _), (b, _)| a.total_cmp(b));
-        (!buckets.is_empty()).then_some(LatencyHistogram { buckets })
+        if buckets.is_empty() { None } else { Some(LatencyHistogram { buckets }) }
     }
 
     /// Returns the total seconds and the number of the probes to each other member, by ID.
@@ -163,7 +163,10 @@ impl MemberMetrics {
 
     /// Returns by how much a counter has grown since an earlier sample of the same process.
     pub(crate) fn growth(&self, earlier: &MemberMetrics, name: &str) -> Option<f64> {
-        self.is_same_process(earlier).then(|| Some(self.value(name)? - earlier.value(name)?)).flatten()
+        if !self.is_same_process(earlier) {
+            return None;
+        }
+        Some(self.value(name)? - earlier.value(name)?)
     }
 }
 
@@ -181,6 +184,7 @@ fn parse_line(line: &str) -> Option<(&str, MetricSample)> {
         Some(rest) => parse_labels(rest)?,
         None => (Vec::new(), rest),
     };
+
     // A timestamp may follow the value.
     let value = value.split_whitespace().next()?.parse().ok()?;
     Some((name, MetricSample { labels, value }))
@@ -194,24 +198,25 @@ fn parse_labels(mut rest: &str) -> Option<(Vec<(String, String)>, &str)> {
         if let Some(rest) = rest.strip_prefix('}') {
             return Some((labels, rest));
         }
+
         let (name, quoted) = rest.split_once("=\"")?;
         let mut value = String::new();
         let mut is_escaped = false;
         let mut end = None;
         for (at, character) in quoted.char_indices() {
-            match character {
-                _ if is_escaped => {
-                    value.push(if character == 'n' { '\n' } else { character });
-                    is_escaped = false;
-                }
-                '\\' => is_escaped = true,
-                '"' => {
-                    end = Some(at);
-                    break;
-                }
-                _ => value.push(character),
+            if is_escaped {
+                value.push(if character == 'n' { '\n' } else { character });
+                is_escaped = false;
+            } else if character == '\\' {
+                is_escaped = true;
+            } else if character == '"' {
+                end = Some(at);
+                break;
+            } else {
+                value.push(character);
             }
         }
+
         labels.push((name.to_owned(), value));
         rest = quoted.get(end? + 1..)?;
     }
@@ -230,7 +235,7 @@ impl LatencyHistogram {
     }
 
     /// Returns the buckets with a finite bound, for storing.
-    pub(crate) fn list_buckets(&self) -> &[(f64, f64)] {
+    pub(crate) fn buckets(&self) -> &[(f64, f64)] {
         &self.buckets
     }
 
@@ -241,9 +246,15 @@ impl LatencyHistogram {
     /// Returns the observations since an earlier state of the same counter.
     pub(crate) fn since(&self, earlier: &LatencyHistogram) -> LatencyHistogram {
         let count_before = |bound: f64| {
-            earlier.buckets.iter().find(|(known, _)| known.to_bits() == bound.to_bits()).map_or(0.0, |(_, n)| *n)
+            earlier
+                .buckets
+                .iter()
+                .find(|(known, _)| known.to_bits() == bound.to_bits())
+                .map_or(0.0, |(_, count)| *count)
         };
-        LatencyHistogram { buckets: self.buckets.iter().map(|(bound, n)| (*bound, n - count_before(*bound))).collect() }
+        LatencyHistogram {
+            buckets: self.buckets.iter().map(|(bound, count)| (*bound, count - count_before(*bound))).collect(),
+        }
     }
 
     /// Returns the bound that half of the observations do not exceed, in seconds.
@@ -268,7 +279,8 @@ impl LatencyHistogram {
             if *count > below && *bound > seconds * 1.001 {
                 range = Some((range.map_or(lower, |(from, _)| from), *bound));
             }
-            (below, lower) = (*count, *bound);
+            below = *count;
+            lower = *bound;
         }
         range
     }

@@ -54,11 +54,14 @@ impl SampledMember {
     pub(crate) fn histogram_of(&self, metrics: &MemberMetrics, is_fsync: bool) -> Option<LatencyHistogram> {
         let is_same = self.started.is_some() && self.started == metrics.value("process_start_time_seconds");
         let buckets = if is_fsync { &self.fsync } else { &self.commit };
+        if !is_same || buckets.is_empty() {
+            return None;
+        }
+
         let total = buckets.iter().map(|(_, count)| *count).fold(0.0, f64::max);
         // JSON has no infinity, so the last bucket is omitted. Observations that fall only into it are rare, and count
         // as new.
-        (is_same && !buckets.is_empty())
-            .then(|| LatencyHistogram::restore(buckets.iter().copied().chain([(f64::INFINITY, total)]).collect()))
+        Some(LatencyHistogram::restore(buckets.iter().copied().chain([(f64::INFINITY, total)]).collect()))
     }
 }
 
@@ -85,8 +88,12 @@ pub(crate) fn read_doctor_samples(dirs: &CallerDirs, cluster: ClusterId, now: (i
 /// not depend on it.
 pub fn record_doctor_sample(dirs: &CallerDirs, facts: &ClusterFacts) {
     let is_recent = facts.earlier_runs.last().is_some_and(|last| facts.now.0 - last.time < SAMPLE_INTERVAL_NS);
-    let Some(sample) = build_doctor_sample(facts).filter(|_| !is_recent) else { return };
+    if is_recent {
+        return;
+    }
+    let Some(sample) = build_doctor_sample(facts) else { return };
     let Ok(line) = serde_json::to_string(&sample) else { return };
+
     let file = locate_samples_file(dirs, facts.view.cluster_id);
     if facts.earlier_runs.len() >= MAX_SAMPLES {
         file.keep_last(MAX_SAMPLES / 2);
@@ -107,8 +114,9 @@ fn sample_member(member: &MemberView, facts: &MemberFacts) -> Option<(String, Sa
     let metrics = facts.newest_metrics();
     let list_buckets = |name: &str| {
         let histogram = metrics.and_then(|metrics| metrics.histogram(name)).unwrap_or_default();
-        histogram.list_buckets().iter().copied().filter(|(bound, _)| bound.is_finite()).collect()
+        histogram.buckets().iter().copied().filter(|(bound, _)| bound.is_finite()).collect()
     };
+
     let started = metrics.and_then(|metrics| metrics.value("process_start_time_seconds"));
     let round_trips = metrics.map(MemberMetrics::list_round_trips).unwrap_or_default();
     let id: MemberId = member.member.id;

@@ -33,12 +33,16 @@ pub(super) fn format_command(command: &str, location: &str, status: &BackupStatu
 
 fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return };
+
     // Another host may have saved a backup since the failure.
-    if let Some(time) = status.last_failure.filter(|time| valid.first().is_none_or(|newest| newest.time < *time)) {
+    if let Some(time) = status.last_failure
+        && valid.first().is_none_or(|newest| newest.time < time)
+    {
         let message = format!("the last backup to {location} or its copy failed, at {}", format_minutes(time.0));
         let remedy = format!("run {} to see the cause", format_command("backup run", location, status));
         found.push(ClusterFinding::new(Warning, FindingCode::LAST_BACKUP_FAILED, message, remedy));
     }
+
     if let Some(first) = status.damage.first() {
         let more =
             if status.damage.len() > 1 { format!(" (and {} more)", status.damage.len() - 1) } else { String::new() };
@@ -49,6 +53,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         );
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_CORRUPT, message, remedy));
     }
+
     if let Some(gaps) = &status.gaps {
         let message = format!("not all backups are complete: {gaps}");
         let remedy = "compare the members with `hash`. If they differ, save a backup from another member with `backup run --member \
@@ -56,6 +61,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
                       run `backup delete` for those that `backup list` shows with lacks_revisions and without a restorable_revision";
         found.push(ClusterFinding::new(Warning, FindingCode::BACKUP_LACKS_REVISIONS, message, remedy));
     }
+
     for (other, reason) in &status.missing_copies {
         let message = format!("the second backup location {other} is not up to date: {reason}");
         let remedy = format!(
@@ -68,6 +74,7 @@ fn check_status(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
                 .with_evidence("location", other.as_str()),
         );
     }
+
     if !status.unencrypted.is_empty() {
         let message =
             format!("the profile has `encrypt_to`, but this is not encrypted: {}", status.unencrypted.join(", and "));
@@ -85,6 +92,7 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             "check that the location is mounted or reachable, and readable, or correct `backups` in the profile";
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_FOLDER_MISSING, message, remedy));
     }
+
     let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return };
     let remedy = format!("run {}, and schedule it to run regularly", format_command("backup run", location, status));
     let Some(ValidBackup { time, revision, .. }) = valid.first() else {
@@ -92,6 +100,7 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_OLD, message, remedy));
         return;
     };
+
     let age = facts.now.0 - time.0;
     let severity = if age > 48 * HOUR {
         Error
@@ -100,6 +109,7 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     } else {
         return;
     };
+
     let missing = facts.newest_view().newest_revision().map_or(0, |newest| (newest.0 - revision.0).max(0));
     let message =
         format!("the newest valid backup is {} old; revisions since then: {missing}", ElapsedTime(age).to_words());
@@ -110,6 +120,7 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 /// Checks the change log of `backup follow`.
 fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let BackupFacts::Listed { location, restorable: Some(times), status, .. } = &facts.backups else { return };
+
     if !times.is_current() {
         let cause = if times.was_stopped { "was stopped" } else { "is not saving new events" };
         let message = format!("the continuous backup {cause}; {times}");
@@ -122,11 +133,11 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             ClusterFinding::new(Warning, FindingCode::FOLLOWER_STOPPED, message, remedy).with_evidence("age", age),
         );
     }
+
     let gaps = times.list_gaps();
     if !gaps.is_empty() {
-        let is_notable = |(from, to): &(_, _)| {
-            let (UtcTimestamp(from), UtcTimestamp(to)) = (*from, *to);
-            to - from >= RecoveryWindow::SHORT_GAP && times.listed.0 - to <= 24 * HOUR
+        let is_notable = |(from, to): &(UtcTimestamp, UtcTimestamp)| {
+            to.0 - from.0 >= RecoveryWindow::SHORT_GAP && times.listed.0 - to.0 <= 24 * HOUR
         };
         let severity = if gaps.iter().any(is_notable) { Warning } else { Info };
         let remedy = "check the log of the continuous backup for the cause: it was stopped, lagged, waited to take over, or missed events that \

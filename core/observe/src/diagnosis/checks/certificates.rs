@@ -24,23 +24,25 @@ const DAY: i64 = 86_400_000_000_000;
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let find_file = |role| known.find_tls_files()?.find_leaf(role);
-        let served = known.client_port.iter().flatten().filter_map(|presented| presented.chain.first());
-        let servers = served.chain(find_file(TlsRole::Server));
-        let served = known.peer_certificates().and_then(|presented| presented.chain.first());
-        let peers = served.into_iter().chain(find_file(TlsRole::Peer));
+        let at_client_port = known.client_port.iter().flatten().filter_map(|presented| presented.chain.first());
+        let servers = at_client_port.chain(find_file(TlsRole::Server));
+        let at_peer_port = known.peer_certificates().and_then(|presented| presented.chain.first());
+        let peers = at_peer_port.into_iter().chain(find_file(TlsRole::Peer));
+
         let urgency = |leaf: &&CertificateFacts| (leaf.is_valid_at(facts.now), leaf.not_after);
-        let own = [
-            peers
-                .clone()
-                .chain(find_file(TlsRole::PeerClient))
-                .min_by_key(urgency)
-                .and_then(|leaf| check_peer_dates(facts, leaf)),
+        let most_urgent_peer = peers.clone().chain(find_file(TlsRole::PeerClient)).min_by_key(urgency);
+        let most_urgent_server = servers.clone().min_by_key(urgency);
+
+        let findings = [
+            most_urgent_peer.and_then(|leaf| check_peer_dates(facts, leaf)),
             peers.clone().find_map(|leaf| check_peer_name(member, leaf)),
-            servers.clone().min_by_key(urgency).and_then(|leaf| check_client_dates(facts, leaf)),
+            most_urgent_server.and_then(|leaf| check_client_dates(facts, leaf)),
             servers.clone().find_map(|leaf| check_client_name(facts, member, leaf)),
+            check_host_clients(facts, known),
         ];
-        found.extend(own.into_iter().flatten().chain(check_host_clients(facts, known)).map(|it| it.for_member(member)));
+        found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
+
     found.extend(check_own_certificate(facts));
     check_cas(facts, found);
 }
@@ -54,6 +56,7 @@ pub(super) fn suggest_renewal(facts: &ClusterFacts, is_for_ca: bool) -> String {
     let needs_ca =
         is_for_ca || list_used_cas(facts).iter().any(|ca| ca.not_after.0.saturating_sub(facts.now.0) <= 30 * DAY);
     let has_hosts = facts.has_hosts || facts.members.iter().any(|known| known.tls.is_some());
+
     let remedy = match facts.members.iter().find_map(|known| known.find_tls_files()?.owner) {
         Some(owner) if needs_ca => return format!("the CA belongs to {}, so renew it there", owner.name()),
         Some(owner) => owner.suggest_renewal(),
@@ -74,6 +77,7 @@ fn check_host_clients(facts: &ClusterFacts, known: &MemberFacts) -> Option<Clust
     let (file, leaf) =
         files.filter_map(|file| Some((file, file.certificates.first()?))).min_by_key(|(_, leaf)| leaf.not_after)?;
     let (severity, end) = assess_validity(leaf, facts.now)?;
+
     let message = format!("the client certificate {} {end}", escape_word(&file.link));
     let remedy = suggest_renewal(facts, false);
     Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), leaf))
@@ -99,12 +103,14 @@ fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<
     let lifetime = until.saturating_sub(from);
     let left = until.saturating_sub(now.0);
     let (error, warning) = if lifetime < 90 * DAY { (lifetime / 20, lifetime * 3 / 20) } else { (7 * DAY, 30 * DAY) };
+
     if now.0 < from {
         return Some((Error, format!("is not valid before {}", format_minutes(from))));
     }
     if left <= 0 {
         return Some((Error, format!("expired on {}", format_minutes(until))));
     }
+
     let severity = if left <= error {
         Error
     } else if left <= warning {
@@ -127,6 +133,7 @@ fn check_client_dates(facts: &ClusterFacts, leaf: &CertificateFacts) -> Option<C
     let message = format!("the server certificate {end}");
     let remedy = suggest_renewal(facts, false);
     let finding = add_expiry(ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, remedy), leaf);
+
     Some(if leaf.is_valid_at(facts.now) {
         finding
     } else {
@@ -142,6 +149,7 @@ fn check_peer_dates(facts: &ClusterFacts, leaf: &CertificateFacts) -> Option<Clu
     } else {
         ""
     };
+
     let message = format!("the peer certificate {end}{risk}");
     let remedy = suggest_renewal(facts, false);
     let finding = add_expiry(ClusterFinding::new(severity, FindingCode::PEER_CERT_EXPIRING, message, remedy), leaf);
@@ -170,6 +178,7 @@ fn check_client_name(facts: &ClusterFacts, member: &MemberView, leaf: &Certifica
     if !is_own || facts.has_server_name {
         return None;
     }
+
     let host = find_other_name(&member.member.client_urls, leaf)?;
     let message = format!(
         "clients expect the name {}, but the server certificate is valid for {}",
@@ -192,6 +201,7 @@ fn check_peer_name(member: &MemberView, leaf: &CertificateFacts) -> Option<Clust
         suggest_name(member, &host),
         member.member.command_name()
     );
+
     let finding = ClusterFinding::new(Error, FindingCode::CERT_NAME_MISMATCH, message, remedy);
     Some(finding.with_evidence("expected", host).refuse_plans(RefusalCode::CertNameMismatch, RefusedPlans::NewLinks))
 }
@@ -214,6 +224,7 @@ pub fn list_used_cas(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
     let files = || facts.members.iter().filter_map(MemberFacts::find_tls_files).flat_map(|tls| &tls.files);
     let mut chains: Vec<_> = ports.flatten().map(|presented| &presented.chain).collect();
     chains.extend(files().filter(|file| file.role.is_leaf()).map(|file| &file.certificates));
+
     let is_newest = |ca: &CertificateFacts, bundle: &[CertificateFacts]| {
         bundle.iter().all(|other| other.subject != ca.subject || other.not_after <= ca.not_after)
     };
@@ -222,6 +233,7 @@ pub fn list_used_cas(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
     for bundle in files().filter(|file| file.role.is_ca()).map(|file| &file.certificates).chain([&facts.authorities]) {
         used.extend(bundle.iter().filter(|ca| is_newest(ca, bundle)));
     }
+
     used.retain(|ca| chains.iter().copied().flatten().any(|issued| issued.issuer == ca.subject));
     used.sort_by_key(|ca| (&ca.subject, ca.not_after));
     used.dedup_by_key(|ca| &ca.subject);
@@ -234,6 +246,7 @@ fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         if left > 365 * DAY {
             continue;
         }
+
         let severity = if left <= 30 * DAY { Error } else { Warning };
         let verb = if left < 0 { "expired" } else { "expires" };
         let subject = escape_word(&authority.subject);

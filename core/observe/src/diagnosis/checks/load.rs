@@ -4,7 +4,7 @@ use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
 
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
-use crate::diagnosis::metrics::{MemberMetrics, MetricSample};
+use crate::diagnosis::metrics::MetricSample;
 use crate::view::MemberView;
 
 finding_codes! {
@@ -39,6 +39,12 @@ fn count_new(known: &MemberFacts, name: &str) -> Option<i64> {
     known.growth(name).map(to_integer).filter(|count| *count > 0)
 }
 
+/// Returns the lower of the values that a gauge had in the two samples.
+fn find_lasting_value(known: &MemberFacts, name: &str) -> Option<i64> {
+    let (first, later) = known.both_metrics()?;
+    Some(to_integer(first.value(name)?.min(later.value(name)?)))
+}
+
 /// Number of late heartbeats between the two samples that is a warning. A brief load spike delays one heartbeat to each
 /// follower.
 const LATE_HEARTBEATS_WARNING: i64 = 5;
@@ -62,11 +68,16 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
     let count_waiting = |view: Option<&MemberView>| {
         view.and_then(MemberView::known_status).map(|status| status.raft_index - status.raft_applied_index)
     };
-    let least =
-        count_waiting(Some(member)).zip(count_waiting(facts.find_later(member.member.id))).map(|(a, b)| a.min(b));
+    let least = match (count_waiting(Some(member)), count_waiting(facts.find_later(member.member.id))) {
+        (Some(first), Some(later)) => Some(first.min(later)),
+        _ => None,
+    };
     let [warning, error] = MAX_WAITING_ENTRIES;
     let remedy = "find the clients that read large ranges, and check the disk of this member";
-    if let Some(least) = least.filter(|least| *least >= warning) {
+
+    if let Some(least) = least
+        && least >= warning
+    {
         let severity = if least >= error { Error } else { Warning };
         let message =
             format!("{least} Raft entries are waiting to be applied; at {error}, the member starts rejecting requests");
@@ -74,6 +85,7 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
             ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("waiting", least),
         );
     }
+
     let slow = count_new(known, "etcd_server_slow_apply_total")?;
     let message =
         format!("number of requests slower than 100 ms in a sample of {:.1} s: {slow}", facts.window.as_secs_f64());
@@ -82,14 +94,12 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
 
 fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let failed = count_new(known, "etcd_server_proposals_failed_total");
-    let pending = known.both_metrics().and_then(|(first, later)| {
-        let count_pending = |metrics: &MemberMetrics| metrics.value("etcd_server_proposals_pending");
-        Some(count_pending(first)?.min(count_pending(later)?))
-    });
+    let pending = find_lasting_value(known, "etcd_server_proposals_pending");
     let find_index =
         |view: Option<&MemberView>| view.and_then(MemberView::known_status).map(|status| status.raft_applied_index);
     let is_stalled = find_index(Some(member)) == find_index(facts.find_later(member.member.id));
-    let message = match (failed, pending.map(to_integer)) {
+
+    let message = match (failed, pending) {
         (Some(failed), _) => {
             format!("writes are failing: {failed} failed within {:.1} s", facts.window.as_secs_f64())
         }
@@ -98,6 +108,7 @@ fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
         }
         _ => return None,
     };
+
     let remedy = "`quorum` shows whether enough voters are healthy";
     Some(ClusterFinding::new(Warning, FindingCode::PROPOSALS_FAILING, message, remedy))
 }
@@ -115,20 +126,29 @@ fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFi
         let before = first.samples(HANDLED).iter().find(|other| other.labels == sample.labels);
         sample.value - before.map_or(0.0, |before| before.value)
     };
-    let unary: Vec<_> = later.samples(HANDLED).iter().filter(|s| s.label("grpc_type") == "unary").collect();
-    let count_requests =
-        |method: &str| unary.iter().filter(|s| s.label("grpc_method") == method).map(|s| count_growth(s)).sum::<f64>();
+
+    let unary: Vec<_> = later.samples(HANDLED).iter().filter(|sample| sample.label("grpc_type") == "unary").collect();
+    let count_requests = |method: &str| {
+        unary
+            .iter()
+            .filter(|sample| sample.label("grpc_method") == method)
+            .map(|sample| count_growth(sample))
+            .sum::<f64>()
+    };
     let failing = unary.iter().filter(|sample| FAILURE_CODES.contains(&sample.label("grpc_code")));
     let shares = failing.filter_map(|sample| {
         let all = count_requests(sample.label("grpc_method"));
-        (all >= MIN_REQUESTS).then(|| (count_growth(sample) / all, count_growth(sample), all, *sample))
+        let failed = count_growth(sample);
+        if all >= MIN_REQUESTS { Some((failed / all, failed, all, *sample)) } else { None }
     });
+
     let (share, failed, all, sample) = shares.max_by(|(a, ..), (b, ..)| a.total_cmp(b))?;
     let severity = match share {
         0.05.. => Error,
         0.01.. => Warning,
         _ => return None,
     };
+
     let method = sample.label("grpc_method");
     let status = sample.label("grpc_code");
     let message = format!(
@@ -159,6 +179,7 @@ fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
         0.8.. => Warning,
         _ => return None,
     };
+
     let open = to_integer(open);
     let limit = to_integer(limit);
     let usable = to_integer(usable);
@@ -174,11 +195,14 @@ fn check_cpu_usage(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterF
     // Servers before 3.6 do not report their number of CPUs.
     let cpus = later.value("go_sched_gomaxprocs_threads")?;
     let used = known.growth("process_cpu_seconds_total")? / facts.window.as_secs_f64().max(0.1);
-    (used >= cpus * 0.8).then(|| {
-        let message = format!("the member uses {used:.1} of its {cpus} CPUs");
-        let remedy = "find the clients that read large ranges, or give the member more CPUs";
-        ClusterFinding::new(Warning, FindingCode::CPU_FULL, message, remedy).with_evidence("used", used)
-    })
+    let is_full = used >= cpus * 0.8;
+    if !is_full {
+        return None;
+    }
+
+    let message = format!("the member uses {used:.1} of its {cpus} CPUs");
+    let remedy = "find the clients that read large ranges, or give the member more CPUs";
+    Some(ClusterFinding::new(Warning, FindingCode::CPU_FULL, message, remedy).with_evidence("used", used))
 }
 
 fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
@@ -189,31 +213,37 @@ fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
         .filter(|sample| sample.label("grpc_method") == "Put" && sample.label("grpc_code") == "InvalidArgument");
     let refused = to_integer(refused.map(|sample| sample.value).sum());
     let puts = metrics.value("etcd_mvcc_put_total").filter(|puts| *puts >= MIN_REQUESTS);
-    let mean = metrics.value("etcd_debugging_mvcc_total_put_size_in_bytes").zip(puts).map(|(size, puts)| size / puts);
-    let message = match mean {
-        Some(mean) if mean > 102_400.0 => format!("the average write size is {} kB", to_integer(mean / 1000.0)),
-        _ if refused > 0 => {
-            format!(
-                "the member has rejected writes as invalid, usually because a value was too large; number since its start: {refused}"
-            )
-        }
-        _ => return None,
+    let total_size = metrics.value("etcd_debugging_mvcc_total_put_size_in_bytes");
+
+    let message = if let Some(size) = total_size
+        && let Some(puts) = puts
+        && size / puts > 102_400.0
+    {
+        format!("the average write size is {} kB", to_integer(size / puts / 1000.0))
+    } else if refused > 0 {
+        format!(
+            "the member has rejected writes as invalid, usually because a value was too large; number since its start: {refused}"
+        )
+    } else {
+        return None;
     };
+
     let remedy = "`usage` shows the largest keys; store large data outside etcd";
     Some(ClusterFinding::new(Info, FindingCode::VALUES_LARGE, message, remedy))
 }
 
 fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
     let watchers = to_integer(known.newest_metrics()?.value("etcd_debugging_mvcc_watcher_total")?);
-    let slow = known.both_metrics().and_then(|(first, later)| {
-        let name = "etcd_debugging_mvcc_slow_watcher_total";
-        Some(to_integer(first.value(name)?.min(later.value(name)?)))
-    });
-    let message = match slow {
-        Some(slow @ 1..) => format!("{slow} of {watchers} watchers are lagging behind"),
-        _ if watchers >= 10_000 => format!("the member has {watchers} watchers, which use a lot of memory"),
-        _ => return None,
+    let slow = find_lasting_value(known, "etcd_debugging_mvcc_slow_watcher_total");
+
+    let message = if let Some(slow @ 1..) = slow {
+        format!("{slow} of {watchers} watchers are lagging behind")
+    } else if watchers >= 10_000 {
+        format!("the member has {watchers} watchers, which use a lot of memory")
+    } else {
+        return None;
     };
+
     let remedy = "find the clients that open the watches, and check that they read and close them";
     Some(
         ClusterFinding::new(Info, FindingCode::MANY_WATCHERS_OR_LEASES, message, remedy)

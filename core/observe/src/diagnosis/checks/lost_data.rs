@@ -3,6 +3,7 @@
 use etcdsh_base::id::Revision;
 use etcdsh_base::units::{format_minutes, quote_argument};
 use etcdsh_host::releases::ReleaseSeverity::{self, Error, Warning};
+use itertools::Itertools;
 
 use super::backups::format_command;
 use crate::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
@@ -22,6 +23,7 @@ fn find_higher_backup<'b>(
     let newest = valid.first()?;
     let of_cluster = valid.iter().filter(|backup| backup.time <= facts.now).map(|backup| (backup, current));
     let earlier = valid.iter().filter(|backup| backup.time <= newest.started.unwrap_or(newest.time));
+
     let pairs = of_cluster.chain(earlier.map(|backup| (backup, newest.revision)));
     pairs.filter(|(backup, later)| backup.revision > *later).max_by_key(|(backup, later)| (backup.revision, -later.0))
 }
@@ -35,6 +37,7 @@ pub(super) fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFindin
     if let Some(finding) = compare_with_backups(facts, current) {
         return Some(finding);
     }
+
     // Clusters with etcd's default settings share one ID, so the local history alone is no proof.
     let (time, had) = facts.last_seen_revision.filter(|(_, seen)| *seen > current)?;
     let time = format_minutes(time.0);
@@ -49,6 +52,7 @@ pub(super) fn check_lost_revisions(facts: &ClusterFacts) -> Option<ClusterFindin
 pub fn list_lost_backups(facts: &ClusterFacts) -> Vec<&ValidBackup> {
     let BackupFacts::Listed { valid, status, .. } = &facts.backups else { return Vec::new() };
     let Some(finding) = check_lost_revisions(facts) else { return Vec::new() };
+
     let is_named = |backup: &&ValidBackup| finding.evidence.get("backup") == Some(&backup.path.as_str().into());
     status.abandoned.iter().chain(status.fullest.iter().chain(valid).find(is_named)).collect()
 }
@@ -68,33 +72,45 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
             quote_argument(location)
         ),
     };
+
     let describe_ends = |ends: &[ValidBackup], severity| {
         let first = ends.first()?;
-        let finding = match ends.iter().any(|end| end.lacks_revisions) {
-            true => describe_incomplete(ends, &status.complete, &commands, severity),
-            false => describe_abandoned(ends, &commands, severity),
+        let finding = if ends.iter().any(|end| end.lacks_revisions) {
+            describe_incomplete(ends, &status.complete, &commands, severity)
+        } else {
+            describe_abandoned(ends, &commands, severity)
         };
         Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))
     };
+
     let is_ahead = |end: &&ValidBackup| status.is_log_ahead && end.time <= facts.now && end.revision > current;
     let log_ahead = status.fullest.as_ref().filter(is_ahead).map(|end| (end, current));
     let Some((highest, later)) = find_higher_backup(facts, valid, current).or(log_ahead) else {
         return describe_ends(&status.abandoned, Warning);
     };
+
     // After several losses, the highest revision may be that of a cluster that began empty.
     if status.abandoned.iter().any(|end| status.fullest.as_ref().is_none_or(|fullest| fullest.path != end.path)) {
         let mut ends = status.abandoned.clone();
-        ends.extend(status.fullest.clone().filter(|fullest| ends.iter().all(|end| end.path != fullest.path)));
+        if let Some(fullest) = &status.fullest
+            && ends.iter().all(|end| end.path != fullest.path)
+        {
+            ends.push(fullest.clone());
+        }
         return describe_ends(&ends, Error);
     }
+
     // A backup shows only what one member had, and a member that has lost rows can be behind the others, or ahead of them.
-    let is_proof = |it: &ValidBackup| !it.lacks_revisions && it.time <= facts.now && it.revision > current;
+    let is_proof =
+        |backup: &ValidBackup| !backup.lacks_revisions && backup.time <= facts.now && backup.revision > current;
     let is_proven = valid.iter().chain(log_ahead.map(|(end, _)| end)).any(is_proof);
+
     // The change log may have more of the lost history than any snapshot, and a restore may have superseded the snapshot.
     let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > later).unwrap_or(highest);
-    let finding = match highest.lacks_revisions {
-        true => describe_incomplete(std::slice::from_ref(highest), &status.complete, &commands, Error),
-        false => describe_lower_revision(facts, (highest, later), is_proven, &commands),
+    let finding = if highest.lacks_revisions {
+        describe_incomplete(std::slice::from_ref(highest), &status.complete, &commands, Error)
+    } else {
+        describe_lower_revision(facts, (highest, later), is_proven, &commands)
     };
     Some(
         finding
@@ -110,7 +126,7 @@ fn list_states(states: &[ValidBackup]) -> String {
         let gap = if state.lacks_revisions { ", lacks revisions" } else { "" };
         format!("{path} (revision {}, {}{gap})", state.revision, format_minutes(state.time.0))
     };
-    states.iter().map(describe).collect::<Vec<_>>().join(" or ")
+    states.iter().map(describe).join(" or ")
 }
 
 /// Names each history that may have data that the cluster lacks.
@@ -121,11 +137,13 @@ fn describe_abandoned(
 ) -> ClusterFinding {
     let plan = |end: &ValidBackup| format!("`snapshot restore plan {}`", quote_argument(&end.path));
     let earlier = list_states(ends);
-    let plans = ends.iter().map(plan).collect::<Vec<_>>().join(" or ");
+    let plans = ends.iter().map(plan).join(" or ");
+
     let message = format!(
         "the cluster is not shown to continue {earlier}: it may have lost data, or was restored without a revision bump, or a backup \
          is from a member that had lost writes"
     );
+
     // That history may be the only complete one.
     let remedy = format!(
         "first compare the members with `hash`. Unless all respond and agree, delete no backup, and run `cluster recover`. If they \
@@ -147,6 +165,7 @@ fn describe_incomplete(
     let message = format!(
         "the cluster is not shown to continue {earlier}: either it has lost data, or only the member that sent the incomplete backup did"
     );
+
     let backups = if complete.is_empty() { "there is none".to_owned() } else { list_states(complete) };
     let remedy = format!(
         "first compare the members with `hash`. Unless all respond and agree, delete no backup, and run `cluster recover`. If they \
@@ -176,6 +195,7 @@ fn describe_lower_revision(
             "check that the members use the data directories that they had at the time of that backup; if those are lost, `snapshot restore plan {path}` shows how to restore the backup"
         )
     };
+
     if is_proven {
         let message = format!(
             "the cluster has lost data: its revision went back from {had}, which the backup {path} has, to {later}"
@@ -186,6 +206,7 @@ fn describe_lower_revision(
         );
         return ClusterFinding::new(Error, FindingCode::REVISION_LOST, message, remedy);
     }
+
     let message = format!(
         "the revision seems to have gone back from {had}, which the backup {path} has, to {later}: the cluster has lost data, or \
          another backup is from a member that lagged or had lost writes"

@@ -50,12 +50,9 @@ fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             let health = check_health(facts, member, known, found);
             found.extend(health.map(|finding| finding.for_member(member)));
         }
-        found.extend(
-            check_progress(facts, member)
-                .into_iter()
-                .chain(check_host(member, known))
-                .map(|finding| finding.for_member(member)),
-        );
+
+        let findings = [check_progress(facts, member), check_host(member, known)];
+        found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
 }
 
@@ -63,12 +60,14 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let view = facts.newest_view();
     let voters = view.voters().count();
     let quorum = view.quorum_size();
+
     if let Some(rejection) = view.find_rejection() {
         let message = format!("the quorum cannot be checked, because the user is rejected: {}", rejection.message);
         let remedy = rejection.help.as_deref().unwrap_or("log in as root with `--user`");
         found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));
         return;
     }
+
     let cause = suggest_for_links(found);
     if may_serve_others(facts) {
         let message = "no member is reachable from this host, although enough etcd processes are running for a quorum";
@@ -79,9 +78,11 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));
         return;
     }
+
     // A member with a refused certificate still votes.
     let count_voting = |view: &ClusterView| {
-        view.working_voters().max(view.healthy_voters() + view.voters().filter(|m| has_refused_certificate(m)).count())
+        view.working_voters()
+            .max(view.healthy_voters() + view.voters().filter(|voter| has_refused_certificate(voter)).count())
     };
     // A busy member may miss the short time limit of the second sample.
     let healthy = count_voting(view).max(count_voting(&facts.view));
@@ -90,13 +91,17 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let count = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
         finding.with_evidence("voters", count(voters)).with_evidence("healthy", count(healthy))
     };
+
     if !has_quorum(view) && !has_quorum(&facts.view) {
         let message = format!(
             "{healthy} of {voters} voters are healthy, but a quorum needs {quorum}; the cluster cannot accept writes"
         );
         let remedy = cause.unwrap_or_else(|| suggest_for_quorum(&facts.view));
         found.push(add_numbers(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy)));
-    } else if voters > 1 && healthy == quorum && facts.view.voters().all(|m| m.evidence != PeerEvidence::Possible) {
+    } else if voters > 1
+        && healthy == quorum
+        && facts.view.voters().all(|voter| voter.evidence != PeerEvidence::Possible)
+    {
         let message = format!(
             "{healthy} of {voters} voters are healthy, and a quorum needs {quorum}; one more failure would stop all writes"
         );
@@ -115,7 +120,7 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 fn suggest_for_quorum(view: &ClusterView) -> String {
     let remedy = view.suggest_recovery(None);
     let mut diagnosed = view.members.iter().filter_map(|member| view.find_diagnosis(member));
-    if diagnosed.any(|it| it.state.is_blocked() && remedy.ends_with(&it.remedy)) {
+    if diagnosed.any(|diagnosis| diagnosis.state.is_blocked() && remedy.ends_with(&diagnosis.remedy)) {
         return "repair the members that cannot start, and run `cluster recover`".to_owned();
     }
     remedy
@@ -123,16 +128,19 @@ fn suggest_for_quorum(view: &ClusterView) -> String {
 
 /// Names the finding that keeps members from connecting to each other.
 fn suggest_for_links(causes: &[ClusterFinding]) -> Option<String> {
-    let is_cause = |it: &&ClusterFinding| match it.refusal {
-        Some((_, plans)) => plans == RefusedPlans::NewLinks || it.code == FindingCode::AUTHORITY_EXPIRING,
+    let is_cause = |finding: &&ClusterFinding| match finding.refusal {
+        Some((_, plans)) => plans == RefusedPlans::NewLinks || finding.code == FindingCode::AUTHORITY_EXPIRING,
         None => false,
     };
     let cause = causes.iter().find(is_cause)?;
     let code = cause.code;
+
     if [FindingCode::PEER_CERT_EXPIRING, FindingCode::AUTHORITY_EXPIRING].contains(&code) {
         return Some(format!("the finding {code} is the cause: {}", cause.remedy));
     }
-    let names: Vec<_> = causes.iter().filter(|it| it.code == code).filter_map(|it| it.member.as_deref()).collect();
+
+    let names: Vec<_> =
+        causes.iter().filter(|finding| finding.code == code).filter_map(|finding| finding.member.as_deref()).collect();
     let names = names.join(", ");
     Some(format!(
         "resolve the finding {code} on {names} first; until then, neither a restart nor a replacement will help"
@@ -162,6 +170,7 @@ fn check_health(
     let diagnosed =
         facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown || found.names_cause());
     let outage = known.outage.as_ref().filter(|outage| !diagnosed.is_some_and(|found| found.covers_log(outage)));
+
     if let Some(found) = diagnosed.filter(|found| found.state.needs_new_data() && !later.is_serving()) {
         let quote = outage.map(|outage| format!("; {outage}")).unwrap_or_default();
         let message = format!("the member is {first}: {}{quote}", found.reason);
@@ -169,14 +178,17 @@ fn check_health(
         let finding = ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, message, &found.remedy);
         return Some(finding.with_evidence("state", found.state.word()));
     }
+
     if let Some(reason) = describe_wrong_cluster(&facts.view, member) {
         let message = format!("the member responds, but {reason}");
         return Some(ClusterFinding::new(Error, FindingCode::MEMBER_UNHEALTHY, message, RECOVER_ADVICE));
     }
+
     if let Some(failure) = member.first_failure().filter(|failure| failure.code == codes::CLUSTER_MISMATCH) {
         let remedy = failure.help.clone().unwrap_or_default();
         return Some(ClusterFinding::new(Error, FindingCode::MEMBER_UNHEALTHY, &failure.message, remedy));
     }
+
     if verdict == MemberVerdict::Unstarted {
         let vote = if member.member.is_learner { "" } else { ", and still counts toward the quorum size" };
         let message = format!("the member was added but has never started{vote}");
@@ -189,10 +201,12 @@ fn check_health(
         };
         return Some(ClusterFinding::new(severity, FindingCode::MEMBER_UNSTARTED, message, remedy));
     }
+
     // A restart that was in progress has finished by the second sample, and alarms have their own finding.
     if first == MemberVerdict::NotReached || member.is_serving() || later.is_serving() || may_serve_others(facts) {
         return None;
     }
+
     if facts.view.is_waiting_for_quorum(member) {
         let message = "the member has its data and is waiting for the other members to form a quorum";
         let remedy = match member.known_status() {
@@ -201,15 +215,24 @@ fn check_health(
         };
         return Some(ClusterFinding::new(Warning, FindingCode::MEMBER_WAITING, message, remedy));
     }
+
     // The first sample has the longer time limit, so its failure says more.
     let failure = member.first_failure().or_else(|| later.first_failure());
-    let why = failure.map_or("no leader is known", |failure| failure.message.as_str());
-    let details = diagnosed.map(|found| &found.reason).into_iter().chain(outage).filter(|it| !it.is_empty());
-    let why = details.fold(why.to_owned(), |why, detail| format!("{why}; {detail}"));
+    let mut why = failure.map_or("no leader is known", |failure| failure.message.as_str()).to_owned();
+    let reason = diagnosed.map(|found| &found.reason);
+    for detail in [reason, outage].into_iter().flatten() {
+        if !detail.is_empty() {
+            why = format!("{why}; {detail}");
+        }
+    }
+
     let remedy = suggest_repair(facts, member, causes);
     let finding =
         ClusterFinding::new(severity, FindingCode::MEMBER_UNHEALTHY, format!("the member is {first}: {why}"), remedy);
-    Some(diagnosed.into_iter().fold(finding, |finding, found| finding.with_evidence("state", found.state.word())))
+    match diagnosed {
+        Some(found) => Some(finding.with_evidence("state", found.state.word())),
+        None => Some(finding),
+    }
 }
 
 fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
@@ -224,6 +247,7 @@ fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding
         );
         return Some(ClusterFinding::new(Error, FindingCode::MANIFEST_PARKED, message, remedy));
     }
+
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     if machine.is_database_deleted {
         let error =
@@ -232,15 +256,13 @@ fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding
         let remedy = error.help().unwrap_or_default();
         return Some(ClusterFinding::new(Error, FindingCode::DATABASE_DELETED, message, remedy));
     }
-    machine.is_unit_changed.then(|| {
+
+    if machine.is_unit_changed {
         let message = "the systemd unit was edited but not reloaded, so a restart would use the old settings";
-        ClusterFinding::new(
-            Warning,
-            FindingCode::UNIT_CHANGED,
-            message,
-            "run `systemctl daemon-reload` on the member's host",
-        )
-    })
+        let remedy = "run `systemctl daemon-reload` on the member's host";
+        return Some(ClusterFinding::new(Warning, FindingCode::UNIT_CHANGED, message, remedy));
+    }
+    None
 }
 
 fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFinding]) -> String {
@@ -249,10 +271,13 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
     {
         return remedy;
     }
-    let is_old_ca = |it: &&ClusterFinding| it.code == FindingCode::AUTHORITY_NOT_LOADED && it.severity == Error;
-    if let Some(cause) = causes.iter().filter(is_old_ca).find(|it| it.member_id == Some(member.member.id)) {
+
+    let is_old_ca =
+        |finding: &&ClusterFinding| finding.code == FindingCode::AUTHORITY_NOT_LOADED && finding.severity == Error;
+    if let Some(cause) = causes.iter().filter(is_old_ca).find(|finding| finding.member_id == Some(member.member.id)) {
         return cause.remedy.clone();
     }
+
     match (facts.view.assess_member(member), &member.status) {
         // The member responds, and this host cannot use the response.
         (MemberVerdict::Degraded, Some(Err(failure))) => {
@@ -263,10 +288,15 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
 }
 
 fn check_progress(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
-    let later = facts.later.as_ref().or(facts.window.is_zero().then_some(&facts.view))?;
+    let later = match &facts.later {
+        Some(later) => later,
+        None if facts.window.is_zero() => &facts.view,
+        None => return None,
+    };
     let now = later.get(member.member.id).filter(|now| now.is_serving())?;
     let before = facts.view.member_lag(member)?;
     let lag = later.member_lag(now)?;
+
     if member.member.is_learner {
         let name = member.member.command_name();
         let (severity, message) = if before.max(lag) <= MAX_LAG {
@@ -279,13 +309,16 @@ fn check_progress(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFi
             ClusterFinding::new(severity, FindingCode::LEARNER_PENDING, message, remedy).with_evidence("lag", lag),
         );
     }
+
     let is_behind = before > MAX_LAG && lag > MAX_LAG && lag >= before;
-    is_behind.then(|| {
-        let message = format!("the member is {lag} Raft entries behind and is not catching up");
-        let remedy = "check the member's disk, network and CPU usage; `status` shows the lag";
-        let finding = ClusterFinding::new(Warning, FindingCode::MEMBER_LAGGING, message, remedy);
-        finding.with_evidence("lag", lag).with_evidence("lag_before", before)
-    })
+    if !is_behind {
+        return None;
+    }
+
+    let message = format!("the member is {lag} Raft entries behind and is not catching up");
+    let remedy = "check the member's disk, network and CPU usage; `status` shows the lag";
+    let finding = ClusterFinding::new(Warning, FindingCode::MEMBER_LAGGING, message, remedy);
+    Some(finding.with_evidence("lag", lag).with_evidence("lag_before", before))
 }
 
 fn check_topology(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
@@ -299,13 +332,13 @@ fn check_topology(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 fn check_number_of_voters(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let voters = facts.view.voters().count();
     let message = match voters {
-        0..=2 => return None,
         8.. => format!("{voters} voters slow down every write; 5 voters tolerate two failures, and 7 tolerate three"),
-        _ if voters.is_multiple_of(2) => {
+        4 | 6 => {
             format!("{voters} voters tolerate no more failures than {} voters", voters - 1)
         }
         _ => return None,
     };
+
     let remedy = "add a voter with `member add`, or remove one with `member remove MEMBER`";
     Some(ClusterFinding::new(Info, FindingCode::EVEN_VOTERS, message, remedy))
 }
@@ -324,6 +357,7 @@ fn check_shared_hosts(facts: &ClusterFacts) -> Option<ClusterFinding> {
             hosts.entry(endpoint.host().to_owned()).or_default().push(voter.member.display_name());
         }
     }
+
     let is_critical = |voters: &Vec<String>| voters.len() > 1 && voters.len() >= facts.view.quorum_size();
     let (host, voters) = hosts.into_iter().find(|(_, voters)| is_critical(voters))?;
     let host = escape_word(&host);
@@ -351,11 +385,13 @@ fn check_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFindin
     let find_local = |urls: &[String], has_remote: bool| {
         urls.iter().filter_map(parse_url).find(|url| is_unspecified(url) || (has_remote && url.is_loopback()))
     };
+
     if let Some(url) = find_local(&member.member.peer_urls, has_remote_peer) {
         let message = format!("the member advertises the peer URL {url}, which other members cannot reach");
         let remedy = format!("correct the URL with `member update {name} --peer-urls URL`");
         return Some(ClusterFinding::new(Warning, FindingCode::URL_ONLY_LOCAL, message, remedy));
     }
+
     // The member was reached at a non-local address, so it has clients on other hosts.
     let is_reached_remotely = member.endpoint.as_ref().is_some_and(|endpoint| !is_only_local(endpoint));
     let url = find_local(&member.member.client_urls, is_reached_remotely || has_remote_peer)?;

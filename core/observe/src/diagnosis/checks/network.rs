@@ -7,6 +7,7 @@ use etcdsh_base::units::{ElapsedTime, escape_word};
 use etcdsh_client::profile::{HostOrigin, Profile};
 use etcdsh_host::discovery::NAME_A_CLUSTER;
 use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
+use itertools::Itertools;
 
 use crate::diagnosis::facts::forwarding::explain_one_way_link;
 use crate::diagnosis::facts::links::is_link_in_use;
@@ -50,22 +51,17 @@ fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, profile: &Profile) -> ClusterFinding {
     let why = error.to_single_line();
     if has_queried_all {
-        let remedy = match error.code() {
-            _ if profile.can_control_hosts() => {
-                "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
-            }
-            codes::HANDSHAKE_TIMEOUT => {
-                "the members may be running: etcd does not respond until it has a quorum. Check the peer certificates with `cert list`, and \
+        let remedy = if profile.can_control_hosts() {
+            "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
+        } else if error.code() == codes::HANDSHAKE_TIMEOUT {
+            "the members may be running: etcd does not respond until it has a quorum. Check the peer certificates with `cert list`, and \
                  read the logs; with `hosts` from `profile init`, `doctor` does that"
-            }
-            codes::TIMEOUT => {
-                "the members may be running: etcd accepts connections but does not respond until it has a quorum. Read their logs, and check \
+        } else if error.code() == codes::TIMEOUT {
+            "the members may be running: etcd accepts connections but does not respond until it has a quorum. Read their logs, and check \
                  that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
-            }
-            _ => {
-                "check the endpoints with `profile show`, and run `cluster recover --dry-run` before you start any member: it shows how to \
+        } else {
+            "check the endpoints with `profile show`, and run `cluster recover --dry-run` before you start any member: it shows how to \
                  check the disks with `snapshot verify`, and which members to start"
-            }
         };
         let hint = if TIMEOUT_CODES.contains(&error.code()) {
             "; a slow connection needs a longer `--timeout` or `--connect-timeout`"
@@ -111,7 +107,10 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         // A member that fails has a finding of its own.
         let owner = facts.view.members.iter().find(|member| member.endpoint.as_ref() == Some(endpoint));
         let is_reported = is_local_member_down && endpoint.is_loopback()
-            || owner.is_some_and(|m| m.known_status().is_some() || (has_good_one && !facts.view.is_not_reached(m)));
+            || owner.is_some_and(|owner| {
+                owner.known_status().is_some() || (has_good_one && !facts.view.is_not_reached(owner))
+            });
+
         if failure.code == codes::CLUSTER_MISMATCH && owner.is_none() {
             let message = format!("writes to {endpoint} do not reach this cluster: {}", failure.message);
             let remedy = "stop etcd at that endpoint, or remove the endpoint from all clients; `change list` shows whether a replacement was interrupted";
@@ -121,18 +120,20 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             let recovery = if facts.has_hosts { facts.view.suggest_recovery(None) } else { RECOVER_ADVICE.to_owned() };
             let outside_pods =
                 facts.view.list_set_faults().iter().find(|fault| fault.kind == SetFaultKind::OutsidePods);
-            let remedy = match &facts.init_command {
-                _ if let Some(fault) = outside_pods
-                    && owner.is_none() =>
-                {
-                    fault.remedy.clone()
-                }
-                Some(command) if owner.is_none() => format!(
+            let remedy = if owner.is_none()
+                && let Some(fault) = outside_pods
+            {
+                fault.remedy.clone()
+            } else if owner.is_none()
+                && let Some(command) = &facts.init_command
+            {
+                format!(
                     "if its member is gone for good, update the profile with `{command}`. If that host should be a member, {recovery}"
-                ),
-                _ => format!(
+                )
+            } else {
+                format!(
                     "if that host should be a member, {recovery}. Otherwise use the client URLs that `member list` shows as endpoints"
-                ),
+                )
             };
             let finding = ClusterFinding::new(Warning, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
             found.push(finding.with_evidence("endpoint", endpoint.to_string()));
@@ -145,16 +146,21 @@ pub const REACH_ALL: &str = "to check or change members, pass a URL for each mem
 
 fn check_reach(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let names = facts.view.list_not_reached().join(", ");
+    if names.is_empty() {
+        return None;
+    }
+
     // If most members respond at their advertised URLs, clients expect all of them to.
     let direct = facts.view.voters().filter(|member| member.is_reached_directly()).count();
     let severity = if direct >= facts.view.quorum_size() { Warning } else { Info };
     let message = format!("the cluster has a quorum, but this host cannot reach {names}");
-    (!names.is_empty()).then(|| ClusterFinding::new(severity, FindingCode::MEMBER_NOT_REACHED, message, REACH_ALL))
+    Some(ClusterFinding::new(severity, FindingCode::MEMBER_NOT_REACHED, message, REACH_ALL))
 }
 
 fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let name = member.member.command_name();
     let listed = escape_word(&member.member.peer_urls.join(","));
+
     let (severity, url) = match known.peer_port.as_ref()? {
         PeerPort::OtherScheme(url) => {
             let scheme = if url.uses_tls() { "https" } else { "http" };
@@ -180,6 +186,7 @@ fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
         }
         _ => return None,
     };
+
     let message = format!(
         "the member is running, but nothing is listening at its advertised peer URL {listed}, which new members would connect to"
     );
@@ -232,6 +239,7 @@ fn find_missing_links<'f>(facts: &'f ClusterFacts, member: &MemberView, known: &
     if first.uptime(facts.now_seconds() - facts.window.as_secs_f64()).is_none_or(|uptime| uptime < CONNECTING_TIME) {
         return Vec::new();
     }
+
     let has_link = |id: MemberId| {
         first.has_link(id) || later.has_link(id) || is_link_in_use(facts.newest_view(), member.member.id, id)
     };
@@ -240,6 +248,7 @@ fn find_missing_links<'f>(facts: &'f ClusterFacts, member: &MemberView, known: &
             facts.members.iter().find(|facts| facts.id == other.member.id).and_then(MemberFacts::newest_metrics);
         other.and_then(|metrics| metrics.uptime(facts.now_seconds())).is_some_and(|uptime| uptime < CONNECTING_TIME)
     };
+
     let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
     others.filter(|other| facts.is_running(other) && !has_just_started(other) && !has_link(other.member.id)).collect()
 }
@@ -254,10 +263,12 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             continue;
         }
         reported.extend(new.iter().map(|other| (id, other.member.id)));
+
         let has_quorum = facts.view.voters().count().saturating_sub(missing.len()) >= facts.view.quorum_size();
         let severity = if has_quorum { Warning } else { Error };
-        let names = new.iter().map(|other| other.member.display_name()).collect::<Vec<_>>().join(", ");
-        let cause = [member].into_iter().chain(new.iter().map(|other| **other)).find_map(|m| expired_peer(facts, m));
+        let names = new.iter().map(|other| other.member.display_name()).join(", ");
+        let cause =
+            [member].into_iter().chain(new.iter().map(|other| **other)).find_map(|end| expired_peer(facts, end));
         let (cause, remedy) = match cause {
             Some(name) => (
                 format!("; the peer certificate of {name} is not valid"),
@@ -269,6 +280,7 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
                  restart this member, because etcd can keep a peer marked as inactive after its address has changed",
             ),
         };
+
         let message = format!("the member has no peer connection to {names}{cause}");
         found.push(ClusterFinding::new(severity, FindingCode::PEER_LINK_DOWN, message, remedy).for_member(member));
     }
@@ -298,7 +310,7 @@ fn expired_peer(facts: &ClusterFacts, member: &MemberView) -> Option<String> {
     let known = facts.members.iter().find(|facts| facts.id == member.member.id)?;
     let leaf = known.peer_certificates()?.chain.first()?;
     let is_valid = (leaf.not_before..=leaf.not_after).contains(&facts.now);
-    (!is_valid).then(|| member.member.display_name())
+    if is_valid { None } else { Some(member.member.display_name()) }
 }
 
 /// Time after its start in which the smoothed round trip time of a member is too low, in seconds.
@@ -308,12 +320,15 @@ fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluste
     let (mean, other) = slowest_peer(facts, known)?;
     let timeout = known.setting(&["election-timeout"]).and_then(|text| text.parse::<f64>().ok());
     let limit = timeout.map_or(150.0, |timeout| (timeout / 10.0).min(150.0));
-    (mean > limit).then(|| {
-        let timeout = timeout.map(|timeout| format!("; the election timeout is {timeout} ms")).unwrap_or_default();
-        let message = format!("a round trip to {other} takes {} ms on average{timeout}", to_integer(mean));
-        let remedy = "measure the latency between the two members with ping; if it is this high, set --election-timeout on all members to 10 times the round-trip time";
-        ClusterFinding::new(Warning, FindingCode::PEER_SLOW, message, remedy).with_evidence("milliseconds", mean)
-    })
+    let is_slow = mean > limit;
+    if !is_slow {
+        return None;
+    }
+
+    let timeout = timeout.map(|timeout| format!("; the election timeout is {timeout} ms")).unwrap_or_default();
+    let message = format!("a round trip to {other} takes {} ms on average{timeout}", to_integer(mean));
+    let remedy = "measure the latency between the two members with ping; if it is this high, set --election-timeout on all members to 10 times the round-trip time";
+    Some(ClusterFinding::new(Warning, FindingCode::PEER_SLOW, message, remedy).with_evidence("milliseconds", mean))
 }
 
 /// Number of probes that a mean needs. Members send four a minute, and more while a link is down.
@@ -324,13 +339,20 @@ const MIN_PROBES: f64 = 60.0;
 /// since the last run.
 pub(super) fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
     let metrics = known.newest_metrics()?;
-    metrics.uptime(facts.now_seconds()).filter(|uptime| *uptime > SMOOTHING_TIME)?;
+    let is_settled = metrics.uptime(facts.now_seconds())? > SMOOTHING_TIME;
+    if !is_settled {
+        return None;
+    }
+
     let previous = facts.earlier_runs.last().and_then(|run| run.members.get(&known.id.to_string()));
     let previous = previous.filter(|previous| previous.started == metrics.value("process_start_time_seconds"));
+
     let measure_mean = |(to, (sum, count)): (String, (f64, f64))| {
         let other = facts.view.get(to.parse().ok()?).filter(|other| count >= MIN_PROBES && facts.is_running(other))?;
-        let before = previous.and_then(|previous| previous.round_trips.get(&to)).filter(|before| before.1 < count);
-        let recent = before.map_or(f64::INFINITY, |before| (sum - before.0) / (count - before.1));
+        let recent = match previous.and_then(|previous| previous.round_trips.get(&to)) {
+            Some(&(sum_before, count_before)) if count_before < count => (sum - sum_before) / (count - count_before),
+            _ => f64::INFINITY,
+        };
         let to_other = metrics.histogram_where(ROUND_TRIP, |sample| sample.label("To") == to);
         let median = to_other.and_then(|durations| durations.median_bound()).unwrap_or(f64::INFINITY);
         Some((median.min(recent).min(sum / count) * 1000.0, other.member.display_name()))
@@ -347,18 +369,21 @@ const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 /// Counts elections by the Raft term. Those that this host caused, by a restart or a transfer of the leadership, do not
 /// count.
 fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    let now = facts.newest_view().members.iter().filter_map(MemberView::known_status).map(|s| s.raft_term).max()?;
+    let current_term =
+        facts.newest_view().members.iter().filter_map(MemberView::known_status).map(|status| status.raft_term).max()?;
     // In etcd 3.4, members without a quorum raise the term about once per election timeout, without any leader.
     let changes = facts.members.iter().filter_map(|known| known.newest_metrics()?.value(LEADER_CHANGES));
     let most = changes.map(to_integer).max().unwrap_or(i64::MAX);
+
     let count = |(time, term): &(i64, i64)| {
         let own = facts.own_elections.iter().filter(|at| *at >= time).count();
-        let elections = most.min(now - term) - i64::try_from(own).unwrap_or(i64::MAX);
+        let elections = most.min(current_term - term) - i64::try_from(own).unwrap_or(i64::MAX);
         let quarters = i64::max(1, (facts.now.0 - time) / QUARTER);
         (elections >= MAX_ELECTIONS * quarters).then_some((elections, facts.now.0 - time))
     };
     let from_terms = facts.terms.iter().find_map(count);
     let (elections, span) = from_terms.or_else(|| count_from_start(facts))?;
+
     let message = format!("the leader changed {elections} times in {}", ElapsedTime(span).to_words());
     let remedy = "check the other findings for slow disks, slow networks and high CPU usage; `change list` shows planned restarts";
     Some(
@@ -381,28 +406,38 @@ fn count_from_start(facts: &ClusterFacts) -> Option<(i64, i64)> {
 }
 
 fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    let known: Vec<_> = facts.each_member().filter_map(|(m, known)| Some((m, known.clock_offset?))).collect();
+    let known: Vec<_> = facts.each_member().filter_map(|(member, known)| Some((member, known.clock_offset?))).collect();
     // The offset is known only as a range, so its smallest possible magnitude is used.
     let measure_distance = |(from, to): (f64, f64)| if from > 0.0 { from } else { to.min(0.0) };
-    let off: Vec<_> =
-        known.iter().map(|(m, range)| (*m, measure_distance(*range))).filter(|(_, by)| by.abs() > 1.0).collect();
-    let describe = |by: f64| {
-        let direction = if by > 0.0 { "ahead of" } else { "behind" };
-        (if by.abs() > 60.0 { Warning } else { Info }, ElapsedTime(to_integer(by.abs() * 1e9)).to_words(), direction)
+    let off: Vec<_> = known
+        .iter()
+        .map(|(member, range)| (*member, measure_distance(*range)))
+        .filter(|(_, offset)| offset.abs() > 1.0)
+        .collect();
+
+    let describe = |offset: f64| {
+        let direction = if offset > 0.0 { "ahead of" } else { "behind" };
+        (
+            if offset.abs() > 60.0 { Warning } else { Info },
+            ElapsedTime(to_integer(offset.abs() * 1e9)).to_words(),
+            direction,
+        )
     };
     let remedy =
         "synchronize the clock with chrony or another NTP client; certificate validation depends on the correct time";
+
     if !off.is_empty() && off.len() == known.len() && known.len() > 1 {
-        let Some((_, by)) = off.first() else { return };
-        let (severity, span, direction) = describe(-by);
+        let Some((_, offset)) = off.first() else { return };
+        let (severity, span, direction) = describe(-offset);
         let message = format!("the local clock is {span} {direction} the clocks of all members");
         found.push(ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy));
         return;
     }
-    for (member, by) in off {
-        let (severity, span, direction) = describe(by);
+
+    for (member, offset) in off {
+        let (severity, span, direction) = describe(offset);
         let message = format!("the member's clock is {span} {direction} the local clock");
         let finding = ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy);
-        found.push(finding.for_member(member).with_evidence("seconds", by));
+        found.push(finding.for_member(member).with_evidence("seconds", offset));
     }
 }

@@ -66,11 +66,14 @@ fn check_differences(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         // A flag that is missing on the command line may be set by a variable or a file, so such a member is not compared.
         let find_value = |known: &MemberFacts| match known.setting(&[name]) {
             Some(value) => Some(value.to_owned()),
-            None => (known.knows_all_settings && !default.is_empty()).then(|| default.to_owned()),
+            None if known.knows_all_settings && !default.is_empty() => Some(default.to_owned()),
+            None => None,
         };
-        let values = facts.each_member().filter_map(|(m, known)| Some((find_value(known)?, m.member.display_name())));
+        let values =
+            facts.each_member().filter_map(|(member, known)| Some((find_value(known)?, member.member.display_name())));
         found.extend(describe_difference(&format!("--{name}"), values, severity));
     }
+
     let quotas = facts.each_member().filter_map(|(member, known)| {
         let (_, quota) = facts.size_and_quota(member, known)?;
         Some((ByteSize(quota).to_string(), member.member.display_name()))
@@ -87,15 +90,15 @@ fn describe_difference(
     for (value, member) in values {
         by_value.entry(value).or_default().push(member);
     }
-    (by_value.len() > 1).then(|| {
-        let groups: Vec<_> = by_value
-            .iter()
-            .map(|(value, members)| format!("{} on {}", escape_word(value), members.join(", ")))
-            .collect();
-        let message = format!("the members have different values for {name}: {}", groups.join("; "));
-        let remedy = "start all members with the same value, one at a time with `rolling-restart`";
-        ClusterFinding::new(severity, FindingCode::SETTINGS_DIFFER, message, remedy).with_evidence("setting", name)
-    })
+    if by_value.len() <= 1 {
+        return None;
+    }
+
+    let groups: Vec<_> =
+        by_value.iter().map(|(value, members)| format!("{} on {}", escape_word(value), members.join(", "))).collect();
+    let message = format!("the members have different values for {name}: {}", groups.join("; "));
+    let remedy = "start all members with the same value, one at a time with `rolling-restart`";
+    Some(ClusterFinding::new(severity, FindingCode::SETTINGS_DIFFER, message, remedy).with_evidence("setting", name))
 }
 
 fn check_fsync(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
@@ -111,23 +114,27 @@ fn check_fsync(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
         if was_behind || applied < 100.0 || flushes > 0.0 {
             return None;
         }
+
         let applied = to_integer(applied);
         format!(
             "the member applied {applied} entries without syncing its WAL, which suggests --unsafe-no-fsync; a power failure can destroy its data"
         )
     };
+
     let remedy = "remove --unsafe-no-fsync, and restart one member at a time with `rolling-restart`";
     Some(ClusterFinding::new(Error, FindingCode::FSYNC_OFF, message, remedy))
 }
 
 fn check_new_cluster(known: &MemberFacts) -> Option<ClusterFinding> {
-    known.has_switch(&["force-new-cluster"]).then(|| {
-        let message =
-            "the member runs with --force-new-cluster; at its next start, it will form a new single-member cluster";
-        let remedy = "remove --force-new-cluster before the member restarts; this finding remains until that restart";
-        ClusterFinding::new(Error, FindingCode::FORCE_NEW_CLUSTER, message, remedy)
-            .refuse_plans(RefusalCode::ForceNewCluster, RefusedPlans::OwnRestart)
-    })
+    if !known.has_switch(&["force-new-cluster"]) {
+        return None;
+    }
+
+    let message =
+        "the member runs with --force-new-cluster; at its next start, it will form a new single-member cluster";
+    let remedy = "remove --force-new-cluster before the member restarts; this finding remains until that restart";
+    let finding = ClusterFinding::new(Error, FindingCode::FORCE_NEW_CLUSTER, message, remedy);
+    Some(finding.refuse_plans(RefusalCode::ForceNewCluster, RefusedPlans::OwnRestart))
 }
 
 /// Largest quota that etcd recommends.
@@ -147,6 +154,7 @@ fn check_sizes(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
         }
         (None, None) => return None,
     };
+
     let remedy = "store large data outside etcd, and lower the setting to the recommended maximum";
     Some(ClusterFinding::new(Info, FindingCode::SETTINGS_UNFIT, message, remedy))
 }
@@ -155,14 +163,17 @@ fn check_election_timeout(facts: &ClusterFacts, known: &MemberFacts) -> Option<C
     let timeout: f64 = known.setting(&["election-timeout"])?.parse().ok()?;
     let (round_trip, other) = slowest_peer(facts, known)?;
     // A slow network alone has its own finding.
-    (timeout < round_trip * 10.0 && round_trip <= 150.0 && round_trip <= timeout / 10.0).then(|| {
-        let message = format!(
-            "the election timeout of {timeout} ms is less than 10 times the round-trip time to {other}, which is {} ms",
-            to_integer(round_trip)
-        );
-        let remedy = "start all members with a larger --election-timeout";
-        ClusterFinding::new(Warning, FindingCode::SETTINGS_UNFIT, message, remedy)
-    })
+    let is_too_short = timeout < round_trip * 10.0 && round_trip <= 150.0 && round_trip <= timeout / 10.0;
+    if !is_too_short {
+        return None;
+    }
+
+    let message = format!(
+        "the election timeout of {timeout} ms is less than 10 times the round-trip time to {other}, which is {} ms",
+        to_integer(round_trip)
+    );
+    let remedy = "start all members with a larger --election-timeout";
+    Some(ClusterFinding::new(Warning, FindingCode::SETTINGS_UNFIT, message, remedy))
 }
 
 fn remote_url(urls: &[String], is_searched: impl Fn(&Endpoint) -> bool) -> Option<&String> {
@@ -172,21 +183,27 @@ fn remote_url(urls: &[String], is_searched: impl Fn(&Endpoint) -> bool) -> Optio
 }
 
 fn check_client_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let url = remote_url(&member.member.client_urls, |_| true).filter(|_| facts.is_auth_enabled == Some(false))?;
-    let asks = match &known.client_port {
+    if facts.is_auth_enabled != Some(false) {
+        return None;
+    }
+
+    let url = remote_url(&member.member.client_urls, |_| true)?;
+    let asks_for_certificate = match &known.client_port {
         Some(Ok(presented)) => presented.asks_for_certificate,
         // Without TLS the server cannot ask for a certificate.
         None if member.known_status().is_some() && url.starts_with("http:") => false,
         _ => return None,
     };
-    (!asks).then(|| {
-        let message = format!(
-            "anyone who can reach {} can read and change all data: the member requires neither authentication nor a client certificate",
-            escape_word(url)
-        );
-        let remedy = "start the member with --client-cert-auth and --trusted-ca-file, or enable authentication";
-        ClusterFinding::new(Warning, FindingCode::CLIENT_PORT_OPEN, message, remedy)
-    })
+    if asks_for_certificate {
+        return None;
+    }
+
+    let message = format!(
+        "anyone who can reach {} can read and change all data: the member requires neither authentication nor a client certificate",
+        escape_word(url)
+    );
+    let remedy = "start the member with --client-cert-auth and --trusted-ca-file, or enable authentication";
+    Some(ClusterFinding::new(Warning, FindingCode::CLIENT_PORT_OPEN, message, remedy))
 }
 
 fn check_encryption(member: &MemberView) -> Option<ClusterFinding> {
@@ -203,10 +220,10 @@ fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let Some(version) = member.etcd_version() else { continue };
         let bugs = RELEASE_BUGS.iter().filter(|bug| bug.affects_release(version));
         let bugs: Vec<_> = bugs.filter_map(|bug| Some((rate_bug(facts, known, bug)?, bug))).collect();
-        found.extend(describe_bugs(version, &bugs).map(|finding| finding.for_member(member)));
-        found.extend(check_support(version).map(|finding| finding.for_member(member)));
-        found.extend(check_storage(member, version).map(|finding| finding.for_member(member)));
+        let findings = [describe_bugs(version, &bugs), check_support(version), check_storage(member, version)];
+        found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
+
     found.extend(check_mixed_versions(facts));
     found.extend(check_downgrade(facts));
     found.extend(check_next_upgrade(facts));
@@ -215,9 +232,12 @@ fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 /// Returns the severity of a bug in a running member; none if it is not worth naming. Nearly every release has a bug with a rare trigger,
 /// so a warning about those would hide the others.
 fn rate_bug(facts: &ClusterFacts, known: &MemberFacts, bug: &ReleaseBug) -> Option<ReleaseSeverity> {
+    if bug.needs_auth && facts.is_auth_enabled == Some(false) {
+        return None;
+    }
+
     let has_setting = |name| known.setting(&[name]).is_some_and(|value| !value.is_empty());
     match (bug.bypasses, bug.severity) {
-        _ if bug.needs_auth && facts.is_auth_enabled == Some(false) => None,
         (_, Error) => Some(Error),
         (Some(AccessControl::Permissions), _) => Some(Warning),
         (Some(AccessControl::RevocationList), _) => {
@@ -237,6 +257,7 @@ fn describe_bugs(version: Version, relevant: &[(ReleaseSeverity, &'static Releas
         more => format!("; this release has {more} more known bugs"),
     };
     let message = format!("the member runs etcd {version}, in which {}{more}", most_severe.description);
+
     let target = relevant.iter().filter_map(|(_, bug)| bug.first_fix_for(version)).max();
     let remedy = match target {
         Some(target) => format!("upgrade the member to {target} or a later release of the same minor version"),
@@ -245,6 +266,7 @@ fn describe_bugs(version: Version, relevant: &[(ReleaseSeverity, &'static Releas
                 .to_owned()
         }
     };
+
     let codes: Vec<Value> = relevant.iter().map(|(_, bug)| bug.code.word.into()).collect();
     let finding = ClusterFinding::new(severity, FindingCode::VERSION_FAULTY, message, remedy);
     let finding = finding.with_evidence("faults", Value::List(codes));
@@ -263,23 +285,22 @@ fn check_support(version: Version) -> Option<ClusterFinding> {
 }
 
 fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    let list_versions = || facts.view.members.iter().filter_map(|m| Some((m.etcd_version()?, m.member.display_name())));
-    let oldest = list_versions().min()?;
-    let newest = list_versions().max()?;
-    if oldest.0 == newest.0 {
+    let list_versions =
+        || facts.view.members.iter().filter_map(|member| Some((member.etcd_version()?, member.member.display_name())));
+    let (oldest, oldest_member) = list_versions().min()?;
+    let (newest, newest_member) = list_versions().max()?;
+    if oldest == newest {
         return None;
     }
-    let is_minor = oldest.0.first_of_minor() != newest.0.first_of_minor();
+
+    let is_minor = oldest.first_of_minor() != newest.first_of_minor();
     let severity = if is_minor { Warning } else { Info };
     let message = format!(
         "members run different etcd versions: {} runs {}, and {} runs {}",
-        oldest.1, oldest.0, newest.1, newest.0
+        oldest_member, oldest, newest_member, newest
     );
     let remedy = if is_minor {
-        format!(
-            "finish the upgrade; `cluster upgrade-check {}.{}` shows the prerequisites",
-            newest.0.major, newest.0.minor
-        )
+        format!("finish the upgrade; `cluster upgrade-check {}.{}` shows the prerequisites", newest.major, newest.minor)
     } else {
         "upgrade the other members to the same release".to_owned()
     };
@@ -298,11 +319,14 @@ fn check_storage(member: &MemberView, version: Version) -> Option<ClusterFinding
     let status = member.known_status().filter(|status| status.downgrade_target.is_none())?;
     let storage = status.storage_version.as_deref().and_then(Version::parse);
     let is_behind = storage.is_none_or(|storage| storage.first_of_minor() < version.first_of_minor());
-    (is_behind && version >= FIRST_WITH_STORAGE_VERSION).then(|| {
-        let message = format!("the member runs etcd {version}, but its storage version has not been upgraded yet");
-        let remedy = "wait until all members run the new version; the storage version is then upgraded with the next Raft snapshot";
-        ClusterFinding::new(Info, FindingCode::UPGRADE_UNFINISHED, message, remedy)
-    })
+    if !is_behind || version < FIRST_WITH_STORAGE_VERSION {
+        return None;
+    }
+
+    let message = format!("the member runs etcd {version}, but its storage version has not been upgraded yet");
+    let remedy =
+        "wait until all members run the new version; the storage version is then upgraded with the next Raft snapshot";
+    Some(ClusterFinding::new(Info, FindingCode::UPGRADE_UNFINISHED, message, remedy))
 }
 
 /// Names what prevents the next upgrade, unless other findings do.

@@ -6,6 +6,7 @@ use etcdsh_base::value::Value;
 use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::DiskFacts;
 use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
+use itertools::Itertools;
 
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes, is_nearly_full};
@@ -40,6 +41,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 
 fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_revisions(facts));
+
     let is_diverged = |member: &MemberView| {
         facts.view.has_different_data(member.member.id)
             || member.is_serving() && facts.view.member_state(member) == MemberState::Diverged
@@ -48,6 +50,7 @@ fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let message = "the member's data differs from that of the other members";
         found.push(ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY).for_member(member));
     }
+
     found.extend(check_lists(facts));
     found.extend(check_corruption_checks(facts));
 }
@@ -59,20 +62,23 @@ fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let later = facts.later.as_ref()?;
     let second = find_different_data(later)?;
     // A difference that was caused by a write between two reads disappears in the second sample.
-    let is_lasting = !find_lasting_difference(&facts.view, later).is_empty();
-    let name_member = |id: &MemberId| later.get(*id).map_or_else(|| id.to_string(), |m| m.member.display_name());
-    is_lasting.then(|| {
-        let each = second.iter().map(|(id, revision)| format!("{} is at revision {revision}", name_member(id)));
-        let message = format!(
-            "members have different data: {}, although all have applied the same Raft entry",
-            each.collect::<Vec<_>>().join(", ")
-        );
-        let finding = ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY);
-        second.iter().fold(finding, |mut finding, (id, revision)| {
-            finding.evidence.insert(name_member(id), revision.0);
-            finding
-        })
-    })
+    if find_lasting_difference(&facts.view, later).is_empty() {
+        return None;
+    }
+
+    let name_member = |id: &MemberId| match later.get(*id) {
+        Some(member) => member.member.display_name(),
+        None => id.to_string(),
+    };
+    let revisions =
+        second.iter().map(|(id, revision)| format!("{} is at revision {revision}", name_member(id))).join(", ");
+    let message = format!("members have different data: {revisions}, although all have applied the same Raft entry");
+
+    let mut finding = ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY);
+    for (id, revision) in &second {
+        finding.evidence.insert(name_member(id), revision.0);
+    }
+    Some(finding)
 }
 
 fn check_lists(facts: &ClusterFacts) -> Option<ClusterFinding> {
@@ -85,10 +91,13 @@ fn check_lists(facts: &ClusterFacts) -> Option<ClusterFinding> {
         let (_, expected) = lists.first()?.clone();
         lists.iter().find(|(_, list)| *list != expected).map(|(name, list)| (name.clone(), list.len(), expected.len()))
     };
+
+    // Only a difference that both samples show counts.
     find_difference(&list(&facts.view, 0))?;
     let lists = list(&facts.view, 1);
     let (name, own, others) = find_difference(&lists)?;
     let (first, _) = lists.first()?;
+
     let message = format!("the member lists differ: {name} lists {own} members, and {first} lists {others}");
     let remedy = "compare the output of `member list` on each endpoint, and remove members that no longer exist with `member remove MEMBER`";
     Some(ClusterFinding::new(Error, FindingCode::MEMBER_LISTS_DIFFER, message, remedy))
@@ -103,13 +112,15 @@ fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
         })
     };
     let off: Vec<&str> = ["CompactHashCheck", "InitialCorruptCheck"].into_iter().filter(|gate| is_off(gate)).collect();
-    (!off.is_empty()).then(|| {
-        let message =
-            format!("etcd does not check its members for data corruption; disabled feature gates: {}", off.join(", "));
-        let gates = off.iter().map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
-        let remedy = format!("start all members with --feature-gates={gates}, or run `hash` regularly");
-        ClusterFinding::new(Info, FindingCode::CORRUPTION_CHECKS_OFF, message, remedy)
-    })
+    if off.is_empty() {
+        return None;
+    }
+
+    let message =
+        format!("etcd does not check its members for data corruption; disabled feature gates: {}", off.join(", "));
+    let gates = off.iter().map(|gate| format!("{gate}=true")).join(",");
+    let remedy = format!("start all members with --feature-gates={gates}, or run `hash` regularly");
+    Some(ClusterFinding::new(Info, FindingCode::CORRUPTION_CHECKS_OFF, message, remedy))
 }
 
 const HOUR: i64 = 3_600_000_000_000;
@@ -129,12 +140,11 @@ fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 /// Returns the option that `alarm disarm` and `space recover` need for servers before 3.6, which do not report their quota.
 fn quota_option(facts: &ClusterFacts) -> String {
-    let is_unresponsive = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
-    let without_quota = facts.each_member().filter(|(member, _)| is_unresponsive(member));
-    match without_quota
-        .map(|(member, known)| Some(facts.size_and_quota(member, known)?.1))
-        .min_by_key(|quota| quota.unwrap_or(i64::MAX))
-    {
+    let omits_quota = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
+    let without_quota = facts.each_member().filter(|(member, _)| omits_quota(member));
+    let quotas = without_quota.map(|(member, known)| facts.size_and_quota(member, known).map(|(_, quota)| quota));
+
+    match quotas.min_by_key(|quota| quota.unwrap_or(i64::MAX)) {
         Some(Some(quota)) => format!(" --quota {quota}B"),
         Some(None) => " --quota SIZE".to_owned(),
         None => String::new(),
@@ -152,29 +162,36 @@ fn suggest_space(facts: &ClusterFacts, quota: i64) -> String {
     )
 }
 
-fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
+/// Describes an alarm that no current member has raised.
+fn describe_orphan_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
     let kind = alarm.kind.word();
-    let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
-        let id = alarm.member_id;
-        let word = kind.to_uppercase();
-        if id == MemberId(0) && alarm.kind == AlarmKind::Corrupt {
-            let message = "a CORRUPT alarm blocks all writes: members have different data, and etcd has not named one";
-            return ClusterFinding {
-                member_id: Some(id),
-                ..ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, CORRUPT_ADVICE)
-            };
-        }
-        let message = format!("a {word} alarm blocks all writes; it was raised by {id}, which is no longer a member");
-        let mut sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
-        let remedy = match sizes.find(|(size, quota)| alarm.kind == AlarmKind::NoSpace && is_nearly_full(*size, *quota))
-        {
-            Some((_, quota)) => suggest_space(facts, quota),
-            None => format!("disarm the alarm with `alarm disarm {id} --kind {kind}{}`", quota_option(facts)),
+    let id = alarm.member_id;
+    let word = kind.to_uppercase();
+    if id == MemberId(0) && alarm.kind == AlarmKind::Corrupt {
+        let message = "a CORRUPT alarm blocks all writes: members have different data, and etcd has not named one";
+        return ClusterFinding {
+            member_id: Some(id),
+            ..ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, CORRUPT_ADVICE)
         };
-        let finding = ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, remedy);
-        return ClusterFinding { member_id: Some(id), ..finding };
+    }
+
+    let message = format!("a {word} alarm blocks all writes; it was raised by {id}, which is no longer a member");
+    let mut sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
+    let remedy = match sizes.find(|(size, quota)| alarm.kind == AlarmKind::NoSpace && is_nearly_full(*size, *quota)) {
+        Some((_, quota)) => suggest_space(facts, quota),
+        None => format!("disarm the alarm with `alarm disarm {id} --kind {kind}{}`", quota_option(facts)),
     };
+    let finding = ClusterFinding::new(Error, FindingCode::ORPHAN_ALARM, message, remedy);
+    ClusterFinding { member_id: Some(id), ..finding }
+}
+
+fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
+    let Some((member, known)) = facts.each_member().find(|(member, _)| member.member.id == alarm.member_id) else {
+        return describe_orphan_alarm(facts, alarm);
+    };
+
     let name = member.member.command_name();
+    let kind = alarm.kind.word();
     let (message, remedy) = match (alarm.kind, facts.size_and_quota(member, known)) {
         // Freed space does not disarm the alarm.
         (AlarmKind::NoSpace, Some((size, quota))) if size < quota / 10 * 9 => (
@@ -197,6 +214,7 @@ fn describe_alarm(facts: &ClusterFacts, alarm: Alarm) -> ClusterFinding {
             CORRUPT_ADVICE.to_owned(),
         ),
     };
+
     ClusterFinding::new(Error, FindingCode::ALARM_RAISED, message, remedy)
         .for_member(member)
         .with_evidence("kind", kind)
@@ -210,18 +228,18 @@ fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
         0.75.. => Warning,
         _ => return None,
     };
+
     let free = member.known_status().map_or(0, |status| (status.db_size - status.db_in_use).max(0));
     let remedy = if ShareOfWhole::of(free, size)?.0 >= 0.3 {
         "reclaim the free space with `defrag`".to_owned()
     } else {
         suggest_space(facts, quota)
     };
-    let old = facts
-        .view
-        .inputs
-        .live
-        .map(|live| format!(", up to {} in old revisions", ByteSize((size - free - live).max(0))))
-        .unwrap_or_default();
+
+    let old = match facts.view.inputs.live {
+        Some(live) => format!(", up to {} in old revisions", ByteSize((size - free - live).max(0))),
+        None => String::new(),
+    };
     let message = format!(
         "the database uses {} of its {} quota ({} in free pages{old}); all writes stop when the quota is reached",
         ByteSize(size),
@@ -236,6 +254,7 @@ fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
 fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let (_, quota) = facts.size_and_quota(member, known)?;
     let in_use = member.known_status()?.db_in_use;
+
     let id = member.member.id.to_string();
     let has_member = |run: &&DoctorSample| run.members.contains_key(&id);
     let is_older = |run: &DoctorSample, hours: i64| facts.now.0 - run.time >= hours * HOUR;
@@ -243,6 +262,7 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     let mut earlier_runs = facts.earlier_runs.iter().filter(has_member);
     let of_yesterday = earlier_runs.clone().rfind(|run| is_older(run, 23));
     let earlier = of_yesterday.or_else(|| earlier_runs.find(|run| is_older(run, 1)))?;
+
     let time = earlier.time;
     let before = earlier.members.get(&id)?;
     let grown = in_use - before.db_in_use;
@@ -251,6 +271,7 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     if grown < quota / 100 {
         return None;
     }
+
     let left = i128::from((quota - in_use).max(0)) * i128::from(took) / i128::from(grown);
     let left = i64::try_from(left).ok()?;
     let severity = if left <= 4 * HOUR {
@@ -260,6 +281,7 @@ fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) 
     } else {
         return None;
     };
+
     let grown_size = ByteSize(grown);
     let took = ElapsedTime(took).to_words();
     let message = format!(
@@ -281,6 +303,7 @@ fn check_free_pages(facts: &ClusterFacts, member: &MemberView, known: &MemberFac
     if !is_fragmented || check_quota(facts, member, known).is_some() {
         return None;
     }
+
     let message =
         format!("the database is fragmented: {} of {} is free space", ByteSize(free), ByteSize(status.db_size));
     let remedy = "reclaim the free space with `defrag`";
@@ -305,6 +328,7 @@ fn check_history(facts: &ClusterFacts) -> Option<ClusterFinding> {
     if kept <= MAX_HISTORY && !(is_never && kept > MAX_UNCOMPACTED) {
         return None;
     }
+
     let keys = read_value("etcd_debugging_mvcc_keys_total").map(|keys| format!(" for {keys} keys")).unwrap_or_default();
     let never = if is_never { "; the history was never compacted" } else { "" };
     let message = format!("etcd keeps {kept} revisions{keys}{never}");
@@ -319,9 +343,9 @@ fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let speed = check_speed(facts, member, known);
         let space = check_free_space(member, known);
-        let old_data = space.as_ref().and_then(|_| check_old_data(known));
-        let checks = speed.into_iter().chain(space).chain(old_data).chain(check_memory(known));
-        found.extend(checks.map(|finding| finding.for_member(member)));
+        let old_data = if space.is_some() { check_old_data(known) } else { None };
+        let findings = [speed, space, old_data, check_memory(known)];
+        found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
 }
 
@@ -348,7 +372,8 @@ const MIN_SLOW_WRITES: f64 = 3.0;
 
 /// Returns the writes between the two samples. Only they show how fast the disk is now.
 fn observe_window(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
-    let (name, (first, later)) = (if is_fsync { FSYNC } else { COMMIT }, known.both_metrics()?);
+    let name = if is_fsync { FSYNC } else { COMMIT };
+    let (first, later) = known.both_metrics()?;
     let durations = later.histogram(name)?.since(&first.histogram(name)?);
     let period = format!("within {:.0} s", facts.window.as_secs_f64());
     let is_weak = durations.count() < MIN_SLOW_WRITES;
@@ -362,6 +387,7 @@ fn observe_past(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Op
     let metrics = known.newest_metrics()?;
     let total = metrics.histogram(name)?;
     let id = known.id.to_string();
+
     for run in facts.earlier_runs.iter().rev() {
         let before = run.members.get(&id).and_then(|member| member.histogram_of(metrics, is_fsync));
         let Some(durations) = before.map(|before| total.since(&before)) else { continue };
@@ -370,6 +396,7 @@ fn observe_past(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Op
             return Some(ObservedWrites { durations, period, is_weak: false });
         }
     }
+
     let uptime = metrics.uptime(facts.now_seconds())?;
     let period = format!(
         "since the member started {} ago",
@@ -394,23 +421,26 @@ impl ObservedWrites {
 /// Writes of which too many were slow: the severity, the threshold in seconds, and whether they went to the WAL.
 type SlowWrites = (ReleaseSeverity, f64, ObservedWrites, bool);
 
+fn assess_writes(writes: ObservedWrites, is_fsync: bool) -> Option<SlowWrites> {
+    let all = writes.durations.count();
+    let limits = if is_fsync { FSYNC_LIMITS } else { COMMIT_LIMITS };
+    let (severity, threshold) = limits.into_iter().find(|(severity, threshold)| {
+        let slow = writes.durations.count_above(*threshold);
+        // The slower a disk is, the fewer writes it manages.
+        let is_stalling = *severity == Error && slow > 0.0 && slow >= all;
+        is_stalling || (slow >= MIN_SLOW_WRITES && slow >= all * 0.05)
+    })?;
+
+    let severity = if writes.is_weak { severity.max(Warning) } else { severity };
+    Some((severity, threshold, writes, is_fsync))
+}
+
 fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWrites> {
-    let assess = |writes: ObservedWrites, is_fsync| {
-        let all = writes.durations.count();
-        let limits = if is_fsync { FSYNC_LIMITS } else { COMMIT_LIMITS };
-        let (severity, threshold) = limits.into_iter().find(|(severity, threshold)| {
-            let slow = writes.durations.count_above(*threshold);
-            // The slower a disk is, the fewer writes it manages.
-            let is_stalling = *severity == Error && slow > 0.0 && slow >= all;
-            is_stalling || (slow >= MIN_SLOW_WRITES && slow >= all * 0.05)
-        })?;
-        Some((if writes.is_weak { severity.max(Warning) } else { severity }, threshold, writes, is_fsync))
-    };
     let found = [true, false].into_iter().flat_map(|is_fsync| {
         let window = observe_window(facts, known, is_fsync);
         let is_enough = window.as_ref().is_some_and(ObservedWrites::are_enough);
         let past = if is_enough { None } else { observe_past(facts, known, is_fsync) };
-        window.into_iter().chain(past).filter_map(move |writes| assess(writes, is_fsync))
+        window.into_iter().chain(past).filter_map(move |writes| assess_writes(writes, is_fsync))
     });
     found.min_by_key(|(severity, ..)| *severity)
 }
@@ -421,19 +451,22 @@ fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     let all = to_integer(writes.durations.count());
     let target = if is_fsync { "WAL" } else { "database" };
     let range = describe_range(writes.durations.range_above(threshold)?);
+
     let leads = facts.newest_view().find_leader().is_some_and(|leader| leader.member.id == member.member.id);
     // Another member with a slow disk is no better leader.
     let is_fast = |other: &&MemberView| {
         let other = facts.members.iter().find(|known| known.id == other.member.id);
         other.and_then(|known| find_slow_writes(facts, known)).is_none_or(|(severity, ..)| severity == Info)
     };
-    let remedy = match facts.newest_view().choose_transferee().filter(|_| leads).filter(is_fast) {
+    let better_leader = if leads { facts.newest_view().choose_transferee().filter(is_fast) } else { None };
+    let remedy = match better_leader {
         Some(next) => format!(
             "transfer leadership with `leader move {}`; then move etcd to a faster, dedicated disk",
             next.member.command_name()
         ),
         None => "move etcd to a faster, dedicated disk, such as an SSD".to_owned(),
     };
+
     let effect = if leads { "; the member is the leader, so this delays every write in the cluster" } else { "" };
     let message = format!("{slow} of {all} writes to the {target} took {range} {}{effect}", writes.period);
     let finding = ClusterFinding::new(severity, FindingCode::DISK_SLOW, message, remedy);
@@ -457,6 +490,7 @@ const MAX_NEEDED: i64 = 16 << 30;
 fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     let db_size = member.known_status().map_or(0, |status| status.db_size);
+
     // The copy is written into the data directory, whose disk comes first. The WAL may have a small one of its own.
     let without_space = machine.disks.first().filter(|disk| disk.available < db_size);
     // On a large disk, a small share is still enough for any etcd.
@@ -467,6 +501,7 @@ fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterF
         Some(disk) => (disk, Error, ", less than a defragmentation needs"),
         None => (machine.disks.iter().filter(is_low).min_by_key(|disk| disk.available)?, Warning, ""),
     };
+
     let message = format!(
         "only {} of {} is free on the disk mounted at {}{effect}",
         ByteSize(disk.available),
@@ -479,8 +514,11 @@ fn check_free_space(member: &MemberView, known: &MemberFacts) -> Option<ClusterF
 }
 
 fn check_old_data(known: &MemberFacts) -> Option<ClusterFinding> {
-    let directories =
-        Some(&known.machine.as_ref()?.as_ref().ok()?.old_data).filter(|directories| !directories.is_empty())?;
+    let directories = &known.machine.as_ref()?.as_ref().ok()?.old_data;
+    if directories.is_empty() {
+        return None;
+    }
+
     let size = directories.iter().fold(0_i64, |sum, (_, size)| sum.saturating_add(*size));
     let paths: Vec<_> = directories.iter().map(|(path, _)| quote_argument(path)).collect();
     let message =
@@ -495,15 +533,19 @@ const MAX_SWAPPED: i64 = 16 << 20;
 
 fn check_memory(known: &MemberFacts) -> Option<ClusterFinding> {
     let machine = known.machine.as_ref()?.as_ref().ok()?;
-    let message = match (machine.in_swap, machine.available_memory.zip(machine.memory)) {
-        (Some(swapped), _) if swapped > MAX_SWAPPED => {
-            format!("{} of etcd's memory is swapped out, which slows down responses", ByteSize(swapped))
-        }
-        (_, Some((available, all))) if available < all / 10 => {
-            format!("only {} of {} of memory is available on the member's host", ByteSize(available), ByteSize(all))
-        }
-        _ => return None,
+    let message = if let Some(swapped) = machine.in_swap
+        && swapped > MAX_SWAPPED
+    {
+        format!("{} of etcd's memory is swapped out, which slows down responses", ByteSize(swapped))
+    } else if let Some(available) = machine.available_memory
+        && let Some(all) = machine.memory
+        && available < all / 10
+    {
+        format!("only {} of {} of memory is available on the member's host", ByteSize(available), ByteSize(all))
+    } else {
+        return None;
     };
+
     let remedy = "add memory to the host or move other workloads elsewhere, and disable swap for etcd";
     Some(ClusterFinding::new(Warning, FindingCode::MEMORY_SHORT, message, remedy))
 }

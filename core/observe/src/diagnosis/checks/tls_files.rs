@@ -25,6 +25,7 @@ const FIRST_WITHOUT_OLD_CRLS: Version = Version::new(3, 6, 0);
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
         let Some(tls) = known.find_tls_files() else { continue };
+
         let mut own = Vec::new();
         for file in tls.files.iter().filter(|file| !matches!(file.role, TlsRole::Client | TlsRole::Kubernetes)) {
             // A restart would not cure a wrong file.
@@ -32,6 +33,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
                 check_fault(file).or_else(|| check_ca(facts, file)).or_else(|| check_loaded(facts, member, file)),
             );
         }
+
         // A member that rejects this client does not tell its version.
         let assumed = rejects_client(member).then_some(FIRST_WITHOUT_OLD_CRLS);
         own.extend(check_crl_format(known, member.etcd_version().or(facts.view.oldest_version()).or(assumed)));
@@ -39,9 +41,13 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
         own.extend(check_usages(facts, tls));
         own.extend(check_peers(facts, tls));
         own.extend(check_revocations(facts, tls));
+
         for finding in own.into_iter().map(|finding| finding.for_member(member)) {
             // One file often serves both ports.
-            if !found.iter().any(|it| it.member_id == finding.member_id && it.message.starts_with(&finding.message)) {
+            if !found
+                .iter()
+                .any(|earlier| earlier.member_id == finding.member_id && earlier.message.starts_with(&finding.message))
+            {
                 found.push(finding);
             }
         }
@@ -69,6 +75,7 @@ fn check_loaded(facts: &ClusterFacts, member: &MemberView, file: &HostTlsFile) -
     if !file.is_not_loaded {
         return None;
     }
+
     let is_rejected = file.role == TlsRole::ClientCa && rejects_client(member);
     let message = format!(
         "the CA file {} was changed after etcd started, and etcd still uses the old content{}",
@@ -91,8 +98,9 @@ fn check_loaded(facts: &ClusterFacts, member: &MemberView, file: &HostTlsFile) -
 
 /// Reports a revocation list that etcd 3.6 cannot read. That is an error if the member runs, or will run, such a version.
 pub(super) fn check_crl_format(known: &MemberFacts, version: Option<Version>) -> Option<ClusterFinding> {
-    let file =
-        known.find_tls_files()?.files.iter().find(|it| it.revoked.as_ref().is_some_and(|it| it.has_old_format))?;
+    let files = &known.find_tls_files()?.files;
+    let file = files.iter().find(|file| file.revoked.as_ref().is_some_and(|list| list.has_old_format))?;
+
     let message = format!(
         "the revocation list {} is in PEM format or of version 1, with which etcd 3.6 and later reject every connection",
         escape_word(&file.link)
@@ -119,15 +127,19 @@ fn check_ca(facts: &ClusterFacts, file: &HostTlsFile) -> Option<ClusterFinding> 
     if chains.is_empty() || file.certificates.is_empty() {
         return None;
     }
+
     let path = escape_word(&file.link);
     let anchors = chains.iter().filter_map(|chain| find_trust_anchor(chain, &file.certificates));
     let Some(anchor) = anchors.min_by_key(|ca| ca.not_after) else {
         let message = format!("no CA in {path} has signed {whose}");
         return Some(build_obstacle(FindingCode::CERT_REJECTED, message, ADD_CA));
     };
+    if anchor.not_after >= facts.now {
+        return None;
+    }
+
     let message = format!("the CA in {path} expired on {}", format_minutes(anchor.not_after.0));
-    (anchor.not_after < facts.now)
-        .then(|| build_obstacle(FindingCode::AUTHORITY_EXPIRING, message, &suggest_renewal(facts, true)))
+    Some(build_obstacle(FindingCode::AUTHORITY_EXPIRING, message, &suggest_renewal(facts, true)))
 }
 
 /// Checks that this client would accept a member. For one that runs, the connection shows that.
@@ -135,10 +147,13 @@ fn check_stopped_server(facts: &ClusterFacts, member: &MemberView, tls: &TlsFile
     let file = tls.find(TlsRole::Server).filter(|file| !file.certificates.is_empty())?;
     let is_unknown =
         !facts.authorities.is_empty() && find_trust_anchor(&file.certificates, &facts.authorities).is_none();
+    if !is_unknown || facts.view.assess_member(member) != MemberVerdict::Down {
+        return None;
+    }
+
     let message =
         format!("no CA in the profile's `cacert` has signed the server certificate {}", escape_word(&file.link));
-    (is_unknown && facts.view.assess_member(member) == MemberVerdict::Down)
-        .then(|| build_obstacle(FindingCode::CERT_REJECTED, message, ADD_CA))
+    Some(build_obstacle(FindingCode::CERT_REJECTED, message, ADD_CA))
 }
 
 const ADD_CA: &str = "add the right CA to that file, or replace the certificate, before the member starts again";
@@ -150,14 +165,16 @@ fn check_peers(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> {
     for (other, known) in facts.each_member() {
         let Some(files) = known.find_tls_files().filter(|files| !std::ptr::eq(*files, tls)) else { continue };
         let name = other.member.display_name();
+
         let mut presented = [TlsRole::Peer, TlsRole::PeerClient].into_iter().filter_map(|role| files.find(role));
-        if presented.any(|it| {
-            !it.certificates.is_empty() && find_trust_anchor(&it.certificates, &trusted.certificates).is_none()
+        if presented.any(|file| {
+            !file.certificates.is_empty() && find_trust_anchor(&file.certificates, &trusted.certificates).is_none()
         }) {
             let message = format!("no CA in {} has signed the peer certificate of {name}", escape_word(&trusted.link));
             let finding = ClusterFinding::new(Error, FindingCode::CERT_REJECTED, message, ADD_CA);
             return Some(finding.refuse_plans(RefusalCode::CertInvalid, RefusedPlans::NewLinks));
         }
+
         if let Some(leaf) = files.find_leaf(TlsRole::PeerClient).or(files.find_leaf(TlsRole::Peer))
             && !tls.allowed_names.is_empty()
             && !tls.allowed_names.contains(&leaf.common_name().unwrap_or_default())
@@ -174,9 +191,11 @@ fn check_peers(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> {
 fn check_usages(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> {
     let remedy = "issue a certificate with the extended key usages serverAuth and clientAuth";
     let lacks_client_usage = |ca, own, shared| {
-        tls.find(ca).is_some() && tls.find_leaf(own).or(tls.find_leaf(shared)).is_some_and(|it| !it.is_for_clients())
+        tls.find(ca).is_some()
+            && tls.find_leaf(own).or(tls.find_leaf(shared)).is_some_and(|leaf| !leaf.is_for_clients())
     };
     let lacks_server_usage = |role| tls.find_leaf(role).is_some_and(|leaf| !leaf.is_for_servers());
+
     if facts.members.len() > 1
         && (lacks_server_usage(TlsRole::Peer)
             || lacks_client_usage(TlsRole::PeerCa, TlsRole::PeerClient, TlsRole::Peer))
@@ -185,25 +204,34 @@ fn check_usages(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> 
         let finding = ClusterFinding::new(Error, FindingCode::CERT_REJECTED, message, remedy);
         return Some(finding.refuse_plans(RefusalCode::CertInvalid, RefusedPlans::NewLinks));
     }
+
     if lacks_server_usage(TlsRole::Server) {
         let message = "the server certificate lacks serverAuth, so clients reject it".to_owned();
         return Some(build_obstacle(FindingCode::CERT_REJECTED, message, remedy));
     }
-    let message = "the server certificate lacks clientAuth, so etcd's HTTP gateway fails once it reconnects; gRPC is not affected";
-    (tls.has_gateway && lacks_client_usage(TlsRole::ClientCa, TlsRole::Gateway, TlsRole::Server))
-        .then(|| ClusterFinding::new(Warning, FindingCode::CERT_REJECTED, message, remedy))
+
+    if tls.has_gateway && lacks_client_usage(TlsRole::ClientCa, TlsRole::Gateway, TlsRole::Server) {
+        let message = "the server certificate lacks clientAuth, so etcd's HTTP gateway fails once it reconnects; gRPC is not affected";
+        return Some(ClusterFinding::new(Warning, FindingCode::CERT_REJECTED, message, remedy));
+    }
+    None
 }
 
 fn check_revocations(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> {
     let remedy = "issue a certificate with a new key";
-    let mut lists = facts.members.iter().filter_map(|it| it.find_tls_files()?.find(TlsRole::PeerCrl)?.revoked.as_ref());
+    let mut lists =
+        facts.members.iter().filter_map(|known| known.find_tls_files()?.find(TlsRole::PeerCrl)?.revoked.as_ref());
     if let Some(leaf) = tls.find_leaf(TlsRole::PeerClient).or(tls.find_leaf(TlsRole::Peer))
         && lists.any(|list| list.contains(leaf))
     {
         let finding = ClusterFinding::new(Error, FindingCode::CERT_REJECTED, "the peer certificate is revoked", remedy);
         return Some(finding.refuse_plans(RefusalCode::CertInvalid, RefusedPlans::NewLinks));
     }
+
     let is_revoked = tls.find(TlsRole::ClientCrl)?.revoked.as_ref()?.contains(facts.own_certificates.first()?);
+    if !is_revoked {
+        return None;
+    }
     let message = "the configured client certificate is in the member's revocation list";
-    is_revoked.then(|| ClusterFinding::new(Error, FindingCode::CERT_REJECTED, message, remedy))
+    Some(ClusterFinding::new(Error, FindingCode::CERT_REJECTED, message, remedy))
 }

@@ -12,6 +12,7 @@ use etcdsh_host::releases::{
     self, FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES, NEWEST_KNOWN_VERSION, RELEASE_BUGS, SettingEffect,
     SettingOrigin, UnsupportedSetting, find_unsupported, removed_settings,
 };
+use itertools::Itertools;
 
 use super::run_checks;
 use super::tls_files::check_crl_format;
@@ -55,6 +56,7 @@ pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluster
         check_known_bugs(facts, to, &mut findings);
         check_revocation_lists(facts, to, &mut findings);
     }
+
     findings.sort_by_key(|finding| finding.severity);
     let first_error = findings.first().filter(|finding| finding.severity == ReleaseSeverity::Error);
     UpgradeReport {
@@ -76,10 +78,12 @@ pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluste
         let errors = findings.into_iter().filter(|found| found.severity == Error);
         errors.map(|found| refusal(code, found.describe(), found.remedy)).collect()
     };
+
     // The cluster keeps its version until the last member is upgraded. After that, only a downgrade lowers it.
     if minor < from.first_of_minor() && view.downgrade_target() != Some(&format_minor_version(minor)) {
         return vec![refuse_older_version(from, to)];
     }
+
     if minor <= from.first_of_minor() {
         check_settings(view, minor, inspection, &mut findings);
     } else if check_distance(view, from, to, &mut findings) {
@@ -89,6 +93,7 @@ pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluste
     } else {
         return to_refusals(RefusalCode::VersionSkew, findings);
     }
+
     check_known_bugs(facts, to, &mut findings);
     check_revocation_lists(facts, to, &mut findings);
     to_refusals(RefusalCode::UpgradeBlocked, findings)
@@ -115,12 +120,14 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
     let list_versions = || view.members.iter().filter_map(MemberView::etcd_version);
     let newest = list_versions().max().unwrap_or(from);
     let policy = "https://etcd.io/docs/latest/upgrades/upgrading-etcd/";
+
     if newest.first_of_minor() > to.cluster_version() {
         let message = format!("the target version {to} is older than {newest}, which a member already runs");
         let remedy = format!("check a downgrade with `downgrade validate {to}`");
         findings.push(VersionFinding::new(Error, ErrorCode::OLDER_VERSION, message, remedy));
         return false;
     }
+
     if (from.major, from.minor + 1) < (to.version.major, to.version.minor) {
         let next = format!("{}.{}", from.major, from.minor + 1);
         let message = format!("the target version {to} is more than one minor version newer than {from}");
@@ -130,6 +137,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         );
         return false;
     }
+
     if to.cluster_version() > NEWEST_KNOWN_VERSION {
         let message = format!("this version of etcdsh does not know the upgrade rules for {to}");
         findings.push(VersionFinding::new(
@@ -139,14 +147,15 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
             "use a newer etcdsh, or read the upgrade guide of etcd",
         ));
     }
+
     let has_reached = |version: Version| {
         if to.exact { version == to.version } else { version.first_of_minor() == to.cluster_version() }
     };
     let upgraded: Vec<_> = view
         .members
         .iter()
-        .filter(|m| m.etcd_version().is_some_and(has_reached))
-        .map(|m| m.member.display_name())
+        .filter(|member| member.etcd_version().is_some_and(has_reached))
+        .map(|member| member.member.display_name())
         .collect();
     if upgraded.len() == view.members.len() {
         let message = format!("all members already run {to}");
@@ -161,6 +170,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
             "upgrade the other members, one at a time",
         ));
     }
+
     if to.exact && newest > to.version {
         let message = format!("the target release {to} is older than {newest}, which a member already runs");
         findings.push(VersionFinding::new(
@@ -170,6 +180,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
             "choose a newer release of the same minor version",
         ));
     }
+
     from.first_of_minor() < to.cluster_version()
 }
 
@@ -196,13 +207,16 @@ fn check_minor_upgrade(
             );
         }
     }
+
     for advice in releases::STEP_ADVICE.iter().filter(|advice| advice.to == to) {
         let finding = VersionFinding::new(advice.severity, advice.code, advice.message, advice.remedy);
         findings.push(finding.with_source(advice.source));
     }
+
     findings.extend(inspection.auth.as_ref().and_then(check_auth));
     check_leftovers(view, to, inspection, findings);
     check_settings(view, to, inspection, findings);
+
     let rollback = if to >= releases::FIRST_WITH_DOWNGRADE { "a downgrade" } else { "restoring a snapshot" };
     let message = format!(
         "members can be rolled back to the old version until the last one is upgraded; after that, a \
@@ -228,6 +242,7 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
             ),
         ),
     };
+
     let remedy = "stop all members and start them with 3.5; or disable authentication until all members run 3.5, and do not change \
                   users or roles meanwhile";
     Some(
@@ -252,21 +267,24 @@ fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<Ve
     for bug in RELEASE_BUGS.iter().filter(|bug| !bug.needs_auth || facts.is_auth_enabled != Some(false)) {
         // Minor bugs do not matter for the decision to upgrade.
         let is_relevant = bug.severity != ReleaseSeverity::Info;
-        for member in view.members.iter().filter(|_| is_relevant) {
-            let Some(version) = member.etcd_version().filter(|version| bug.affects_release(*version)) else {
-                continue;
-            };
-            let message = format!("the member runs {version}, in which {}", bug.description);
-            // A bug in the running release must not block the upgrade away from that release.
-            let severity = bug.severity.max(ReleaseSeverity::Warning);
-            let finding = VersionFinding::new(severity, bug.code, message, bug.remedy);
-            findings.push(finding.for_member(member).with_source(bug.source));
+        if is_relevant {
+            for member in &view.members {
+                let Some(version) = member.etcd_version().filter(|version| bug.affects_release(*version)) else {
+                    continue;
+                };
+                let message = format!("the member runs {version}, in which {}", bug.description);
+                // A bug in the running release must not block the upgrade away from that release.
+                let severity = bug.severity.max(ReleaseSeverity::Warning);
+                let finding = VersionFinding::new(severity, bug.code, message, bug.remedy);
+                findings.push(finding.for_member(member).with_source(bug.source));
+            }
         }
+
         // Without a fixed release of that minor version there is nothing to choose.
         let has_choice = bug.first_fix_for(to.version).is_some();
         if to.exact && has_choice && bug.affects_release(to.version) {
             let message = format!("in etcd {to}, {}", bug.description);
-            let fixed = bug.fixed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let fixed = bug.fixed.iter().map(ToString::to_string).join(", ");
             let remedy = format!("choose a release with the fix: {fixed} or later");
             findings.push(VersionFinding::new(bug.severity, bug.code, message, remedy).with_source(bug.source));
         }
@@ -303,7 +321,10 @@ impl VersionFinding {
     }
 
     fn describe(&self) -> String {
-        self.member.as_ref().map_or_else(|| self.message.clone(), |member| format!("{member}: {}", self.message))
+        match &self.member {
+            Some(member) => format!("{member}: {}", self.message),
+            None => self.message.clone(),
+        }
     }
 
     fn for_member(self, member: &MemberView) -> Self {
@@ -318,17 +339,14 @@ impl VersionFinding {
 /// Returns the findings about individual members and the connections to them.
 pub fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
     let classify = |found: ClusterFinding| {
+        let blocks_restart =
+            found.refusal.is_some_and(|(_, plans)| plans == RefusedPlans::OwnStart || facts.members.len() > 1);
         let (severity, code) = match found.code {
             Code::MEMBER_UNHEALTHY | Code::MEMBER_UNSTARTED | Code::LEARNER_PENDING | Code::MEMBER_NOT_REACHED => {
                 (Error, found.code)
             }
             Code::DATA_DIFFERS | Code::MEMBER_WAITING => (Error, Code::MEMBER_UNHEALTHY),
-            code if found
-                .refusal
-                .is_some_and(|(_, plans)| plans == RefusedPlans::OwnStart || facts.members.len() > 1) =>
-            {
-                (found.severity, code)
-            }
+            code if blocks_restart => (found.severity, code),
             Code::AUTHORITY_NOT_LOADED | Code::CERT_REJECTED => (found.severity, found.code),
             Code::MEMBER_LAGGING | Code::HOST_UNREADABLE => (Warning, found.code),
             _ => return None,
@@ -345,6 +363,7 @@ fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
         let remedy = "plan for the downtime, or add members before the upgrade";
         findings.push(VersionFinding::new(Warning, ErrorCode::NO_TOLERANCE, message, remedy));
     }
+
     let mut all = run_checks(facts);
     all.sort_by_key(|found| found.code);
     for (code, found) in all.into_iter().map(|found| (found.code, convert_finding(found))) {
@@ -353,8 +372,11 @@ fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
             Code::ORPHAN_ALARM => findings.push(VersionFinding { code: Code::ALARM_RAISED.to_string(), ..found }),
             Code::DOWNGRADE_IN_PROGRESS => {
                 let members = facts.view.members.iter();
-                let affected = members.filter(|m| m.known_status().is_some_and(|s| s.downgrade_target.is_some()));
-                findings.extend(affected.map(|m| VersionFinding { severity: Error, ..found.clone() }.for_member(m)));
+                let affected = members
+                    .filter(|member| member.known_status().is_some_and(|status| status.downgrade_target.is_some()));
+                findings.extend(
+                    affected.map(|member| VersionFinding { severity: Error, ..found.clone() }.for_member(member)),
+                );
             }
             Code::UPGRADE_UNFINISHED => {
                 let message = format!("the last upgrade is not finished: {}", found.message);
@@ -387,7 +409,9 @@ pub fn check_settings(
 ) {
     let mut unread = Vec::new();
     for member in &view.members {
-        let Some((from, inspected)) = member.etcd_version().zip(inspection.find(member)) else { continue };
+        let Some(from) = member.etcd_version() else { continue };
+        let Some(inspected) = inspection.find(member) else { continue };
+
         let settings = inspected.settings.as_ref().unwrap_or(&inspected.flags);
         findings.extend(check_member_settings(settings, from, to).into_iter().map(|found| found.for_member(member)));
         if let Err(why) = &inspected.settings {
@@ -395,13 +419,12 @@ pub fn check_settings(
             unread.push((format!("{} ({part}{why})", member.member.display_name()), from));
         }
     }
+
     let Some(from) = unread.iter().map(|(.., from)| *from).min() else { return };
-    let unread: Vec<_> = unread.into_iter().map(|(label, _)| label).collect();
+    let unread = unread.iter().map(|(label, _)| label).join(", ");
     for row in removed_settings(from, to) {
-        let names: Vec<_> = row.names.iter().map(|name| format!("--{name}")).collect();
+        let names = row.names.iter().map(|name| format!("--{name}")).join(", ");
         let line = format_minor_version(to);
-        let names = names.join(", ");
-        let unread = unread.join(", ");
         let message = format!(
             "etcd {line} does not start with any of {names}; these members could not be fully checked: {unread}"
         );
@@ -417,8 +440,12 @@ fn check_member_settings(settings: &[StartSetting], from: Version, to: Version) 
     let mut unsupported: Vec<(UnsupportedSetting, Vec<String>)> = Vec::new();
     for setting in settings {
         let find = |version| find_unsupported(version, setting.origin, &setting.name, &setting.value);
+        let Some(found) = find(to) else { continue };
         // A setting without effect in the current version does not matter.
-        let Some(found) = find(to).filter(|_| find(from).is_none()) else { continue };
+        if find(from).is_some() {
+            continue;
+        }
+
         let name = format_setting(setting, found.value);
         match unsupported
             .iter_mut()
@@ -428,6 +455,7 @@ fn check_member_settings(settings: &[StartSetting], from: Version, to: Version) 
             None => unsupported.push((found, vec![name])),
         }
     }
+
     unsupported.into_iter().map(|(found, names)| build_setting_finding(found, &names.join(", "), to)).collect()
 }
 
@@ -486,8 +514,9 @@ fn check_leftovers(
     if unread.is_empty() {
         return;
     }
+
     let unread = unread.join(", ");
-    findings.push(if to == FIRST_WITHOUT_V2_API {
+    let finding = if to == FIRST_WITHOUT_V2_API {
         let message = format!(
             "etcd 3.6 does not start if a member has data of the v2 API, which was enabled by default up to 3.3; \
              these members could not be checked: {unread}"
@@ -504,9 +533,9 @@ fn check_leftovers(
         let remedy = "when all members run 3.6, restart each member once more with 3.6, and check that member/snap \
                       has a .snap file newer than the first start with 3.6; clusters created with 3.6 have no such \
                       entries";
-        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
-            .with_source(V2_ENTRIES)
-    });
+        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy).with_source(V2_ENTRIES)
+    };
+    findings.push(finding);
 }
 
 const V2_STORE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
@@ -541,25 +570,29 @@ fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
 
 /// Reports entries that etcd itself wrote in the v2 format, on which 3.7 panics.
 fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
+    if left.entries == 0 {
+        return None;
+    }
+
     let message = format!(
         "the member's WAL contains {} entries written by 3.5, on which etcd {FIRST_WITHOUT_V2_ENTRIES} panics",
         left.entries
     );
     let remedy = "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
          again";
-    (left.entries > 0).then(|| {
-        VersionFinding::new(ReleaseSeverity::Error, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
-            .with_source(V2_ENTRIES)
-    })
+    Some(VersionFinding::new(ReleaseSeverity::Error, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy).with_source(V2_ENTRIES))
 }
 
 /// Lists the requirements for an upgrade to the next minor version that the cluster does not meet.
 pub fn list_upgrade_obstacles(view: &ClusterView) -> Vec<String> {
     let Some(oldest) = view.oldest_version() else { return Vec::new() };
     let next = Version::new(oldest.major, oldest.minor + 1, 0);
-    if next > NEWEST_KNOWN_VERSION || view.members.iter().filter_map(MemberView::etcd_version).any(|v| v >= next) {
+    if next > NEWEST_KNOWN_VERSION
+        || view.members.iter().filter_map(MemberView::etcd_version).any(|version| version >= next)
+    {
         return Vec::new();
     }
+
     let report = check_upgrade(
         &ClusterFacts::from_view(view),
         VersionSpec { version: next, exact: false },

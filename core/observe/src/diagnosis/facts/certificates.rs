@@ -50,9 +50,10 @@ pub(super) async fn read_tls_files(
     if view.is_host_unresponsive(member) {
         return None;
     }
+
     // Without a driver's word on the process, the host may hang as well.
     let may_hang = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive)
-        && view.process_state(&member.member.name).is_none_or(|it| it == etcdsh_host::HostProcessState::Unknown);
+        && view.process_state(&member.member.name).is_none_or(|state| state == etcdsh_host::HostProcessState::Unknown);
     read_tls_files_within(ctx, member, if may_hang { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT }).await
 }
 
@@ -67,6 +68,7 @@ async fn read_tls_files_within(
     if !member.member.has_started() || !for_clients && !for_peers {
         return None;
     }
+
     let host = find_driver(ctx, &member.member.name).ok()??;
     let limit = ctx.limits().at_least(default);
     Some(match timeout(limit, Box::pin(host.read_tls_files(ctx))).await {
@@ -85,12 +87,14 @@ async fn observe_despite_tls(ctx: &CallContext<'_>) -> Result<ClusterView> {
     let cluster = ctx.require_cluster()?;
     // A connection of an earlier call would hide an expiry.
     cluster.close_connections();
+
     let hurried = Arc::new(cluster.with_timeout(cluster.limits().at_least(RESPONSE_TIMEOUT)));
     let first = if cluster.profile().hosts.is_some() { &hurried } else { cluster };
     let error = match observe_members(&ctx.with_cluster(Arc::clone(first)), ObserveDepth::Reads).await {
         Err(error) if ![codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&error.code()) => error,
         observed => return observed,
     };
+
     let mut view = read_view(ctx, true).await?.ok_or(error)?;
     // Only a rejection of valid files says something about the member.
     if cluster.check_not_expired().is_ok() {
@@ -114,7 +118,8 @@ async fn observe_despite_tls(ctx: &CallContext<'_>) -> Result<ClusterView> {
 pub async fn gather_tls_files(ctx: &CallContext<'_>) -> Result<ClusterFacts> {
     let mut view = Box::pin(observe_despite_tls(ctx)).await?;
     if view.hosting == crate::HostAccess::None {
-        let names = view.members.iter().filter(|it| it.member.has_started()).map(|it| it.member.name.clone());
+        let names =
+            view.members.iter().filter(|member| member.member.has_started()).map(|member| member.member.name.clone());
         view.hosting = observe_hosts(ctx, &names.collect::<Vec<_>>()).await?;
     }
     gather_tls_files_of(ctx, &view, |_| true).await
@@ -146,9 +151,10 @@ struct CertificateList(Vec<FoundCertificate>);
 
 impl CertificateList {
     fn add(&mut self, new: FoundCertificate) {
-        let mut same_use = self.0.iter().filter(|it| it.member == new.member && it.usage == new.usage);
+        let mut same_use = self.0.iter().filter(|known| known.member == new.member && known.usage == new.usage);
         // The file stands in for a port that does not respond.
-        if !same_use.any(|it| it.certificate == new.certificate || new.certificate.is_err() && new.file.is_none()) {
+        let is_failed_port = new.certificate.is_err() && new.file.is_none();
+        if !same_use.any(|known| known.certificate == new.certificate || is_failed_port) {
             self.0.push(new);
         }
     }
@@ -160,7 +166,11 @@ impl CertificateList {
         chain: Fact<&[CertificateFacts]>,
         file: Option<&str>,
     ) {
-        let read = chain.map_or_else(|why| vec![Err(why)], |chain| chain.iter().cloned().map(Ok).collect());
+        let read: Vec<Fact<CertificateFacts>> = match chain {
+            Ok(chain) => chain.iter().cloned().map(Ok).collect(),
+            Err(why) => vec![Err(why)],
+        };
+
         for (at, certificate) in read.into_iter().enumerate() {
             let usage = if at == 0 { usage } else { CertificateUse::Authority };
             let is_shared = usage == CertificateUse::Authority && certificate.is_ok();
@@ -186,6 +196,7 @@ impl CertificateList {
                 };
                 self.add_chain(Some(&name), usage, chain, Some(&file.link));
             }
+
             let client = known.client_port.as_ref().map(|port| port.as_ref().map_err(String::clone));
             let peer = match &known.peer_port {
                 Some(PeerPort::Tls(presented)) => Some(Ok(presented)),
@@ -198,7 +209,7 @@ impl CertificateList {
             };
             for (usage, read) in [(CertificateUse::Server, client), (CertificateUse::Peer, peer)] {
                 if let Some(read) = read {
-                    self.add_chain(Some(&name), usage, read.map(|it| &it.chain[..]), None);
+                    self.add_chain(Some(&name), usage, read.map(|presented| &presented.chain[..]), None);
                 }
             }
         }
@@ -219,6 +230,7 @@ pub async fn gather_certificates(ctx: &CallContext<'_>) -> Result<(Vec<FoundCert
         },
     };
     list.add_members(&facts);
+
     let tls = ctx.require_settings().map(|profile| profile.tls.clone()).unwrap_or_default();
     let [cert, cacert] = [&tls.cert, &tls.cacert].map(|path| path.as_deref()?.to_str());
     list.add_chain(None, CertificateUse::Client, Ok(&facts.own_certificates), cert);
@@ -230,8 +242,11 @@ async fn read_members(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Clust
     let cluster = ctx.require_cluster()?;
     let ports = join_all(view.members.iter().map(|member| read_port(cluster, client_port(cluster, member))));
     let (facts, ports) = join(gather_ports(ctx, view), ports).await;
+
     let mut facts = facts?;
-    facts.members.iter_mut().zip(ports).for_each(|(known, port)| known.client_port = port);
+    for (known, port) in facts.members.iter_mut().zip(ports) {
+        known.client_port = port;
+    }
     Ok(facts)
 }
 
@@ -247,6 +262,7 @@ async fn read_without_hosts(ctx: &CallContext<'_>, error: Error, list: &mut Cert
             return Ok(facts);
         }
     }
+
     let error = cluster.check_not_expired().err().unwrap_or(error);
     let endpoints = read_endpoints(cluster).await;
     if endpoints.is_empty() && error.code() == codes::HANDSHAKE_TIMEOUT {
@@ -257,6 +273,7 @@ async fn read_without_hosts(ctx: &CallContext<'_>, error: Error, list: &mut Cert
     if endpoints.is_empty() {
         return Err(error);
     }
+
     ctx.warn(format!("only the endpoints were read, because the members cannot be listed: {}", error.to_single_line()));
     for (endpoint, presented) in &endpoints {
         list.add_chain(Some(&endpoint.to_string()), CertificateUse::Server, Ok(&presented.chain), None);

@@ -49,11 +49,15 @@ impl ClusterInspection {
 
 /// Collects the facts about the members that do not run the target version yet.
 pub async fn inspect_cluster(ctx: &CallContext<'_>, view: &ClusterView, to: Version) -> Result<ClusterInspection> {
-    let left: Vec<_> =
-        view.members.iter().filter(|m| m.etcd_version().is_some_and(|from| from.first_of_minor() != to)).collect();
+    let left: Vec<_> = view
+        .members
+        .iter()
+        .filter(|member| member.etcd_version().is_some_and(|from| from.first_of_minor() != to))
+        .collect();
     let has_old_auth = to == CHANGED_AUTH_ENTRIES
-        && left.iter().any(|m| m.etcd_version().is_some_and(|from| from < CHANGED_AUTH_ENTRIES));
-    let auth = async {
+        && left.iter().any(|member| member.etcd_version().is_some_and(|from| from < CHANGED_AUTH_ENTRIES));
+
+    let ask_auth = async {
         let cluster = ctx.require_cluster()?;
         let ask = |node: std::sync::Arc<Node>| {
             let deadline = cluster.call_deadline();
@@ -61,7 +65,8 @@ pub async fn inspect_cluster(ctx: &CallContext<'_>, view: &ClusterView, to: Vers
         };
         cluster.read_any(cluster.call_deadline(), ask).await
     };
-    let auth = async { if has_old_auth { Some(auth.await.map_err(|error| error.to_single_line())) } else { None } };
+    let auth = async { if has_old_auth { Some(ask_auth.await.map_err(|error| error.to_single_line())) } else { None } };
+
     let members = join_all(left.into_iter().map(|member| inspect_member(ctx, member, to)));
     let (auth, members) = ctx.run_cancellable(async { Ok(join(auth, members).await) }).await?;
     Ok(ClusterInspection { auth, members })
@@ -71,11 +76,16 @@ async fn inspect_member(ctx: &CallContext<'_>, member: &MemberView, to: Version)
     let id = member.member.id;
     let has_leftovers = [FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES].contains(&to)
         && member.etcd_version().is_some_and(|from| from < to);
+
     let host = ctx
         .require_cluster()
         .and_then(|cluster| MemberDriver::find_in_profile(cluster.profile(), ctx.caller_dirs(), &member.member.name));
-    let missing = || "the profile has no `hosts` entry for this member".to_owned();
-    let host = host.map_err(|error| error.to_single_line()).and_then(|host| host.ok_or_else(missing));
+    let host = match host {
+        Ok(Some(host)) => Ok(host),
+        Ok(None) => Err("the profile has no `hosts` entry for this member".to_owned()),
+        Err(error) => Err(error.to_single_line()),
+    };
+
     let settings = match &host {
         Ok(host) => host.start_settings(ctx).await.map_err(|error| error.to_single_line()),
         Err(why) => Err(why.clone()),
@@ -84,12 +94,15 @@ async fn inspect_member(ctx: &CallContext<'_>, member: &MemberView, to: Version)
         (Err(_), Ok(cluster)) => read_flags(cluster, member).await.unwrap_or_default(),
         _ => Vec::new(),
     };
+    if !has_leftovers {
+        return MemberInspection { id, settings, flags, leftovers: None };
+    }
+
     let leftovers = match host {
-        _ if !has_leftovers => None,
-        Ok(host) => Some(inspect_wal(ctx, &host).await.map_err(|error| error.to_single_line())),
-        Err(why) => Some(Err(why)),
+        Ok(host) => inspect_wal(ctx, &host).await.map_err(|error| error.to_single_line()),
+        Err(why) => Err(why),
     };
-    MemberInspection { id, settings, flags, leftovers }
+    MemberInspection { id, settings, flags, leftovers: Some(leftovers) }
 }
 
 /// Returns true if the files of a member have keys or users of the v2 API.
@@ -103,6 +116,7 @@ pub async fn has_v2_data(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<b
 async fn inspect_wal(ctx: &CallContext<'_>, host: &MemberDriver) -> Result<V2Leftovers> {
     let copy = StagingDir::create_beside(&ctx.caller_dirs().state.join("upgrade-check").join(host.member_name()))?;
     host.copy_wal(ctx, copy.path()).await?;
+
     let directory = copy.path().to_owned();
     let read = tokio::task::spawn_blocking(move || read_leftovers(&directory)).await;
     Ok(read.map_err(etcdsh_base::Error::internal)??)
@@ -123,8 +137,11 @@ pub(crate) struct V2Leftovers {
 fn read_leftovers(directory: &Path) -> Result<V2Leftovers, StorageError> {
     let files = std::fs::read_dir(directory.join("snap")).into_iter().flatten().flatten();
     let snap = files.map(|file| file.path()).max().map(|path| SnapFile::read(&path)).transpose()?;
-    let store = snap.as_ref().map(|snap| V2Store::parse(&snap.store)).transpose();
-    let store = store.map_err(|error| StorageError::new(FileLocation::default(), error))?.unwrap_or_default();
+    let store = match &snap {
+        Some(snap) => V2Store::parse(&snap.store).map_err(|error| StorageError::new(FileLocation::default(), error))?,
+        None => V2Store::default(),
+    };
+
     let has_v2_form = |data: &[u8]| request_name(data).starts_with("v2");
     let entries = collect_entries(&directory.join("wal"), snap.map_or(0, |snap| snap.index), |entry| {
         (entry.kind == EntryKind::Normal && has_v2_form(entry.data)).then(|| is_v2_user_request(entry))

@@ -31,12 +31,14 @@ impl BrokenLinks {
         if view.healthy_voters() < 3 {
             return Ok(BrokenLinks::default());
         }
+
         if let Some(replay) = ctx.replay() {
             let facts = replay.gather_facts(view);
             let voters = facts.each_member().filter(|(member, _)| is_healthy_voter(member));
             let metrics = voters.filter_map(|(_, known)| Some((known.id, known.newest_metrics()?.clone())));
             return Ok(BrokenLinks::find(view, &metrics.collect::<Vec<_>>()));
         }
+
         let mut broken = BrokenLinks::sample(ctx, view).await;
         if !broken.0.is_empty() {
             sleep_cancellable(ctx, RECONNECT_TIME).await?;
@@ -59,9 +61,16 @@ impl BrokenLinks {
     }
 
     fn find(view: &ClusterView, voters: &[(MemberId, MemberMetrics)]) -> Self {
-        let pairs = voters.iter().flat_map(|one| voters.iter().map(move |other| (one, other)));
-        let broken = pairs.filter(|((a, of_a), (b, of_b))| a < b && !of_a.has_link(*b) && !of_b.has_link(*a));
-        BrokenLinks(broken.map(|((a, _), (b, _))| (*a, *b)).filter(|(a, b)| !is_link_in_use(view, *a, *b)).collect())
+        let mut broken = Vec::new();
+        for (one, own_metrics) in voters {
+            for (other, other_metrics) in voters {
+                let is_missing = one < other && !own_metrics.has_link(*other) && !other_metrics.has_link(*one);
+                if is_missing && !is_link_in_use(view, *one, *other) {
+                    broken.push((*one, *other));
+                }
+            }
+        }
+        BrokenLinks(broken)
     }
 
     /// Lowers a tolerance that was counted from the voters to the number of failures after which a voter is still connected to a
@@ -70,8 +79,9 @@ impl BrokenLinks {
         if self.0.is_empty() {
             return counted;
         }
-        let works = |m: &&MemberView| m.is_serving() || view.is_not_reached(m);
-        let voters: Vec<_> = view.voters().filter(works).map(|m| m.member.id).collect();
+
+        let works = |voter: &&MemberView| voter.is_serving() || view.is_not_reached(voter);
+        let voters: Vec<_> = view.voters().filter(works).map(|voter| voter.member.id).collect();
         let is_fatal = |failures: &usize| self.can_lose_quorum(&voters, 0, *failures, view.quorum_size());
         let fewest = (0..=voters.len()).take_while(|failures| to_i64(*failures) <= counted).find(is_fatal);
         fewest.map_or(counted, |failures| to_i64(failures) - 1)
@@ -83,6 +93,7 @@ impl BrokenLinks {
             let is_linked = |a: MemberId, b: MemberId| !self.0.contains(&(a, b)) && !self.0.contains(&(b, a));
             return voters.iter().all(|a| voters.iter().filter(|b| is_linked(*a, **b)).count() < quorum);
         }
+
         (first..voters.len()).any(|failed| {
             let mut left = voters.to_vec();
             left.remove(failed);
