@@ -78,6 +78,7 @@ impl MemberAdvice {
         if explanation.starts_with(StartObstacle::FAILED) {
             return self.state.is_blocked() || self.state == MemberState::Stopped;
         }
+
         // What the log says about the database or the data directory of a member with intact data is over.
         self.state == MemberState::StaleData
             || self.state == MemberState::Stopped && explanation.starts_with("the data")
@@ -99,14 +100,15 @@ impl ClusterView {
 
     /// Returns the diagnosis of a member, unless a step has started or stopped it since.
     pub fn find_diagnosis(&self, member: &MemberView) -> Option<&MemberAdvice> {
-        let found = self.diagnosis.as_ref()?.members.iter().find(|it| it.id == member.member.id)?;
+        let found = self.diagnosis.as_ref()?.members.iter().find(|advice| advice.id == member.member.id)?;
         (found.was_serving == member.is_serving()).then_some(found)
     }
 
     pub fn member_state(&self, member: &MemberView) -> MemberState {
-        let otherwise =
-            if self.diagnosis.is_some() && member.is_serving() { MemberState::Healthy } else { MemberState::Unknown };
-        self.find_diagnosis(member).map_or(otherwise, |found| found.state)
+        if let Some(found) = self.find_diagnosis(member) {
+            return found.state;
+        }
+        if self.diagnosis.is_some() && member.is_serving() { MemberState::Healthy } else { MemberState::Unknown }
     }
 
     /// Returns the next step towards health for a member, or for the cluster.

@@ -56,24 +56,28 @@ pub fn choose_cluster(
             members = database.members.len();
             cluster = cluster.or_else(|| match_member_list(evidence, &database.members));
         }
+
         if let Some(cluster) = cluster {
             let holds_data = member.copy().is_none_or(|copy| !copy.holds_nothing());
             claims.push(ClusterClaim { name: member.name.clone(), cluster, holds_data, members });
         }
     }
+
     rank_claims(&claims, &evidence.lineage, choice, pinned)
 }
 
 /// Returns the cluster that a database without a WAL, and thus without a cluster ID, most likely is of. A member that bootstraps alone
 /// keeps its ID, so one common member proves nothing.
 fn match_member_list(evidence: &ClusterEvidence, list: &[Member]) -> Option<ClusterId> {
-    let count = |others: &[Member]| others.iter().filter(|it| list.iter().any(|own| own.id == it.id)).count();
+    let count = |others: &[Member]| others.iter().filter(|other| list.iter().any(|own| own.id == other.id)).count();
     let on_disks = evidence.members.iter().filter_map(|member| {
         let stored = member.copy().and_then(|copy| copy.database.as_ref().ok());
         Some((member.owner?.cluster, stored.map_or(0, |database| count(&database.members))))
     });
-    let listed: Vec<_> = evidence.view.members.iter().map(|it| it.member.clone()).collect();
+
+    let listed: Vec<_> = evidence.view.members.iter().map(|other| other.member.clone()).collect();
     let diagnosed = Some((evidence.view.cluster_id, count(&listed))).filter(|(id, _)| *id != UNKNOWN_CLUSTER);
+
     // The last of equal ones wins.
     let best = on_disks.chain(diagnosed).max_by_key(|(id, common)| (*id == NewCluster::compute_id(list), *common));
     best.map(|(id, _)| id)
@@ -96,15 +100,17 @@ fn rank_claims(
 ) -> Option<ClusterId> {
     // Members that were declared lost still have the data of the cluster that a rebuild has replaced.
     let is_replaced = |id: &ClusterId| {
-        let is_lost = claims.iter().all(|it| it.cluster != *id || lost.contains(&it.name));
-        let mut others = claims.iter().map(|it| it.cluster).filter(|other| other != id);
+        let is_lost = claims.iter().all(|claim| claim.cluster != *id || lost.contains(&claim.name));
+        let mut others = claims.iter().map(|claim| claim.cluster).filter(|other| other != id);
         others.any(|other| lineage.descends_from(other, *id) && (is_lost || lineage.started.contains(&other)))
     };
+
     // The operator may have gone back to the old cluster since.
     let is_given_up = |id: &ClusterId| {
         let successor = lineage.find_successor(*id);
-        successor.is_some_and(|(new, has_run)| has_run && claims.iter().any(|it| it.cluster == new.cluster))
+        successor.is_some_and(|(new, has_run)| has_run && claims.iter().any(|claim| claim.cluster == new.cluster))
     };
+
     let rank = |id: &ClusterId| {
         let own = || claims.iter().filter(|claim| claim.cluster == *id);
         let holding = own().filter(|claim| claim.holds_data).count();

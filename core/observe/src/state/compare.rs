@@ -35,7 +35,7 @@ async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Revision, compa
     read_file(ctx, "file", path, move |image| compute_hashkv(image, Some(revision.0), compacted))
         .await
         .ok()
-        .map(|it| it.hash)
+        .map(|hashed| hashed.hash)
 }
 
 /// Returns whether two databases have the same data at the newest revision that both have; none if that cannot be told.
@@ -47,6 +47,7 @@ pub async fn compare_files(ctx: &CallContext<'_>, mut both: [(&Path, &DatabaseFa
         let first = hash_file(ctx, older, old.revision, compacted).await?;
         return Some(first == hash_file(ctx, newer, old.revision, compacted).await?);
     }
+
     let digest = read_file(ctx, "file", older, HistoryDigest::read).await.ok()?;
     match read_file(ctx, "file", newer, move |image| digest.compare_with(image)).await.ok()? {
         HistoryMatch::Differs => Some(false),
@@ -87,13 +88,16 @@ impl DataProber<'_> {
         if !has_other_revisions {
             self.compare_disks(evidence, &mut probes).await;
         }
+
         for member in &evidence.members {
             if let Some(problem) = member.view.as_ref().and_then(|view| self.hasher.find_corruption(view.member.id)) {
                 probes.corrupt.insert(member.name.clone(), problem);
             }
         }
+
         self.search_keys(evidence, &mut probes).await;
-        self.ctx.check_cancelled().map(|()| probes)
+        self.ctx.check_cancelled()?;
+        Ok(probes)
     }
 
     async fn hash_serving(&self, evidence: &ClusterEvidence) -> Option<HashReport> {
@@ -102,12 +106,14 @@ impl DataProber<'_> {
         if serving.len() < 2 {
             return None;
         }
+
         let mut view = evidence.view.clone();
         for member in &mut view.members {
             if member.known_status().is_some() && !serving.contains(&member.member.id) {
                 member.status = None;
             }
         }
+
         let cluster = self.ctx.require_cluster().ok()?;
         let limit = cluster.limits().at_least(HASH_TIMEOUT);
         // A check has no time to read all keys.
@@ -128,13 +134,15 @@ impl DataProber<'_> {
                 all.push((at, member, facts));
             }
         }
-        for &(a, one, facts) in &all {
-            let Some(path) = self.find_database(a) else { continue };
-            for &(b, other, other_facts) in &all {
-                let is_disk = self.find_database(b).is_some();
-                if is_disk && b <= a || probes.is_same(&one.name, &other.name).is_some() {
+
+        for &(one_at, one, facts) in &all {
+            let Some(path) = self.find_database(one_at) else { continue };
+            for &(other_at, other, other_facts) in &all {
+                let is_disk = self.find_database(other_at).is_some();
+                if is_disk && other_at <= one_at || probes.is_same(&one.name, &other.name).is_some() {
                     continue;
                 }
+
                 // Hashing blocks the writes of a member, so one stands for those with the same data.
                 let mut twins = evidence.members.iter().filter(|twin| {
                     twin.is_serving && other.is_serving && probes.is_same(&twin.name, &other.name) == Some(true)
@@ -148,8 +156,9 @@ impl DataProber<'_> {
                 {
                     is_same = Some(false);
                 }
+
                 if is_same.is_none() {
-                    is_same = self.compare_with_member((path, facts), evidence, b).await;
+                    is_same = self.compare_with_member((path, facts), evidence, other_at).await;
                 }
                 if let Some(is_same) = is_same {
                     probes.set_same(&one.name, &other.name, is_same);
@@ -168,10 +177,15 @@ impl DataProber<'_> {
         if let Some(path) = self.find_database(at) {
             return compare_files(self.ctx, [own, (path, member.copy()?.database.as_ref().ok()?)]).await;
         }
-        let view = member.view.as_ref().filter(|_| member.is_serving)?;
+
+        if !member.is_serving {
+            return None;
+        }
+        let view = member.view.as_ref()?;
         if self.hasher.may_ask(self.ctx.require_cluster().ok()?, &evidence.view, view).await {
             return self.compare_with_hash(own, view).await;
         }
+
         let snapshot = self.hasher.load_snapshot(self.ctx, view).await.ok()?;
         compare_files(self.ctx, [own, (&snapshot.path, snapshot.facts.as_ref().ok()?)]).await
     }
@@ -180,9 +194,11 @@ impl DataProber<'_> {
         let revision = facts.revision.min(member.known_status()?.revision);
         let cluster = self.ctx.require_cluster().ok()?;
         let node = cluster.node(member.endpoint.as_ref()?).ok()?;
+
         if has_cached_hash(cluster, member, Some(revision)).await {
             return Box::pin(compare_file_keys(self.ctx, path, node, revision)).await;
         }
+
         let live = node.hash_store(revision, Instant::now() + cluster.limits().at_least(HASH_TIMEOUT)).await.ok()?;
         if live.compact_revision >= Some(revision)
             || live.compact_revision < facts.compacted
@@ -196,10 +212,13 @@ impl DataProber<'_> {
     /// Finds the disks that lack keys of the quorum, although those were created before their revision. Unlike a hash, that outlasts a
     /// compaction, and tells another history from a changed value.
     async fn search_keys(&self, evidence: &ClusterEvidence, probes: &mut DataProbes) {
-        let is_fit = |it: &&MemberEvidence| it.is_serving && it.is_voter() && !probes.corrupt.contains_key(&it.name);
+        let is_fit = |member: &&MemberEvidence| {
+            member.is_serving && member.is_voter() && !probes.corrupt.contains_key(&member.name)
+        };
         let Some(MemberEvidence { name: serving, view: Some(view), .. }) = evidence.members.iter().find(is_fit) else {
             return;
         };
+
         for (at, member) in evidence.members.iter().enumerate() {
             if probes.is_same(serving, &member.name) != Some(true)
                 && member.find_other_cluster(evidence.view.cluster_id).is_none()
@@ -236,6 +255,7 @@ impl DataProber<'_> {
             };
             return read_file(self.ctx, "file", &snapshot.path, sample).await.ok();
         }
+
         let query = RangeQuery {
             key: vec![0],
             end: vec![0],
@@ -256,15 +276,17 @@ impl DataProber<'_> {
             .members
             .iter()
             .zip(self.files)
-            .filter(|(it, _)| it.find_other_cluster(evidence.view.cluster_id).is_none());
+            .filter(|(member, _)| member.find_other_cluster(evidence.view.cluster_id).is_none());
         let disks: Vec<_> = own.filter_map(|(member, files)| Some((&member.name, member.copy()?, files))).collect();
-        for &(name, copy, files) in disks.iter().filter(|(_, copy, _)| copy.find_lone_database().is_none()) {
+
+        for &(name, copy, files) in disks.iter().filter(|(_, copy, _)| copy.lone_database().is_none()) {
             for &(other, other_copy, other_files) in &disks {
-                if let Some(lone) = other_copy.find_lone_database()
+                if let Some(lone) = other_copy.lone_database()
                     && lone.term.is_none()
                     && (copy.committed() + 1..=copy.log.last_index()).contains(&lone.applied)
                     && probes.is_same(name, other) != Some(false)
-                    && let Some((path, wal)) = other_files.database.as_deref().zip(files.wal.as_deref())
+                    && let Some(path) = other_files.database.as_deref()
+                    && let Some(wal) = files.wal.as_deref()
                 {
                     let found = match has_unlogged_put(self.ctx, path, (wal, copy)).await {
                         Ok(false) => continue,
@@ -302,8 +324,11 @@ fn add_hashes(probes: &mut DataProbes, evidence: &ClusterEvidence, report: &Hash
     let mut rows = Vec::new();
     for member in evidence.members.iter().filter(|member| member.is_serving) {
         let id = member.view.as_ref().map(|view| view.member.id);
-        rows.extend(report.members.iter().find(|row| row.member_id == id).map(|row| (member, row)));
+        if let Some(row) = report.members.iter().find(|row| row.member_id == id) {
+            rows.push((member, row));
+        }
     }
+
     let is_minority = |row: &HashRow| row.name.as_ref().is_some_and(|name| report.minority.contains(name));
     let has_lost = |row: &HashRow, other: &HashRow| other.hash.is_some() && row.lacks_revision();
     let mut has_other_revisions = false;
@@ -313,7 +338,10 @@ fn add_hashes(probes: &mut DataProbes, evidence: &ClusterEvidence, report: &Hash
             let is_same = if report.has_equal_keys() {
                 (one.is_voter() && other.is_voter()).then_some(true)
             } else if report.keys.is_some() {
-                first.name.as_ref().zip(second.name.as_ref()).and_then(|(one, other)| report.has_same_keys(one, other))
+                match (&first.name, &second.name) {
+                    (Some(first_name), Some(second_name)) => report.has_same_keys(first_name, second_name),
+                    _ => None,
+                }
             } else if is_minority(first) != is_minority(second) {
                 Some(false)
             } else if has_lost(first, second) || has_lost(second, first) {
@@ -338,7 +366,7 @@ fn add_hashes(probes: &mut DataProbes, evidence: &ClusterEvidence, report: &Hash
 /// The user may not request hashes, so nothing was compared.
 pub(super) async fn find_failed_voter(gathered: &GatheredEvidence) -> Result<Option<(String, Error)>> {
     let cluster = &gathered.cluster;
-    for member in gathered.evidence.members.iter().filter(|it| it.is_serving && it.is_voter()) {
+    for member in gathered.evidence.members.iter().filter(|member| member.is_serving && member.is_voter()) {
         let Some(view @ MemberView { endpoint: Some(endpoint), .. }) = &member.view else { continue };
         let node = cluster.node(endpoint)?;
         let response = if can_spare(cluster, &gathered.evidence.view, view).await {
@@ -347,6 +375,7 @@ pub(super) async fn find_failed_voter(gathered: &GatheredEvidence) -> Result<Opt
         } else {
             node.member_status(cluster.call_deadline()).await.map(drop)
         };
+
         match response {
             Err(error) if error.code() == codes::PERMISSION_DENIED => {
                 return Err(error.with_help("a recovery compares the members' hashes, which requires the root role"));

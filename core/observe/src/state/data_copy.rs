@@ -78,13 +78,16 @@ impl DataCopy {
     }
 
     /// Returns the database, if the log does not continue it. The copy is then the database alone.
-    pub(crate) fn find_lone_database(&self) -> Option<&DatabaseFacts> {
-        self.database.as_ref().ok().filter(|it| !(self.log.start..=self.log.last_index()).contains(&it.applied))
+    pub(crate) fn lone_database(&self) -> Option<&DatabaseFacts> {
+        self.database
+            .as_ref()
+            .ok()
+            .filter(|database| !(self.log.start..=self.log.last_index()).contains(&database.applied))
     }
 
     /// Returns the term and the index of its last entry. Raft elects no member with a lower position than a voter's own.
     pub fn position(&self) -> (u64, u64) {
-        match self.find_lone_database() {
+        match self.lone_database() {
             Some(database) => (database.term.unwrap_or(self.log.last_term), database.applied),
             None => (self.log.last_term, self.log.last_index()),
         }
@@ -98,10 +101,10 @@ impl DataCopy {
 
     /// Returns an index after which no entry up to `last` is a write.
     fn find_last_write(&self, last: u64) -> u64 {
-        match (self.log.start..=self.log.last_index()).contains(&last) {
-            true => self.log.list_writes().find(|index| *index <= last).unwrap_or(self.log.start),
-            false => last,
+        if !(self.log.start..=self.log.last_index()).contains(&last) {
+            return last;
         }
+        self.log.list_writes().find(|index| *index <= last).unwrap_or(self.log.start)
     }
 
     /// Returns true if the two logs have different entries at an index up to `last`.
@@ -109,12 +112,13 @@ impl DataCopy {
         let shared =
             self.log.start.max(other.log.start) + 1..=last.min(self.log.last_index()).min(other.log.last_index());
         let has_other_term = |database: &DatabaseFacts| {
-            database.applied <= last
-                && self.log.get(database.applied).zip(database.term).is_some_and(|(it, term)| it.term != term)
+            let Some(term) = database.term else { return false };
+            database.applied <= last && self.log.get(database.applied).is_some_and(|entry| entry.term != term)
         };
+
         self.is_other_history != other.is_other_history
             || shared.into_iter().any(|index| self.log.get(index) != other.log.get(index))
-            || other.find_lone_database().is_some_and(has_other_term)
+            || other.lone_database().is_some_and(has_other_term)
     }
 
     fn has_writes_until(&self, other: &DataCopy, last: u64) -> bool {
@@ -149,7 +153,7 @@ impl DataCopy {
 
     /// Returns true if the writes of its log can be applied to the database of the other copy.
     pub fn continues(&self, base: &DataCopy) -> bool {
-        self.find_lone_database().is_none() && self.log.start <= base.find_replay_start() && self.covers(base)
+        self.lone_database().is_none() && self.log.start <= base.find_replay_start() && self.covers(base)
     }
 
     /// Counts the writes of its log that the database of a copy lacks.
@@ -160,10 +164,7 @@ impl DataCopy {
 
     /// Returns true if it was restored from a snapshot, and has had no leader since.
     pub(crate) fn is_newly_restored(&self) -> bool {
-        self.log.is_restored
-            && self.log.last_term == 1
-            && self.log.problem.is_none()
-            && self.find_lone_database().is_none()
+        self.log.is_restored && self.log.last_term == 1 && self.log.problem.is_none() && self.lone_database().is_none()
     }
 
     pub fn has_no_wal(&self) -> bool {
@@ -184,6 +185,7 @@ impl DataCopy {
     /// Describes what it holds, such as `revision 31 with 30 keys`.
     pub fn describe(&self) -> String {
         let Ok(database) = &self.database else { return format!("a WAL up to entry {}", self.log.last_index()) };
+
         let keys = database.keys.map(|keys| format!(" with {keys} {}", if keys == 1 { "key" } else { "keys" }));
         let later = match self.count_writes_after(self) {
             0 if self.later_log.is_some() => ", and a WAL that does not continue that".to_owned(),

@@ -105,7 +105,10 @@ impl MemberEvidence {
 
     /// Returns the failure of a running member that may be serving clients with other certificates or another login.
     pub fn find_access_failure(&self) -> Option<&MemberFailure> {
-        let failure = self.view.as_ref()?.first_failure().filter(|_| self.may_run());
+        if !self.may_run() {
+            return None;
+        }
+        let failure = self.view.as_ref()?.first_failure();
         failure.filter(|failure| is_tls_failure(failure.code) || failure.rejects_user())
     }
 
@@ -155,8 +158,11 @@ pub struct ClusterEvidence {
 impl ClusterEvidence {
     /// Returns true if hosts have data of this cluster, and no client has written to any of them.
     pub(crate) fn is_unused(&self) -> bool {
-        let mut own = self.members.iter().filter(|it| it.owner.is_some_and(|it| it.cluster == self.view.cluster_id));
-        own.clone().next().is_some() && own.all(|it| it.copy().is_some_and(DataCopy::holds_nothing))
+        let mut own = self
+            .members
+            .iter()
+            .filter(|member| member.owner.is_some_and(|owner| owner.cluster == self.view.cluster_id));
+        own.clone().next().is_some() && own.all(|member| member.copy().is_some_and(DataCopy::holds_nothing))
     }
 
     /// Returns true if a plan for the cluster `planned` is about this one. A database without a WAL has no cluster ID, and is counted to an
@@ -173,21 +179,32 @@ impl ClusterEvidence {
     /// Returns the member whose log a newly restored one may not continue, although it matches: the first entries of all clusters with the
     /// same IDs are equal. A leader would apply its log to the wrong data. Only a raised revision shows that both come from one restore.
     pub(crate) fn find_log_beside_restored<'e>(&'e self, member: &'e MemberEvidence) -> Option<&'e MemberEvidence> {
-        let read = |it: &'e MemberEvidence| {
-            let copy = it.copy().filter(|_| it.find_other_cluster(self.view.cluster_id).is_none())?;
-            Some((it, copy, copy.database.as_ref().ok()))
+        let read = |host: &'e MemberEvidence| {
+            if host.find_other_cluster(self.view.cluster_id).is_some() {
+                return None;
+            }
+            let copy = host.copy()?;
+            Some((host, copy, copy.database.as_ref().ok()))
         };
-        let own = read(member).filter(|(_, copy, _)| copy.is_newly_restored() && !member.is_serving)?.2?;
+
+        let (_, own_copy, own_database) = read(member)?;
+        if !own_copy.is_newly_restored() || member.is_serving {
+            return None;
+        }
+        let own = own_database?;
+
         let used = self.members.iter().filter_map(read).filter(|(_, copy, database)| {
             !copy.is_newly_restored()
                 && !copy.holds_nothing()
                 && (database.is_some() || copy.log.list_writes().next().is_some())
         });
-        let (other, _, database) = used.max_by_key(|(.., database)| database.map(|it| it.revision))?;
+        let (other, _, database) = used.max_by_key(|(.., database)| database.map(|facts| facts.revision))?;
+
         let first = Some(own.revision);
-        let is_shared = database.is_some_and(|it| it.is_raised() && it.compacted == first)
+        let is_shared = database.is_some_and(|facts| facts.is_raised() && facts.compacted == first)
             || self.lineage.find_revision_at_creation(self.view.cluster_id) == first;
-        (!own.is_raised() || own.compacted != first || !is_shared).then_some(other)
+        let is_same_restore = own.is_raised() && own.compacted == first && is_shared;
+        if is_same_restore { None } else { Some(other) }
     }
 
     /// Returns true if a member is unreachable from this host, but nothing shows that it has failed.
@@ -201,7 +218,8 @@ impl ClusterEvidence {
 
     /// Returns true if a host has the data and the peer URLs of a member that is listed under another name.
     pub fn is_misnamed(&self, host: &MemberEvidence) -> bool {
-        let listed = host.owner.and_then(|owner| self.view.get(owner.member)).filter(|it| it.member.name != host.name);
-        listed.zip(self.view.hosting.find_host(&host.name)).is_some_and(|(it, own)| own.has_peer_urls(&it.member))
+        let Some(listed) = host.owner.and_then(|owner| self.view.get(owner.member)) else { return false };
+        let Some(observed) = self.view.hosting.find_host(&host.name) else { return false };
+        listed.member.name != host.name && observed.has_peer_urls(&listed.member)
     }
 }

@@ -116,6 +116,7 @@ pub async fn gather_evidence(
     loop {
         let gathered = Box::pin(gather_once(ctx, choice, pinned, joining, depth)).await?;
         let Some((name, error)) = ctx.run_cancellable(find_failed_voter(&gathered)).await? else { return Ok(gathered) };
+
         if failed.contains(&name) {
             return Err(error.with_help(&format!(
                 "{name} has failed twice while the members were compared. Stop it, keep it from restarting, and run `cluster recover` \
@@ -139,8 +140,10 @@ async fn gather_once(
 ) -> Result<GatheredEvidence> {
     let mut hosts = inspect_hosts(ctx, &[], Duration::MAX).await?;
     for host in hosts.iter_mut().filter(|host| host.peer_urls.is_none()) {
-        host.peer_urls = joining.iter().find(|it| it.name == host.view.name).map(|it| it.peer_urls.clone());
+        host.peer_urls =
+            joining.iter().find(|member| member.name == host.view.name).map(|member| member.peer_urls.clone());
     }
+
     let gather_for = async |id| {
         let cluster = Cluster::new(ctx.run_cancellable(Box::pin(complete_profile(ctx, id, &hosts))).await?)?;
         let connected = ctx.with_cluster(Arc::new(cluster));
@@ -151,15 +154,19 @@ async fn gather_once(
         let reader = FactReader { ctx: &connected, depth, source: choice.source, hasher };
         Box::pin(reader.read(view, &hosts, profile)).await
     };
+
     let preferred = ctx.require_cluster()?.profile().cluster_id;
-    let lineage = read_lineage(ctx.caller_dirs(), hosts.iter().filter_map(find_owner).map(|it| it.cluster).collect());
+    let lineage =
+        read_lineage(ctx.caller_dirs(), hosts.iter().filter_map(find_owner).map(|owner| owner.cluster).collect());
     let first = guess_cluster(&hosts, &lineage, choice, preferred);
     let mut gathered = gather_for(first).await?;
+
     let chosen = choose_cluster(&gathered.evidence, choice, preferred);
     if chosen != first {
         drop(gathered);
         gathered = gather_for(chosen).await?;
     }
+
     gathered.evidence = infer_intended(&gathered.facts, choice.source);
     Ok(gathered)
 }
@@ -170,6 +177,7 @@ async fn observe_after_election(ctx: &CallContext<'_>, hosts: &[HostObservation]
     let id = cluster.profile().cluster_id;
     let start = Instant::now();
     ctx.run_cancellable(find_other_members(ctx)).await?;
+
     let has_data = |host: &&HostObservation| find_owner(host).map(|owner| owner.cluster) == id;
     let running = hosts.iter().filter(has_data).filter(|host| host.view.process == HostProcessState::Running).count();
     let observed = loop {
@@ -181,29 +189,29 @@ async fn observe_after_election(ctx: &CallContext<'_>, hosts: &[HostObservation]
         }
         sleep_cancellable(ctx, MAX_PAUSE).await?;
     };
+
     let may_serve = running * 2 > hosts.iter().filter(has_data).count();
-    let view = match observed {
-        Err(error)
-            if hosts.is_empty() && cluster.remembered_members().is_none() || error.code() == CallInterrupted::CODE =>
-        {
-            return Err(error);
-        }
-        // Only a quorum checks a password.
-        Err(error) if error.code() == codes::UNAUTHENTICATED && may_serve => return Err(error),
-        Err(error)
-            if (may_serve && !is_no_response(&error) || error.code() == codes::GRPC_PROXY)
-                && let Some(error) = find_endpoint_error(cluster, may_serve).await =>
-        {
-            return Err(error);
-        }
-        Ok(view) if may_serve || hosts.is_empty() => view.require_access()?,
-        Ok(view) => view,
-        Err(_) => {
-            let remembered = cluster.remembered_members().map(|list| list.cluster_id);
-            ClusterView::without_members(id.or(remembered).unwrap_or(UNKNOWN_CLUSTER))
-        }
+    let error = match observed {
+        Ok(view) if may_serve || hosts.is_empty() => return view.require_access(),
+        Ok(view) => return Ok(view),
+        Err(error) => error,
     };
-    Ok(view)
+
+    let knows_no_member = hosts.is_empty() && cluster.remembered_members().is_none();
+    if knows_no_member || error.code() == CallInterrupted::CODE {
+        return Err(error);
+    }
+    // Only a quorum checks a password.
+    if error.code() == codes::UNAUTHENTICATED && may_serve {
+        return Err(error);
+    }
+    let may_hide_quorum = may_serve && !is_no_response(&error) || error.code() == codes::GRPC_PROXY;
+    if may_hide_quorum && let Some(cause) = find_endpoint_error(cluster, may_serve).await {
+        return Err(cause);
+    }
+
+    let remembered = cluster.remembered_members().map(|list| list.cluster_id);
+    Ok(ClusterView::without_members(id.or(remembered).unwrap_or(UNKNOWN_CLUSTER)))
 }
 
 /// Finds an error of the endpoints that would hide a quorum: TLS fails at one, or none is a voter. A gRPC proxy also hides the quorum that
@@ -244,10 +252,13 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result
     let host_limit = profile.limits.for_request().max(profile.limits.at_least(QUICK_TIME));
     let inspect = async |driver: &MemberDriver| {
         // ssh would hang on a host that is powered off.
-        let is_off =
-            view.members.iter().any(|it| it.member.name == driver.member_name() && view.is_host_unresponsive(it));
+        let is_off = view
+            .members
+            .iter()
+            .any(|member| member.member.name == driver.member_name() && view.is_host_unresponsive(member));
         tokio::time::timeout(host_limit, observe_host(ctx, driver, is_off, Duration::MAX)).await
     };
+
     let mut hosts = Vec::new();
     let mut late_hosts = Vec::new();
     // A StatefulSet has no spares.
@@ -276,10 +287,12 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result
         let read = Box::pin(reader.read(view.clone(), hosts, read_profile_facts(ctx, view.cluster_id)?));
         tokio::time::timeout(limit, read).await.map_err(|_| DiagnosisTimedOut { limit: limit.into() })?
     };
+
     let gathered = match read(&hosts).await {
         // Without any evidence, such a cluster would pass the check.
         Err(error) if is_suspect => {
-            let unknown: Vec<_> = drivers.iter().map(|it| describe_unknown_host(it, error.to_single_line())).collect();
+            let unknown: Vec<_> =
+                drivers.iter().map(|driver| describe_unknown_host(driver, error.to_single_line())).collect();
             read(&unknown).await
         }
         gathered => gathered,
@@ -308,9 +321,13 @@ pub async fn gather_about(ctx: &CallContext<'_>, view: &ClusterView, hasher: Mem
 /// The result is a guess, which counts only if that observation confirms it.
 pub async fn observe_briefly(ctx: &CallContext<'_>) -> Option<ClusterView> {
     let profile = ctx.cluster.as_ref()?.profile();
-    profile.hosts.as_ref().filter(|_| ctx.replay().is_none())?;
+    if profile.hosts.is_none() || ctx.replay().is_some() {
+        return None;
+    }
+
     let timeout = profile.limits.for_request().min(profile.limits.for_connecting()) / 4;
     sleep_cancellable(ctx, timeout).await.ok()?;
+
     // Only a connection that times out before its call shows that a host is powered off.
     let cluster = Cluster::new(profile.clone().with_timeout(timeout).with_connect_timeout(timeout / 2)).ok()?;
     observe_cluster(&Arc::new(cluster), ObserveDepth::Reads).await.ok()
@@ -319,10 +336,9 @@ pub async fn observe_briefly(ctx: &CallContext<'_>) -> Option<ClusterView> {
 /// Returns true if two observations lead to the same evidence.
 pub fn has_same_faults(one: &ClusterView, other: &ClusterView) -> bool {
     let describe = |view: &ClusterView| {
-        let members = view
-            .members
-            .iter()
-            .map(|it| (it.member.clone(), view.assess_member(it), it.is_serving(), view.is_host_unresponsive(it)));
+        let members = view.members.iter().map(|member| {
+            (member.member.clone(), view.assess_member(member), member.is_serving(), view.is_host_unresponsive(member))
+        });
         (view.cluster_id, view.confirmed, view.alarms.clone(), may_differ(view), members.collect::<Vec<_>>())
     };
     describe(one) == describe(other)

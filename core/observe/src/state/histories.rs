@@ -39,6 +39,7 @@ fn separate_from_quorum(facts: &RecoveryFacts, all: &ClusterEvidence, at: usize,
     {
         return None;
     }
+
     let database = copy.database.as_ref().ok()?;
     // An entry adds at most one revision, so only a restore can have raised it that far above that of the quorum.
     let is_raised = all
@@ -59,7 +60,10 @@ fn accept_tail_of_side(_: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy
 
 /// A database of etcd 3.4 has no term, so only its puts show that a later leader has replaced the last entries of a deposed one.
 fn ignore_replaced_tail(facts: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: &DataCopy) -> Option<DataCopy> {
-    facts.probes.lacking_put.get(&all.members.get(at)?.name)?;
+    if !facts.probes.lacking_put.contains_key(&all.members.get(at)?.name) {
+        return None;
+    }
+
     let mut committed = copy.clone();
     committed.log.truncate(copy.committed());
     Some(committed)
@@ -72,6 +76,7 @@ fn separate_restored(_: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: 
     let restored = all.members.iter().filter(|member| all.find_log_beside_restored(member).is_some()).count();
     let own = copy.database.as_ref().ok().map(|database| database.revision);
     let other = used.copy()?.database.as_ref().ok().map(|database| database.revision);
+
     let is_meant = restored >= all.view.quorum_size()
         || own > other
         // Users and leases have no revision.
@@ -82,14 +87,15 @@ fn separate_restored(_: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: 
 
 /// Returns true if `--force-new-cluster` has removed a member in one log, where the other log has another entry.
 fn is_forced_apart(own: &RaftLog, other: &RaftLog) -> bool {
-    let mut forced = own.changes.iter().filter(|(_, it)| it.kind == ConfChangeKind::Remove && it.request == 0);
+    let mut forced =
+        own.changes.iter().filter(|(_, change)| change.kind == ConfChangeKind::Remove && change.request == 0);
     forced.any(|change| other.get(change.0).is_some() && !other.changes.contains(change))
 }
 
 impl ClusterEvidence {
     /// Returns true if the disks are not those of one Raft group: they allow two quorums, or show that there were two.
     fn has_two_sides(&self) -> bool {
-        let own = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
+        let own = self.members.iter().filter(|member| member.find_other_cluster(self.view.cluster_id).is_none());
         let copies: Vec<_> = own.filter_map(MemberEvidence::copy).filter(|copy| !copy.holds_nothing()).collect();
         let is_apart = |a: &DataCopy, b: &DataCopy| {
             is_forced_apart(&a.log, &b.log) || is_forced_apart(&b.log, &a.log) || a.contradicts(b) && b.contradicts(a)
@@ -100,7 +106,7 @@ impl ClusterEvidence {
 
     /// Returns true if a later leader has continued the committed entries of a copy. It has every write that they have acknowledged.
     fn has_later_leader(&self, own: &DataCopy) -> bool {
-        let members = self.members.iter().filter(|it| it.find_other_cluster(self.view.cluster_id).is_none());
+        let members = self.members.iter().filter(|member| member.find_other_cluster(self.view.cluster_id).is_none());
         members.filter_map(MemberEvidence::copy).any(|copy| {
             copy.position().0 > own.position().0
                 && copy.position().1 >= own.committed()
@@ -108,7 +114,7 @@ impl ClusterEvidence {
                 && !is_forced_apart(&copy.log, &own.log)
                 // A database alone shows neither of the two.
                 && copy.database.is_ok()
-                && copy.find_lone_database().is_none()
+                && copy.lone_database().is_none()
         })
     }
 }

@@ -29,26 +29,42 @@ pub(super) async fn complete_profile(
             profile.endpoints.push(endpoint);
         }
     }
+
     if hosts.len() <= profile.endpoints.len() || leads_elsewhere(given, hosts).await {
         return Ok(profile);
     }
+
     let read_urls = async |host: &HostObservation| {
-        let is_own = host.view.process == HostProcessState::Running && find_owner(host).map(|it| it.cluster) == id;
-        find_driver(ctx, &host.view.name).ok()?.filter(|_| is_own)?.read_urls(ctx, "advertise-client-urls").await
+        let is_own =
+            host.view.process == HostProcessState::Running && find_owner(host).map(|owner| owner.cluster) == id;
+        let driver = find_driver(ctx, &host.view.name).ok()??;
+        if !is_own {
+            return None;
+        }
+        driver.read_urls(ctx, "advertise-client-urls").await
     };
     let mut urls = join_all(hosts.iter().map(read_urls)).await;
+
+    // For the other hosts, the member lists on the disks and in the cache have the URLs.
     if urls.contains(&None) {
         let pinned = ctx.with_cluster(Cluster::new(profile.clone())?.into());
-        let stored = view_of_hosts(&pinned).await?.into_iter().flat_map(|view| view.members).map(|it| it.member);
+        let stored =
+            view_of_hosts(&pinned).await?.into_iter().flat_map(|view| view.members).map(|listed| listed.member);
         let cached = given.remembered_members().filter(|list| id.is_none_or(|id| id == list.cluster_id));
         let members: Vec<_> = stored.chain(cached.into_iter().flat_map(|list| list.members)).collect();
         for (host, urls) in hosts.iter().zip(&mut urls).filter(|(_, urls)| urls.is_none()) {
-            *urls = members.iter().find(|it| it.name == host.view.name).map(|it| it.client_urls.clone());
+            *urls =
+                members.iter().find(|member| member.name == host.view.name).map(|member| member.client_urls.clone());
         }
     }
+
     for url in urls.into_iter().flatten().flatten() {
-        let endpoint = Endpoint::parse(&url, profile.tls.is_set()).ok();
-        profile.endpoints.extend(endpoint.filter(|it| !profile.endpoints.contains(it) && given.node(it).is_ok()));
+        if let Ok(endpoint) = Endpoint::parse(&url, profile.tls.is_set())
+            && !profile.endpoints.contains(&endpoint)
+            && given.node(&endpoint).is_ok()
+        {
+            profile.endpoints.push(endpoint);
+        }
     }
     Ok(profile)
 }

@@ -21,7 +21,7 @@ use crate::view::{ClusterView, HostAccess, HostObservation, MemberView, same_url
 pub fn infer_observed(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvidence {
     let readings = facts.hosts.iter().map(|host| host.reading.clone()).collect();
     let mut evidence = infer_histories(facts, match_hosts(facts, facts.view.clone(), readings, source));
-    let responded = facts.view.members.iter().map(|it| &it.member);
+    let responded = facts.view.members.iter().map(|listed| &listed.member);
     evidence.add_unlisted_members(facts.profile.last_members.iter().chain(responded).cloned().collect());
     evidence
 }
@@ -30,6 +30,7 @@ pub fn infer_observed(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvi
 pub fn infer_intended(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvidence {
     let observed = infer_observed(facts, source);
     let Some(intended) = find_intended_cluster(facts, &observed, source) else { return observed };
+
     let mut readings = Vec::new();
     for host in &facts.hosts {
         // What it serves is not that cluster, so it counts as a process with a member list of its own.
@@ -37,11 +38,12 @@ pub fn infer_intended(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvi
         if host.reading.is_serving
             && let Ok(Some(DataCopy { database: Ok(database), .. })) = &mut reading.disk
         {
-            database.members = facts.view.members.iter().map(|it| it.member.clone()).collect();
+            database.members = facts.view.members.iter().map(|listed| listed.member.clone()).collect();
         }
         reading.is_other_bootstrap = intended.apart.contains(&reading.name);
         readings.push(reading);
     }
+
     let evidence =
         ClusterEvidence { doubted: Some(intended.doubted), ..match_hosts(facts, intended.view, readings, source) };
     infer_histories(facts, evidence)
@@ -62,6 +64,7 @@ fn match_hosts(
         add_configured_urls(&mut hosts, &facts.hosts, &view);
         rename_by_peer_urls(&mut view, &hosts);
     }
+
     for ((member, host), read) in members.iter_mut().zip(&hosts).zip(&facts.hosts) {
         member.view = find_member(&view.members, host).cloned();
         member.is_superseded = is_superseded(facts, &view, member);
@@ -73,19 +76,24 @@ fn match_hosts(
             }
         }
     }
+
     for listed in &view.members {
         if !members.iter().any(|known| known.view.as_ref().is_some_and(|own| own.member.id == listed.member.id)) {
             members.push(describe_without_host(facts, &view, listed));
         }
     }
+
     for member in &mut members {
         if let Some(Err(problem)) = facts.probes.lacking_put.get(&member.name) {
             member.disk = Err(problem.clone());
         }
-        if let Some((problem, copy)) = facts.probes.corrupt.get(&member.name).zip(member.copy()) {
+        if let Some(problem) = facts.probes.corrupt.get(&member.name)
+            && let Some(copy) = member.copy()
+        {
             member.disk = Ok(Some(DataCopy::new(Err(problem.clone()), copy.log.clone())));
         }
     }
+
     let mut comparisons = BTreeMap::new();
     for (a, one) in members.iter().enumerate() {
         for (b, other) in members.iter().enumerate().skip(a + 1) {
@@ -94,6 +102,7 @@ fn match_hosts(
             }
         }
     }
+
     view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts) };
     let mut evidence = ClusterEvidence {
         view,
@@ -119,7 +128,7 @@ fn find_new_peer_urls(host: &HostFacts, listed: &Member) -> Option<Vec<String>> 
 
 /// Returns true if the name of a host does not tell its member, and the profile has no peer URLs for it.
 pub(super) fn needs_configured_urls(view: &ClusterView, host: &HostObservation) -> bool {
-    host.peer_urls.is_none() && find_member(&view.members, host).is_none_or(|it| view.shares_name(&it.member))
+    host.peer_urls.is_none() && find_member(&view.members, host).is_none_or(|listed| view.shares_name(&listed.member))
 }
 
 fn add_configured_urls(hosts: &mut [HostObservation], facts: &[HostFacts], view: &ClusterView) {
@@ -135,9 +144,10 @@ fn is_superseded(facts: &RecoveryFacts, view: &ClusterView, host: &MemberEvidenc
     let Some(old) = host.find_other_cluster(view.cluster_id).filter(|old| *old != view.cluster_id) else {
         return false;
     };
+
     // Without a record of the rebuild, a host that was left out still lists the others as its peers.
-    let is_peer = |old: &Member| view.members.iter().any(|it| same_urls(&it.member.peer_urls, &old.peer_urls));
-    let was_left_out = host.view.is_none() && host.copy().is_some_and(|it| list_members_of(it).iter().any(is_peer));
+    let is_peer = |old: &Member| view.members.iter().any(|listed| same_urls(&listed.member.peer_urls, &old.peer_urls));
+    let was_left_out = host.view.is_none() && host.copy().is_some_and(|copy| list_members_of(copy).iter().any(is_peer));
     let is_given_up = facts.lineage.find_successor(old).is_some_and(|(new, _)| new.cluster == view.cluster_id);
     was_left_out || is_given_up || facts.lineage.descends_from(view.cluster_id, old)
 }
@@ -168,6 +178,7 @@ fn list_stored_members(
         None if facts.profile.last_members.is_empty() => list_remaining_hosts(facts, read, hosts),
         None => facts.profile.last_members.clone(),
     };
+
     let mut views = Vec::new();
     for member in members {
         let responded = view.get(member.id).cloned();
@@ -200,6 +211,7 @@ fn list_remaining_hosts(facts: &RecoveryFacts, read: &[MemberEvidence], hosts: &
         {
             continue;
         }
+
         members.push(Member {
             id: find_owner(host).map_or(MemberId(number), |owner| owner.member),
             name: host.view.name.clone(),
@@ -213,19 +225,20 @@ fn list_remaining_hosts(facts: &RecoveryFacts, read: &[MemberEvidence], hosts: &
 
 /// Returns true if a member serves under the leader that most serving members follow. One that has made itself a cluster has its own.
 pub(super) fn is_in_quorum(view: &ClusterView, member: &MemberView) -> bool {
-    let find_leader = |it: &MemberView| it.known_status().filter(|_| it.is_serving()).and_then(|status| status.leader);
-    let count = |of: &MemberView| view.members.iter().filter(|it| find_leader(it) == find_leader(of)).count();
-    let most = view.members.iter().filter(|it| it.is_serving()).map(count).max();
+    let leader_of = |other: &MemberView| if other.is_serving() { other.known_status()?.leader } else { None };
+    let count = |of: &MemberView| view.members.iter().filter(|other| leader_of(other) == leader_of(of)).count();
+    let most = view.members.iter().filter(|other| other.is_serving()).map(count).max();
     view.accepts_writes() && member.is_serving() && Some(count(member)) == most
 }
 
 /// Finds the member of a host: by its name, by its data, or by its peer URLs.
 pub(super) fn find_member<'v>(members: &'v [MemberView], host: &HostObservation) -> Option<&'v MemberView> {
-    let unnamed = || members.iter().filter(|it| !it.member.has_started());
-    let has_data = |it: &&MemberView| find_owner(host).is_some_and(|owner| owner.member == it.member.id);
-    let has_urls = |it: &&MemberView| host.has_peer_urls(&it.member);
-    let named = members.iter().filter(|it| it.member.name == host.view.name);
-    let by_name = named.max_by_key(|it| (has_urls(it), has_data(it)));
+    let unnamed = || members.iter().filter(|listed| !listed.member.has_started());
+    let has_data = |listed: &&MemberView| find_owner(host).is_some_and(|owner| owner.member == listed.member.id);
+    let has_urls = |listed: &&MemberView| host.has_peer_urls(&listed.member);
+
+    let named = members.iter().filter(|listed| listed.member.name == host.view.name);
+    let by_name = named.max_by_key(|listed| (has_urls(listed), has_data(listed)));
     by_name.or_else(|| unnamed().find(has_data)).or_else(|| unnamed().find(has_urls))
 }
 
@@ -233,10 +246,12 @@ pub(super) fn find_member<'v>(members: &'v [MemberView], host: &HostObservation)
 /// correct a name. Beside one, it would lead to a replacement, in which a wrong `--name` can take the identity of another member.
 fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
     for host in hosts.iter().filter(|host| find_member(&view.members, host).is_none()).collect::<Vec<_>>() {
-        let has_data = |it: &Member| find_owner(host).is_some_and(|owner| owner.member == it.id);
-        let has_own_host = |it: &Member| hosts.iter().any(|other| other.view.name == it.name);
-        let is_misnamed = |it: &Member| view.shares_name(it) || has_data(it) && !has_own_host(it);
-        let at = view.members.iter().position(|it| host.has_peer_urls(&it.member) && is_misnamed(&it.member));
+        let has_data = |member: &Member| find_owner(host).is_some_and(|owner| owner.member == member.id);
+        let has_own_host = |member: &Member| hosts.iter().any(|other| other.view.name == member.name);
+        let is_misnamed = |member: &Member| view.shares_name(member) || has_data(member) && !has_own_host(member);
+
+        let at =
+            view.members.iter().position(|listed| host.has_peer_urls(&listed.member) && is_misnamed(&listed.member));
         if let Some(own) = at.and_then(|at| view.members.get_mut(at)) {
             own.member.name.clone_from(&host.view.name);
         }
@@ -248,6 +263,7 @@ pub(super) fn describe_status(member: &MemberView) -> Result<Option<DataCopy>, S
     let status = member.known_status().filter(|status| !status.is_bare()).ok_or("the user may not read its status")?;
     let term = status.raft_term.unsigned_abs();
     let index = status.raft_index.unsigned_abs();
+
     let database = DatabaseFacts {
         revision: status.revision,
         compacted: None,

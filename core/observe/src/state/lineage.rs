@@ -38,7 +38,8 @@ pub struct Successor {
 impl Successor {
     /// Returns true if a copy with the old cluster ID may be from after this cluster. A restore with etcdutl brings that ID back.
     pub fn precedes(&self, copy: &DataCopy) -> bool {
-        self.revision.zip(copy.database.as_ref().ok()).is_some_and(|(first, database)| database.revision >= first)
+        let Some(first) = self.revision else { return false };
+        copy.database.as_ref().is_ok_and(|database| database.revision >= first)
     }
 }
 
@@ -95,7 +96,7 @@ impl ClusterLineage {
     /// Returns the lost members of a cluster whose rebuild is unfinished, except those whose name or address a member has by now.
     pub fn find_unfinished_rebuild(&self, view: &ClusterView) -> Option<LostMembers> {
         let mut lost = self.records.get(&view.cluster_id)?.lost.clone()?;
-        for member in view.members.iter().map(|it| &it.member) {
+        for member in view.members.iter().map(|listed| &listed.member) {
             lost.retain(|name, urls| member.name != *name && !member.peer_urls.iter().any(|url| urls.contains(url)));
         }
         Some(lost)
@@ -105,18 +106,22 @@ impl ClusterLineage {
     pub fn find_successor(&self, cluster: ClusterId) -> Option<(Successor, bool)> {
         let find_next = |old| {
             let successors = self.records.get(&old)?.successors.iter();
-            successors.map(|it| (it.clone(), self.started.contains(&it.cluster))).max_by_key(|(_, has_run)| *has_run)
+            successors
+                .map(|next| (next.clone(), self.started.contains(&next.cluster)))
+                .max_by_key(|(_, has_run)| *has_run)
         };
-        let mut found = find_next(cluster)?;
+
+        let (mut newest, mut has_run) = find_next(cluster)?;
         let mut seen = vec![cluster];
-        while let Some((next, true)) = find_next(found.0.cluster)
+        while let Some((next, true)) = find_next(newest.cluster)
             && !seen.contains(&next.cluster)
             && !next.is_unfinished_return
         {
-            seen.push(found.0.cluster);
-            found = (Successor { revision: found.0.revision, ..next }, true);
+            seen.push(newest.cluster);
+            newest = Successor { revision: newest.revision, ..next };
+            has_run = true;
         }
-        Some(found)
+        Some((newest, has_run))
     }
 }
 
@@ -124,20 +129,25 @@ impl ClusterEvidence {
     /// Finds the cluster that has replaced the serving one on its hosts. A restore with etcdutl can give later data the old ID again.
     pub fn find_successor_of_serving(&self) -> Option<Successor> {
         let (successor, has_run) = self.lineage.find_successor(self.view.cluster_id)?;
-        let has_its_hosts = self.members.iter().any(|it| it.has_host && successor.members.contains(&it.name));
-        let is_later =
-            self.members.iter().any(|it| it.is_serving && it.copy().is_some_and(|copy| successor.precedes(copy)));
+        let has_its_hosts =
+            self.members.iter().any(|member| member.has_host && successor.members.contains(&member.name));
+        let is_later = self
+            .members
+            .iter()
+            .any(|member| member.is_serving && member.copy().is_some_and(|copy| successor.precedes(copy)));
         (has_run && has_its_hosts && !is_later).then_some(successor)
     }
 
     /// Finds a cluster that was built from the data that a host outside it still has, and that may have received writes since.
     pub fn find_built_from(&self, source: &str) -> Option<ClusterId> {
         let on_disk = self.members.get(self.find(source)?)?.owner.map(|owner| owner.cluster);
-        let has_run = |it: &&MemberEvidence| {
-            it.is_serving || it.copy().is_some_and(|copy| copy.database.is_ok() && !copy.is_newly_restored())
+        let has_run = |member: &&MemberEvidence| {
+            member.is_serving || member.copy().is_some_and(|copy| copy.database.is_ok() && !copy.is_newly_restored())
         };
-        let mut clusters = self.members.iter().filter(has_run).filter_map(|it| Some(it.owner?.cluster));
-        clusters
-            .find(|id| self.lineage.records.get(id).is_some_and(|it| it.outside_sources.get(source) == Some(&on_disk)))
+
+        let mut clusters = self.members.iter().filter(has_run).filter_map(|member| Some(member.owner?.cluster));
+        clusters.find(|id| {
+            self.lineage.records.get(id).is_some_and(|record| record.outside_sources.get(source) == Some(&on_disk))
+        })
     }
 }

@@ -16,7 +16,11 @@ type Voters = BTreeSet<MemberId>;
 
 /// Returns the members that a copy knows: those in its database, with the committed changes in its log.
 pub(super) fn list_members_of(copy: &DataCopy) -> Vec<Member> {
-    let (mut members, applied) = copy.database.as_ref().map_or((Vec::new(), 0), |it| (it.members.clone(), it.applied));
+    let (mut members, applied) = match &copy.database {
+        Ok(database) => (database.members.clone(), database.applied),
+        Err(_) => (Vec::new(), 0),
+    };
+
     for (_, change) in copy.log.changes.iter().filter(|(index, _)| (applied + 1..=copy.log.commit).contains(index)) {
         let known = members.iter_mut().find(|member| member.id == change.member);
         match (change.kind, known, &change.attributes) {
@@ -38,29 +42,37 @@ fn list_voters<'m>(members: impl IntoIterator<Item = &'m Member>) -> Voters {
 /// ID, but a rebuild or a restore changes all member IDs too.
 pub(super) fn infer_other_owners(members: &mut [MemberEvidence], view: &ClusterView) {
     let list = |member: &MemberEvidence| member.copy().map(list_members_of).unwrap_or_default();
-    let confirmed = view.members.iter().filter(|_| view.confirmed);
-    let mut known: BTreeMap<_, _> = confirmed.map(|it| (it.member.id, view.cluster_id)).collect();
+
+    let mut known: BTreeMap<MemberId, ClusterId> = BTreeMap::new();
+    if view.confirmed {
+        known.extend(view.members.iter().map(|listed| (listed.member.id, view.cluster_id)));
+    }
     for member in members.iter() {
         let stored = list(member);
-        let owner = member.owner;
-        let is_own = owner.is_none() && NewCluster::compute_id(&stored) == view.cluster_id;
-        let Some(cluster) = owner.map(|it| it.cluster).or(is_own.then_some(view.cluster_id)) else { continue };
-        for id in stored.iter().map(|it| it.id).chain(owner.map(|it| it.member)) {
+        let cluster = match member.owner {
+            Some(owner) => owner.cluster,
+            None if NewCluster::compute_id(&stored) == view.cluster_id => view.cluster_id,
+            None => continue,
+        };
+        for id in stored.iter().map(|listed| listed.id).chain(member.owner.map(|owner| owner.member)) {
             // Some restores leave the old members in the database.
-            known
-                .entry(id)
-                .and_modify(|it| *it = if cluster == view.cluster_id { cluster } else { *it })
-                .or_insert(cluster);
+            if cluster == view.cluster_id {
+                known.insert(id, cluster);
+            } else {
+                known.entry(id).or_insert(cluster);
+            }
         }
     }
+
     if !known.values().any(|cluster| *cluster == view.cluster_id) {
         return;
     }
+
     for member in members.iter_mut().filter(|member| member.owner.is_none()) {
         let stored = list(member);
-        let clusters = || stored.iter().filter_map(|it| known.get(&it.id).copied());
+        let clusters = || stored.iter().filter_map(|listed| known.get(&listed.id).copied());
         if !stored.is_empty() && clusters().all(|cluster| cluster != view.cluster_id) {
-            let id = stored.iter().find(|it| it.name == member.name).map_or(MemberId(0), |it| it.id);
+            let id = stored.iter().find(|listed| listed.name == member.name).map_or(MemberId(0), |listed| listed.id);
             let cluster = clusters().next().unwrap_or_else(|| NewCluster::compute_id(&stored));
             member.owner = Some(WalMetadata { member: id, cluster });
         }
@@ -108,6 +120,7 @@ pub(super) fn choose_member_list(
     let lists = read_lists(members, cluster);
     let newest = lists.iter().max_by_key(|list| (!list.copy.holds_nothing(), list.copy.position().1))?;
     let source = lists.iter().find(|list| members.get(list.at).map(|member| &*member.name) == name);
+
     let rank = |list: &&StoredList<'_>| {
         let voters = list_voters(&list.members);
         let has_source = source.and_then(|source| source.owner).is_some_and(|id| voters.contains(&id));
@@ -115,36 +128,45 @@ pub(super) fn choose_member_list(
         (has_source, !list.copy.holds_nothing(), voters.len(), is_of_source, list.copy.position().1)
     };
     let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
+
     // Unless it was removed, a source without a WAL may be of another cluster, whose indexes cannot be compared with these.
     let is_left_out = |source: &&StoredList<'_>| {
-        let own = source.members.iter().find(|it| Some(&*it.name) == name);
+        let own = source.members.iter().find(|listed| Some(&*listed.name) == name);
         source.owner.is_none()
             && chosen.copy.list_removed().is_empty()
-            && own.is_some_and(|own| chosen.members.iter().all(|it| it.id != own.id))
+            && own.is_some_and(|own| chosen.members.iter().all(|listed| listed.id != own.id))
     };
-    Some(source.filter(is_left_out).unwrap_or(chosen).members.clone()).filter(|members| !members.is_empty())
+    let list = source.filter(is_left_out).unwrap_or(chosen);
+    if list.members.is_empty() { None } else { Some(list.members.clone()) }
 }
 
 impl ClusterEvidence {
     /// Marks or adds the members that were `seen`, if a list that no quorum has confirmed lacks them, and no WAL has their removal.
     pub(super) fn add_unlisted_members(&mut self, mut seen: Vec<Member>) {
         let is_from_disks = !self.view.confirmed && self.members.iter().any(|member| member.has_host);
+        if !is_from_disks {
+            return;
+        }
+
         let logs = self.members.iter().filter_map(MemberEvidence::copy).flat_map(|copy| &copy.log.changes);
         // `--force-new-cluster` removes members without a request, and they can go on.
-        let removed: Vec<_> = logs.filter(|(_, it)| it.kind == ConfChangeKind::Remove && it.request != 0).collect();
+        let removed: Vec<_> =
+            logs.filter(|(_, change)| change.kind == ConfChangeKind::Remove && change.request != 0).collect();
         seen.retain(|member| {
-            is_from_disks
-                && member.has_started()
+            member.has_started()
                 && self.view.get(member.id).is_none()
                 && removed.iter().all(|(_, change)| change.member != member.id)
         });
+
         for Member { name, peer_urls, .. } in seen {
             if self.find(&name).is_none() {
                 self.members.push(MemberEvidence::without_host(name.clone(), None));
             }
-            if let Some(known) = self.members.iter_mut().find(|it| it.name == name && it.view.is_none()) {
+            if let Some(known) = self.members.iter_mut().find(|member| member.name == name && member.view.is_none()) {
                 known.is_unlisted = true;
-                known.peer_urls = if known.peer_urls.is_empty() { peer_urls } else { known.peer_urls.clone() };
+                if known.peer_urls.is_empty() {
+                    known.peer_urls = peer_urls;
+                }
             }
         }
     }
@@ -155,6 +177,9 @@ impl ClusterEvidence {
         let voters = self.view.members.iter();
         let apart = select_apart(&lists, &list_voters(voters.map(|view| &view.member)));
         let apart: Vec<_> = apart.iter().map(|list| list.at).collect();
-        self.members.iter_mut().enumerate().for_each(|(at, member)| member.has_own_quorum = apart.contains(&at));
+
+        for (at, member) in self.members.iter_mut().enumerate() {
+            member.has_own_quorum = apart.contains(&at);
+        }
     }
 }

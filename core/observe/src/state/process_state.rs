@@ -1,6 +1,7 @@
 //! The state of a member by its process, its ports and its log. Everything here is pure.
 
 use etcdsh_host::{DiskSummary, ExitCause};
+use itertools::Itertools;
 
 use super::MemberState;
 use super::advice::{DISK_SKIPPED, NOT_VERIFIED};
@@ -13,12 +14,14 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
     let view = member.view.as_ref();
     let failure = view.and_then(|view| Some(shorten_failure(view, &view.first_failure()?.message)));
     let unknown = |reason: String| (MemberState::Unknown, reason);
+
     if member.is_serving {
         return match view.and_then(|view| all.view.member_lag(view)).filter(|lag| *lag > MAX_OTHERS_LAG) {
             Some(lag) => (MemberState::Lagging, format!("it is {lag} Raft entries behind")),
             None => (MemberState::Healthy, String::new()),
         };
     }
+
     if let Some(layout) = all.layout.as_ref().filter(|layout| layout.is_scaled_away(&member.name)) {
         return unknown(format!("it has no pod, because {}; {DISK_SKIPPED}", layout.describe_replicas()));
     }
@@ -28,49 +31,77 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
     if member.find_access_failure().is_some() {
         return unknown(format!("it is running, but this host cannot connect to it: {}", failure.unwrap_or_default()));
     }
-    if let Some(found) = member.details.summary.as_ref().and_then(|summary| judge_summary(all, member, summary)) {
-        return found;
+
+    if let Some(summary) = &member.details.summary
+        && let Some((state, reason)) = judge_summary(all, member, summary)
+    {
+        return (state, format!("{reason}; {NOT_VERIFIED}"));
     }
     let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));
     if member.details.is_disk_skipped {
         return judge_without_disk(member, responds);
     }
-    let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
-    match (member.process, &member.disk, &member.exit) {
-        (ProcessFact::Unknown, ..) if !member.has_host && member.is_unstarted() && !responds => {
+
+    if member.process == ProcessFact::Unknown && !member.has_host {
+        if responds {
+            return (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned());
+        }
+        if member.is_unstarted() {
             let start = if all.view.confirmed { "has never started" } else { "is not known to have started" };
-            (MemberState::Unstarted, format!("it was added, but {start}"))
+            return (MemberState::Unstarted, format!("it was added, but {start}"));
         }
-        (ProcessFact::Unknown, ..) if !member.has_host && responds => {
-            (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned())
+    }
+
+    if let Err(why) = &member.disk {
+        if member.is_unlisted {
+            return unknown(format!(
+                "it was a member when the cluster was last seen, but is not in the member list on the disks, and cannot be read: {why}"
+            ));
         }
-        (_, Err(why), _) if member.is_unlisted => unknown(format!(
-            "it was a member when the cluster was last seen, but is not in the member list on the disks, and cannot be read: {why}"
-        )),
-        (_, Err(why), _) if member.has_host => unknown(format!("its host or its disk cannot be read: {why}")),
-        (_, Err(_), _) if let Some(own) = view.filter(|own| all.view.shares_name(&own.member)) => {
-            unknown(format!("it does not serve, and shares the name {} with another member", own.member.display_name()))
+        if member.has_host {
+            return unknown(format!("its host or its disk cannot be read: {why}"));
         }
-        (ProcessFact::Unknown, ..) | (_, Err(_), _) => unknown(format!(
+        if let Some(own) = view
+            && all.view.shares_name(&own.member)
+        {
+            return unknown(format!(
+                "it does not serve, and shares the name {} with another member",
+                own.member.display_name()
+            ));
+        }
+    }
+    if member.process == ProcessFact::Unknown || member.disk.is_err() {
+        return unknown(format!(
             "{}, and the profile has no host for it",
             failure.as_deref().unwrap_or("it does not respond")
-        )),
-        (ProcessFact::Running, ..) if all.members.iter().any(|it| it.has_own_quorum && it.may_run()) => {
-            (MemberState::Waiting, format!("it is running{held}, and may be serving beside a second leader"))
-        }
-        (ProcessFact::Running, ..) => {
-            (MemberState::Waiting, format!("it is running{held}, but is not a part of a quorum"))
-        }
-        (ProcessFact::Frozen, ..) => {
-            (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"))
-        }
-        _ if let Some(found) = judge_failed_start(member) => found,
-        _ if let Some(failure) = &member.details.earlier_failure => (
-            MemberState::Stopped,
-            format!("its data is intact{held}; its last start failed ({failure}), and is tried again"),
-        ),
-        _ => (MemberState::Stopped, format!("it is stopped, and its data is intact{held}")),
+        ));
     }
+
+    judge_known_process(all, member)
+}
+
+/// Returns the state of a member whose process and disk were both read.
+fn judge_known_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState, String) {
+    let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
+
+    if member.process == ProcessFact::Running {
+        if all.members.iter().any(|other| other.has_own_quorum && other.may_run()) {
+            return (MemberState::Waiting, format!("it is running{held}, and may be serving beside a second leader"));
+        }
+        return (MemberState::Waiting, format!("it is running{held}, but is not a part of a quorum"));
+    }
+    if member.process == ProcessFact::Frozen {
+        return (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"));
+    }
+    if let Some(found) = judge_failed_start(member) {
+        return found;
+    }
+
+    let reason = match &member.details.earlier_failure {
+        Some(failure) => format!("its data is intact{held}; its last start failed ({failure}), and is tried again"),
+        None => format!("it is stopped, and its data is intact{held}"),
+    };
+    (MemberState::Stopped, reason)
 }
 
 fn judge_failed_start(member: &MemberEvidence) -> Option<(MemberState, String)> {
@@ -79,7 +110,9 @@ fn judge_failed_start(member: &MemberEvidence) -> Option<(MemberState, String)> 
     if *cause == ExitCause::DiskFull {
         return Some((MemberState::DiskFull, format!("{} ({quote})", obstacle.problem)));
     }
-    let owners = member.details.access.as_ref().map(|it| format!("; the data is owned by {}", it.owners.join(" and ")));
+
+    let owners =
+        member.details.access.as_ref().map(|access| format!("; the data is owned by {}", access.owners.join(" and ")));
     Some((MemberState::CannotStart, obstacle.describe(quote) + &owners.unwrap_or_default()))
 }
 
@@ -89,27 +122,41 @@ fn judge_summary(
     member: &MemberEvidence,
     summary: &DiskSummary,
 ) -> Option<(MemberState, String)> {
+    if member.process == ProcessFact::Unknown {
+        return None;
+    }
+
     let owner = member.owner.map(|owner| owner.member);
     let is_own = owner.is_some() && owner == member.view.as_ref().map(|view| view.member.id);
     // A member that has bootstrapped alone has the same cluster ID, and lacks the others too.
     let has_most_hosts = all.view.members.len() * 2 > all.members.len();
     let is_removed = all.view.confirmed && has_most_hosts && owner.is_some_and(|id| all.view.get(id).is_none());
-    let (state, reason) = match (member.process, &summary.revision, &member.exit) {
-        (ProcessFact::Unknown, ..) => return None,
-        _ if is_removed => (MemberState::Removed, "it has the data of a member that was removed".to_owned()),
-        // Pages that a process writes while they are read look corrupt.
-        (ProcessFact::Running, ..) if is_own => {
-            (MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned())
+
+    if is_removed {
+        return Some((MemberState::Removed, "it has the data of a member that was removed".to_owned()));
+    }
+
+    // Pages that a process writes while they are read look corrupt.
+    match member.process {
+        ProcessFact::Running if is_own => {
+            return Some((MemberState::Waiting, "it is running, but is not a part of a quorum".to_owned()));
         }
-        (ProcessFact::Frozen, ..) if is_own => (MemberState::Frozen, "its process is frozen".to_owned()),
-        (ProcessFact::Running | ProcessFact::Frozen, ..) => return None,
-        (_, Err(problem), _) => (MemberState::CorruptDatabase, problem.clone()),
-        _ if !summary.has_wal => (MemberState::CorruptWal, "its WAL is missing".to_owned()),
-        _ if let Some(found) = judge_log(member) => found,
-        (_, Ok(revision), None) if is_own => (MemberState::Stopped, format!("it is stopped at revision {revision}")),
-        _ => return None,
+        ProcessFact::Frozen if is_own => return Some((MemberState::Frozen, "its process is frozen".to_owned())),
+        ProcessFact::Running | ProcessFact::Frozen => return None,
+        _ => {}
+    }
+
+    let revision = match &summary.revision {
+        Ok(revision) => revision,
+        Err(problem) => return Some((MemberState::CorruptDatabase, problem.clone())),
     };
-    Some((state, format!("{reason}; {NOT_VERIFIED}")))
+    if !summary.has_wal {
+        return Some((MemberState::CorruptWal, "its WAL is missing".to_owned()));
+    }
+    if is_own && member.exit.is_none() {
+        return Some((MemberState::Stopped, format!("it is stopped at revision {revision}")));
+    }
+    judge_log(member)
 }
 
 /// Returns the state that the last exit of a member suggests.
@@ -131,6 +178,5 @@ fn judge_without_disk(member: &MemberEvidence, responds: bool) -> (MemberState, 
         None if responds => (MemberState::Waiting, Some("it is running, but is not a part of a quorum".to_owned())),
         None => (MemberState::Unknown, None),
     };
-    let parts = reason.into_iter().chain([DISK_SKIPPED.to_owned()]);
-    (state, parts.collect::<Vec<_>>().join("; "))
+    (state, reason.into_iter().chain([DISK_SKIPPED.to_owned()]).join("; "))
 }

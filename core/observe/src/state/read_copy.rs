@@ -51,6 +51,7 @@ pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<
     if let Some(found) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) {
         return Ok(Err(found.problem.error_kind().to_string()));
     }
+
     let records = checked.records;
     let revision = checked.span.newest_revision();
     let version = records.cluster_version.as_deref().and_then(Version::parse);
@@ -83,31 +84,38 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
     if files.database.is_none() && files.wal.is_none() {
         return Ok(None);
     }
+
     let (log, database) = join(read_log(files.wal.clone()), read_own_database(ctx, files)).await;
     let mut log = log?;
     let mut database = database?;
+
     // A join WAL with which etcd has not started yet.
     if files.database.is_none() && log.owner.is_some() && log.problem.is_none() && log.last_index() == 0 {
         return Ok(None);
     }
+
     if let Some(snapshot) = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok())
         && let Ok(store) = V2Store::parse(&snapshot.store)
     {
         let stored = (store.user_nodes + store.auth_nodes > 0).then_some(snapshot.index);
         log.v2_write = log.v2_write.filter(|index| *index > snapshot.index).or(stored);
     }
+
     // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
     if let (Some(path), None) = (&files.database, &files.wal) {
         let has_no_store =
-            read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|it| it.code() == codes::STORE_MISSING);
+            read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|error| error.code() == codes::STORE_MISSING);
         if has_no_store || database.as_ref().is_ok_and(|database| database.is_unused) {
             return Ok(None);
         }
     }
+
     // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
-    if (log.start > 0 || log.is_restored) && database.as_ref().is_ok_and(|it| it.is_unused && it.applied == 0) {
+    if (log.start > 0 || log.is_restored) && database.as_ref().is_ok_and(|facts| facts.is_unused && facts.applied == 0)
+    {
         database = Err("the file is empty, and the WAL has only the later writes".to_owned());
     }
+
     // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
     let is_foreign = |database: &DatabaseFacts| {
         let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
@@ -118,8 +126,11 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
     if database.as_ref().is_ok_and(is_foreign) {
         database = Err("it belongs to another cluster than the WAL".to_owned());
     }
+
     let mut copy = DataCopy::new(database, log);
-    if let (Ok(facts), Some((path, wal))) = (&copy.database, files.database.as_deref().zip(files.wal.clone()))
+    if let Ok(facts) = &copy.database
+        && let Some(path) = files.database.as_deref()
+        && let Some(wal) = files.wal.clone()
         && facts.term.is_none()
         && copy.log.problem.is_none()
         && copy.log.list_writes().next() > Some(copy.committed())
@@ -128,7 +139,10 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
         let applied = read_file(ctx, "file", path, move |image| find_applied_lease_change(&wal, after, image)).await?;
         copy.log.commit = copy.log.commit.max(applied.unwrap_or(0));
     }
-    if let (Ok(facts), Some((path, wal))) = (&copy.database, files.database.as_deref().zip(files.wal.as_deref()))
+
+    if let Ok(facts) = &copy.database
+        && let Some(path) = files.database.as_deref()
+        && let Some(wal) = files.wal.as_deref()
         && facts.applied > copy.log.last_index()
         && copy.log.problem.is_none()
         && let Some(first) = copy.log.list_writes().take(COMPARED_WRITES).last()
@@ -160,10 +174,14 @@ async fn count_puts_in_database(
         let requests = read_store_requests(&wal, first - 1)?;
         let puts = requests.iter().flat_map(|request| list_puts(request));
         let puts: HashMap<_, _> = puts.map(|put| (put, Cell::new(false))).collect();
+
         for_each_row(image, None, |_, _, pair| {
-            puts.get(&(pair.key, pair.value)).into_iter().for_each(|is_found| is_found.set(true));
+            if let Some(is_found) = puts.get(&(pair.key, pair.value)) {
+                is_found.set(true);
+            }
             true
         })?;
+
         let found = puts.values().filter(|is_found| is_found.get()).count();
         Ok((found, puts.len() - found))
     };
@@ -177,9 +195,10 @@ pub(super) async fn has_unlogged_put(
     (wal, copy): (&Path, &DataCopy),
 ) -> Result<bool> {
     let wal = wal.to_owned();
-    let base = copy.database.as_ref().ok().map(|it| (it.applied, it.revision.0, COMPARED_WRITES));
+    let base = copy.database.as_ref().ok().map(|database| (database.applied, database.revision.0, COMPARED_WRITES));
     // Without a database, only the newest put is known to be in the WAL, if that has any.
     let (after, revision, count) = base.unwrap_or((copy.log.start, 0, 1));
+
     let search = move |image: &BoltFile| {
         let requests = read_store_requests(&wal, after)?;
         let mut last = VecDeque::new();
@@ -190,6 +209,7 @@ pub(super) async fn has_unlogged_put(
             }
             true
         })?;
+
         let can_tell = base.is_some() || requests.iter().any(|request| list_puts(request).next().is_some());
         Ok(can_tell && last.iter().any(|(key, value)| !requests.iter().any(|request| may_put(request, key, value))))
     };

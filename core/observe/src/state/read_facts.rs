@@ -77,11 +77,13 @@ impl FactReader<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         let name_directory = |at: usize| staging.as_ref().map(|staging| staging.path().join(at.to_string()));
         let is_whole = view.confirmed && view.members.len() >= hosts.len();
         let reads =
             hosts.iter().enumerate().map(|(at, host)| self.read_one_host(&view, host, is_whole, name_directory(at)));
         let (hosts, mut files): (Vec<_>, Vec<_>) = join_all(reads).await.into_iter().collect::<Result<_>>()?;
+
         let lineage = read_lineage(ctx.caller_dirs(), list_clusters(&view, &hosts, &profile));
         let mut facts =
             RecoveryFacts { view, hosts, profile, lineage, peer_ports: BTreeMap::new(), probes: DataProbes::default() };
@@ -94,6 +96,7 @@ impl FactReader<'_> {
             let evidence = infer_observed(&facts, self.source);
             facts.probes = ctx.run_cancellable(Box::pin(prober.compare_all(&evidence))).await?;
         }
+
         // The logs of serving members are read last, so that they have whatever another disk had.
         let has_other_copy = facts.hosts.iter().any(|host| !host.reading.is_serving && host.reading.copy().is_some());
         if is_full || has_other_copy || facts.probes.same.values().any(|is_same| !is_same) {
@@ -106,6 +109,7 @@ impl FactReader<'_> {
             });
             join_all(reads).await;
         }
+
         let intended = infer_intended(&facts, self.source);
         // With another member list, further disks may be of the cluster.
         if intended.doubted.is_some() {
@@ -158,13 +162,18 @@ impl FactReader<'_> {
         if needs_configured_urls(view, &host) {
             host.peer_urls.clone_from(&configured_urls);
         }
-        let (reading, files) = match (find_member(&view.members, &host), directory) {
-            (Some(member), _) if is_in_quorum(view, member) => (describe_serving(&host, member), DiskCopy::default()),
-            (member, _) if let Some(rival) = read_rival_pod(self.ctx, view, &host, member).await => {
-                (rival, DiskCopy::default())
-            }
-            (member, Some(directory)) => read_host(self.ctx, &host, member, (self.depth, &directory)).await?,
-            (member, None) => (describe_unread(&host, member), DiskCopy::default()),
+
+        let member = find_member(&view.members, &host);
+        let (reading, files) = if let Some(member) = member
+            && is_in_quorum(view, member)
+        {
+            (describe_serving(&host, member), DiskCopy::default())
+        } else if let Some(rival) = read_rival_pod(self.ctx, view, &host, member).await {
+            (rival, DiskCopy::default())
+        } else if let Some(directory) = directory {
+            read_host(self.ctx, &host, member, (self.depth, &directory)).await?
+        } else {
+            (describe_unread(&host, member), DiskCopy::default())
         };
         Ok((HostFacts { observed: observed.clone(), configured_urls, reading }, files))
     }
@@ -173,14 +182,11 @@ impl FactReader<'_> {
     async fn add_signs_of_members(&self, facts: &mut RecoveryFacts) {
         let evidence = infer_observed(facts, self.source);
         let view = &evidence.view;
-        let has_moved = |it: &MemberEvidence| it.new_peer_urls.is_some() && it.process == ProcessFact::Running;
+
+        let has_moved = |host: &MemberEvidence| host.new_peer_urls.is_some() && host.process == ProcessFact::Running;
+        let in_doubt = evidence.members.iter().filter(|host| !host.is_serving && (!host.has_host || has_moved(host)));
         let mut probes = Vec::new();
-        for member in evidence
-            .members
-            .iter()
-            .filter(|it| !it.is_serving && (!it.has_host || has_moved(it)))
-            .filter_map(|it| it.view.as_ref())
-        {
+        for member in in_doubt.filter_map(|host| host.view.as_ref()) {
             // A member that hangs would cost a check another timeout.
             let hangs = view.hosting.find_host(&member.member.name).is_none()
                 && self.depth == EvidenceDepth::Quick
@@ -190,6 +196,7 @@ impl FactReader<'_> {
             }
         }
         facts.peer_ports = join_all(probes).await.into_iter().flatten().collect();
+
         if view.members.len() < facts.hosts.len() {
             let serving = facts
                 .hosts
@@ -197,6 +204,7 @@ impl FactReader<'_> {
                 .filter(|host| host.reading.is_serving && host.observed.view.process != HostProcessState::Unknown);
             join_all(serving.map(|host| add_removed_members(self.ctx, view, &mut host.reading))).await;
         }
+
         if has_few_hosts(view, facts.hosts.len()) {
             facts.profile.has_larger_backup = (self.ctx.has_larger_backup)(self.ctx, &view.to_membership()).await;
         }
@@ -208,8 +216,11 @@ fn list_clusters(view: &ClusterView, hosts: &[HostFacts], profile: &ProfileFacts
     let mut clusters = vec![view.cluster_id];
     clusters.extend(profile.pinned);
     for reading in hosts.iter().map(|host| &host.reading) {
-        let by_members = || reading.copy().map(|copy| NewCluster::compute_id(&list_members_of(copy)));
-        clusters.extend(reading.owner.map(|owner| owner.cluster).or_else(by_members));
+        if let Some(owner) = reading.owner {
+            clusters.push(owner.cluster);
+        } else if let Some(copy) = reading.copy() {
+            clusters.push(NewCluster::compute_id(&list_members_of(copy)));
+        }
     }
     clusters
 }
@@ -263,6 +274,7 @@ async fn add_serving_log(ctx: &CallContext<'_>, member: &mut MemberEvidence, dir
         let copy = find_driver(ctx, &member.name).ok()??.copy_disk(ctx, CopiedPart::LogEnd, directory).await.ok()?;
         read_log(copy.wal).await.ok().filter(|log| log.problem.is_none() && log.owner == member.owner)
     };
+
     if let Some(log) = read.await
         && let Ok(Some(DataCopy { database: Ok(database), log: own, .. })) = &mut member.disk
         && (log.start..=log.last_index()).contains(&database.applied)

@@ -71,14 +71,21 @@ pub(super) async fn read_host(
         owner: find_owner(host),
         ..MemberEvidence::without_host(host.view.name.clone(), member)
     };
-    known.peer_urls = member.map(|it| it.member.peer_urls.clone()).or(host.peer_urls.clone()).unwrap_or_default();
-    let driver =
-        find_driver(ctx, &host.view.name).ok().flatten().filter(|_| host.view.process != HostProcessState::Unknown);
-    let Some(driver) = driver else {
-        let why =
-            if let DataOwner::Unknown(why) = &host.view.data { why.as_str() } else { "its process state is unknown" };
-        return Ok((MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default()));
+    known.peer_urls =
+        member.map(|listed| listed.member.peer_urls.clone()).or(host.peer_urls.clone()).unwrap_or_default();
+
+    let driver = match find_driver(ctx, &host.view.name) {
+        Ok(Some(driver)) if host.view.process != HostProcessState::Unknown => driver,
+        _ => {
+            let why = if let DataOwner::Unknown(why) = &host.view.data {
+                why.as_str()
+            } else {
+                "its process state is unknown"
+            };
+            return Ok((MemberEvidence { disk: Err(why.to_owned()), ..known }, DiskCopy::default()));
+        }
     };
+
     let read = async {
         if depth != EvidenceDepth::Quick {
             return Some(read_disk(ctx, &driver, u64::MAX, directory).await);
@@ -94,6 +101,7 @@ pub(super) async fn read_host(
     let (process, disk, supervisor) =
         join3(read_process(ctx, &driver, host, &known.peer_urls), Box::pin(read), driver.read_supervisor(ctx)).await;
     (known.process, known.peer_port) = process;
+
     let mut files = DiskCopy::default();
     match disk {
         Some(Ok((copy, copied))) => {
@@ -108,6 +116,7 @@ pub(super) async fn read_host(
         Some(Err(error)) => known.disk = Err(error.to_single_line()),
         None => known.disk = Err("reading its files takes too long for a check".to_owned()),
     }
+
     known.details.is_disk_skipped = known.disk.is_err() && !ctx.hosts.may_create() && driver.is_disk_skipped(ctx).await;
     known.details.supervisor = supervisor.unwrap_or_default();
     if known.disk.is_err() && depth == EvidenceDepth::Quick {
@@ -116,8 +125,9 @@ pub(super) async fn read_host(
     if matches!(known.process, ProcessFact::Stopped | ProcessFact::Restarting) {
         add_exit(ctx, &driver, &mut known, &files, depth).await;
     }
-    let lacks_wal =
-        known.copy().is_some() && files.wal.is_none() || known.details.summary.as_ref().is_some_and(|it| !it.has_wal);
+
+    let lacks_wal = known.copy().is_some() && files.wal.is_none()
+        || known.details.summary.as_ref().is_some_and(|summary| !summary.has_wal);
     if lacks_wal && !matches!(driver.configured_name(ctx).await, Ok(Some(_))) {
         known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
@@ -136,18 +146,24 @@ async fn add_exit(
     depth: EvidenceDepth,
 ) {
     let Some((cause, quote)) = driver.read_exit_cause(ctx).await else { return };
-    let remains = match cause {
-        _ if ctx.has_tried_start(&known.name) || known.details.is_disk_skipped => Some(true),
-        ExitCause::DiskFull => match driver.check_free_space(ctx, 0, START_SPACE).await {
-            Ok(()) if driver.lacks_inodes(ctx).await => Some(true),
-            // The free space does not show the quota of a user.
-            Ok(()) if !quote.contains("quota") => Some(false),
-            Err(error) if error.code() == codes::DISK_FULL => Some(true),
+
+    // Whether the cause remains; none if only another start can show that.
+    let remains = if ctx.has_tried_start(&known.name) || known.details.is_disk_skipped {
+        Some(true)
+    } else {
+        match cause {
+            ExitCause::DiskFull => match driver.check_free_space(ctx, 0, START_SPACE).await {
+                Ok(()) if driver.lacks_inodes(ctx).await => Some(true),
+                // The free space does not show the quota of a user.
+                Ok(()) if !quote.contains("quota") => Some(false),
+                Err(error) if error.code() == codes::DISK_FULL => Some(true),
+                _ => None,
+            },
+            ExitCause::OldDatabase | ExitCause::LostSnapshot => Some(!fits_snapshot(cause, known, files)),
             _ => None,
-        },
-        ExitCause::OldDatabase | ExitCause::LostSnapshot => Some(!fits_snapshot(cause, known, files)),
-        _ => None,
+        }
     };
+
     match (remains, cause.find_obstacle()) {
         (Some(false), _) => {}
         (None, Some(obstacle)) if depth != EvidenceDepth::Quick => {
@@ -165,9 +181,10 @@ async fn add_exit(
 /// Returns true if the file about which etcd has complained is shown to fit the newest Raft snapshot now.
 fn fits_snapshot(cause: ExitCause, known: &MemberEvidence, files: &DiskCopy) -> bool {
     let Some(copy) = known.copy() else {
-        return cause == ExitCause::OldDatabase && known.details.summary.as_ref().is_some_and(|it| it.reaches_snapshot);
+        return cause == ExitCause::OldDatabase
+            && known.details.summary.as_ref().is_some_and(|summary| summary.reaches_snapshot);
     };
-    let snapshot = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok()).map_or(0, |it| it.index);
+    let snapshot = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok()).map_or(0, |file| file.index);
     copy.database.as_ref().is_ok_and(|database| (copy.log.start..=database.applied).contains(&snapshot))
 }
 
@@ -181,10 +198,10 @@ pub async fn read_disk(
     limit: u64,
     directory: &Path,
 ) -> Result<(Option<DataCopy>, DiskCopy)> {
-    let mut retries = 0..DISK_RETRIES;
+    let mut retries = 0;
     let files = loop {
         match driver.copy_disk(ctx, CopiedPart::All(limit), directory).await {
-            Err(error) if error.code() == codes::DISK_CHANGED && retries.next().is_some() => {}
+            Err(error) if error.code() == codes::DISK_CHANGED && retries < DISK_RETRIES => retries += 1,
             files => break files?,
         }
     };
@@ -206,10 +223,12 @@ async fn read_process(
         Ok(None) => return (ProcessFact::Restarting, None),
         Err(_) => return (ProcessFact::Unknown, None),
     };
+
     let before = driver.read_activity(ctx, &pid).await;
     if before.as_ref().is_some_and(|activity| activity.is_suspended()) {
         return (ProcessFact::Frozen, None);
     }
+
     let start = Instant::now();
     let port = probe_peer(ctx, peer_urls).await;
     let is_silent = matches!(port, Some(Err(_))) && start.elapsed() >= Duration::from_secs(1);

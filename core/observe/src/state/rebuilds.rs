@@ -29,6 +29,7 @@ fn read_versions(dirs: &CallerDirs, cluster: ClusterId) -> io::Result<Vec<Rebuil
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         text => text?,
     };
+
     let mut versions = Vec::new();
     let mut last = Ok(());
     for line in text.split_inclusive('\n').filter(|line| !line.trim().is_empty()) {
@@ -58,6 +59,7 @@ pub fn read_lineage(dirs: &CallerDirs, mut left: Vec<ClusterId>) -> ClusterLinea
         if lineage.descendants.contains_key(&cluster) {
             continue;
         }
+
         let restored = descendants(dirs, vec![cluster.to_string()]);
         let restored: Vec<ClusterId> = restored.iter().filter_map(|id| id.parse().ok()).collect();
         left.extend(&restored);
@@ -65,6 +67,7 @@ pub fn read_lineage(dirs: &CallerDirs, mut left: Vec<ClusterId>) -> ClusterLinea
         if has_run(dirs, cluster) {
             lineage.started.insert(cluster);
         }
+
         let mut versions = read_versions(dirs, cluster).unwrap_or_else(|error| {
             lineage.problem = Some(format!("{}: {error}", record_file(dirs, cluster).path.display()));
             Vec::new()
@@ -92,11 +95,14 @@ fn add_successor(dirs: &CallerDirs, mut old: Vec<ClusterId>, new: &Successor) ->
         if !done.contains(&cluster) {
             done.push(cluster);
             update_record(dirs, cluster, |record| {
-                record.successors.retain(|it| it.cluster != new.cluster);
-                old.extend(record.successors.iter().map(|it| it.cluster));
+                record.successors.retain(|successor| successor.cluster != new.cluster);
+                old.extend(record.successors.iter().map(|successor| successor.cluster));
+
                 // A snapshot from before this cluster was raised to the same revisions.
                 let least = record.first_revision.map_or(0, |first| first.0.saturating_add(DEFAULT_REVISION_BUMP / 2));
-                record.successors.push(Successor { revision: new.revision.filter(|it| it.0 > least), ..new.clone() });
+                record
+                    .successors
+                    .push(Successor { revision: new.revision.filter(|revision| revision.0 > least), ..new.clone() });
             })?;
         }
     }
@@ -105,13 +111,18 @@ fn add_successor(dirs: &CallerDirs, mut old: Vec<ClusterId>, new: &Successor) ->
 
 /// Records a rebuilt or restored cluster, before any host has its data.
 pub fn record_new_cluster(dirs: &CallerDirs, new: &Successor, first: Revision, replaced: &[ClusterId]) -> Result<()> {
-    update_record(dirs, new.cluster, |record| (record.first_revision, record.successors) = (Some(first), Vec::new()))?;
+    update_record(dirs, new.cluster, |record| {
+        record.first_revision = Some(first);
+        record.successors.clear();
+    })?;
     add_successor(dirs, replaced.to_vec(), new)
 }
 
 /// Records whom a rebuild leaves out, or with none, that a recovery has reported it.
 pub fn record_lost(dirs: &CallerDirs, cluster: ClusterId, lost: Option<LostMembers>) -> Result<()> {
-    lost.is_none().then(|| record_cluster_start(dirs, cluster)).transpose()?;
+    if lost.is_none() {
+        record_cluster_start(dirs, cluster)?;
+    }
     update_record(dirs, cluster, |record| record.lost = lost)
 }
 
@@ -122,7 +133,9 @@ pub fn record_outside_sources(
     source: Option<&MemberEvidence>,
 ) -> Result<()> {
     let mut sources = read_record(dirs, old).outside_sources;
-    sources.extend(source.map(|it| (it.name.clone(), it.owner.map(|owner| owner.cluster))));
+    if let Some(source) = source {
+        sources.insert(source.name.clone(), source.owner.map(|owner| owner.cluster));
+    }
     if sources.is_empty() { Ok(()) } else { update_record(dirs, new, |record| record.outside_sources = sources) }
 }
 
@@ -130,11 +143,16 @@ pub fn record_outside_sources(
 /// counts as replaced by the other.
 pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -> Result<()> {
     let cluster = view.cluster_id;
-    let members = view.members.iter().map(|it| it.member.name.clone()).collect();
+    let members = view.members.iter().map(|listed| listed.member.name.clone()).collect();
     record_cluster_start(dirs, cluster)?;
-    let given_up = read_record(dirs, cluster).successors.iter().map(|it| it.cluster).collect();
+
+    let given_up = read_record(dirs, cluster).successors.iter().map(|successor| successor.cluster).collect();
     add_successor(dirs, given_up, &Successor { cluster, members, revision: None, is_unfinished_return: !is_finished })?;
-    update_record(dirs, cluster, |record| record.successors.retain(|_| !is_finished))
+    update_record(dirs, cluster, |record| {
+        if is_finished {
+            record.successors.clear();
+        }
+    })
 }
 
 /// Records that the operator keeps the data of a cluster, and gives up what only the backups up to now have.

@@ -48,9 +48,10 @@ pub fn lacks_members(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool 
     if had_more_members(facts, evidence) {
         return true;
     }
+
     // A spare host is empty, and has no endpoint.
-    let mut others = evidence.members.iter().filter(|it| it.view.is_none());
-    let are_spare = others.all(|it| it.disk == Ok(None)) && view.members.len() * 2 > facts.profile.endpoints;
+    let mut others = evidence.members.iter().filter(|host| host.view.is_none());
+    let are_spare = others.all(|host| host.disk == Ok(None)) && view.members.len() * 2 > facts.profile.endpoints;
     !are_spare && list_removed(evidence).is_empty() && facts.profile.pinned != Some(view.cluster_id)
 }
 
@@ -60,8 +61,10 @@ pub fn is_bootstrapped_alone(facts: &RecoveryFacts, evidence: &ClusterEvidence) 
     if lacks_members(facts, evidence) {
         return true;
     }
-    let is_former =
-        |it: &MemberEvidence| it.owner.is_some_and(|it| it.cluster == view.cluster_id && view.get(it.member).is_none());
+
+    let is_former = |host: &MemberEvidence| {
+        host.owner.is_some_and(|owner| owner.cluster == view.cluster_id && view.get(owner.member).is_none())
+    };
     if !evidence.is_unused()
         || is_restored(evidence)
         || facts.profile.pinned == Some(view.cluster_id)
@@ -69,11 +72,13 @@ pub fn is_bootstrapped_alone(facts: &RecoveryFacts, evidence: &ClusterEvidence) 
     {
         return false;
     }
+
     // A join script may have added members to it.
-    let started = view.members.iter().filter(|it| it.member.has_started()).count();
-    let may_hold_data = |it: &MemberEvidence| it.disk.is_err() || it.copy().is_some_and(|copy| !copy.holds_nothing());
+    let started = view.members.iter().filter(|listed| listed.member.has_started()).count();
+    let may_hold_data =
+        |host: &MemberEvidence| host.disk.is_err() || host.copy().is_some_and(|copy| !copy.holds_nothing());
     started * 2 < facts.hosts.len()
-        || evidence.members.iter().any(|it| it.view.is_none() && it.has_host && may_hold_data(it))
+        || evidence.members.iter().any(|host| host.view.is_none() && host.has_host && may_hold_data(host))
 }
 
 /// Returns true if the ID of a cluster comes from one or all of its members. Only a removal takes a first member out of the list.
@@ -83,11 +88,11 @@ pub fn has_first_members(view: &ClusterView) -> bool {
 }
 
 fn list_members(view: &ClusterView) -> Vec<Member> {
-    view.members.iter().map(|it| it.member.clone()).collect()
+    view.members.iter().map(|listed| listed.member.clone()).collect()
 }
 
 fn list_own_copies(evidence: &ClusterEvidence) -> impl Iterator<Item = &DataCopy> {
-    evidence.members.iter().filter(|it| it.view.is_some()).filter_map(MemberEvidence::copy)
+    evidence.members.iter().filter(|host| host.view.is_some()).filter_map(MemberEvidence::copy)
 }
 
 /// A rebuild or a restore has the members that the operator has given it.
@@ -103,7 +108,7 @@ fn list_removed(evidence: &ClusterEvidence) -> Vec<MemberId> {
 fn had_more_members(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool {
     let view = &evidence.view;
     let removed = list_removed(evidence);
-    let owners = evidence.members.iter().filter_map(|it| it.owner).filter(|owner| owner.cluster == view.cluster_id);
+    let owners = evidence.members.iter().filter_map(|host| host.owner).filter(|owner| owner.cluster == view.cluster_id);
     let mut known = owners.map(|owner| owner.member).chain(facts.profile.all_members.iter().map(|member| member.id));
     known.any(|id| view.get(id).is_none() && !removed.contains(&id))
         || facts.profile.has_larger_backup && removed.is_empty()
@@ -121,13 +126,16 @@ pub(super) fn find_intended_cluster(
     if !is_bootstrapped_alone(facts, observed) {
         return None;
     }
+
     let found = observed.view.cluster_id;
     // Unless the operator has chosen its data, it is another cluster than the one of the profile, whose ID no disk has.
     let id = if source.is_some() { found } else { UNKNOWN_CLUSTER };
-    let mut apart: Vec<_> = observed.members.iter().filter(|it| it.view.is_some()).map(|it| it.name.clone()).collect();
+    let mut apart: Vec<_> =
+        observed.members.iter().filter(|host| host.view.is_some()).map(|host| host.name.clone()).collect();
     if source.is_none_or(|source| apart.iter().any(|name| name == source)) {
         apart.clear();
     }
+
     Some(IntendedCluster {
         view: build_view(facts, id, list_hosts_as_members(facts, observed, source)),
         doubted: DoubtedCluster { id: found, had_more_members: had_more_members(facts, observed) },
@@ -146,7 +154,7 @@ impl<'e> BootstrapSides<'e> {
     fn find(observed: &'e ClusterEvidence) -> Option<Self> {
         let id = observed.view.cluster_id;
         let mut sides = BootstrapSides { first_members: Vec::new(), first: Vec::new(), grown: Vec::new() };
-        for host in observed.members.iter().filter(|it| it.owner.is_some_and(|owner| owner.cluster == id)) {
+        for host in observed.members.iter().filter(|host| host.owner.is_some_and(|owner| owner.cluster == id)) {
             let stored = host.copy().map(list_members_of).unwrap_or_default();
             let members = if host.is_serving { list_members(&observed.view) } else { stored };
             if NewCluster::compute_id(&members) == id
@@ -161,33 +169,39 @@ impl<'e> BootstrapSides<'e> {
                 sides.grown.push(host);
             }
         }
+
         let has_joined_later = |host: &&MemberEvidence| {
             sides
                 .first_members
                 .iter()
-                .all(|it| it.name != host.name && host.owner.is_some_and(|owner| owner.member != it.id))
+                .all(|first| first.name != host.name && host.owner.is_some_and(|owner| owner.member != first.id))
         };
-        (sides.first.len() * 2 > sides.first_members.len() && sides.grown.iter().any(has_joined_later)).then_some(sides)
+        let has_quorum = sides.first.len() * 2 > sides.first_members.len();
+        if has_quorum && sides.grown.iter().any(has_joined_later) { Some(sides) } else { None }
     }
 
     /// Returns true if a host of the first members has writes that are not shown to be the beginning of the grown cluster's.
     fn has_own_writes(&self, host: &MemberEvidence) -> bool {
         let Some(own) = host.copy().filter(|copy| !copy.holds_nothing()) else { return false };
         let Some(last) = own.log.list_writes().next() else { return true };
-        !self.grown.iter().filter_map(|it| it.copy()).any(|copy| copy.log.get(last) == own.log.get(last))
+        !self.grown.iter().filter_map(|grown| grown.copy()).any(|copy| copy.log.get(last) == own.log.get(last))
     }
 
     /// Returns the grown cluster, unless the observed one needs no correction.
     fn join(&self, facts: &RecoveryFacts, observed: &ClusterEvidence, source: Option<&str>) -> Option<IntendedCluster> {
         let id = observed.view.cluster_id;
-        let valid =
-            self.grown.iter().filter_map(|it| it.copy()).filter(|copy| copy.database.is_ok() && !copy.holds_nothing());
+        let valid = self
+            .grown
+            .iter()
+            .filter_map(|grown| grown.copy())
+            .filter(|copy| copy.database.is_ok() && !copy.holds_nothing());
         let newest = valid.max_by_key(|copy| copy.position().1).map(list_members_of);
         let members = newest.unwrap_or_else(|| list_hosts_as_members(facts, observed, source));
         // The others have taken the places of first members, as after `--force-new-cluster`.
         if members.len() <= self.first_members.len() {
             return None;
         }
+
         let mut apart = self.first.clone();
         apart.retain(|host| self.has_own_writes(host));
         if let Some(chosen) = self.first.iter().find(|host| Some(&*host.name) == source) {
@@ -198,9 +212,11 @@ impl<'e> BootstrapSides<'e> {
             }
             apart.clone_from(&self.grown);
         }
+
         if apart.is_empty() && observed.view.members.len() > self.first_members.len() {
             return None;
         }
+
         Some(IntendedCluster {
             view: build_view(facts, id, members),
             doubted: DoubtedCluster { id, had_more_members: true },
@@ -222,9 +238,10 @@ fn list_hosts_as_members(facts: &RecoveryFacts, observed: &ClusterEvidence, sour
     let known: Vec<_> = stored.chain(facts.profile.all_members.iter().cloned()).collect();
     let mut hosts: Vec<_> = observed.members.iter().zip(&facts.hosts).collect();
     hosts.sort_by_key(|(host, _)| Some(&*host.name) != source);
+
     let mut members: Vec<Member> = Vec::new();
     for (number, (host, read)) in (1..).zip(hosts) {
-        let id = host.owner.map(|owner| owner.member).filter(|id| members.iter().all(|it| it.id != *id));
+        let id = host.owner.map(|owner| owner.member).filter(|id| members.iter().all(|earlier| earlier.id != *id));
         // The member list of a cluster that was started by mistake may have the default peer URL.
         let mut peer_urls =
             read.observed.peer_urls.as_ref().or(read.configured_urls.as_ref()).unwrap_or(&host.peer_urls);
@@ -233,6 +250,7 @@ fn list_hosts_as_members(facts: &RecoveryFacts, observed: &ClusterEvidence, sour
         {
             peer_urls = &known.peer_urls;
         }
+
         members.push(Member {
             id: id.unwrap_or(MemberId(number)),
             name: host.name.clone(),

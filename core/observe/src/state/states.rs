@@ -115,7 +115,8 @@ impl<'e> DiagnosedMember<'e> {
     /// Changes the state, unless the member already needs new data for another reason.
     fn condemn(&mut self, state: MemberState, reason: String) {
         if !self.state.needs_new_data() {
-            (self.state, self.reason) = (state, reason);
+            self.state = state;
+            self.reason = reason;
         }
     }
 }
@@ -159,41 +160,46 @@ impl<'e> ClusterDiagnosis<'e> {
     /// Diagnoses all members.
     pub fn new(evidence: &'e ClusterEvidence, DataChoice { source, lost, served_as }: DataChoice<'_>) -> Self {
         // The WAL of another member shows that the profile is right about its place.
-        let is_wal_missing =
-            source.is_none() && evidence.members.iter().all(|it| it.copy().is_none_or(|copy| copy.log.owner.is_none()));
+        let is_wal_missing = source.is_none()
+            && evidence.members.iter().all(|member| member.copy().is_none_or(|copy| copy.log.owner.is_none()));
         let diagnose = |(at, member): (usize, &'e MemberEvidence)| {
-            let (state, reason) = match lost.contains(&member.name) {
-                true => {
-                    let held = member.copy().map(|copy| format!(", so its data ({}) is not used", copy.describe()));
-                    (MemberState::Unknown, format!("it was declared lost{}", held.unwrap_or_default()))
-                }
-                false if is_wal_missing && member.may_have_wal_elsewhere => (
+            let is_lost = lost.contains(&member.name);
+            let (state, reason) = if is_lost {
+                let held = member.copy().map(|copy| format!(", so its data ({}) is not used", copy.describe()));
+                (MemberState::Unknown, format!("it was declared lost{}", held.unwrap_or_default()))
+            } else if is_wal_missing && member.may_have_wal_elsewhere {
+                (
                     MemberState::Unknown,
                     "it has no WAL in its data directory, so the profile may lack `wal_dir`".to_owned(),
-                ),
-                false => judge_data(evidence, member, source == Some(&member.name))
-                    .unwrap_or_else(|| add_supervisor(member, judge_process(evidence, member))),
+                )
+            } else if let Some(found) = judge_data(evidence, member, source == Some(&member.name)) {
+                found
+            } else {
+                add_supervisor(member, judge_process(evidence, member))
             };
-            let counts =
-                !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !lost.contains(&member.name);
-            DiagnosedMember { evidence: member, state, reason, at, copy: member.copy().filter(|_| counts) }
+
+            let counts = !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !is_lost;
+            let copy = if counts { member.copy() } else { None };
+            DiagnosedMember { evidence: member, state, reason, at, copy }
         };
         let members = evidence.members.iter().enumerate().map(diagnose).collect();
         let mut diagnosis =
             ClusterDiagnosis { evidence, members, best: None, conflict: None, served_as: None, given_up: Vec::new() };
-        let blocked: Vec<_> = diagnosis.members.iter().filter(|it| it.state.is_blocked()).cloned().collect();
+
+        let blocked: Vec<_> = diagnosis.members.iter().filter(|member| member.state.is_blocked()).cloned().collect();
         let source = source.and_then(|name| evidence.find(name));
         diagnosis.prefer_later_logs();
         if let Some(source) = source {
             diagnosis.follow_source(source, served_as);
         }
+
         let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
         diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
-        if source.is_none() {
-            diagnosis.conflict = diagnosis.conflict.take().or_else(|| diagnosis.find_other_cluster(|_| false));
-            diagnosis.conflict = diagnosis.conflict.take().or_else(|| diagnosis.find_unproven_majority());
+        if source.is_none() && diagnosis.conflict.is_none() {
+            diagnosis.conflict = diagnosis.find_other_cluster(|_| false).or_else(|| diagnosis.find_unproven_majority());
         }
+
         // A member that cannot start could not start with new data either.
         for member in diagnosis.members.iter_mut().filter(|member| member.state.needs_new_data()) {
             if let Some(first) = blocked.iter().find(|first| first.at == member.at) {
@@ -214,8 +220,9 @@ impl<'e> ClusterDiagnosis<'e> {
 
     /// Lets the WAL beside an outdated database count in its place, if another member has all that this database has.
     fn prefer_later_logs(&mut self) {
-        let (evidence, valid): (_, Vec<_>) =
-            (self.evidence, self.list_valid().map(|(it, copy)| (it.at, copy)).collect());
+        let evidence = self.evidence;
+        let valid: Vec<_> = self.list_valid().map(|(member, copy)| (member.at, copy)).collect();
+
         for member in &mut self.members {
             let Some(own) = member.copy.filter(|copy| copy.later_log.as_ref().is_some_and(|log| !log.is_other_history))
             else {
@@ -234,24 +241,30 @@ impl<'e> ClusterDiagnosis<'e> {
 
     /// Gives up the data that contradict those of the chosen member. A member that serves has gone on without the writes that it lacks.
     fn follow_source(&mut self, source: usize, served_as: Option<MemberId>) {
-        let Some((chosen, own)) = self.members.get(source).and_then(|it| Some((it.clone(), it.copy?))) else { return };
+        let Some(chosen) = self.members.get(source).cloned() else { return };
+        let Some(own) = chosen.copy else { return };
         let evidence = self.evidence;
         let name = &chosen.name;
         self.served_as =
             chosen.owner.map(|owner| owner.member).filter(|id| chosen.is_serving || served_as == Some(*id));
+
         for member in self.members.iter_mut().filter(|member| member.at != source) {
             let Some(copy) = member.copy else { continue };
             let is_newer = !(own.covers(copy) || member.is_serving && chosen.is_serving);
-            let is_other_history = is_newer
-                && (self.served_as.is_some() || !copy.covers(own) || copy.database.is_err() && !copy.continues(own))
-                || member.is_serving && !chosen.is_serving && !copy.covers(own);
+            let cannot_continue =
+                self.served_as.is_some() || !copy.covers(own) || copy.database.is_err() && !copy.continues(own);
+            let serves_without_source = member.is_serving && !chosen.is_serving && !copy.covers(own);
+            let is_other_history = is_newer && cannot_continue || serves_without_source;
+
             if is_other_history {
                 member.condemn(MemberState::StaleData, format!("its history differs from that of {name}"));
                 member.copy = None;
-                self.given_up.extend(is_newer.then_some(member.at));
+                if is_newer {
+                    self.given_up.push(member.at);
+                }
             } else if evidence.is_same(source, member.at) == Some(false) {
-                (member.state, member.reason) =
-                    (MemberState::Diverged, format!("its data differs from that of {name}"));
+                member.state = MemberState::Diverged;
+                member.reason = format!("its data differs from that of {name}");
                 // Its later writes are kept only if they can be applied to the chosen data.
                 member.copy = member.copy.filter(|copy| copy.continues(own));
             } else if member.state.is_blocked() && !own.may_replace(copy, DiscardPurpose::Start) {
@@ -268,9 +281,13 @@ impl<'e> ClusterDiagnosis<'e> {
             serving()
                 .any(|(other, copy)| self.evidence.is_same(one.at, other.at) == Some(false) && own.contradicts(copy))
         });
+        if !is_mixed {
+            return None;
+        }
+
         let problem = "members serve together, but have different histories".to_owned();
         let members = serving().map(|(member, _)| member.at).collect();
-        is_mixed.then(|| self.build_conflict(RefusalCode::HistoriesDiffer, problem, members))
+        Some(self.build_conflict(RefusalCode::HistoriesDiffer, problem, members))
     }
 
     /// Only the WALs of a majority tell a corrupt member from the last copy of another history, and those of serving pods are not read.
@@ -290,11 +307,16 @@ impl<'e> ClusterDiagnosis<'e> {
     fn find_diverged(&mut self) {
         let evidence = self.evidence;
         let quorum = self.evidence.view.quorum_size();
-        let voters: Vec<_> = self.list_valid().filter(|(it, _)| it.is_voter()).map(|(it, _)| it.clone()).collect();
+        let voters: Vec<_> =
+            self.list_valid().filter(|(voter, _)| voter.is_voter()).map(|(voter, _)| voter.clone()).collect();
+
         for member in self.members.iter_mut().filter(|member| member.valid_copy().is_some()) {
             let others = || voters.iter().filter(|voter| evidence.is_same(voter.at, member.at) == Some(false));
             let agree_with = |one: &DiagnosedMember<'_>| -> Vec<&str> {
-                others().filter(|it| evidence.is_same(it.at, one.at) == Some(true)).map(|it| &*it.name).collect()
+                others()
+                    .filter(|voter| evidence.is_same(voter.at, one.at) == Some(true))
+                    .map(|voter| &*voter.name)
+                    .collect()
             };
             if let Some(majority) = others().map(agree_with).find(|group| group.len() >= quorum) {
                 member.state = MemberState::Diverged;
@@ -307,15 +329,17 @@ impl<'e> ClusterDiagnosis<'e> {
     pub fn list_at_stake(&self, conflict: &DataConflict) -> Vec<&DiagnosedMember<'e>> {
         let listed = || conflict.members.iter().filter_map(|at| self.members.get(*at));
         let has_more = |other: &&DiagnosedMember<'_>| {
-            let lacks =
-                |it: &DiagnosedMember<'_>| it.copy.zip(other.log_copy()).is_some_and(|(own, copy)| !own.covers(copy));
+            let Some(log) = other.log_copy() else { return false };
+            let lacks = |member: &DiagnosedMember<'_>| member.copy.is_some_and(|own| !own.covers(log));
             !other.is_serving && !conflict.members.contains(&other.at) && listed().any(lacks)
         };
+
         let mut members = conflict.members.clone();
         members.extend(self.members.iter().filter(has_more).map(|member| member.at));
         if members != conflict.members {
             self.sort_by_data(&mut members);
         }
+
         let others = self.find_other_cluster(|_| false).map(|other| other.members).unwrap_or_default();
         members.extend(others.into_iter().filter(|at| Some(*at) != self.best && !conflict.members.contains(at)));
         members.into_iter().filter_map(|at| self.members.get(at)).collect()
@@ -339,27 +363,39 @@ impl<'e> ClusterDiagnosis<'e> {
 
     /// Finds members that differ at one revision, although no majority shows which one is right.
     fn find_difference(&self) -> Option<DataConflict> {
-        let current = || self.list_valid().map(|(it, _)| it).filter(|it| it.state != MemberState::Removed);
-        let differs =
-            |one: &&DiagnosedMember<'_>| current().any(|it| self.evidence.is_same(it.at, one.at) == Some(false));
+        let current =
+            || self.list_valid().map(|(member, _)| member).filter(|member| member.state != MemberState::Removed);
+        let differs = |one: &&DiagnosedMember<'_>| {
+            current().any(|member| self.evidence.is_same(member.at, one.at) == Some(false))
+        };
         let members: Vec<_> = current().filter(differs).map(|member| member.at).collect();
+        if members.is_empty() {
+            return None;
+        }
+
         let problem =
             "the members' data contradict each other, and no majority of the voters is shown to agree".to_owned();
-        (!members.is_empty()).then(|| self.build_conflict(RefusalCode::DataDiffers, problem, members))
+        Some(self.build_conflict(RefusalCode::DataDiffers, problem, members))
     }
 
     /// Finds a member with the data of another cluster, unless that is known to hold nothing. A host that `joins` counts as a member.
     pub fn find_other_cluster(&self, joins: impl Fn(&str) -> bool) -> Option<DataConflict> {
-        let holds_data = |it: &&DiagnosedMember<'_>| {
-            it.state == MemberState::OtherCluster
-                && it.has_host
-                && (it.view.is_some() || joins(&it.name) || it.is_superseded && it.process == ProcessFact::Running)
-                && !it.copy().is_some_and(DataCopy::holds_nothing)
+        let holds_data = |member: &&DiagnosedMember<'_>| {
+            member.state == MemberState::OtherCluster
+                && member.has_host
+                && (member.view.is_some()
+                    || joins(&member.name)
+                    || member.is_superseded && member.process == ProcessFact::Running)
+                && !member.copy().is_some_and(DataCopy::holds_nothing)
         };
         let others: Vec<_> = self.members.iter().filter(holds_data).map(|member| member.at).collect();
+        if others.is_empty() {
+            return None;
+        }
+
         let problem = "the hosts have data of different clusters".to_owned();
         let members = self.best.into_iter().chain(others.iter().copied()).collect();
-        (!others.is_empty()).then_some(DataConflict { code: RefusalCode::HistoriesDiffer, problem, members })
+        Some(DataConflict { code: RefusalCode::HistoriesDiffer, problem, members })
     }
 
     /// Chooses the best copy, and finds the members that cannot follow it.
@@ -374,24 +410,30 @@ impl<'e> ClusterDiagnosis<'e> {
             |(_, copy): &(&DiagnosedMember<'_>, &DataCopy)| valid.clone().all(|(_, other)| copy.covers(other));
         let Some((best, own)) = serving.or_else(|| valid.clone().filter(covers_all).max_by_key(rank)) else {
             let members: Vec<_> = valid.clone().map(|(member, _)| member.at).collect();
-            let problem = TWO_HISTORIES.to_owned();
-            return (!members.is_empty()).then(|| self.build_conflict(RefusalCode::HistoriesDiffer, problem, members));
+            if members.is_empty() {
+                return None;
+            }
+            return Some(self.build_conflict(RefusalCode::HistoriesDiffer, TWO_HISTORIES.to_owned(), members));
         };
+
         // The writes in the WAL of a bad database are not lost if they can be applied to the best one.
         let is_left_out = |member: &&DiagnosedMember<'_>| {
-            member.copy.is_some_and(|copy| match best.is_serving {
-                true => !member.is_serving && !own.may_replace(copy, DiscardPurpose::Replace),
-                false => copy.database.is_ok() && !own.may_replace(copy, DiscardPurpose::Rebuild),
-            })
+            let Some(copy) = member.copy else { return false };
+            if best.is_serving {
+                !member.is_serving && !own.may_replace(copy, DiscardPurpose::Replace)
+            } else {
+                copy.database.is_ok() && !own.may_replace(copy, DiscardPurpose::Rebuild)
+            }
         };
         let name = best.name.clone();
         let at = best.at;
         let is_serving = best.is_serving;
         let mut newer: Vec<_> = self.members.iter().filter(is_left_out).map(|member| member.at).collect();
         self.best = Some(at);
+
         // A copy that a majority has outvoted is not among the valid ones, and may still be one of two histories.
         let is_apart = |at: &usize| {
-            members.get(*at).and_then(|it| it.copy).is_some_and(|copy| own.compare(copy) == Coverage::Forked)
+            members.get(*at).and_then(|member| member.copy).is_some_and(|copy| own.compare(copy) == Coverage::Forked)
         };
         if !is_serving && newer.iter().any(is_apart) {
             return Some(self.build_conflict(
@@ -400,10 +442,11 @@ impl<'e> ClusterDiagnosis<'e> {
                 [newer, vec![at]].concat(),
             ));
         }
+
         if !newer.is_empty() {
             let who = if is_serving { "the quorum that is serving" } else { "the majority of the voters" };
             // etcd 3.4 can have a write in its database that --force-new-cluster has cut from its WAL.
-            let lacks = if self.members.iter().any(|it| it.has_own_quorum) { "may lack" } else { "lacks" };
+            let lacks = if self.members.iter().any(|member| member.has_own_quorum) { "may lack" } else { "lacks" };
             newer.push(at);
             return Some(self.build_conflict(
                 RefusalCode::WritesMissing,
@@ -411,6 +454,7 @@ impl<'e> ClusterDiagnosis<'e> {
                 newer,
             ));
         }
+
         for member in self.members.iter_mut().filter(|member| !member.is_serving) {
             // A member beside a quorum may be ahead of it by an entry that is not committed yet.
             let is_behind = |copy: &DataCopy| if is_serving { own.contradicts(copy) } else { own.excludes(copy) };
@@ -440,9 +484,10 @@ impl<'e> ClusterDiagnosis<'e> {
         if self.find_best_with_data().is_some() && self.find_orphaned_log().is_none() {
             return Vec::new();
         }
+
         let logs = || self.members.iter().filter_map(DiagnosedMember::log_copy).filter(|copy| !copy.holds_nothing());
         let mut found = Vec::new();
-        for member in self.members.iter().filter(|it| source.is_none_or(|name| name == it.name)) {
+        for member in self.members.iter().filter(|member| source.is_none_or(|name| name == member.name)) {
             // The WAL of no other member is applied, so only one from an earlier term may have a tail of its own.
             let has_all = |own: &DataCopy, other: &DataCopy| {
                 own.covers_tail(other) || own.covers(other) && own.position() > other.position()
@@ -456,6 +501,7 @@ impl<'e> ClusterDiagnosis<'e> {
                 found.push(member);
             }
         }
+
         found.sort_by_key(|member| std::cmp::Reverse(member.log_copy().map(DataCopy::position)));
         found
     }
