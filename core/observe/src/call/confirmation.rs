@@ -30,11 +30,13 @@ impl PendingConfirmation<'_> {
         if self.is_given.get() {
             return Ok(());
         }
+
         let profile = self.profile.clone();
         let Some(ask) = self.ask else { return Err(NotConfirmed::NoTerminal { profile }.into()) };
         if ask(plan, &format!("Type the profile's name, {profile}, to continue:"))?.trim() != profile {
             return Err(NotConfirmed::OtherAnswer { profile }.into());
         }
+
         self.is_given.set(true);
         Ok(())
     }

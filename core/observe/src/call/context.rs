@@ -1,7 +1,7 @@
 //! Context of a call: its cluster, the caller's directories, and the caller's closures and event receiver.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use etcdsh_base::args::BadArgument;
@@ -22,6 +22,7 @@ use etcdsh_client::rpc::Cluster;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::encryption::Identities;
 use futures_util::future::LocalBoxFuture;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::call::confirmation::PendingConfirmation;
@@ -59,29 +60,30 @@ pub struct PointInTime {
 /// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares more. It keeps
 /// all points in time.
 #[derive(Debug, Default)]
-pub struct UnpackedFiles(Mutex<Vec<DatabaseFile>>, Arc<Mutex<Vec<PointInTime>>>);
+pub struct UnpackedFiles {
+    files: Mutex<Vec<DatabaseFile>>,
+    points_in_time: Arc<Mutex<Vec<PointInTime>>>,
+}
 
 impl UnpackedFiles {
-    fn lock_files(&self) -> MutexGuard<'_, Vec<DatabaseFile>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn find_file(&self, path: &Path) -> Option<DatabaseFile> {
-        let point = self.find_point_in_time(path).map(|point| point.file);
-        point.or_else(|| self.lock_files().iter().find(|file| file.path() == path).cloned())
+        if let Some(point) = self.find_point_in_time(path) {
+            return Some(point.file);
+        }
+        self.files.lock().iter().find(|file| file.path() == path).cloned()
     }
 
     fn find_point_in_time(&self, name: &Path) -> Option<PointInTime> {
-        let points = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let points = self.points_in_time.lock();
         points.iter().find(|point| point.file.path() == name).cloned()
     }
 
     pub fn add_point_in_time(&self, point: PointInTime) {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).push(point);
+        self.points_in_time.lock().push(point);
     }
 
     pub(crate) fn add_file(&self, file: DatabaseFile) {
-        let mut files = self.lock_files();
+        let mut files = self.files.lock();
         files.truncate(1);
         files.insert(0, file);
     }
@@ -268,12 +270,16 @@ impl CallContext<'_> {
 
     /// Returns the name of the call's cluster or file, for messages.
     pub fn name_source(&self) -> String {
-        etcdsh_base::units::escape_word(&match (&self.file, self.require_settings()) {
-            (Some(file), _) => file.path.to_string_lossy().into_owned(),
-            (None, Ok(profile)) => profile.display_name(),
-            (None, Err(_)) if self.replay.is_some() => "the recording".to_owned(),
-            (None, Err(_)) => "the cluster".to_owned(),
-        })
+        let name = if let Some(file) = &self.file {
+            file.path.to_string_lossy().into_owned()
+        } else if let Ok(profile) = self.require_settings() {
+            profile.display_name()
+        } else if self.replay.is_some() {
+            "the recording".to_owned()
+        } else {
+            "the cluster".to_owned()
+        };
+        etcdsh_base::units::escape_word(&name)
     }
 
     /// Returns the cluster or file that the call reads.
@@ -307,6 +313,7 @@ impl CallContext<'_> {
         let variable = || Some(self.dirs.absolute_path(&self.dirs.variables.read("ETCDSH_IDENTITY")?));
         let path = self.identity.get().cloned().or_else(variable);
         self.dirs.variables.check_reads()?;
+
         match path {
             Some(path) if path.iter().any(|part| part.to_string_lossy().contains("AGE-SECRET-KEY-")) => {
                 Err(BadArgument::invalid(
@@ -396,7 +403,10 @@ impl CallContext<'_> {
             turn: Arc::clone(&self.turn),
             new_password: OnceLock::new(),
             resume_state: None,
-            unpacked: UnpackedFiles(Mutex::default(), Arc::clone(&self.unpacked.1)),
+            unpacked: UnpackedFiles {
+                files: Mutex::default(),
+                points_in_time: Arc::clone(&self.unpacked.points_in_time),
+            },
             identity: self.identity.clone(),
             given: OnceLock::new(),
             fetched_after: self.fetched_after.clone(),
@@ -405,11 +415,11 @@ impl CallContext<'_> {
     }
 
     pub fn record_start(&self, member: &str) {
-        self.tried_starts.lock().unwrap_or_else(PoisonError::into_inner).push(member.to_owned());
+        self.tried_starts.lock().push(member.to_owned());
     }
 
     pub(crate) fn has_tried_start(&self, member: &str) -> bool {
-        self.tried_starts.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|name| name == member)
+        self.tried_starts.lock().iter().any(|name| name == member)
     }
 
     /// Returns a context that ignores Ctrl-C, for work that must not stop halfway.
@@ -435,10 +445,12 @@ impl CallContext<'_> {
     /// The closure failed; the error keeps the front end's own error.
     pub fn call_closure(&self, hook: ClosureId, record: &impl serde::Serialize) -> Result<Value> {
         let value = to_value(record).map_err(Error::internal)?;
-        let hook = usize::try_from(hook.0).ok().and_then(|number| self.closures.get(number));
-        let hook = hook.ok_or_else(|| Error::internal("the call has no closure with this number"))?;
+        let Some(closure) = usize::try_from(hook.0).ok().and_then(|number| self.closures.get(number)) else {
+            return Err(Error::internal("the call has no closure with this number"));
+        };
+
         // The closure may call an operation, which blocks; the runtime must know that this thread is busy.
-        tokio::task::block_in_place(|| hook(value))
+        tokio::task::block_in_place(|| closure(value))
     }
 
     /// Asks the user for a secret, and waits for it.

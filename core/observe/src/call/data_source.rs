@@ -117,9 +117,14 @@ pub fn split_point_in_time(name: &Path) -> Option<(PathBuf, PastLimit)> {
     let (path, suffix) = name.to_str()?.rsplit_once('@')?;
     let limit = match suffix.strip_prefix('r') {
         Some(revision) => PastLimit::Revision(revision.parse().ok()?),
-        None => PastLimit::Time(from_value(Value::from(suffix)).ok().filter(|_| suffix.contains(':'))?),
+        None if suffix.contains(':') => PastLimit::Time(from_value(Value::from(suffix)).ok()?),
+        None => return None,
     };
-    (!name.exists()).then(|| (path.into(), limit))
+
+    if name.exists() {
+        return None;
+    }
+    Some((path.into(), limit))
 }
 
 /// Makes the setting `at` or `revision` a part of the setting `db`, so that all calls read the same point in time.
@@ -138,9 +143,12 @@ pub fn move_time_into_db(settings: &mut Record) -> Result<(), BadArgument> {
             return Err(BadArgument::invalid("revision", "cannot be combined with `--at`", "pass only one of the two"));
         }
     };
-    let help = "pass the backup location that `backup follow` writes to";
-    let missing = || BadArgument::invalid(argument, "needs a backup location in `--db`", help);
-    let name = name_point_in_time(settings.get("db").and_then(Value::as_text).ok_or_else(missing)?.as_ref(), limit);
+
+    let Some(location) = settings.get("db").and_then(Value::as_text) else {
+        let help = "pass the backup location that `backup follow` writes to";
+        return Err(BadArgument::invalid(argument, "needs a backup location in `--db`", help));
+    };
+    let name = name_point_in_time(location.as_ref(), limit);
     settings.insert("db", name.to_string_lossy().into_owned());
     Ok(())
 }
@@ -154,7 +162,10 @@ impl DataSource {
         if selects_multiple_clusters(&layers.flags) {
             return select_profiles(layers, dirs).map(DataSource::Clusters);
         }
-        SelectionArgs::PARAMS.iter().for_each(|param| drop(layers.flags.remove(param.name)));
+        for param in SelectionArgs::PARAMS {
+            layers.flags.remove(param.name);
+        }
+
         if let Some(path) = layers.flags.remove("replay").filter(|path| *path != Value::Null) {
             if let Some((name, _)) =
                 layers.flags.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)))
@@ -162,10 +173,12 @@ impl DataSource {
                 let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
                 return Err(BadArgument::invalid("replay", problem, "omit the connection settings").into());
             }
+
             let given = [("replay", path)].into_iter().collect();
             let given = complete_args(&[ReplayArgs::PARAMS], given, &|path| dirs.absolute_path(path))?;
             return Ok(DataSource::Recording(ReplayArgs::read(given)?.replay.unwrap_or_default()));
         }
+
         let of_file =
             FileSourceArgs::PARAMS.iter().filter_map(|param| Some((param.name, layers.flags.remove(param.name)?)));
         let of_file: Record = of_file.collect();
@@ -178,6 +191,7 @@ impl DataSource {
             }
             return resolve_profile(layers, dirs).map(DataSource::Cluster);
         };
+
         if layers.flags.iter().any(|(_, value)| *value != Value::Null) {
             let help = "pass either `--db` or connection settings";
             return Err(BadArgument::invalid("db", "cannot be combined with connection settings", help).into());
@@ -211,9 +225,11 @@ impl DataSource {
 /// Resolves the profiles that `--profiles` and `--label` select. The other flags apply to each.
 fn select_profiles(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<Vec<SelectedProfile>> {
     let [patterns, labels] =
-        ["profiles", "label"].map(|name| layers.flags.remove(name).filter(|it| *it != Value::Null));
+        ["profiles", "label"].map(|name| layers.flags.remove(name).filter(|value| *value != Value::Null));
     let argument = if patterns.is_some() { "profiles" } else { "label" };
-    let is_set = |name: &&str| layers.flags.get(name).is_some_and(|it| !matches!(it, Value::Null | Value::Bool(false)));
+
+    let is_set =
+        |name: &&str| layers.flags.get(name).is_some_and(|value| !matches!(value, Value::Null | Value::Bool(false)));
     if let Some(name) = SINGLE_SETTINGS.into_iter().find(is_set) {
         let problem = format!("cannot be combined with `--{}`", name.replace('_', "-"));
         return Err(BadArgument::invalid(argument, problem, "omit the options that select a single cluster").into());
@@ -221,6 +237,7 @@ fn select_profiles(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<V
     for name in SINGLE_SETTINGS {
         layers.flags.remove(name);
     }
+
     let profiles = KnownProfiles::load(layers, dirs)?;
     let mut names = profiles.names.clone();
     if let Some(patterns) = patterns {
@@ -229,6 +246,7 @@ fn select_profiles(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<V
     if let Some(labels) = labels {
         names = match_labels(&read_words("label", labels)?, names, &profiles)?;
     }
+
     let resolve = |name: String| {
         let profile = profiles.resolve(&name).map_err(|error| ClusterFailure::from_error(&error));
         SelectedProfile { name, profile }
@@ -254,15 +272,19 @@ fn read_words(argument: &str, value: Value) -> Result<Vec<String>, BadArgument> 
 fn match_names(patterns: &[String], names: &[String]) -> Result<Vec<String>, BadArgument> {
     let mut matching = BTreeSet::new();
     for text in patterns.iter().map(|text| normalize_name(text)) {
-        let pattern = glob::Pattern::new(if text == "all" { "*" } else { &text });
-        let found: Vec<&String> = match pattern {
-            _ if text != "all" && names.contains(&text) => names.iter().filter(|name| **name == text).collect(),
-            Ok(pattern) => names.iter().filter(|name| pattern.matches(name)).collect(),
-            Err(error) => {
-                let problem = format!("has the invalid pattern {text:?}: {}", error.msg);
-                return Err(BadArgument::invalid("profiles", problem, "a pattern may contain *, ? and [1-9]"));
-            }
-        };
+        if text != "all"
+            && let Some(exact) = names.iter().find(|name| **name == text)
+        {
+            matching.insert(exact);
+            continue;
+        }
+
+        let pattern = glob::Pattern::new(if text == "all" { "*" } else { &text }).map_err(|error| {
+            let problem = format!("has the invalid pattern {text:?}: {}", error.msg);
+            BadArgument::invalid("profiles", problem, "a pattern may contain *, ? and [1-9]")
+        })?;
+        let found: Vec<&String> = names.iter().filter(|name| pattern.matches(name)).collect();
+
         if found.is_empty() {
             let help = match find_similar_name(&text, &names.iter().map(String::as_str).collect::<Vec<_>>()) {
                 Some(near) => format!("did you mean {near}?"),
@@ -294,6 +316,7 @@ fn match_labels(
     let has_all = |labels: &BTreeMap<String, String>| {
         pairs.iter().all(|(name, value)| labels.get(*name).is_some_and(|own| own == value))
     };
+
     let labelled: Vec<_> = names.into_iter().map(|name| (profiles.find_labels(&name), name)).collect();
     let readable = || labelled.iter().filter_map(|(labels, _)| labels.as_ref());
     if !readable().any(has_all) {
@@ -309,6 +332,7 @@ fn match_labels(
             help,
         ));
     }
+
     Ok(labelled.into_iter().filter(|(labels, _)| labels.as_ref().is_none_or(has_all)).map(|(_, name)| name).collect())
 }
 
@@ -360,6 +384,7 @@ impl OperationTarget {
             OperationTarget::ClusterOrFile => (ConnectionSettings::PARAMS, FileSourceArgs::PARAMS),
             OperationTarget::Nothing => ([].as_slice(), [].as_slice()),
         };
+
         // Without its switch, such an operation would ignore the recording and make real changes.
         let replay =
             if matches!(self, OperationTarget::ClusterIf(_)) || cluster.is_empty() { &[] } else { ReplayArgs::PARAMS };

@@ -82,11 +82,14 @@ const fn has_param(params: &[Param], name: &str) -> bool {
 }
 
 const fn build_param_list<O: Operation>() -> ParamList {
+    if !O::SPEC.reads_backup && !matches!(O::SPEC.target, OperationTarget::ClusterOrFile) {
+        return ParamList::for_args::<O::Args>();
+    }
+
     let reads_past = !O::SPEC.read_at.is_empty();
-    match (reads_past && !has_param(O::Args::PARAMS, "at"), reads_past && !has_param(O::Args::PARAMS, "revision")) {
-        _ if !O::SPEC.reads_backup && !matches!(O::SPEC.target, OperationTarget::ClusterOrFile) => {
-            ParamList::for_args::<O::Args>()
-        }
+    let adds_at = reads_past && !has_param(O::Args::PARAMS, "at");
+    let adds_revision = reads_past && !has_param(O::Args::PARAMS, "revision");
+    match (adds_at, adds_revision) {
         (false, false) => ParamList::for_both::<O::Args, BackupParams<false, false>>(),
         (false, true) => ParamList::for_both::<O::Args, BackupParams<false, true>>(),
         (true, false) => ParamList::for_both::<O::Args, BackupParams<true, false>>(),
@@ -117,6 +120,7 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
         matches!(O::SPEC.effect, OperationEffect::Reads) || !matches!(O::SPEC.capability, Capability::Read),
         "every script has the capability `read`, so a change needs another one"
     );
+
     CatalogueEntry {
         spec: O::SPEC,
         param_list: build_param_list::<O>(),
@@ -234,10 +238,12 @@ impl CatalogueEntry {
                 return Err(BadArgument::invalid(name, "is null", help).into());
             }
         }
+
         let is_given = |name: &&str| given.get(name).is_some_and(|value| *value != Value::Null);
         ctx.given.get_or_init(|| self.all_params().map(|param| param.name).filter(is_given).collect());
         let needed = self.required_capability(ctx.caller_dirs(), &given);
         ctx.hosts.may_create.store(needed.may_replace_data(), std::sync::atomic::Ordering::Relaxed);
+
         let mut record = complete_args(&self.param_list.params, given, &|path| ctx.caller_dirs().absolute_path(path))?;
         if let Some(allow) = record.get("allow") {
             let texts = allow.as_list().unwrap_or(std::slice::from_ref(allow)).iter().filter_map(Value::as_text);
@@ -245,11 +251,13 @@ impl CatalogueEntry {
                 ctx.hosts.overrides.insert(code.trim());
             }
         }
+
         let [_, backup_params, _] = self.param_list.params;
         let options = backup_params.iter().filter_map(|param| Some((param.name, record.remove(param.name)?)));
         if let Some(path) = BackupOptions::read(options.collect())?.identity {
             ctx.identity.get_or_init(|| path);
         }
+
         if let Some(file) = &ctx.file {
             file_source::warn_of_unapplied(ctx, &file.path).await;
         }
