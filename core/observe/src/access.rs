@@ -78,8 +78,9 @@ impl AccessView {
     /// Returns why a change has nothing to do, if so.
     pub fn find_reason_to_skip(&self, change: &AccessChange) -> Option<String> {
         let find_permission = |role: &str, key: &[u8], end: &[u8]| {
-            self.roles.get(role).and_then(|all| all.iter().find(|known| known.covers_exactly(key, end)))
+            self.roles.get(role).and_then(|permissions| permissions.iter().find(|known| known.covers_exactly(key, end)))
         };
+
         let reason = match change {
             AccessChange::AddUser { user, .. } if self.users.contains_key(user) => {
                 "the user already exists; the password was not changed"
@@ -111,8 +112,12 @@ impl AccessView {
     /// Applies a change, as etcd does.
     pub fn apply(&mut self, change: &AccessChange) {
         match change {
-            AccessChange::AddUser { user, .. } => drop(self.users.entry(user.clone()).or_default()),
-            AccessChange::DeleteUser { user } => drop(self.users.remove(user)),
+            AccessChange::AddUser { user, .. } => {
+                self.users.entry(user.clone()).or_default();
+            }
+            AccessChange::DeleteUser { user } => {
+                self.users.remove(user);
+            }
             AccessChange::SetUserPassword { .. } => {}
             AccessChange::GrantUserRole { user, role } => {
                 if let Some(roles) = self.users.get_mut(user) {
@@ -124,22 +129,26 @@ impl AccessView {
             AccessChange::RevokeUserRole { user, role } => {
                 self.users.entry(user.clone()).and_modify(|roles| roles.retain(|known| known != role));
             }
-            AccessChange::AddRole { role } => drop(self.roles.entry(role.clone()).or_default()),
+            AccessChange::AddRole { role } => {
+                self.roles.entry(role.clone()).or_default();
+            }
             AccessChange::DeleteRole { role } => {
                 self.roles.remove(role);
-                self.users.values_mut().for_each(|roles| roles.retain(|known| known != role));
+                for roles in self.users.values_mut() {
+                    roles.retain(|known| known != role);
+                }
             }
             AccessChange::GrantPermission { role, access, key, range_end } => {
-                if let Some(all) = self.roles.get_mut(role) {
-                    all.retain(|known| !known.covers_exactly(&key.0, &range_end.0));
+                if let Some(permissions) = self.roles.get_mut(role) {
+                    permissions.retain(|known| !known.covers_exactly(&key.0, &range_end.0));
                     let key = key.0.clone();
                     let range_end = range_end.0.clone();
-                    all.push(PermissionRecord { access: *access, key, range_end });
+                    permissions.push(PermissionRecord { access: *access, key, range_end });
                 }
             }
             AccessChange::RevokePermission { role, key, range_end } => {
-                if let Some(all) = self.roles.get_mut(role) {
-                    all.retain(|known| !known.covers_exactly(&key.0, &range_end.0));
+                if let Some(permissions) = self.roles.get_mut(role) {
+                    permissions.retain(|known| !known.covers_exactly(&key.0, &range_end.0));
                 }
             }
             AccessChange::EnableAuth => self.auth_enabled = true,
@@ -152,6 +161,7 @@ fn check_known<'n>(kind: &'static str, name: &str, mut known: impl Iterator<Item
     if known.clone().any(|known| known == name) {
         return Ok(());
     }
+
     let names: Vec<&str> = known.by_ref().map(String::as_str).collect();
     Err(UnknownName { kind, name: name.to_owned(), suggestion: find_similar_name(name, &names) }.into())
 }

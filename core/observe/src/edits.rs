@@ -12,6 +12,7 @@ use etcdsh_base::file::{FileWriteError, StagingDir};
 use etcdsh_base::id::{LeaseId, Revision};
 use etcdsh_base::units::KeyBytes;
 use etcdsh_client::rpc::{KeyComparison, KeyEdit};
+use itertools::Itertools;
 
 use crate::call::context::CallContext;
 use crate::keys::{NAMED_KEYS, ObservedKeys};
@@ -28,12 +29,11 @@ pub struct EditWriter {
 
 impl EditWriter {
     pub fn create(path: &Path) -> Result<Self> {
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
-        let file = file.and_then(|mut file| file.write_all(HEADER).map(|()| BufWriter::new(file)));
-        Ok(EditWriter {
-            file: file.map_err(|source| FileWriteError::from_io("create", path, source))?,
-            path: path.to_owned(),
-        })
+        let failed = |source| FileWriteError::from_io("create", path, source);
+        let mut file =
+            File::options().read(true).write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
+        file.write_all(HEADER).map_err(failed)?;
+        Ok(EditWriter { file: BufWriter::new(file), path: path.to_owned() })
     }
 
     /// Creates a file without a name, which is gone when the process ends.
@@ -45,19 +45,20 @@ impl EditWriter {
         let length = value.as_ref().map_or(DELETION, |value| value.len() as u64);
         let numbers = [key.len() as u64, length, lease.map_or(0, |lease| lease.0), unchanged.0.cast_unsigned()]
             .map(u64::to_le_bytes);
-        let mut parts = [numbers.as_flattened(), key, value.as_deref().unwrap_or_default()].into_iter();
-        Ok(parts
-            .try_for_each(|part| self.file.write_all(part))
-            .map_err(|source| FileWriteError::from_io("write to", &self.path, source))?)
+
+        for part in [numbers.as_flattened(), key, value.as_deref().unwrap_or_default()] {
+            self.file.write_all(part).map_err(|source| FileWriteError::from_io("write to", &self.path, source))?;
+        }
+        Ok(())
     }
 
     pub fn finish(self, is_synced: bool) -> Result<EditFile> {
-        let file = self.file.into_inner().map_err(io::IntoInnerError::into_error);
-        let file = file.and_then(|file| if is_synced { file.sync_all().map(|()| file) } else { Ok(file) });
-        Ok(EditFile {
-            file: Arc::new(file.map_err(|source| FileWriteError::from_io("write to", &self.path, source))?),
-            path: self.path,
-        })
+        let failed = |source| FileWriteError::from_io("write to", &self.path, source);
+        let file = self.file.into_inner().map_err(io::IntoInnerError::into_error).map_err(failed)?;
+        if is_synced {
+            file.sync_all().map_err(failed)?;
+        }
+        Ok(EditFile { file: Arc::new(file), path: self.path })
     }
 }
 
@@ -83,12 +84,15 @@ impl EditFile {
 
     /// Starts to read the edits. Readers share their position, so there can be only one at a time.
     pub fn read_edits(&self) -> Result<EditReader<'_>> {
+        let failed = |source| FileWriteError::from_io("read", &self.path, source);
         let mut file = BufReader::new(&*self.file);
+        file.rewind().map_err(failed)?;
+
         let mut header = [0; HEADER.len()];
-        let read = file.rewind().and_then(|()| file.read_exact(&mut header));
-        let read =
-            read.and_then(|()| if header == HEADER { Ok(()) } else { Err(io::Error::other("its format is unknown")) });
-        read.map_err(|source| FileWriteError::from_io("read", &self.path, source))?;
+        file.read_exact(&mut header).map_err(failed)?;
+        if header != HEADER {
+            return Err(failed(io::Error::other("its format is unknown")).into());
+        }
         Ok(EditReader { file, path: &self.path })
     }
 
@@ -102,13 +106,16 @@ impl EditFile {
             index.push((edit.key, offset as u64));
             offset += length;
         }
+
         index.sort_unstable();
         for (_, offset) in index {
             reader
                 .file
                 .seek(io::SeekFrom::Start(offset))
                 .map_err(|source| FileWriteError::from_io("read", &self.path, source))?;
-            reader.read_edit()?.iter().try_for_each(|edit| sorted.add_edit(edit))?;
+            if let Some(edit) = reader.read_edit()? {
+                sorted.add_edit(&edit)?;
+            }
         }
         sorted.finish(false)
     }
@@ -121,29 +128,32 @@ pub struct EditReader<'f> {
 
 impl EditReader<'_> {
     pub fn read_edit(&mut self) -> Result<Option<KeyEdit>> {
+        Ok(self.decode_edit().map_err(|source| FileWriteError::from_io("read", self.path, source))?)
+    }
+
+    fn decode_edit(&mut self) -> io::Result<Option<KeyEdit>> {
         let file = &mut self.file;
-        let mut read = || {
-            if file.fill_buf()?.is_empty() {
-                return Ok(None);
-            }
-            let mut numbers = [[0; 8]; 4];
-            file.read_exact(numbers.as_flattened_mut())?;
-            let [key, value, lease, unchanged] = numbers.map(u64::from_le_bytes);
-            let mut read_bytes = |length: u64| {
-                let mut bytes = Vec::with_capacity(length.min(1 << 20).try_into().unwrap_or(0));
-                let is_whole = file.by_ref().take(length).read_to_end(&mut bytes)? as u64 == length;
-                if is_whole { Ok(bytes) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
-            };
-            let key = read_bytes(key)?;
-            let value = (value != DELETION).then(|| read_bytes(value)).transpose()?;
-            Ok(Some(KeyEdit {
-                key,
-                value,
-                lease: (lease != 0).then_some(LeaseId(lease)),
-                unchanged: Revision(unchanged.cast_signed()),
-            }))
+        if file.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+
+        let mut numbers = [[0; 8]; 4];
+        file.read_exact(numbers.as_flattened_mut())?;
+        let [key_length, value_length, lease, unchanged] = numbers.map(u64::from_le_bytes);
+        let mut read_bytes = |length: u64| {
+            let mut bytes = Vec::with_capacity(length.min(1 << 20).try_into().unwrap_or(0));
+            let is_whole = file.by_ref().take(length).read_to_end(&mut bytes)? as u64 == length;
+            if is_whole { Ok(bytes) } else { Err(io::Error::from(io::ErrorKind::UnexpectedEof)) }
         };
-        Ok(read().map_err(|source: io::Error| FileWriteError::from_io("read", self.path, source))?)
+
+        let key = read_bytes(key_length)?;
+        let value = if value_length == DELETION { None } else { Some(read_bytes(value_length)?) };
+        Ok(Some(KeyEdit {
+            key,
+            value,
+            lease: (lease != 0).then_some(LeaseId(lease)),
+            unchanged: Revision(unchanged.cast_signed()),
+        }))
     }
 
     /// Reads up to a number of edits, and stops after the one that reaches a number of bytes.
@@ -204,9 +214,11 @@ impl KeyDifference {
 
     pub fn describe(&self) -> String {
         let parts = [("create", &self.created), ("change", &self.changed), ("delete", &self.deleted)];
-        let parts =
-            parts.iter().filter(|(_, keys)| keys.count > 0).map(|(verb, keys)| format!("{verb} {}", keys.describe()));
-        parts.collect::<Vec<_>>().join("; ")
+        parts
+            .iter()
+            .filter(|(_, keys)| keys.count > 0)
+            .map(|(verb, keys)| format!("{verb} {}", keys.describe()))
+            .join("; ")
     }
 }
 
@@ -230,8 +242,11 @@ impl DifferenceBuilder {
             (_, Revision(0)) => created,
             _ => changed,
         };
+
         keys.count += 1;
-        keys.first.extend((keys.first.len() < NAMED_KEYS).then(|| KeyBytes(edit.key.clone())));
+        if keys.first.len() < NAMED_KEYS {
+            keys.first.push(KeyBytes(edit.key.clone()));
+        }
         self.writer.add_edit(edit)
     }
 

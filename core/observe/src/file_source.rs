@@ -49,6 +49,7 @@ pub fn find_database(path: &Path) -> Result<PathBuf> {
     if !path.is_dir() {
         return Ok(find_received_database(path).unwrap_or_else(|| path.to_owned()));
     }
+
     for inside in DATABASE_PATHS.iter().map(|inside| path.join(inside)) {
         match inside.metadata() {
             Ok(_) => return Ok(find_received_database(&inside).unwrap_or(inside)),
@@ -64,11 +65,16 @@ pub fn find_database(path: &Path) -> Result<PathBuf> {
 /// Finds a database that a leader sent, if the member was killed before it replaced its own. etcd replaces it at the next
 /// start. The WAL must have the snapshot, if the WAL is at its default path.
 fn find_received_database(database: &Path) -> Option<PathBuf> {
-    let directory = database.parent().filter(|_| database.ends_with("db"))?;
+    if !database.ends_with("db") {
+        return None;
+    }
+
+    let directory = database.parent()?;
     let index = |name: &str| u64::from_str_radix(name.strip_suffix(RECEIVED_SUFFIX)?, 16).ok();
     let files = directory.read_dir().ok()?.flatten().map(|file| file.path());
     let received = files.filter_map(|file| Some((index(file.file_name()?.to_str()?)?, file)));
     let (newest, file) = received.max()?;
+
     let own = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?.consistent_index.unwrap_or(0);
     let log = find_wal(database).and_then(|wal| wal::summarize_wal(&wal).ok());
     let is_known = log.is_none_or(|log| log.find_valid_snapshot().is_some_and(|snapshot| snapshot.index == newest));
@@ -101,15 +107,23 @@ pub fn suggest_repair(directory: &Path) -> String {
 /// # Errors
 /// The database is older.
 pub fn check_not_outdated(path: &Path) -> Result<()> {
-    let find_outdated = || {
-        let database = find_database(path).ok().filter(|database| database.ends_with("snap/db"))?;
-        let snapshot = SnapFile::find_newest(database.parent()?).0?.index;
-        let state = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?;
-        let applied = state.consistent_index.unwrap_or(0);
-        let directory = if path.is_dir() { path } else { database.parent()?.parent()? };
-        (applied < snapshot).then(|| DatabaseOutdated { directory: directory.to_owned(), applied, snapshot })
-    };
-    find_outdated().map_or(Ok(()), |outdated| Err(outdated.into()))
+    match find_outdated(path) {
+        Some(outdated) => Err(outdated.into()),
+        None => Ok(()),
+    }
+}
+
+fn find_outdated(path: &Path) -> Option<DatabaseOutdated> {
+    let database = find_database(path).ok().filter(|database| database.ends_with("snap/db"))?;
+    let snapshot = SnapFile::find_newest(database.parent()?).0?.index;
+    let state = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?;
+    let applied = state.consistent_index.unwrap_or(0);
+    if applied >= snapshot {
+        return None;
+    }
+
+    let directory = if path.is_dir() { path } else { database.parent()?.parent()? };
+    Some(DatabaseOutdated { directory: directory.to_owned(), applied, snapshot })
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -147,6 +161,7 @@ pub async fn warn_of_unapplied(ctx: &CallContext<'_>, file: &Path) {
         let count = wal::count_unapplied_writes(&wal, applied.consistent_index.unwrap_or(0)).ok()?;
         (count > 0).then(|| describe_unapplied(count))
     });
+
     if let Ok(Some(problem)) = description.await {
         ctx.send_event(&OperationEvent::Warning {
             message: format!("{}: {problem}; {}", file.display(), UNAPPLIED_HELP),
@@ -246,6 +261,7 @@ async fn open_and_run<T: Send + 'static>(
     let control = stopping.read_control();
     let shown = file.clone();
     let named_path = named_path.to_owned();
+
     let open_file = move || open(file, control).map_err(|problem| suggest_snapshot(&named_path, problem.into()));
     let task = tokio::task::spawn_blocking(move || work(&open_file()?));
     let result = report_progress(ctx, &shown, &stopping.0, task).await.map_err(Error::internal)?;
@@ -261,9 +277,11 @@ pub async fn locate_database(ctx: &CallContext<'_>, argument: &'static str, name
     if let Some(database) = ctx.unpacked.find_file(named_path) {
         return Ok(database);
     }
+
     let path = find_database(named_path).map_err(|error| error.for_argument(argument))?;
     let name_argument = |error: Error| add_argument(argument, error.with_renamed_argument("path", argument));
     let mut file = Box::pin(fetch_file(ctx, &path)).await.map_err(name_argument)?;
+
     if file.is_wrapped() {
         let identities = if file.needs_key() { ctx.load_identities()? } else { Identities::default() };
         let directory = ctx.caller_dirs().state.join("unpacked");
@@ -274,6 +292,7 @@ pub async fn locate_database(ctx: &CallContext<'_>, argument: &'static str, name
         let unpacked = report_progress(ctx, &file, &stopping.0, unpacking).await.map_err(Error::internal)?;
         file = unpacked.map_err(name_argument)?;
     }
+
     if file.data_path() != path {
         ctx.unpacked.add_file(file.clone());
     }
@@ -290,6 +309,7 @@ pub fn choose_dirs_for_copies(ctx: &CallContext<'_>, file: &DatabaseFile) -> Res
     if !file.is_secret() {
         return Ok(dirs);
     }
+
     let user = rustix::process::geteuid().as_raw();
     let prepare = |parent: PathBuf| {
         let disk = rustix::fs::statfs(&parent).ok().filter(|disk| i128::from(disk.f_type) == TMPFS_MAGIC)?;
@@ -297,11 +317,14 @@ pub fn choose_dirs_for_copies(ctx: &CallContext<'_>, file: &DatabaseFile) -> Res
         let _ = std::fs::DirBuilder::new().mode(0o700).create(&directory);
         // Any user can create that name first.
         let meta = directory.symlink_metadata().ok()?;
-        (meta.is_dir() && meta.uid() == user && meta.mode() & 0o077 == 0).then_some((disk.f_bavail, directory))
+        let is_private = meta.is_dir() && meta.uid() == user && meta.mode() & 0o077 == 0;
+        is_private.then_some((disk.f_bavail, directory))
     };
+
     let runtime = dirs.variables.read("XDG_RUNTIME_DIR").map(PathBuf::from);
     let largest = runtime.into_iter().chain(["/dev/shm".into()]).filter_map(prepare).max();
-    Ok(CallerDirs { state: largest.ok_or_else(|| TmpfsMissing { path: file.path().to_owned() })?.1, ..dirs })
+    let (_, state) = largest.ok_or_else(|| TmpfsMissing { path: file.path().to_owned() })?;
+    Ok(CallerDirs { state, ..dirs })
 }
 
 /// The type of a file system in memory.
@@ -325,6 +348,7 @@ async fn report_progress<T>(
     let path = file.path();
     let what = format!("reading {}", file_name(path));
     let total = file.data_path().metadata().map_or(0, |meta| meta.len());
+
     let mut work = pin!(work);
     loop {
         tokio::select! {
@@ -378,6 +402,7 @@ pub async fn stream_rows<T: Row + Send + 'static>(
     let control = stopping.read_control();
     let shown = file.clone();
     let named_path = named_path.to_owned();
+
     let rows = ctx.stream_rows(move |pages| async move {
         let control = stopping.read_control();
         let open_file =
@@ -391,7 +416,10 @@ pub async fn stream_rows<T: Row + Send + 'static>(
 
 fn file_name(path: &Path) -> String {
     let has_name = !path.starts_with("/proc/self/fd") && !path.starts_with("/dev/fd");
-    path.file_name().filter(|_| has_name).unwrap_or("the snapshot".as_ref()).to_string_lossy().into_owned()
+    match path.file_name() {
+        Some(name) if has_name => name.to_string_lossy().into_owned(),
+        _ => "the snapshot".to_owned(),
+    }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -414,6 +442,7 @@ pub fn find_snapshots(directory: &Path) -> impl Iterator<Item = PathBuf> {
     for path in list_files(directory) {
         if path.is_dir() { files.extend(list_files(&path)) } else { files.push(path) }
     }
+
     files.sort_by_cached_key(|path| std::cmp::Reverse((modified_time(path), path.clone())));
     files.into_iter().filter(|path| is_snapshot(path))
 }

@@ -18,6 +18,7 @@ use etcdsh_base::{choice, codes, record};
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Cluster, ReadConsistency, StoreHash, name_revision_argument};
 use futures_util::future::join_all;
+use itertools::Itertools;
 
 pub use self::hasher::{LocalSnapshot, MemberHasher, NeededMember, can_spare, may_scan_keys};
 use crate::call::context::CallContext;
@@ -100,14 +101,16 @@ pub async fn compare_members(
     let mut view = view.clone();
     let mut tries = 1;
     let mut pause = FIRST_PAUSE;
+
     loop {
         let Some(point) = CommonPoint::find(ctx, cluster, &view, revision, timeout).await else {
             return Ok(compare_hashes(&view, None, &[]));
         };
+
         let answers = async {
             let mut answers = Vec::new();
             // Hashing blocks the writes of a member (hashByRev in etcd's mvcc/kvstore.go), so the members hash one at a time.
-            for member in view.voters().filter(|m| m.known_status().is_some()) {
+            for member in view.voters().filter(|member| member.known_status().is_some()) {
                 let at = point.revision_for(member.member.id);
                 let hash = if hasher.may_ask(cluster, &view, member).await {
                     request_hash(cluster, member, at, Instant::now() + timeout).await
@@ -122,16 +125,19 @@ pub async fn compare_members(
         };
         let what = format!("every member has hashed revision {}", point.revision);
         let answers = await_response(ctx, &what, "each member reads its whole database", answers).await;
-        let last = tries >= MAX_ATTEMPTS || Instant::now() + pause >= deadline || !point.lacking.is_empty();
-        if last || (point.behind.is_empty() && !should_retry(&answers, point.revision, revision.is_some())) {
+
+        let is_last = tries >= MAX_ATTEMPTS || Instant::now() + pause >= deadline || !point.lacking.is_empty();
+        if is_last || (point.behind.is_empty() && !should_retry(&answers, point.revision, revision.is_some())) {
             return match find_common_error(&answers, revision.is_some()) {
                 Some(refusal) => Err(name_revision_argument(refusal.clone().into())),
                 None => Ok(compare_hashes(&view, Some(&point), &answers)),
             };
         }
+
         hasher.drop_snapshots();
         sleep(pause).await;
-        (tries, pause) = (tries + 1, pause * 2);
+        tries += 1;
+        pause *= 2;
         view = observe_cluster(cluster, ObserveDepth::Status).await?;
     }
 }
@@ -172,6 +178,7 @@ pub async fn compare_for_plan(
         }
         Ok(report) => report,
     };
+
     // If two members share a name, the report does not tell which of them differs.
     let is_named = |member: &&MemberView| {
         let label = member.member.display_name();
@@ -221,7 +228,8 @@ impl CommonPoint {
         if newest < Some(revision) {
             return Some(point);
         }
-        let is_older = |m: &&MemberView| m.known_status().is_some_and(|status| status.revision < revision);
+
+        let is_older = |member: &&MemberView| member.known_status().is_some_and(|status| status.revision < revision);
         let older: Vec<_> = view.voters().filter(is_older).collect();
         let deadline = Instant::now() + timeout;
         let reads = join_all(older.iter().map(|member| read_confirmed_revision(cluster, member, deadline)));
@@ -233,6 +241,7 @@ impl CommonPoint {
                 Err(_) => point.behind.push(member.member.id),
             }
         }
+
         if wanted.is_none() && !point.behind.is_empty() {
             point.revision = view.common_revision().unwrap_or(revision);
         }
@@ -254,8 +263,12 @@ impl CommonPoint {
 async fn read_confirmed_revision(cluster: &Arc<Cluster>, member: &MemberView, deadline: Instant) -> Result<Revision> {
     let unconfirmed = || Error::internal("the member cannot confirm a read");
     // Without a leader, the read would fail only at the deadline.
-    let led = member.known_status().is_some_and(|status| status.leader.is_some());
-    let endpoint = member.endpoint.as_ref().filter(|_| led).ok_or_else(unconfirmed)?;
+    let has_leader = member.known_status().is_some_and(|status| status.leader.is_some());
+    if !has_leader {
+        return Err(unconfirmed());
+    }
+    let endpoint = member.endpoint.as_ref().ok_or_else(unconfirmed)?;
+
     let node = cluster.node(endpoint)?;
     node.probe_read(ReadConsistency::Linearizable, deadline).await?;
     let status = node.member_status(deadline).await?;
@@ -270,20 +283,25 @@ struct HashResult {
 
 /// Checks that the hash comes from the requested member.
 fn check_responding_member(id: MemberId, hash: StoreHash) -> MemberResponse<StoreHash> {
-    let other =
-        || MemberFailure::without_request(codes::WRONG_MEMBER, &format!("member {} responded instead", hash.member_id));
-    if hash.member_id == id { Ok(hash) } else { Err(other()) }
+    if hash.member_id != id {
+        return Err(MemberFailure::without_request(
+            "wrong_member",
+            &format!("member {} responded instead", hash.member_id),
+        ));
+    }
+    Ok(hash)
 }
 
 /// Returns true if a new request may succeed, because a member is slightly behind or a compaction runs.
 fn should_retry(answers: &[HashResult], revision: Revision, revision_is_given: bool) -> bool {
-    let failed = answers.iter().filter_map(|asked| asked.answer.as_ref().err());
-    let unlike = has_unlike_revisions(answers, Some(revision));
     // A revision that all members have compacted stays unavailable.
-    let gone = revision_is_given && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED));
-    !gone
-        && (unlike
-            || failed.map(|failure| failure.code).any(|code| matches!(code, codes::FUTURE_REVISION | codes::COMPACTED)))
+    if revision_is_given && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED)) {
+        return false;
+    }
+
+    let lacks_revision =
+        |asked: &HashResult| has_error_code(asked, codes::FUTURE_REVISION) || has_error_code(asked, codes::COMPACTED);
+    has_unlike_revisions(answers, Some(revision)) || answers.iter().any(lacks_revision)
 }
 
 fn has_unlike_revisions(answers: &[HashResult], asked: Option<Revision>) -> bool {
@@ -323,6 +341,7 @@ fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[Ha
     if let Some(point) = point.filter(|point| !point.lacking.is_empty()) {
         return report_lost_writes(view, point, answers);
     }
+
     let revision = point.map(|point| point.revision);
     let hashed = collect_hashes(view, answers);
     // The most common compacted revision and then the most common hash represent the cluster.
@@ -332,23 +351,29 @@ fn compare_hashes(view: &ClusterView, point: Option<&CommonPoint>, answers: &[Ha
     let common = find_most_frequent(&alike, |one| one.hash.hash);
     let (same, others): (Vec<&HashedVoter<'_>>, Vec<_>) =
         alike.iter().copied().partition(|one| Some(one.hash.hash) == common);
-    let majority = same.len() >= view.quorum_size();
-    let (verdict, reason) = match find_version_difference(&alike) {
-        _ if others.is_empty() && is_compacted_to_newest(answers, revision) => {
-            (DataConsistency::NotComparable, describe_compacted_store(revision))
-        }
-        _ if others.is_empty() => describe_agreement(view, &alike, &unlike),
-        Some(why) => (DataConsistency::NotComparable, why),
-        None => (DataConsistency::Divergent, describe_difference(&join_labels(&same), &join_labels(&others), majority)),
+    let has_majority = same.len() >= view.quorum_size();
+
+    let (mut verdict, mut reason) = if others.is_empty() && is_compacted_to_newest(answers, revision) {
+        (DataConsistency::NotComparable, describe_compacted_store(revision))
+    } else if others.is_empty() {
+        describe_agreement(view, &alike, &unlike)
+    } else if let Some(why) = find_version_difference(&alike) {
+        (DataConsistency::NotComparable, why)
+    } else {
+        (DataConsistency::Divergent, describe_difference(&join_labels(&same), &join_labels(&others), has_majority))
     };
-    let (verdict, reason) = match point.filter(|point| !point.behind.is_empty()) {
-        Some(point) if verdict == DataConsistency::Consistent => {
-            (DataConsistency::NotComparable, describe_late_members(view, point))
-        }
-        _ => (verdict, reason),
-    };
+    if let Some(point) = point
+        && !point.behind.is_empty()
+        && verdict == DataConsistency::Consistent
+    {
+        verdict = DataConsistency::NotComparable;
+        reason = describe_late_members(view, point);
+    }
+
     let minority = match verdict {
-        DataConsistency::Divergent if majority => others.iter().map(|one| one.voter.member.display_name()).collect(),
+        DataConsistency::Divergent if has_majority => {
+            others.iter().map(|one| one.voter.member.display_name()).collect()
+        }
         _ => Vec::new(),
     };
     let compared = |id| alike.len() > 1 && alike.iter().any(|one| one.voter.member.id == id);
@@ -378,7 +403,8 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashRe
     let hashed = collect_hashes(view, answers);
     let classify = |one: &HashedVoter<'_>| (newest(one.voter), one.hash.compact_revision, one.hash.hash);
     let usual = find_most_frequent(&hashed, classify);
-    let majority = hashed.iter().filter(|one| Some(classify(one)) == usual).count() >= view.quorum_size();
+    let has_majority = hashed.iter().filter(|one| Some(classify(one)) == usual).count() >= view.quorum_size();
+
     // Voters that lack writes were queried at different times, so different revisions alone do not prove a difference.
     let differs = |voter: &&MemberView| {
         let Some((usual_newest, compacted, hash)) = usual else { return false };
@@ -389,28 +415,31 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashRe
             })
     };
     let is_asked = |voter: &&MemberView| voter.known_status().is_some() && !point.behind.contains(&voter.member.id);
-    let minority: Vec<_> = match majority {
-        true => view.voters().filter(is_asked).filter(differs).map(|voter| voter.member.display_name()).collect(),
-        false => Vec::new(),
+    let minority: Vec<_> = if has_majority {
+        view.voters().filter(is_asked).filter(differs).map(|voter| voter.member.display_name()).collect()
+    } else {
+        Vec::new()
     };
+
     let lacking = view.voters().filter_map(|voter| Some((voter.member.display_name(), newest(voter)?)));
-    let lacking =
-        lacking.map(|(label, newest)| format!("{label} (newest revision {newest})")).collect::<Vec<_>>().join(", ");
+    let lacking = lacking.map(|(label, newest)| format!("{label} (newest revision {newest})")).join(", ");
     let names = minority.join(", ");
-    let whose = match usual {
-        _ if minority.is_empty() => {
-            "no majority of the voters has the same data, so the incorrect members cannot be identified".to_owned()
-        }
-        Some((Some(_), ..)) => format!(
+    let majority_lacks_writes = matches!(usual, Some((Some(_), ..)));
+    let whose = if minority.is_empty() {
+        "no majority of the voters has the same data, so the incorrect members cannot be identified".to_owned()
+    } else if majority_lacks_writes {
+        format!(
             "these members are the majority, and the data of {names} differs from theirs: save a snapshot of {names} \
              before any replacement, because the missing writes exist only there"
-        ),
-        _ => format!("the data of {names} differs from the majority"),
+        )
+    } else {
+        format!("the data of {names} differs from the majority")
     };
     let reason = format!(
         "revision {} is missing on {lacking}, although all raft entries were applied there; {whose}",
         point.revision
     );
+
     let others = || hashed.iter().filter(|one| newest(one.voter).is_none());
     let compared = |id| others().count() > 1 && others().any(|one| one.voter.member.id == id);
     let rows = view.members.iter().map(|member| match newest(member) {
@@ -432,8 +461,7 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashRe
 }
 
 fn describe_late_members(view: &ClusterView, point: &CommonPoint) -> String {
-    let late = view.members.iter().filter(|m| point.behind.contains(&m.member.id)).map(|m| m.member.display_name());
-    let late = late.collect::<Vec<_>>().join(", ");
+    let late = view.join_names(|member| point.behind.contains(&member.member.id));
     format!(
         "all voters have the same hash at revision {}, but {late} did not catch up with newer writes in time",
         point.revision
@@ -447,7 +475,7 @@ fn find_most_frequent<T, K: PartialEq>(of: &[T], key: impl Fn(&T) -> K) -> Optio
 }
 
 fn join_labels(of: &[&HashedVoter<'_>]) -> String {
-    of.iter().map(|one| one.voter.member.display_name()).collect::<Vec<_>>().join(", ")
+    of.iter().map(|one| one.voter.member.display_name()).join(", ")
 }
 
 fn describe_difference(same: &str, others: &str, majority: bool) -> String {
@@ -481,24 +509,26 @@ fn describe_agreement(
     unlike: &[&HashedVoter<'_>],
 ) -> (DataConsistency, String) {
     let has_hash = |id| alike.iter().chain(unlike).any(|one| one.voter.member.id == id);
-    let without_hash = view.join_names(|m| !m.member.is_learner && !has_hash(m.member.id));
-    let learners = view.join_names(|m| m.member.is_learner);
+    let without_hash = view.join_names(|member| !member.member.is_learner && !has_hash(member.member.id));
+    let learners = view.join_names(|member| member.member.is_learner);
     let learners = if learners.is_empty() { learners } else { format!("; learners return no hash: {learners}") };
     let so_far = match alike {
         [] => "no voter returned a hash".to_owned(),
         [one] => format!("only {} returned a hash", one.voter.member.display_name()),
         several => format!("the hashes of {} are equal", join_labels(several)),
     };
+
     if !without_hash.is_empty() {
         return (DataConsistency::NotComparable, format!("no hash from {without_hash}; {so_far}{learners}"));
     }
     if !unlike.is_empty() {
         let describe =
             |one: &&HashedVoter<'_>| format!("{} {}", one.voter.member.display_name(), describe_compaction(&one.hash));
-        let all = alike.iter().chain(unlike).map(describe).collect::<Vec<_>>().join(", ");
+        let all = alike.iter().chain(unlike).map(describe).join(", ");
         let reason = format!("the members are compacted to different revisions: {all}{learners}");
         return (DataConsistency::NotComparable, reason);
     }
+
     let reason = match alike {
         [_] => format!("there is only one voter{learners}"),
         all => format!("all {} voters have the same hash{learners}", all.len()),
@@ -525,14 +555,16 @@ fn find_version_difference(alike: &[&HashedVoter<'_>]) -> Option<String> {
         |group: &[&HashedVoter<'_>]| group.iter().zip(group.iter().skip(1)).all(|(a, b)| a.hash.hash == b.hash.hash);
     let compacted = alike.iter().any(|one| one.hash.compact_revision.is_some());
     let possible = compacted && !new.is_empty() && !old.is_empty() && agree(&new) && agree(&old);
-    possible.then(|| {
-        format!(
-            "the etcd versions of {} and {} compact differently, so their hashes can differ although their data is equal; compare \
+    if !possible {
+        return None;
+    }
+
+    Some(format!(
+        "the etcd versions of {} and {} compact differently, so their hashes can differ although their data is equal; compare \
              again when all members run the same version",
-            join_labels(&old),
-            join_labels(&new)
-        )
-    })
+        join_labels(&old),
+        join_labels(&new)
+    ))
 }
 
 fn build_hash_row(member: &MemberView, answers: &[HashResult], comparable: bool) -> HashRow {
@@ -548,6 +580,7 @@ fn build_hash_row(member: &MemberView, answers: &[HashResult], comparable: bool)
         }
         (None, None) => Some("the member has no revision yet".to_owned()),
     };
+
     HashRow {
         member_id: Some(member.member.id),
         name: member.member.has_started().then(|| member.member.display_name()),

@@ -45,6 +45,7 @@ pub(crate) async fn observe_hosts_within(
     if let Some(replay) = ctx.replay() {
         return Ok(replay.observe_hosts(names));
     }
+
     let profile = ctx.require_cluster()?.profile();
     let mut observations = Vec::new();
     for name in names {

@@ -17,6 +17,7 @@ use etcdsh_client::rpc::{
 };
 use futures_util::future::join;
 use futures_util::{StreamExt, TryStreamExt};
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -141,7 +142,7 @@ pub struct ObservedKeys {
 impl ObservedKeys {
     /// Describes the number of keys and the first of them.
     pub fn describe(&self) -> String {
-        let names = self.first.iter().map(|key| label_key(&key.0)).collect::<Vec<_>>().join(", ");
+        let names = self.first.iter().map(|key| label_key(&key.0)).join(", ");
         match usize::try_from(self.count) {
             Ok(1) => format!("1 key: {names}"),
             Ok(count) if count > self.first.len() => format!("{count} keys: {names}, …"),
@@ -245,6 +246,7 @@ pub async fn read_stored_keys(
             }
         }
     };
+
     let consume = async move {
         while let Some(mut page) = pages.recv().await {
             page.retain(|item| keys.contains(&item.key));
@@ -252,6 +254,7 @@ pub async fn read_stored_keys(
         }
         Ok(())
     };
+
     let (produced, consumed) = join(produce, consume).await;
     consumed.and(produced)
 }
@@ -294,6 +297,7 @@ pub async fn count_missing_keys(
 ) -> Result<MissingKeys> {
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+
     let mut missing = MissingKeys::default();
     let mut batch = Vec::new();
     read_stored_keys(ctx, keys, source, true, async |page| {
@@ -330,6 +334,7 @@ impl MissingKeys {
                 .map(|item| item.key)
                 .collect()
         };
+
         for key in batch {
             if existing.contains(&key) {
                 self.existing += 1;
@@ -356,16 +361,20 @@ async fn find_existing_keys(cluster: &Cluster, node: &Node, sorted: &[Vec<u8>]) 
         count_only: false,
         consistency: ReadConsistency::Linearizable,
     };
+
     let mut existing = HashSet::new();
     loop {
         let page = node.read_range(&query, cluster.call_deadline()).await?;
-        let Some(last) = page.items.last().filter(|_| page.more) else {
-            existing.extend(page.items.into_iter().map(|item| item.key));
-            break;
+        let next_key = match page.items.last() {
+            Some(last) if page.more => Some([last.key.as_slice(), &[0]].concat()),
+            _ => None,
         };
-        query.key = [last.key.as_slice(), &[0]].concat();
         existing.extend(page.items.into_iter().map(|item| item.key));
+
+        let Some(next_key) = next_key else { break };
+        query.key = next_key;
     }
+
     // The range may have many more keys than the source.
     existing.retain(|key| sorted.binary_search(key).is_ok());
     Ok(existing)
@@ -446,7 +455,7 @@ impl KeyScan {
             let node = find_reader(&self.cluster, ReadConsistency::Linearizable).await?;
             match self.read_from_member(&node, sink).await {
                 Ok(()) => break,
-                Err(error) if error.is_retryable() && failed_at.replace(self.from) != Some(self.from) => {}
+                Err(error) if error.is_retryable() && failed_at != Some(self.from) => failed_at = Some(self.from),
                 Err(error) => return Err(error),
             }
         }
@@ -456,11 +465,14 @@ impl KeyScan {
     async fn read_from_member(&mut self, node: &Arc<Node>, sink: &mut impl ChangeSink) -> Result<()> {
         let reports_progress = node.supports_watch_progress(self.cluster.call_deadline()).await?;
         let (key, end) = self.keys.to_range();
-        let scope = match (self.deletions_only, end.is_empty()) {
-            (true, _) => WatchScope::Deletions { key: &key, end: &end },
-            (false, true) => WatchScope::Key(&key),
-            (false, false) => WatchScope::Range { key: &key, end: &end },
+        let scope = if self.deletions_only {
+            WatchScope::Deletions { key: &key, end: &end }
+        } else if end.is_empty() {
+            WatchScope::Key(&key)
+        } else {
+            WatchScope::Range { key: &key, end: &end }
         };
+
         self.repeated = self.passed;
         let idle = self.cluster.limits().for_request() * SCAN_TIMEOUTS;
         let mut watch = if reports_progress {
@@ -469,6 +481,7 @@ impl KeyScan {
             let all = WatchScope::Range { key: NO_RANGE_END, end: NO_RANGE_END };
             node.watch_without_progress(all, (&key, &end), self.from, idle).await?
         };
+
         let reports_progress = reports_progress || watch.finds_progress();
         loop {
             match watch.next(reports_progress.then_some(MAX_PAUSE)).await? {
@@ -494,8 +507,9 @@ impl KeyScan {
         let mut wanted = Vec::new();
         for change in changes {
             if change.revision > self.from {
-                (self.from, self.passed, self.repeated) = (change.revision, 0, 0);
+                self.advance_to(change.revision);
             }
+
             let is_wanted = self.keys.contains(&change.key) && change.revision <= self.upto;
             if !is_wanted || (self.deletions_only && change.put.is_some()) {
                 continue;
@@ -507,10 +521,17 @@ impl KeyScan {
             self.passed += 1;
             wanted.push(change);
         }
+
         if whole {
-            (self.from, self.passed, self.repeated) = (Revision(self.from.0.saturating_add(1)), 0, 0);
+            self.advance_to(Revision(self.from.0.saturating_add(1)));
         }
         wanted
+    }
+
+    fn advance_to(&mut self, revision: Revision) {
+        self.from = revision;
+        self.passed = 0;
+        self.repeated = 0;
     }
 }
 
@@ -549,7 +570,8 @@ impl DeletedKeys {
     ) -> Result<()> {
         let mut parts = vec![keys.clone()];
         while let Some(part) = parts.pop() {
-            match (KeyScan::new(cluster, &part, from, upto).with_deletions_only().read_changes(self).await, part) {
+            let scanned = KeyScan::new(cluster, &part, from, upto).with_deletions_only().read_changes(self).await;
+            match (scanned, part) {
                 (Err(error), KeySelection::List(mut keys))
                     if error.code() == codes::PERMISSION_DENIED && keys.len() > 1 =>
                 {

@@ -15,6 +15,7 @@ use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Alarm, AlarmKind, Cluster, Node, ReadConsistency, StatusResponse, StrayServer};
 use futures_util::future::{join, join_all};
+use itertools::Itertools;
 
 use crate::call::context::CallContext;
 use crate::diagnosis::evidence::add_peer_evidence;
@@ -50,14 +51,17 @@ pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Res
     if !answers.iter().any(is_elsewhere) {
         return Ok(view);
     }
+
     let answered = answers.iter().filter(|answer| answer.status.is_ok() || is_elsewhere(answer));
     let answered: Vec<Endpoint> = answered.map(|answer| answer.endpoint.clone()).collect();
     let others = cluster.select_cluster(&answered, cluster.call_deadline()).await?;
     let is_meant = cluster.cluster_id() == Some(view.cluster_id);
     let mut view = if is_meant { view } else { observe_current(cluster, depth).await?.0 };
+
     view.replaced_endpoints = others.replaced;
     for stray in others.strays {
-        let member = view.members.iter_mut().find(|m| m.member.id == stray.member && m.known_status().is_none());
+        let member =
+            view.members.iter_mut().find(|listed| listed.member.id == stray.member && listed.known_status().is_none());
         if let Some(member) = member {
             mark_stray(member, stray);
         }
@@ -86,10 +90,12 @@ pub async fn observe_servers(ctx: &CallContext<'_>, depth: ObserveDepth) -> Resu
         Err(error) if matches!(error.code(), codes::NOT_FOR_LEARNERS | codes::GRPC_PROXY) => error,
         observed => return observed,
     };
+
     let cluster = ctx.require_cluster()?;
     let deadline = cluster.call_deadline();
     let asked =
         cluster.seed_endpoints().iter().map(|endpoint| ask_endpoint(cluster, endpoint.clone(), depth, false, deadline));
+
     let mut members: Vec<MemberView> = Vec::new();
     for answer in join_all(asked).await {
         let Ok(status) = &answer.status else { continue };
@@ -106,6 +112,7 @@ pub async fn observe_servers(ctx: &CallContext<'_>, depth: ObserveDepth) -> Resu
         };
         members.push(answer.to_member_view(member));
     }
+
     let Some(cluster_id) = members.first().and_then(MemberView::known_status).map(|status| status.cluster_id) else {
         return Err(unlisted);
     };
@@ -127,7 +134,8 @@ fn mark_stray(view: &mut MemberView, StrayServer { endpoint, cluster_id, .. }: S
     }));
     view.endpoint = Some(endpoint);
     view.evidence = PeerEvidence::None;
-    (view.serializable, view.linearizable) = (None, None);
+    view.serializable = None;
+    view.linearizable = None;
 }
 
 /// Observes the cluster of the last request, and also returns all responses.
@@ -140,6 +148,7 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
             let answers = ask_all(cluster, &list.members, depth, deadline).await;
             return Ok::<_, etcdsh_base::Error>((list, answers));
         }
+
         let list = cluster.list_members(ReadConsistency::Serializable, deadline);
         let (list, mut answers) = join(list, ask_all(cluster, &remembered, depth, deadline)).await;
         let list = list?;
@@ -149,6 +158,7 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
     };
     let (quick, confirmed) = join(quick, cluster.list_members(ReadConsistency::Linearizable, deadline)).await;
     let (mut list, mut answers) = quick?;
+
     // If all endpoints lead to isolated members, the other members may have a quorum. They are known only now.
     let is_other_member = |answer: &EndpointResponse| {
         !cluster.seed_endpoints().contains(&answer.endpoint)
@@ -160,13 +170,16 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
         }
         confirmed => confirmed,
     };
+
     let is_confirmed = confirmed.is_ok();
     if let Ok(newer) = confirmed {
         ask_changed_members(cluster, &list.members, &newer, &mut answers, depth, cluster.call_deadline()).await;
         list = newer;
     }
+
     check_one_process_per_id(cluster, &answers).await?;
     check_one_quorum(cluster, &answers).await?;
+
     let members = select_responses(cluster, &list.members, &answers);
     let mut view = ClusterView { confirmed: is_confirmed, ..ClusterView::unconfirmed(list.cluster_id, members) };
     add_peer_evidence(cluster, &mut view).await;
@@ -177,8 +190,10 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
 /// settings have the same IDs.
 async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), SharedMemberId> {
     let given = answers.iter().filter(|answer| cluster.seed_endpoints().contains(&answer.endpoint));
-    let given: Vec<_> = given.filter_map(|it| Some((it.status.as_ref().ok()?.member_id, &it.endpoint))).collect();
+    let given: Vec<_> =
+        given.filter_map(|answer| Some((answer.status.as_ref().ok()?.member_id, &answer.endpoint))).collect();
     let shared = given.iter().filter(|(id, _)| given.iter().filter(|(other, _)| id == other).count() > 1);
+
     let identify = shared.map(async |(id, endpoint)| {
         let node = cluster.node(endpoint).ok()?;
         let pages = cluster.page_node(endpoint).ok()?;
@@ -188,19 +203,24 @@ async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointRes
             pages.read_http_page("/metrics", deadline),
         )
         .await;
+
         // A load balancer may send each request to another member.
         let metrics = MemberMetrics::parse(&page.ok()?.text);
-        metrics.samples("etcd_server_id").first().filter(|it| it.label("server_id").parse() == Ok(*id))?;
+        if metrics.samples("etcd_server_id").first()?.label("server_id").parse() != Ok(*id) {
+            return None;
+        }
         let own = list.ok().and_then(|list| list.members.into_iter().find(|member| member.id == *id));
         Some((*id, *endpoint, metrics.value("process_start_time_seconds")?, own.map(|member| member.client_urls)))
     });
+
     let found: Vec<_> = join_all(identify).await.into_iter().flatten().collect();
     for (id, _, start, urls) in &found {
         let same_id = || found.iter().filter(|(other, ..)| other == id);
         // Linux derives the start time from the boot time in whole seconds, which moves with the clock.
         let is_same_start = |other: f64| [0.0, 1.0].iter().any(|step| ((other - start).abs() - step).abs() < 0.005);
-        if same_id().any(|(.., other, own)| !is_same_start(*other) || own.iter().zip(urls).any(|(a, b)| a != b)) {
-            let endpoints = same_id().map(|(_, endpoint, ..)| endpoint.to_string()).collect::<Vec<_>>().join(", ");
+        let has_other_urls = |other: &Option<Vec<String>>| other.is_some() && urls.is_some() && other != urls;
+        if same_id().any(|(.., other_start, other_urls)| !is_same_start(*other_start) || has_other_urls(other_urls)) {
+            let endpoints = same_id().map(|(_, endpoint, ..)| endpoint.to_string()).join(", ");
             return Err(SharedMemberId { id: *id, endpoints });
         }
     }
@@ -221,16 +241,18 @@ struct SharedMemberId {
 
 /// Checks that members with different leaders are only in an election. Otherwise each side confirms a member list of its own.
 async fn check_one_quorum(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), TwoQuorums> {
-    let sides = answers.iter().filter_map(|it| Some((it.status.as_ref().ok()?.leader?, &it.endpoint)));
+    let sides = answers.iter().filter_map(|answer| Some((answer.status.as_ref().ok()?.leader?, &answer.endpoint)));
     let sides: BTreeMap<_, _> = sides.collect();
     if sides.len() < 2 {
         return Ok(());
     }
+
     // A leader that is cut off confirms nothing, and must not delay the observation for long.
     let deadline = cluster.quick_deadline(SECOND_QUORUM_TIME);
     let read_list = async |endpoint: &Endpoint| {
         Some(cluster.node(endpoint).ok()?.list_members(ReadConsistency::Linearizable, deadline).await.ok()?.members)
     };
+
     let pairs = sides.iter().flat_map(|one| sides.iter().map(move |other| (one, other)));
     let found = pairs.filter(|(one, other)| one != other).map(async |((_, one), (leader, other))| {
         let has_leader = |members: &Vec<Member>| members.iter().any(|member| member.id == *leader);
@@ -238,11 +260,15 @@ async fn check_one_quorum(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) 
         let first = read_list(one).await.filter(|members| !has_leader(members))?;
         let second = read_list(other).await.filter(has_leader)?;
         let describe = |endpoint: &Endpoint, members: Vec<Member>| {
-            format!("{endpoint} lists {}", members.iter().map(Member::command_name).collect::<Vec<_>>().join(", "))
+            format!("{endpoint} lists {}", members.iter().map(Member::command_name).join(", "))
         };
         Some(TwoQuorums { one: describe(one, first), other: describe(other, second) })
     });
-    join_all(found).await.into_iter().flatten().next().map_or(Ok(()), Err)
+
+    match join_all(found).await.into_iter().flatten().next() {
+        Some(quorums) => Err(quorums),
+        None => Ok(()),
+    }
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -270,6 +296,7 @@ async fn ask_changed_members(
     if missing.is_empty() {
         return;
     }
+
     let more = ask_all(cluster, &missing, depth, deadline).await;
     answers.retain(|old| more.iter().all(|new| new.endpoint != old.endpoint));
     answers.extend(more);
@@ -286,8 +313,9 @@ async fn ask_all(
     let mut everywhere: Vec<Endpoint> = advertised.iter().flatten().chain(cluster.seed_endpoints()).cloned().collect();
     everywhere.sort();
     everywhere.dedup();
+
     let asked = everywhere.into_iter().map(|endpoint| {
-        let learner = members.iter().zip(&advertised).any(|(m, a)| m.is_learner && a.contains(&endpoint));
+        let learner = members.iter().zip(&advertised).any(|(member, own)| member.is_learner && own.contains(&endpoint));
         ask_endpoint(cluster, endpoint, depth, learner, deadline)
     });
     join_all(asked).await
@@ -320,12 +348,14 @@ fn select_response(
     // Several members may advertise the same address, such as 127.0.0.1, which can lead to any of them.
     let is_shared = |endpoint: &Endpoint| advertised.iter().filter(|all| all.contains(endpoint)).count() > 1;
     let at_own = || own.iter().filter_map(|endpoint| answers.iter().find(|answer| answer.endpoint == *endpoint));
+
     let selected = answers
         .iter()
         .filter(is_from_member)
         .find(is_own_endpoint)
         .or_else(|| answers.iter().find(is_from_member))
         .or_else(|| at_own().min_by_key(|answer| (answer.status.is_ok(), is_shared(&answer.endpoint))));
+
     let Some(answer) = selected else {
         let message = if member.client_urls.is_empty() {
             "the member has not published a client URL: it is still starting, or was never started"
@@ -335,12 +365,13 @@ fn select_response(
         let unasked = || Err(MemberFailure::without_request(codes::NO_CLIENT_URL, message));
         return MemberView { status: member.has_started().then(unasked), ..MemberView::unasked(member.clone()) };
     };
+
     let mut view = answer.to_member_view(member.clone());
     if let Some(other) = view.known_status().map(|status| status.member_id).filter(|id| *id != member.id) {
         let message = format!("{} responds as member {other}, not {}", answer.endpoint, member.id);
-        view.status =
-            Some(Err(MemberFailure { code: codes::WRONG_MEMBER, message, help: None, sent: SendState::Answered }));
-        (view.serializable, view.linearizable) = (None, None);
+        view.status = Some(Err(MemberFailure { code: codes::WRONG_MEMBER, message, help: None, sent: SendState::Answered }));
+        view.serializable = None;
+        view.linearizable = None;
     }
     view
 }
@@ -362,7 +393,7 @@ impl EndpointResponse {
             status: Some(self.status.clone()),
             serializable: self.serializable.clone(),
             // A learner serves no linearizable reads, so their failure means nothing.
-            linearizable: self.linearizable.clone().filter(|_| !member.is_learner),
+            linearizable: if member.is_learner { None } else { self.linearizable.clone() },
             latency: self.latency,
             evidence: PeerEvidence::None,
             member,
@@ -384,6 +415,7 @@ async fn ask_endpoint(
             return EndpointResponse { endpoint, status, serializable: None, linearizable: None, latency: None };
         }
     };
+
     let start = Instant::now();
     let reads = async {
         match depth {
@@ -407,6 +439,7 @@ async fn probe_reads(
     if learner {
         return (ask(ReadConsistency::Serializable).await, None);
     }
+
     let mut confirmed = pin!(ask(ReadConsistency::Linearizable));
     match tokio::time::timeout(USUAL_READ_TIME, &mut confirmed).await {
         // A member that serves linearizable reads also serves serializable ones. So three members handle 8 requests,
@@ -452,12 +485,16 @@ pub fn parse_alarm(text: &str) -> Option<Alarm> {
     let find_after = |label: &str| text.split_once(label).map(|(_, rest)| rest.trim_start());
     let word =
         |rest: &str| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default().to_owned();
+
     let kind = match word(find_after("alarm:")?).as_str() {
         "NOSPACE" => AlarmKind::NoSpace,
         "CORRUPT" => AlarmKind::Corrupt,
         _ => AlarmKind::Unknown,
     };
-    let member_id = find_after("memberID:").map_or(Some(0), |rest| word(rest).parse().ok())?;
+    let member_id = match find_after("memberID:") {
+        Some(rest) => word(rest).parse().ok()?,
+        None => 0,
+    };
     Some(Alarm { member_id: MemberId(member_id), kind })
 }
 
@@ -468,6 +505,7 @@ const SECOND_SAMPLE_DELAY: Duration = Duration::from_millis(200);
 /// difference.
 pub async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) -> Option<DataComparison> {
     find_different_data(view)?;
+
     let later = if let Some(replay) = ctx.replay() {
         replay.lock().facts.newest_view().clone()
     } else {
@@ -483,17 +521,21 @@ pub async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) -> Opti
             }
         }
     };
+
     let differing = find_lasting_difference(view, &later);
+    if differing.is_empty() {
+        return None;
+    }
     let reason = "the member's data differs from that of the other members; run `hash` to compare the data, and \
          `doctor` for details"
         .to_owned();
-    (!differing.is_empty()).then_some(DataComparison { differing, reason, is_undecided: false })
+    Some(DataComparison { differing, reason, is_undecided: false })
 }
 
 /// Returns the members that have applied the same entry but differ in their revision. A single sample may catch a
 /// member between two steps, so a second sample has to confirm the difference.
 pub(crate) fn find_different_data(view: &ClusterView) -> Option<Vec<(MemberId, Revision)>> {
-    let known: Vec<_> = view.statuses().filter(|s| !s.is_bare()).collect();
+    let known: Vec<_> = view.statuses().filter(|status| !status.is_bare()).collect();
     let group = known.iter().find_map(|status| {
         let alike: Vec<_> =
             known.iter().filter(|other| other.raft_applied_index == status.raft_applied_index).collect();
@@ -505,12 +547,15 @@ pub(crate) fn find_different_data(view: &ClusterView) -> Option<Vec<(MemberId, R
 /// Returns by how many revisions members differ from others that have applied the same entry.
 fn list_offsets(view: &ClusterView) -> Vec<(MemberId, i64)> {
     let group = find_different_data(view).unwrap_or_default();
-    let compare = |(id, revision): &(MemberId, Revision)| {
-        let id = *id;
-        let revision = revision.0;
-        group.iter().map(move |(_, other)| (id, revision - other.0)).filter(|(_, offset)| *offset != 0)
-    };
-    group.iter().flat_map(compare).collect()
+    let mut offsets = Vec::new();
+    for (id, revision) in &group {
+        for (_, other) in &group {
+            if revision != other {
+                offsets.push((*id, revision.0 - other.0));
+            }
+        }
+    }
+    offsets
 }
 
 /// Returns the members that differ from the majority, or all if there is none. Both samples must agree on the member,
@@ -522,6 +567,7 @@ pub(crate) fn find_lasting_difference(first: &ClusterView, later: &ClusterView) 
         let is_minority = |(_, revision): &&(MemberId, Revision)| count(*revision) * 2 <= group.len();
         group.iter().filter(is_minority).map(|(id, _)| *id).collect()
     };
+
     let before = list_minority(first);
     let offsets = list_offsets(first);
     let is_lasting = |id: &MemberId| {

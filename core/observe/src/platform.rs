@@ -68,10 +68,12 @@ impl Platform {
 
     fn from_host(host: &MemberHost) -> Self {
         let has_rancher_layout = host.data_dir.trim_end_matches('/').ends_with("/server/db/etcd");
+        if has_rancher_layout {
+            let is_rke2 = matches!(host.runs, ProcessManager::Manifest { .. }) || host.data_dir.contains("/rke2/");
+            return Self::Rancher(if is_rke2 { RancherProduct::Rke2 } else { RancherProduct::K3s });
+        }
+
         match &host.runs {
-            ProcessManager::Manifest { .. } if has_rancher_layout => Self::Rancher(RancherProduct::Rke2),
-            _ if has_rancher_layout && host.data_dir.contains("/rke2/") => Self::Rancher(RancherProduct::Rke2),
-            _ if has_rancher_layout => Self::Rancher(RancherProduct::K3s),
             ProcessManager::Manifest { .. } => Self::Kubeadm,
             ProcessManager::Commands(commands) if commands.start.program().ends_with("docker") => Self::Docker,
             _ => Self::Plain,

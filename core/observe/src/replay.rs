@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::text_file::decode_text;
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +66,7 @@ impl Recording {
         struct RecordingHead {
             form: u32,
         }
+
         let refuse =
             |reason: &dyn ToString| RecordingError::Corrupt { path: path.to_owned(), reason: reason.to_string() };
         let text = read_limited(path).map_err(|source| RecordingError::Unreadable { path: path.to_owned(), source })?;
@@ -72,8 +74,9 @@ impl Recording {
         if form > RECORDING_FORMAT {
             return Err(RecordingError::Newer { path: path.to_owned(), form }.into());
         }
+
         let recording: Recording = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
-        let listed = recording.facts.view.members.iter().map(|m| m.member.id);
+        let listed = recording.facts.view.members.iter().map(|member| member.member.id);
         if recording.facts.members.is_empty() || !listed.eq(recording.facts.members.iter().map(|known| known.id)) {
             return Err(
                 refuse(&"the recording is inconsistent: its member list does not match its member details").into()
@@ -138,7 +141,7 @@ impl Replay {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Recording> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn profile_name(&self) -> Option<String> {
@@ -162,6 +165,7 @@ impl Replay {
                 MemberFailure::without_request(codes::UNREACHABLE, "no member in the recording responds").into()
             );
         }
+
         Ok(ClusterView {
             hosting: HostAccess::None,
             inputs: PlanInputs::default(),
@@ -179,7 +183,8 @@ impl Replay {
 
     /// Returns the cluster as its hosts show it, if they were recorded.
     pub(crate) fn view_of_hosts(&self) -> Option<ClusterView> {
-        Some(self.lock().to_view()).filter(|view| view.hosting != HostAccess::None)
+        let view = self.lock().to_view();
+        if view.hosting == HostAccess::None { None } else { Some(view) }
     }
 
     /// Returns the facts for a view of this replay, with a single metrics sample.

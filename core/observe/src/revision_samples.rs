@@ -40,8 +40,12 @@ struct RevisionSample {
 impl RevisionSample {
     /// Samples the current revision, if a quorum confirms it.
     fn take_sample(view: &ClusterView) -> Option<Self> {
+        if !view.confirmed {
+            return None;
+        }
+
         let term = view.statuses().map(|status| status.raft_term).max()?;
-        let revision = view.newest_revision().filter(|_| view.confirmed)?;
+        let revision = view.newest_revision()?;
         Some(RevisionSample { time: UtcTimestamp::now().0, revision: revision.0, term, uptime: read_uptime() })
     }
 
@@ -91,6 +95,7 @@ pub fn record_revision(dirs: &CallerDirs, view: &ClusterView) {
     if filter_plausible(current_samples, &now).last().is_some_and(|last| now.time - last.time < SAMPLE_INTERVAL_NS) {
         return;
     }
+
     let file = samples_file(dirs, view.cluster_id);
     if written.len() > MAX_SAMPLES || current_samples.len() < written.len() {
         file.keep_last(current_samples.len().min(MAX_SAMPLES / 2));
@@ -114,20 +119,22 @@ fn filter_plausible(current_samples: &[RevisionSample], now: &RevisionSample) ->
             current_samples.iter().chain([now]).filter_map(|sample| Some((sample.time, sample.uptime.as_ref()?)));
         of_boot.rfind(|(_, (known, _))| known == boot).map(|(time, (_, ran))| time - ran)
     };
-    let time = |sample: &RevisionSample| match &sample.uptime {
+    let corrected_time = |sample: &RevisionSample| match &sample.uptime {
         Some((boot, ran)) => find_boot_time(boot).map_or(sample.time, |start| start + ran),
         None => sample.time,
     };
+
     let mut latest = i64::MIN;
-    let timed = current_samples.iter().filter_map(|sample| {
-        let time = time(sample);
+    let mut plausible = Vec::new();
+    for sample in current_samples {
+        let time = corrected_time(sample);
         // Samples from a clock that was ahead lie after the current time, those from one that was behind lie before an earlier sample.
-        (latest <= time && time <= now.time).then(|| {
+        if latest <= time && time <= now.time {
             latest = time;
-            RevisionSample { time, ..sample.clone() }
-        })
-    });
-    timed.collect()
+            plausible.push(RevisionSample { time, ..sample.clone() });
+        }
+    }
+    plausible
 }
 
 /// Returns the newest revision that is at least this old.
@@ -174,9 +181,11 @@ fn find_revision_at(
     let now = RevisionSample::take_sample(view).ok_or(None)?;
     let written = read_samples(dirs, view.cluster_id);
     let known = filter_plausible(find_current_samples(&written, &now), &now);
+
     let later = known.iter().position(|sample| sample.time > at.0).unwrap_or(known.len());
     let found = later.checked_sub(1).and_then(|last| known.get(last));
     let found = found.ok_or_else(|| known.first().map(|oldest| UtcTimestamp(oldest.time)))?;
+
     let next = known.get(later).unwrap_or(&now);
     let revision = Revision(found.revision);
     let time = UtcTimestamp(found.time);
@@ -194,7 +203,12 @@ pub fn list_revision_times(dirs: &CallerDirs, cluster: ClusterId, newest: Revisi
 /// Returns the time at which a cluster had reached a revision, if that is recorded.
 pub fn find_time_of(dirs: &CallerDirs, cluster: ClusterId, revision: Revision) -> Option<UtcTimestamp> {
     let samples = read_samples(dirs, cluster);
-    samples.iter().rev().take_while(|sample| sample.revision >= revision.0).last().map(|s| UtcTimestamp(s.time))
+    samples
+        .iter()
+        .rev()
+        .take_while(|sample| sample.revision >= revision.0)
+        .last()
+        .map(|sample| UtcTimestamp(sample.time))
 }
 
 /// Returns the newest recorded revision, and its time, of these clusters and of all clusters restored from them on this
@@ -205,6 +219,7 @@ pub fn find_newest_revision(dirs: &CallerDirs, of: Vec<String>) -> Option<(UtcTi
         let own = own.into_iter().map(|sample| (sample.revision, sample.time));
         own.chain(restored_clusters(dirs, &of).into_iter().map(|(_, revision, time)| (revision, time))).max()
     };
+
     let newest = descendants(dirs, of).into_iter().filter_map(find_newest).max();
     newest.map(|(revision, time)| (UtcTimestamp(time), Revision(revision)))
 }
@@ -295,6 +310,7 @@ pub async fn resolve_revision(
         let help = "pass `--revision`; `snapshot status` shows the newest revision";
         return Err(BadArgument::invalid("at", "needs a running cluster", help).into());
     };
+
     let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
     Ok(Some(resolve_time(ctx, &view, "at", at)?.revision.0))
 }
@@ -310,10 +326,13 @@ pub fn resolve_time(
     at: UtcTimestamp,
 ) -> Result<RecordedRevision> {
     // A recording has no revisions of earlier times.
-    ctx.replay().map(|_| ctx.require_cluster()).transpose()?;
+    if ctx.replay().is_some() {
+        ctx.require_cluster()?;
+    }
     if at > UtcTimestamp::now() {
         return Err(BadArgument::invalid(argument, "is in the future", "use a time in the past").into());
     }
+
     record_revision(ctx.caller_dirs(), view);
     let found = find_revision_at(ctx.caller_dirs(), view, at).map_err(|oldest| RevisionTimeUnknown {
         argument,
@@ -321,6 +340,7 @@ pub fn resolve_time(
         oldest,
         cluster: view.cluster_id,
     })?;
+
     let age = at.0.saturating_sub(found.time.0);
     if !found.is_exact && age >= NOTABLE_AGE_NS {
         let message = format!(

@@ -62,16 +62,11 @@ pub async fn save_snapshot(
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(|source| FileWriteError::from_io("create", directory, source))?;
     }
-    Ok(save_to_file(
-        ctx,
-        NewFile::create(path, false)?,
-        path,
-        chosen,
-        ctx.limits().at_least(DEFAULT_IDLE).into(),
-        start,
-    )
-    .await?
-    .0)
+
+    let file = NewFile::create(path, false)?;
+    let idle = ctx.limits().at_least(DEFAULT_IDLE);
+    let (saved, _) = save_to_file(ctx, file, path, chosen, idle.into(), start).await?;
+    Ok(saved)
 }
 
 /// Saves a snapshot to a new file, from a specific member or the best one.
@@ -109,9 +104,11 @@ pub async fn save_to_file(
     let endpoint =
         source.endpoint.as_ref().ok_or_else(|| MemberNotResponding { member: source.member.display_name() })?;
     let node = cluster.node(endpoint)?;
+
     // The status in the view may be from before the member had applied the last acknowledged write.
     let status = cluster.ask_status(&node, cluster.call_deadline()).await?;
     let (finished, version) = copy_stream(ctx, &node, file, cluster.call_deadline(), idle.to_duration()).await?;
+
     let saved = SavedSnapshot {
         path: path.to_string_lossy().into_owned(),
         size: ByteSize::new(finished.size),
@@ -140,7 +137,8 @@ pub fn choose_compression(ctx: &CallContext<'_>, flag: bool) -> bool {
 /// Names the members that have another revision than the majority after the same entries.
 pub async fn describe_differing(ctx: &CallContext<'_>, view: &ClusterView) -> Option<String> {
     let differing = compare_statuses(ctx, view).await?.differing;
-    let names: Vec<_> = differing.iter().filter_map(|id| view.get(*id)).map(|it| it.member.display_name()).collect();
+    let names: Vec<_> =
+        differing.iter().filter_map(|id| view.get(*id)).map(|member| member.member.display_name()).collect();
     Some(format!(
         "no majority has the same data as {}; `hash` compares the members, and `cluster recover` repairs them",
         names.join(" or ")
@@ -162,23 +160,28 @@ pub fn choose_member<'v>(
     wanted: Option<&MemberRef>,
     except: Option<MemberId>,
 ) -> Result<&'v MemberView> {
-    let find_revision = |m: &MemberView| m.known_status().map(|status| status.revision);
+    let find_revision = |member: &MemberView| member.known_status().map(|status| status.revision);
     if let Some(wanted) = wanted {
         let member = view.select_member(wanted)?;
-        find_revision(member).ok_or_else(|| MemberNotResponding { member: member.member.display_name() })?;
+        if member.known_status().is_none() {
+            return Err(MemberNotResponding { member: member.member.display_name() }.into());
+        }
         return Ok(member);
     }
-    let leader = view.find_leader().map(|m| m.member.id);
-    let is_fit = |m: &&MemberView| {
-        m.is_serving() && Some(m.member.id) != except && !view.has_alarm(m.member.id, AlarmKind::Corrupt)
+
+    let leader = view.find_leader().map(|member| member.member.id);
+    let is_fit = |member: &&MemberView| {
+        member.is_serving() && Some(member.member.id) != except && !view.has_alarm(member.member.id, AlarmKind::Corrupt)
     };
     // Only a learner responded if there are no voters: it does not know them.
     let has_voters = view.voters().next().is_some();
-    let fit = view.members.iter().filter(|m| !has_voters || !m.member.is_learner).filter(is_fit);
-    let known = fit.filter_map(|m| Some((m, find_revision(m)?)));
+    let fit = view.members.iter().filter(|member| !has_voters || !member.member.is_learner).filter(is_fit);
+    let known = fit.filter_map(|member| Some((member, find_revision(member)?)));
+
     let suspects = list_suspects(view);
-    let best =
-        known.max_by_key(|(m, revision)| (!suspects.contains(&m.member.id), Some(m.member.id) != leader, *revision));
+    let best = known.max_by_key(|(member, revision)| {
+        (!suspects.contains(&member.member.id), Some(member.member.id) != leader, *revision)
+    });
     Ok(best.ok_or(NoSnapshotSource)?.0)
 }
 
@@ -194,16 +197,19 @@ async fn copy_stream(
     let _leftover = file.part_file_guard();
     let (sender, mut chunks) = tokio::sync::mpsc::channel::<Vec<u8>>(CHUNKS_AHEAD);
     let mut next = stream.next().await?;
+
     // The announced size does not include the SHA-256 that follows the data.
     let data = next.as_ref().map_or(0, |first| first.remaining.saturating_add(first.blob.len() as u64));
     let total = data.saturating_add(SHA256_BYTES);
     file.check_free_space(total)?;
+
     let writer = tokio::task::spawn_blocking(move || {
         while let Some(chunk) = chunks.blocking_recv() {
             file.write(&chunk)?;
         }
         Ok::<_, Error>(file)
     });
+
     let mut version = String::new();
     let mut done = 0_u64;
     let mut reported = 0_u64;
@@ -221,6 +227,7 @@ async fn copy_stream(
         }
         next = stream.next().await.map_err(|source| SnapshotInterrupted::add_progress(done, total, source))?;
     }
+
     drop(sender);
     let file = writer.await.map_err(Error::internal)??;
     let finished = tokio::task::spawn_blocking(move || file.finish_snapshot(total)).await;

@@ -76,6 +76,7 @@ pub async fn find_other_members(ctx: &CallContext<'_>) -> Result<()> {
     if !cluster.known_members().is_empty() {
         return Ok(());
     }
+
     let cached = cluster.remembered_members().filter(|list| !cluster.list_further_endpoints(&list.members).is_empty());
     let hosts = MemberDriver::list_in_profile(cluster.profile(), ctx.caller_dirs());
     let has_more_hosts = hosts.is_ok_and(|hosts| hosts.len() > cluster.seed_endpoints().len());
@@ -123,6 +124,7 @@ async fn reach_other_member(
         Some(list) => cluster.reach_through(list.cluster_id, &list.members).await,
         None => None,
     };
+
     if reached.is_none()
         && has_more_hosts
         && let Some(view) = view_of_hosts(ctx).await?
@@ -189,7 +191,11 @@ pub fn add_known_rows<R: serde::Serialize>(
 /// Builds a view from the members that an earlier run cached, if the error is that none responds.
 pub(crate) fn view_of_earlier_run(ctx: &CallContext<'_>, error: &Error) -> Option<ClusterView> {
     let cluster = ctx.cluster.as_ref()?;
-    let list = cluster.remembered_members().filter(|_| is_no_response(error))?;
+    let list = cluster.remembered_members()?;
+    if !is_no_response(error) {
+        return None;
+    }
+
     let failure =
         MemberFailure::without_request(error.code(), "no member responds; this member is known from an earlier run");
     let to_failed_view = |member: Member| MemberView {
@@ -212,14 +218,17 @@ pub(crate) async fn read_view(ctx: &CallContext<'_>, may_assume: bool) -> Result
     if let Some(replay) = ctx.replay() {
         return Ok(replay.view_of_hosts());
     }
+
     let profile = ctx.require_cluster()?.profile();
     let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
     let names: Vec<String> = drivers.iter().map(|host| host.member_name().to_owned()).collect();
     let HostAccess::Drivers(hosts) = observe_hosts(ctx, &names).await? else { return Ok(None) };
-    let cached = ctx.require_cluster()?.remembered_members().filter(|_| may_assume);
+
+    let cached = if may_assume { ctx.require_cluster()?.remembered_members() } else { None };
     let successor = find_successor_on_hosts(ctx.require_cluster()?, &hosts);
     let cluster_id = profile.cluster_id.or(successor).or_else(|| most_common_cluster(&hosts));
     let cluster_id = cluster_id.or(cached.as_ref().map(|list| list.cluster_id)).unwrap_or(UNKNOWN_CLUSTER);
+
     let has_own_data =
         |host: &HostObservation| matches!(host.view.data, DataOwner::Member { cluster, .. } if cluster == cluster_id);
     let reads =
@@ -236,7 +245,9 @@ pub(crate) async fn read_view(ctx: &CallContext<'_>, may_assume: bool) -> Result
             _ => assume_members(profile, &hosts),
         },
     };
-    let mut members: Vec<_> = members.into_iter().map(|m| build_member_view(m, &hosts, profile.tls.is_set())).collect();
+
+    let mut members: Vec<_> =
+        members.into_iter().map(|member| build_member_view(member, &hosts, profile.tls.is_set())).collect();
     join_all(members.iter_mut().map(|member| mark_crash_loop(ctx, &drivers, member))).await;
     Ok(Some(ClusterView { hosting: HostAccess::Drivers(hosts), ..ClusterView::unconfirmed(cluster_id, members) }))
 }
@@ -275,7 +286,9 @@ async fn mark_crash_loop(ctx: &CallContext<'_>, drivers: &[MemberDriver], member
 
 /// Returns whether enough voters run for a quorum. They may serve other clients, although none responds to this host.
 pub fn has_running_quorum(view: &ClusterView) -> bool {
-    view.voters().filter(|m| is_process_running(view, m) && !m.has_failed_with(&[codes::UNREACHABLE])).count()
+    view.voters()
+        .filter(|member| is_process_running(view, member) && !member.has_failed_with(&[codes::UNREACHABLE]))
+        .count()
         >= view.quorum_size()
 }
 
@@ -311,7 +324,9 @@ fn name_members(stored: StoredState, hosts: &[HostObservation]) -> Vec<Member> {
         hosts.iter().find(has_own_data).map(|host| host.view.name.clone()).unwrap_or_default()
     };
     let members = stored.members.into_iter();
-    members.map(|m| if m.has_started() { m } else { Member { name: find_name(&m), ..m } }).collect()
+    members
+        .map(|member| if member.has_started() { member } else { Member { name: find_name(&member), ..member } })
+        .collect()
 }
 
 pub(crate) fn build_member_view(member: Member, hosts: &[HostObservation], is_tls: bool) -> MemberView {
@@ -337,6 +352,7 @@ pub(crate) fn build_member_view(member: Member, hosts: &[HostObservation], is_tl
         }
         None => (codes::UNREACHABLE, "the member does not respond".to_owned()),
     };
+
     let endpoint = member.client_urls.iter().find_map(|url| Endpoint::parse(url, is_tls).ok());
     let status = (member.has_started() || host.is_some()).then(|| Err(MemberFailure::without_request(code, &message)));
     MemberView { endpoint, status, ..MemberView::unasked(member) }

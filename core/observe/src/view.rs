@@ -11,6 +11,7 @@ use etcdsh_base::member::{ClusterMembership, Member, MemberRef};
 use etcdsh_base::version::Version;
 use etcdsh_client::rpc::{Alarm, AlarmKind, StatusResponse};
 use etcdsh_host::{DataOwner, HostProcessState, HostView};
+use itertools::Itertools;
 
 use crate::inputs::PlanInputs;
 use crate::members::collect_alarms;
@@ -59,7 +60,7 @@ impl MemberView {
     pub fn first_failure(&self) -> Option<&MemberFailure> {
         let status = self.status.as_ref().and_then(|answer| answer.as_ref().err());
         let reads = [&self.serializable, &self.linearizable];
-        status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|a| a.as_ref().err())))
+        status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|result| result.as_ref().err())))
     }
 
     /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as before 3.6.
@@ -149,8 +150,13 @@ impl MemberFailure {
 pub fn shorten_failure(member: &MemberView, message: &str) -> String {
     let own = member.endpoint.as_ref().and_then(|endpoint| message.strip_prefix(&format!("{endpoint}: ")));
     let cause = own.unwrap_or(message);
-    let parts = cause.split_once(" (os error ").and_then(|(before, rest)| Some((before, rest.split_once(')')?.1)));
-    parts.map_or_else(|| cause.to_owned(), |(before, after)| format!("{before}{after}"))
+
+    if let Some((before, rest)) = cause.split_once(" (os error ")
+        && let Some((_, after)) = rest.split_once(')')
+    {
+        return format!("{before}{after}");
+    }
+    cause.to_owned()
 }
 
 impl From<Error> for MemberFailure {
@@ -258,16 +264,16 @@ impl ClusterView {
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &MemberView> {
-        self.members.iter().filter(|m| !m.member.is_learner)
+        self.members.iter().filter(|member| !member.member.is_learner)
     }
 
     pub fn learners(&self) -> impl Iterator<Item = &MemberView> {
-        self.members.iter().filter(|m| m.member.is_learner)
+        self.members.iter().filter(|member| member.member.is_learner)
     }
 
     /// Returns the number of voters that serve linearizable reads. Alarms do not matter, because a member with an alarm still votes.
     pub fn healthy_voters(&self) -> usize {
-        self.voters().filter(|m| m.is_serving()).count()
+        self.voters().filter(|member| member.is_serving()).count()
     }
 
     /// Returns this view, unless missing permissions hide the members' health. That is the case if a member rejects the user and no voter
@@ -285,8 +291,10 @@ impl ClusterView {
 
     /// Returns the failure for which [`Self::require_access`] fails.
     pub fn find_rejection(&self) -> Option<&MemberFailure> {
-        let mut failures = self.members.iter().filter_map(MemberView::first_failure);
-        failures.find(|failure| failure.rejects_user()).filter(|_| self.healthy_voters() == 0)
+        if self.healthy_voters() > 0 {
+            return None;
+        }
+        self.members.iter().filter_map(MemberView::first_failure).find(|failure| failure.rejects_user())
     }
 
     /// Returns the number of voters needed for a quorum.
@@ -301,24 +309,30 @@ impl ClusterView {
 
     /// Returns whether too few voters run for a quorum. A member that is started then does not serve until others run too.
     pub fn has_too_few_running(&self) -> bool {
-        let runs = |m: &&MemberView| !matches!(self.assess_member(m), MemberVerdict::Down | MemberVerdict::Unstarted);
+        let runs = |member: &&MemberView| {
+            !matches!(self.assess_member(member), MemberVerdict::Down | MemberVerdict::Unstarted)
+        };
         self.voters().filter(runs).count() < self.quorum_size()
     }
 
     /// Returns the members that run or respond but do not serve, if they and the serving ones are enough for a quorum. They may be
     /// starting, or have lost their leader. Members that hang are excluded, because the observation already waited for them.
     pub fn list_starting(&self) -> Vec<String> {
-        let has_process = |m: &MemberView| {
-            self.hosting.find_host(&m.member.name).is_some_and(|h| h.view.process == HostProcessState::Running)
+        let has_process = |member: &MemberView| {
+            self.hosting
+                .find_host(&member.member.name)
+                .is_some_and(|host| host.view.process == HostProcessState::Running)
         };
-        let is_running = |m: &MemberView| {
-            m.known_status().is_some() || (has_process(m) && self.assess_member(m) != MemberVerdict::Unresponsive)
+        let is_running = |member: &MemberView| {
+            member.known_status().is_some()
+                || (has_process(member) && self.assess_member(member) != MemberVerdict::Unresponsive)
         };
-        let is_starting = |m: &&MemberView| !m.is_serving() && is_running(m);
-        if self.voters().filter(|m| m.is_serving() || is_starting(m)).count() < self.quorum_size() {
+        let is_starting = |member: &&MemberView| !member.is_serving() && is_running(member);
+
+        if self.voters().filter(|member| member.is_serving() || is_starting(member)).count() < self.quorum_size() {
             return Vec::new();
         }
-        self.members.iter().filter(is_starting).map(|m| m.member.display_name()).collect()
+        self.members.iter().filter(is_starting).map(|member| member.member.display_name()).collect()
     }
 
     /// Returns the number of further voters that may fail; none without a quorum.
@@ -329,7 +343,7 @@ impl ClusterView {
 
     /// Returns the member with this ID.
     pub fn get(&self, id: MemberId) -> Option<&MemberView> {
-        self.members.iter().find(|m| m.member.id == id)
+        self.members.iter().find(|member| member.member.id == id)
     }
 
     /// Returns the member with this name, id or URL.
@@ -351,6 +365,7 @@ impl ClusterView {
             Ok(member) => return Ok(member.member.id),
             Err(error) => error,
         };
+
         let given = wanted.0.trim().parse::<MemberId>().ok();
         match given.filter(|id| self.alarms.iter().any(|alarm| alarm.member_id == *id)) {
             Some(id) => Ok(id),
@@ -365,12 +380,12 @@ impl ClusterView {
 
     /// Returns the member with these peer URLs.
     pub fn find_by_peer_urls(&self, peer_urls: &[String]) -> Option<&MemberView> {
-        self.members.iter().find(|m| same_urls(&m.member.peer_urls, peer_urls))
+        self.members.iter().find(|member| same_urls(&member.member.peer_urls, peer_urls))
     }
 
     /// Returns the leader according to the members with the highest term, if it is in the member list.
     pub fn find_leader(&self) -> Option<&MemberView> {
-        let newest = self.statuses().filter(|s| s.leader.is_some());
+        let newest = self.statuses().filter(|status| status.leader.is_some());
         let leader = newest.max_by_key(|status| status.raft_term).and_then(|status| status.leader)?;
         self.get(leader)
     }
@@ -401,7 +416,7 @@ impl ClusterView {
 
     /// Returns the lag of a member in log entries, behind the newest entry that any member knows.
     pub fn member_lag(&self, view: &MemberView) -> Option<i64> {
-        let newest = self.statuses().map(|s| s.raft_index).max()?;
+        let newest = self.statuses().map(|status| status.raft_index).max()?;
         view.known_status().map(|status| (newest - status.raft_applied_index).max(0))
     }
 
@@ -412,9 +427,9 @@ impl ClusterView {
 
     /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters count.
     pub fn common_revision(&self) -> Option<Revision> {
-        let find_lowest = |led: bool| {
+        let find_lowest = |needs_leader: bool| {
             let known = self.voters().filter_map(MemberView::known_status);
-            known.filter(|status| !led || status.leader.is_some()).map(|status| status.revision).min()
+            known.filter(|status| !needs_leader || status.leader.is_some()).map(|status| status.revision).min()
         };
         find_lowest(true).or_else(|| find_lowest(false)).filter(|revision| revision.0 > 0)
     }
@@ -434,11 +449,11 @@ impl ClusterView {
     /// Returns the healthy voter with the smallest lag, other than the current leader. A member with a NOSPACE alarm qualifies, because
     /// the alarm blocks writes in the whole cluster.
     pub fn choose_transferee(&self) -> Option<&MemberView> {
-        let leader = self.find_leader().map(|m| m.member.id);
+        let leader = self.find_leader().map(|member| member.member.id);
         self.voters()
-            .filter(|m| Some(m.member.id) != leader && m.is_serving())
-            .filter(|m| !self.is_unfit_to_lead(m.member.id))
-            .min_by_key(|m| (self.member_lag(m), m.member.id))
+            .filter(|member| Some(member.member.id) != leader && member.is_serving())
+            .filter(|member| !self.is_unfit_to_lead(member.member.id))
+            .min_by_key(|member| (self.member_lag(member), member.member.id))
     }
 
     /// Returns whether a comparison found different data on a member than on the majority.
@@ -467,8 +482,8 @@ impl ClusterView {
     /// Returns the member that was added with these peer URLs but has never started. An existing voter also satisfies a request for a
     /// learner, which is only the usual first step. An existing learner does not satisfy a request for a voter.
     pub fn find_unstarted(&self, peer_urls: &[String], learner: bool) -> Option<&MemberView> {
-        let is_waiting = |m: &&MemberView| !m.member.has_started() && (learner || !m.member.is_learner);
-        self.members.iter().filter(is_waiting).find(|m| same_urls(&m.member.peer_urls, peer_urls))
+        let is_waiting = |member: &&MemberView| !member.member.has_started() && (learner || !member.member.is_learner);
+        self.members.iter().filter(is_waiting).find(|member| same_urls(&member.member.peer_urls, peer_urls))
     }
 }
 
@@ -499,32 +514,32 @@ impl ClusterView {
 
     /// Returns the voters that serve. The leader comes first, because it knows best which members are connected.
     pub fn list_serving_voters(&self) -> Vec<&MemberView> {
-        let leader = self.find_leader().map(|m| m.member.id);
-        let mut voters: Vec<_> = self.voters().filter(|m| m.is_serving()).collect();
-        voters.sort_by_key(|m| Some(m.member.id) != leader);
+        let leader = self.find_leader().map(|member| member.member.id);
+        let mut voters: Vec<_> = self.voters().filter(|member| member.is_serving()).collect();
+        voters.sort_by_key(|member| Some(member.member.id) != leader);
         voters
     }
 
     /// Returns a member's name and ID for messages.
     pub fn member_label(&self, id: MemberId) -> String {
-        self.get(id).map_or_else(|| id.to_string(), |m| m.member.display_name_with_id())
+        self.get(id).map_or_else(|| id.to_string(), |member| member.member.display_name_with_id())
     }
 
     /// Returns true if another member has the name of one. etcd lists a member under the `--name` of the last process on its data.
     pub fn shares_name(&self, one: &Member) -> bool {
-        one.has_started() && self.members.iter().any(|it| it.member.id != one.id && it.member.name == one.name)
+        one.has_started() && self.members.iter().any(|other| other.member.id != one.id && other.member.name == one.name)
     }
 
     /// Returns the names of some members for messages.
     pub fn join_names(&self, is_wanted: impl Fn(&MemberView) -> bool) -> String {
-        self.members.iter().filter(|m| is_wanted(m)).map(|m| m.member.display_name()).collect::<Vec<_>>().join(", ")
+        self.members.iter().filter(|member| is_wanted(member)).map(|member| member.member.display_name()).join(", ")
     }
 
     /// Returns the target version of a downgrade in progress, if members report it.
     pub fn downgrade_target(&self) -> Option<&str> {
         let version = self.statuses().find_map(|status| status.downgrade_target.as_deref())?;
         // Some servers report the version with its patch number.
-        Some(version.strip_suffix(".0").filter(|v| v.contains('.')).unwrap_or(version))
+        Some(version.strip_suffix(".0").filter(|minor| minor.contains('.')).unwrap_or(version))
     }
 
     pub fn process_state(&self, name: &str) -> Option<HostProcessState> {
@@ -539,11 +554,11 @@ impl ClusterView {
 /// The parts from which actions make their predictions.
 impl ClusterView {
     pub fn get_mut(&mut self, id: MemberId) -> Option<&mut MemberView> {
-        self.members.iter_mut().find(|m| m.member.id == id)
+        self.members.iter_mut().find(|member| member.member.id == id)
     }
 
     pub fn statuses_mut(&mut self) -> impl Iterator<Item = &mut StatusResponse> {
-        self.members.iter_mut().filter_map(|m| m.status.as_mut()?.as_mut().ok())
+        self.members.iter_mut().filter_map(|member| member.status.as_mut()?.as_mut().ok())
     }
 
     pub fn hosts_mut(&mut self) -> impl Iterator<Item = &mut HostView> {
@@ -556,7 +571,9 @@ impl ClusterView {
     pub fn predict_caught_up(&self) -> ClusterView {
         let mut next = self.clone();
         let newest = self.statuses().map(|status| status.raft_index).max();
-        next.statuses_mut().for_each(|status| status.raft_applied_index = newest.unwrap_or_default());
+        for status in next.statuses_mut() {
+            status.raft_applied_index = newest.unwrap_or_default();
+        }
         next
     }
 
@@ -564,10 +581,12 @@ impl ClusterView {
     #[must_use]
     pub fn predict_without(&self, id: MemberId) -> ClusterView {
         let mut next = self.clone();
-        if let Some(m) = next.get_mut(id) {
+        if let Some(member) = next.get_mut(id) {
             let gone = MemberFailure::without_request(codes::UNREACHABLE, "the member is stopped");
-            (m.serializable, m.linearizable) = (Some(Err(gone.clone())), Some(Err(gone.clone())));
-            (m.status, m.evidence) = (Some(Err(gone)), PeerEvidence::None);
+            member.serializable = Some(Err(gone.clone()));
+            member.linearizable = Some(Err(gone.clone()));
+            member.status = Some(Err(gone));
+            member.evidence = PeerEvidence::None;
         }
         next.replace_leader(id);
         next
@@ -576,17 +595,21 @@ impl ClusterView {
     /// Marks a member as serving, with the status of the leader.
     pub fn mark_serving(&mut self, id: MemberId) {
         if let Some(leader) = self.find_leader().and_then(MemberView::known_status).cloned()
-            && let Some(m) = self.get_mut(id)
+            && let Some(member) = self.get_mut(id)
         {
-            m.status = Some(Ok(StatusResponse { member_id: id, is_learner: m.member.is_learner, ..leader }));
-            (m.serializable, m.linearizable) = (Some(Ok(())), (!m.member.is_learner).then_some(Ok(())));
+            member.status = Some(Ok(StatusResponse { member_id: id, is_learner: member.member.is_learner, ..leader }));
+            member.serializable = Some(Ok(()));
+            member.linearizable = if member.member.is_learner { None } else { Some(Ok(())) };
         }
     }
 
     /// Replaces a leader that is down. The remaining voters elect another one if they have a quorum, but which one is unknown.
     pub fn replace_leader(&mut self, id: MemberId) {
-        let next = self.voters().find(|m| m.member.id != id && m.is_serving()).map(|m| m.member.id);
-        self.statuses_mut().filter(|status| status.leader == Some(id)).for_each(|status| status.leader = next);
+        let next =
+            self.voters().find(|member| member.member.id != id && member.is_serving()).map(|member| member.member.id);
+        for status in self.statuses_mut().filter(|status| status.leader == Some(id)) {
+            status.leader = next;
+        }
     }
 }
 

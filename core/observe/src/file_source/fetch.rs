@@ -37,6 +37,7 @@ pub async fn fetch_file(ctx: &CallContext<'_>, address: &Path) -> Result<Databas
     let (Some(directory), Some(name)) = (whole.parent(), key.trim_end_matches('/').rsplit('/').next()) else {
         return Err(report_missing(&whole).await?.into());
     };
+
     match ctx.run_cancellable(directory.find(name)).await? {
         Some(object) => fetch_object(ctx, &directory, &object).await,
         None => Err(ctx.run_cancellable(report_missing(&whole)).await?.into()),
@@ -53,6 +54,7 @@ pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &S
     if !location.is_remote() {
         return Ok(DatabaseFile::from(&address));
     }
+
     let identity = format!("{} {} {}", address.display(), object.size, object.version);
     let path = directory.join(to_hex(digest(&SHA256, identity.as_bytes()).as_ref()));
     // The lock keeps other calls from removing the copy. They may have done so just before.
@@ -63,12 +65,14 @@ pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &S
         let _ = file.set_times(FileTimes::new().set_accessed(SystemTime::now()));
         return Ok(DatabaseFile::from_copy(&address, path, file));
     }
+
     let failed = |source| FileWriteError::from_io("write to", &directory, source);
     DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failed)?;
     remove_old_copies(&directory, MAX_TOTAL_SIZE.saturating_sub(object.size));
     let part = PartFile(directory.join(format!("{}.part", random_suffix())));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part.0).map_err(failed)?;
     let _ = file.lock_shared();
+
     let needed = object.size.saturating_add(MIN_FREE_SPACE.min(object.size));
     if check_free_space(&file, &directory, needed).is_err() {
         remove_old_copies(&directory, 0);
@@ -76,6 +80,7 @@ pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &S
                     link to another disk";
         check_free_space(&file, &directory, needed).map_err(|error| error.with_help(help))?;
     }
+
     ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
     // Corruption in transit would persist in the copy, and make a valid backup look corrupt.
     let differs = || ctx.run_cancellable(async { Ok(differs_from_metadata(location, &object.name, &part.0).await) });
@@ -85,9 +90,12 @@ pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &S
         ctx.run_cancellable(download(ctx, location, object, &mut file)).await?;
         is_corrupt = differs().await?;
     }
+
     file.sync_all().and_then(|()| std::fs::rename(&part.0, &path)).map_err(failed)?;
     let copy = DatabaseFile::from_copy(&address, path, file);
-    is_corrupt.then(|| copy.mark_corrupt());
+    if is_corrupt {
+        copy.mark_corrupt();
+    }
     Ok(copy)
 }
 
@@ -110,7 +118,9 @@ async fn differs_from_metadata(location: &Location, name: &str, copy: &Path) -> 
 
 /// Computes the SHA-256 of a file, in hex.
 pub async fn hash_file(path: &Path) -> std::io::Result<String> {
-    let (mut file, (sender, result)) = (File::open(path)?, tokio::sync::oneshot::channel());
+    let mut file = File::open(path)?;
+    let (sender, result) = tokio::sync::oneshot::channel();
+
     tokio::task::spawn_blocking(move || {
         let mut sum = Digest::new(&SHA256);
         let mut chunk = vec![0; 1 << 20];
@@ -130,6 +140,7 @@ async fn download(ctx: &CallContext<'_>, location: &Location, object: &StoredFil
     let what = format!("downloading {}", object.name);
     let record = |bytes| done.store(bytes, Ordering::Relaxed);
     let mut work = pin!(location.download(&object.name, file, &record));
+
     loop {
         tokio::select! {
             biased;
@@ -157,6 +168,7 @@ fn remove_old_copies(directory: &Path, max_total: u64) {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let mut copies: Vec<_> = entries.filter_map(|entry| Some((entry.metadata().ok()?, entry.path()))).collect();
     copies.sort_by_key(|(meta, _)| std::cmp::Reverse(meta.accessed().ok()));
+
     let mut total = 0_u64;
     for (meta, path) in copies {
         total = total.saturating_add(meta.len());
@@ -181,6 +193,7 @@ async fn report_missing(location: &Location) -> Result<ObjectNotFound> {
             files.iter().any(|metadata| metadata.name.starts_with(stem) && metadata.name.ends_with(".json"))
         })
     };
+
     let newest = files.iter().filter(is_backup).max_by_key(|file| (file.modified, &file.name));
     let path = location.address().to_owned();
     Ok(ObjectNotFound { newest: newest.map(|file| path.join(&file.name)), path })

@@ -39,12 +39,16 @@ pub async fn can_spare(cluster: &Cluster, view: &ClusterView, member: &MemberVie
         if voter.first_failure().is_some() {
             return view.is_not_reached(voter) && voter.evidence == PeerEvidence::Linked;
         }
-        let Some(Ok(node)) = voter.known_status().and(voter.endpoint.as_ref()).map(|at| cluster.node(at)) else {
+        if voter.known_status().is_none() {
             return false;
-        };
+        }
+        let Some(endpoint) = &voter.endpoint else { return false };
+        let Ok(node) = cluster.node(endpoint) else { return false };
+
         let status = node.member_status(cluster.call_deadline()).await;
         status.is_ok_and(|status| status.member_id == voter.member.id && status.leader.is_some())
     };
+
     let others = view.voters().filter(|voter| voter.member.id != member.member.id);
     let working = join_all(others.map(is_working)).await;
     working.into_iter().filter(|is_working| *is_working).count() >= view.quorum_size()
@@ -94,11 +98,13 @@ impl MemberHasher {
         if let Some(known) = self.snapshots.borrow().get(&member.member.id) {
             return Ok(Rc::clone(known));
         }
+
         let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
         let path = staging.path().join("db");
         let file = NewFile::create(&path, false)?;
         Box::pin(save_to_file(ctx, file, &path, member, ctx.limits().at_least(DEFAULT_IDLE).into(), Instant::now()))
             .await?;
+
         let facts = read_database(ctx, &path).await?;
         let snapshot = Rc::new(LocalSnapshot { path, facts, _staging: staging });
         self.snapshots.borrow_mut().insert(member.member.id, Rc::clone(&snapshot));
@@ -129,6 +135,7 @@ impl MemberHasher {
         if let Err(problem) = &snapshot.facts {
             return Err(Error::from(HashSkipped::Corrupt { problem: problem.clone() }));
         }
+
         let found =
             read_file(ctx, "revision", &snapshot.path, move |image| compute_hashkv(image, Some(revision.0), None))
                 .await?;

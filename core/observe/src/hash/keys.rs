@@ -18,6 +18,7 @@ use etcdsh_client::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsi
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::view::{self, KeyQuery};
 use futures_util::future::{join_all, try_join, try_join_all};
+use itertools::Itertools;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::hasher::{HashSkipped, MemberHasher, NeededMember};
@@ -54,27 +55,33 @@ pub async fn compare_keys(
     revision: Option<Revision>,
     report: HashReport,
 ) -> Result<HashReport> {
-    let responding =
-        view.voters().filter_map(|m| Some((m.member.display_name(), m.endpoint.as_ref()?, m.known_status()?)));
+    let responding = view
+        .voters()
+        .filter_map(|voter| Some((voter.member.display_name(), voter.endpoint.as_ref()?, voter.known_status()?)));
     let responding: Vec<_> = responding.collect();
     let common = responding.iter().map(|(.., status)| status.revision).min();
-    let Some(revision) = revision.or(common).filter(|_| responding.len() > 1) else {
+    let revision = if responding.len() > 1 { revision.or(common) } else { None };
+    let Some(revision) = revision else {
         let reason = format!("{}; no keys were compared, because fewer than two voters respond", report.reason);
         return Ok(HashReport { reason, ..report });
     };
+
     let mut reads = Vec::new();
     let mut cursors = Vec::new();
     for (member, endpoint, _) in responding {
-        let (node, (sender, pages)) = (cluster.node(endpoint)?, channel(1));
+        let node = cluster.node(endpoint)?;
+        let (sender, pages) = channel(1);
         cursors.push(KeyCursor { member: member.clone(), pages, page: Vec::new().into_iter().peekable() });
         reads.push(async move {
             let read = read_member_keys(cluster, node, query_all_keys(revision), &mut PageSender(sender)).await;
             read.map_err(|source| Error::from(KeysUnreadable { member, revision, source }))
         });
     }
-    let members = cursors.iter().map(|cursor| cursor.member.as_str()).collect::<Vec<_>>().join(", ");
+
+    let members = cursors.iter().map(|cursor| cursor.member.as_str()).join(", ");
     let compared = try_join(try_join_all(reads), async { Ok(merge_keys(&mut cursors).await) });
     let (_, keys) = await_response(ctx, "all keys are compared", "each member sends all its keys", compared).await?;
+
     let count = keys.len() / cursors.len();
     Ok(HashReport {
         verdict: if count > 0 { DataConsistency::Divergent } else { report.verdict },
@@ -112,10 +119,13 @@ pub(crate) async fn compare_file_keys(
 ) -> Option<bool> {
     let mut live = KeysDigest::new();
     read_member_keys(ctx.require_cluster().ok()?, node, query_all_keys(revision), &mut live).await.ok()?;
+
     let digest_file = move |image: &BoltFile| {
         let mut stored = KeysDigest::new();
         view::read_keys(image, KeyQuery { revision: Some(revision.0), ..KeyQuery::default() }, |page| {
-            page.iter().for_each(|it| stored.add_key(&it.key, it.modified, it.value.as_deref().unwrap_or_default()));
+            for item in &page {
+                stored.add_key(&item.key, item.modified, item.value.as_deref().unwrap_or_default());
+            }
             true
         })?;
         Ok(stored)
@@ -141,7 +151,9 @@ impl KeysDigest {
 
 impl KeySink for KeysDigest {
     async fn accept_keys(&mut self, items: Vec<KeyValue>) -> Result<()> {
-        items.iter().for_each(|item| self.add_key(&item.key, item.mod_revision.0, &item.value));
+        for item in &items {
+            self.add_key(&item.key, item.mod_revision.0, &item.value);
+        }
         Ok(())
     }
 }
@@ -170,6 +182,7 @@ pub async fn compare_data(
 ) -> Result<HashReport> {
     let voters = || view.voters().filter(|voter| voter.known_status().is_some());
     let newest = voters().filter_map(MemberView::known_status).map(|status| status.revision).max();
+
     // This is asked first, because the hash of a later compaction is as good as a new one.
     let cached = join_all(voters().map(async |voter| has_cached_hash(cluster, voter, newest).await)).await;
     // The hash of a snapshot is never cached, so only members that are asked can need their keys compared.
@@ -178,8 +191,9 @@ pub async fn compare_data(
         None => false,
     };
     let report = compare_members(ctx, cluster, view, None, timeout, hasher).await?;
+
     let rows = || report.members.iter().filter(|row| voters().any(|voter| Some(voter.member.id) == row.member_id));
-    let hashes: BTreeSet<_> = rows().map(|row| row.hash.filter(|_| row.comparable)).collect();
+    let hashes: BTreeSet<_> = rows().map(|row| if row.comparable { row.hash } else { None }).collect();
     let is_cached = cached.contains(&true) && report.revision == newest;
     let is_unproven = report.verdict == DataConsistency::NotComparable && (hashes.len() > 1 || hashes.contains(&None));
     let needs_keys = is_cached || is_unproven && fallback == KeyFallback::IfUnproven;
@@ -197,10 +211,12 @@ async fn compare_keys_in_turn(
     report: HashReport,
     hasher: &MemberHasher,
 ) -> Result<HashReport> {
-    let revision = view.voters().filter_map(MemberView::known_status).map(|status| status.revision).min();
-    let Some(revision) = revision.filter(|_| hasher.needed != NeededMember::Ask) else {
-        return compare_keys(ctx, cluster, view, None, report).await;
+    let common = view.voters().filter_map(MemberView::known_status).map(|status| status.revision).min();
+    let revision = match common {
+        Some(revision) if hasher.needed != NeededMember::Ask => revision,
+        _ => return compare_keys(ctx, cluster, view, None, report).await,
     };
+
     let mut digests = BTreeSet::new();
     for voter in view.voters() {
         let Some(endpoint) = voter.known_status().and(voter.endpoint.as_ref()) else { continue };
@@ -212,6 +228,7 @@ async fn compare_keys_in_turn(
         read.map_err(|source| KeysUnreadable { member: voter.member.display_name(), revision, source })?;
         digests.insert(digest.0.finish().as_ref().to_vec());
     }
+
     if digests.len() == 1 {
         return Ok(HashReport { keys: Some(Vec::new()), ..report });
     }
@@ -221,7 +238,9 @@ async fn compare_keys_in_turn(
 /// Returns true if a member is compacted up to a revision. For that revision, etcd 3.5 and later repeat the hash that they computed during
 /// the compaction, whatever has happened to the database since (HashByRev in etcd's mvcc/hash.go).
 pub(crate) async fn has_cached_hash(cluster: &Arc<Cluster>, member: &MemberView, revision: Option<Revision>) -> bool {
-    let Some((endpoint, revision)) = member.endpoint.as_ref().zip(revision.filter(|it| it.0 > 1)) else { return false };
+    let Some(endpoint) = &member.endpoint else { return false };
+    let Some(revision) = revision.filter(|revision| revision.0 > 1) else { return false };
+
     let before = RangeQuery {
         consistency: ReadConsistency::Serializable,
         ..KeySelection::Key(KeyBytes(vec![0])).to_query(Revision(revision.0 - 1), true)
@@ -240,6 +259,7 @@ async fn decide_by_keys(
 ) -> HashReport {
     let reason = "the hashes cannot show a difference".to_owned();
     let undecided = HashReport { verdict: DataConsistency::NotComparable, reason, ..report.clone() };
+
     match compare_keys_in_turn(ctx, cluster, view, undecided, hasher).await {
         Ok(by_keys) if by_keys.verdict == DataConsistency::Divergent => {
             let voters = view.voters().filter(|voter| voter.known_status().is_some());
@@ -285,7 +305,7 @@ impl HashReport {
             let rows = self.keys.iter().flatten().filter(|row| row.member == name);
             rows.map(|row| (row.mod_revision, &row.value_hash)).collect::<Vec<_>>()
         });
-        (!own.is_empty() && !others.is_empty()).then(|| own == others)
+        if own.is_empty() || others.is_empty() { None } else { Some(own == others) }
     }
 }
 
@@ -300,6 +320,7 @@ async fn merge_keys(cursors: &mut [KeyCursor]) -> Vec<DifferingKey> {
                 cursor.page = page.into_iter().peekable();
             }
         }
+
         let Some(key) = cursors.iter_mut().filter_map(|cursor| Some(&cursor.page.peek()?.key)).min().cloned() else {
             return rows;
         };
@@ -309,6 +330,7 @@ async fn merge_keys(cursors: &mut [KeyCursor]) -> Vec<DifferingKey> {
         if contents.all(|other| Some(other) == first) {
             continue;
         }
+
         rows.extend(cursors.iter().zip(items).map(|(cursor, item)| DifferingKey {
             key: KeyBytes(key.clone()),
             member: cursor.member.clone(),

@@ -38,6 +38,7 @@ impl LineFile {
     pub fn keep_last(&self, count: usize) {
         let all = self.read_lines(|line| Some(line.to_owned()));
         let kept: Vec<&str> = all.iter().skip(all.len().saturating_sub(count)).map(String::as_str).collect();
+
         let part = self.path.with_extension("part");
         let written = write_lines(&part, OpenOptions::new().write(true).truncate(true), &kept);
         let _ = written.and_then(|_| std::fs::rename(&part, &self.path));
@@ -45,12 +46,18 @@ impl LineFile {
 }
 
 fn write_lines(path: &Path, options: &mut OpenOptions, lines: &[&str]) -> io::Result<File> {
-    path.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))?;
+    if let Some(directory) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    }
     let mut file = options.read(true).create(true).mode(0o600).open(path)?;
+
     // A power failure can leave the last line without its end.
     let mut last = *b"\n";
-    file.metadata()?.len().checked_sub(1).map(|offset| file.read_exact_at(&mut last, offset)).transpose()?;
+    if let Some(offset) = file.metadata()?.len().checked_sub(1) {
+        file.read_exact_at(&mut last, offset)?;
+    }
     let start = if last == *b"\n" { "" } else { "\n" };
+
     // A single write keeps the lines of two processes from interleaving.
     file.write_all(lines.iter().fold(start.to_owned(), |text, line| text + line + "\n").as_bytes())?;
     Ok(file)

@@ -108,14 +108,14 @@ impl RunRecord {
         let bytes = std::fs::read(path).ok()?;
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<Json> = text.lines().map_while(|line| serde_json::from_str(line).ok()).collect();
-        let word = |line: &Json, name: &str| line.get(name).and_then(Json::as_str).unwrap_or_default().to_owned();
-        let first = lines.first().filter(|line| word(line, "entry") == "plan")?;
+
+        let first = lines.first().filter(|line| text_field(line, "entry") == "plan")?;
         let plan = PlanLine::deserialize(first.get("plan")?).ok()?;
         let list = |name: &str| first.get(name).and_then(Json::as_array).cloned().unwrap_or_default();
         let planned = plan.steps.into_iter().map(remove_reason).collect::<Vec<_>>();
         let mut run = RunRecord {
             id,
-            started: word(first, "time"),
+            started: text_field(first, "time"),
             operation: plan.operation,
             cluster_id: plan.cluster_id,
             resume_args: plan.resume_args,
@@ -127,45 +127,56 @@ impl RunRecord {
             state: if is_locked(path) { RunState::Running } else { RunState::Interrupted },
             stopped_by: None,
         };
+
         for line in lines.get(1..).unwrap_or_default() {
-            let number = line.get("number").and_then(Json::as_i64).unwrap_or_default();
-            let time = word(line, "time");
-            match word(line, "entry").as_str() {
-                "intent" => {
-                    let action = line.get("step").cloned().map(remove_reason).unwrap_or_default();
-                    let outcome = None;
-                    let detail = String::new();
-                    let result = Json::Null;
-                    run.steps.push(StepRecord { number, action, outcome, detail, result, time });
-                }
-                "outcome" => {
-                    let outcome = Some(word(line, "outcome"));
-                    let detail = word(line, "detail");
-                    let result = line.get("result").cloned().unwrap_or_default();
-                    // Steps that run at the same time end in any order.
-                    match run.steps.iter_mut().rfind(|step| step.number == number && step.outcome.is_none()) {
-                        Some(step) => {
-                            (step.outcome, step.detail, step.result, step.time) = (outcome, detail, result, time);
-                        }
-                        None => {
-                            let at = usize::try_from(number - 1).ok();
-                            let planned = || at.and_then(|at| run.planned.get(at)).cloned().unwrap_or_default();
-                            // Older journals do not name the step here.
-                            let action = line.get("step").cloned().map_or_else(planned, remove_reason);
-                            run.steps.push(StepRecord { number, action, outcome, detail, result, time });
-                        }
-                    }
-                }
-                "encrypted" => run.rename_snapshot(&word(line, "from"), line.get("file").unwrap_or(&Json::Null)),
-                "end" => {
-                    let ok = line.get("ok").and_then(Json::as_bool) == Some(true);
-                    run.state = if ok { RunState::Done } else { RunState::Stopped };
-                    run.stopped_by = line.get("code").and_then(Json::as_str).map(str::to_owned);
-                }
-                _ => {}
-            }
+            run.apply_line(line);
         }
         Some(run)
+    }
+
+    /// Applies a line of the journal that follows the plan.
+    fn apply_line(&mut self, line: &Json) {
+        let number = line.get("number").and_then(Json::as_i64).unwrap_or_default();
+        let time = text_field(line, "time");
+
+        match text_field(line, "entry").as_str() {
+            "intent" => {
+                let action = line.get("step").cloned().map(remove_reason).unwrap_or_default();
+                let outcome = None;
+                let detail = String::new();
+                let result = Json::Null;
+                self.steps.push(StepRecord { number, action, outcome, detail, result, time });
+            }
+            "outcome" => {
+                let outcome = Some(text_field(line, "outcome"));
+                let detail = text_field(line, "detail");
+                let result = line.get("result").cloned().unwrap_or_default();
+
+                // Steps that run at the same time end in any order.
+                match self.steps.iter_mut().rfind(|step| step.number == number && step.outcome.is_none()) {
+                    Some(step) => {
+                        step.outcome = outcome;
+                        step.detail = detail;
+                        step.result = result;
+                        step.time = time;
+                    }
+                    None => {
+                        let at = usize::try_from(number - 1).ok();
+                        let planned = || at.and_then(|at| self.planned.get(at)).cloned().unwrap_or_default();
+                        // Older journals do not name the step here.
+                        let action = line.get("step").cloned().map_or_else(planned, remove_reason);
+                        self.steps.push(StepRecord { number, action, outcome, detail, result, time });
+                    }
+                }
+            }
+            "encrypted" => self.rename_snapshot(&text_field(line, "from"), line.get("file").unwrap_or(&Json::Null)),
+            "end" => {
+                let ok = line.get("ok").and_then(Json::as_bool) == Some(true);
+                self.state = if ok { RunState::Done } else { RunState::Stopped };
+                self.stopped_by = line.get("code").and_then(Json::as_str).map(str::to_owned);
+            }
+            _ => {}
+        }
     }
 
     /// Lets the steps describe the encrypted file that has replaced a snapshot.
@@ -187,6 +198,10 @@ impl RunRecord {
         let last = self.steps.iter().map(|step| (step.number, step.outcome.as_deref())).collect::<BTreeMap<_, _>>();
         last.into_values().filter(|outcome| matches!(outcome, Some("done" | "already"))).count()
     }
+}
+
+fn text_field(line: &Json, name: &str) -> String {
+    line.get(name).and_then(Json::as_str).unwrap_or_default().to_owned()
 }
 
 /// Removes the reason, because the same step may be planned with another one.
@@ -227,10 +242,11 @@ pub fn list_runs(state: &Path) -> Vec<RunRecord> {
         .filter_map(|path| RunRecord::read_journal(&path))
         .collect();
     runs.sort_by(|a, b| (&b.started, &b.id).cmp(&(&a.started, &a.id)));
+
     // A run that is being resumed counts as running, and one whose resumed run is done counts as resumed.
-    for (of, becomes) in [(RunState::Running, RunState::Running), (RunState::Done, RunState::Resumed)] {
-        let with = |run: &&RunRecord| run.state == of;
-        let mut before: Vec<String> = runs.iter().filter(with).filter_map(|run| run.resumes.clone()).collect();
+    for (resuming_state, becomes) in [(RunState::Running, RunState::Running), (RunState::Done, RunState::Resumed)] {
+        let is_resuming = |run: &&RunRecord| run.state == resuming_state;
+        let mut before: Vec<String> = runs.iter().filter(is_resuming).filter_map(|run| run.resumes.clone()).collect();
         // This also applies to the runs that it resumed in turn.
         while let Some(id) = before.pop() {
             if let Some(run) = runs.iter_mut().find(|run| run.id == id && run.state != RunState::Done) {
@@ -256,20 +272,21 @@ pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
     if let Some(at) = all.iter().position(|run| run.id == wanted) {
         return Ok(all.swap_remove(at));
     }
+
     let ids: Vec<String> = all.iter().map(|run| run.id.clone()).collect();
     let mut found: Vec<_> = all.into_iter().filter(|run| !wanted.is_empty() && run.id.starts_with(wanted)).collect();
-    match (found.len(), found.pop()) {
-        (1, Some(run)) => Ok(run),
-        (0, _) => {
-            if let Some(id) = list_unreadable(state).into_iter().find(|id| id == wanted) {
-                return Err(RunLookupError::Unreadable { id }.into());
-            }
-            let known: Vec<&str> = ids.iter().map(String::as_str).collect();
-            Err(RunLookupError::Unknown { wanted: wanted.to_owned(), suggestion: find_similar_name(wanted, &known) }
-                .into())
-        }
-        _ => Err(RunLookupError::Several { wanted: wanted.to_owned() }.into()),
+    if found.len() > 1 {
+        return Err(RunLookupError::Several { wanted: wanted.to_owned() }.into());
     }
+    if let Some(run) = found.pop() {
+        return Ok(run);
+    }
+
+    if let Some(id) = list_unreadable(state).into_iter().find(|id| id == wanted) {
+        return Err(RunLookupError::Unreadable { id }.into());
+    }
+    let known: Vec<&str> = ids.iter().map(String::as_str).collect();
+    Err(RunLookupError::Unknown { wanted: wanted.to_owned(), suggestion: find_similar_name(wanted, &known) }.into())
 }
 
 /// Returns the last run that resumed this one, directly or indirectly, or the run itself. It knows the steps of all of them.

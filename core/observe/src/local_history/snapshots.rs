@@ -60,6 +60,7 @@ pub fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
     if ours.is_empty() {
         return;
     }
+
     let runs = list_runs(state).into_iter().filter(|run| run.cluster_id == cluster);
     let unfinished = runs.filter(|run| run.state.is_resumable() || run.state == RunState::Running);
     let needed: Vec<String> = unfinished
@@ -69,6 +70,7 @@ pub fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
         })
         .take(KEPT_SNAPSHOTS)
         .collect();
+
     for name in ours.into_iter().filter(|name| !needed.iter().any(|path| Path::new(path).ends_with(name))) {
         // The next change tries again to delete it.
         let _ = std::fs::remove_file(snapshot_dir(state).join(name));
@@ -77,12 +79,12 @@ pub fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
 
 /// Returns whether a file has a generated name. Files of the user do not.
 fn has_generated_name(name: &str, cluster: ClusterId) -> bool {
-    let rest =
-        name.strip_prefix(&format!("{cluster}-")).and_then(|rest| rest.trim_end_matches(".age").strip_suffix(".db"));
-    rest.and_then(|rest| rest.split_once('-')).is_some_and(|(time, number)| {
-        let hex = number.len() == 4 && number.chars().all(|digit| digit.is_ascii_hexdigit());
-        hex && NaiveDateTime::parse_from_str(time, FILE_TIME_FORMAT).is_ok()
-    })
+    let Some(rest) = name.strip_prefix(&format!("{cluster}-")) else { return false };
+    let Some(stem) = rest.trim_end_matches(".age").strip_suffix(".db") else { return false };
+    let Some((time, number)) = stem.split_once('-') else { return false };
+
+    let is_hex = number.len() == 4 && number.chars().all(|digit| digit.is_ascii_hexdigit());
+    is_hex && NaiveDateTime::parse_from_str(time, FILE_TIME_FORMAT).is_ok()
 }
 
 #[cfg(test)]
