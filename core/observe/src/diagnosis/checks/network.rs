@@ -337,7 +337,7 @@ const MIN_PROBES: f64 = 60.0;
 /// Returns the longest mean round trip time in milliseconds, and the name of the other member. A single outage causes a
 /// few very long round trips, which raise the mean for hours. So the result is capped at the median, and at the mean
 /// since the last run.
-pub(super) fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
+fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, String)> {
     let metrics = known.newest_metrics()?;
     let is_settled = metrics.uptime(facts.now_seconds())? > SMOOTHING_TIME;
     if !is_settled {

@@ -9,7 +9,6 @@ use etcdsh_base::version::Version;
 use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
 use etcdsh_host::releases::{AccessControl, FIRST_WITH_STORAGE_VERSION, RELEASE_BUGS, ReleaseBug, find_end_of_support};
 
-use super::network::slowest_peer;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::diagnosis::samples::FSYNC;
@@ -43,7 +42,6 @@ fn check_settings(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             check_fsync(facts, member, known),
             check_new_cluster(known),
             check_sizes(facts, member, known),
-            check_election_timeout(facts, known),
             check_client_port(facts, member, known),
             check_encryption(member),
         ];
@@ -157,23 +155,6 @@ fn check_sizes(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
 
     let remedy = "store large data outside etcd, and lower the setting to the recommended maximum";
     Some(ClusterFinding::new(Info, FindingCode::SETTINGS_UNFIT, message, remedy))
-}
-
-fn check_election_timeout(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
-    let timeout: f64 = known.setting(&["election-timeout"])?.parse().ok()?;
-    let (round_trip, other) = slowest_peer(facts, known)?;
-    // A slow network alone has its own finding.
-    let is_too_short = timeout < round_trip * 10.0 && round_trip <= 150.0 && round_trip <= timeout / 10.0;
-    if !is_too_short {
-        return None;
-    }
-
-    let message = format!(
-        "the election timeout of {timeout} ms is less than 10 times the round-trip time to {other}, which is {} ms",
-        to_integer(round_trip)
-    );
-    let remedy = "start all members with a larger --election-timeout";
-    Some(ClusterFinding::new(Warning, FindingCode::SETTINGS_UNFIT, message, remedy))
 }
 
 fn remote_url(urls: &[String], is_searched: impl Fn(&Endpoint) -> bool) -> Option<&String> {
