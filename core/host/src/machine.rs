@@ -410,6 +410,7 @@ impl HostMachine {
             return done.map_err(|_| self.timeout_error(words, self.timeout))?;
         }
 
+        let passes_new_option = !self.is_old_ssh.load(Ordering::Relaxed);
         let asks_for_shell = self.sudo && !self.has_narrow_sudo.load(Ordering::Relaxed);
         let mut command = self.build_command(words)?;
         let mut child = command.spawn().map_err(io_error(words))?;
@@ -440,11 +441,9 @@ impl HostMachine {
             self.has_narrow_sudo.store(true, Ordering::Relaxed);
             return Box::pin(self.run(words, input)).await;
         }
-        if matches!(self.transport, Transport::Ssh(_)) && is_old_ssh(&done) {
-            let was_known = self.is_old_ssh.swap(true, Ordering::Relaxed);
-            if !was_known {
-                return Box::pin(self.run(words, input)).await;
-            }
+        if matches!(self.transport, Transport::Ssh(_)) && passes_new_option && is_old_ssh(&done) {
+            self.is_old_ssh.store(true, Ordering::Relaxed);
+            return Box::pin(self.run(words, input)).await;
         }
 
         self.extract_output(words, done)
