@@ -6,6 +6,7 @@ use etcdsh_observe::diagnosis::checks::REACH_ALL;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use itertools::Itertools;
 
 use super::command::{format_lost, format_rejoin};
 use super::failed_start::{suggest_for_exits, suggest_repair};
@@ -13,25 +14,29 @@ use super::planner::{NewData, RecoveryPlan, RecoveryRequest};
 use super::{host_advice, misplaced};
 
 pub(super) fn describe_holdings<'d, 'e: 'd>(members: impl Iterator<Item = &'d DiagnosedMember<'e>>) -> String {
-    let describe = |member: &DiagnosedMember<'_>| {
-        let held = member.copy().map_or_else(|| "data that cannot be read".to_owned(), |copy| copy.describe());
-        let cluster = member.owner.filter(|_| member.state == MemberState::OtherCluster);
-        let cluster = cluster.map(|it| format!(" (cluster {})", it.cluster)).unwrap_or_default();
-        let age = if member.is_superseded { ", in a cluster that a rebuild or a restore has replaced" } else { "" };
-        format!("{}{cluster} has {held}{age}", member.name)
+    members.map(describe_holding).join("; ")
+}
+
+fn describe_holding(member: &DiagnosedMember<'_>) -> String {
+    let held = member.copy().map_or_else(|| "data that cannot be read".to_owned(), |copy| copy.describe());
+    let cluster = match member.owner {
+        Some(owner) if member.state == MemberState::OtherCluster => format!(" (cluster {})", owner.cluster),
+        _ => String::new(),
     };
-    members.map(describe).collect::<Vec<_>>().join("; ")
+    let age = if member.is_superseded { ", in a cluster that a rebuild or a restore has replaced" } else { "" };
+    format!("{}{cluster} has {held}{age}", member.name)
 }
 
 /// Names the voters whose data or WAL are gone. An empty mount point looks the same, also after etcd has bootstrapped a cluster there.
 pub(super) fn join_empty_disks(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
-    let is_empty = |it: &&DiagnosedMember<'_>| match it.state {
+    let is_empty = |member: &&DiagnosedMember<'_>| match member.state {
         MemberState::NoData => true,
-        MemberState::OtherCluster => !it.is_superseded,
-        _ => it.copy().is_some_and(DataCopy::has_no_wal),
+        MemberState::OtherCluster => !member.is_superseded,
+        _ => member.copy().is_some_and(DataCopy::has_no_wal),
     };
-    let empty = diagnosis.members.iter().filter(|it| it.is_voter()).filter(is_empty);
-    Some(empty.map(|member| &*member.name).collect::<Vec<_>>().join(" and ")).filter(|names| !names.is_empty())
+    let empty = diagnosis.members.iter().filter(|member| member.is_voter()).filter(is_empty);
+    let names = empty.map(|member| &member.name).join(" and ");
+    if names.is_empty() { None } else { Some(names) }
 }
 
 /// Says what to do if the host of a member responds, but its disk or its port decides nothing.
@@ -47,6 +52,7 @@ pub(super) fn suggest_for_unknown(
     if let Some(remedy) = super::replicas::suggest_for_unscheduled(diagnosis, member, request) {
         return Some(remedy);
     }
+
     if member.has_deleted_database {
         return Some(format!(
             "only the process of {name} still has its database. To keep it, copy the deleted `db` from /proc/PID/fd on its \
@@ -60,19 +66,24 @@ pub(super) fn suggest_for_unknown(
     if diagnosis.evidence.is_not_reached(member) {
         return Some(format!("leave {name} running; {REACH_ALL}"));
     }
-    (member.process == ProcessFact::Running && member.disk.is_err()).then(|| suggest_for_unread_disk(name))
+    if member.process == ProcessFact::Running && member.disk.is_err() {
+        return Some(suggest_for_unread_disk(name));
+    }
+    None
 }
 
 /// Names the leader if a member that has just joined has a corrupt database. It has received the leader's file, and a hash reads only
 /// the keys in that. A member with an empty log has received nothing: it has exited while it created its database.
 pub fn suggest_for_corrupt_copy(evidence: &ClusterEvidence, failure: &Error) -> Option<String> {
-    let is_corrupt = |it: &&MemberEvidence| {
-        it.view.as_ref().is_some_and(|view| view.member.is_learner)
-            && it.copy().is_some_and(|it| it.database.is_err() && it.log.last_index() > 0)
-            && failure.member().is_none_or(|failed| failed == it.name)
+    let is_corrupt = |member: &&MemberEvidence| {
+        member.view.as_ref().is_some_and(|view| view.member.is_learner)
+            && member.copy().is_some_and(|copy| copy.database.is_err() && copy.log.last_index() > 0)
+            && failure.member().is_none_or(|failed| failed == member.name)
     };
+
     let new = &evidence.members.iter().find(is_corrupt)?.name;
     let leader = &evidence.view.find_leader()?.member.name;
+
     let argument = quote_argument(leader);
     Some(format!(
         "the database of {new} is corrupt after it has joined, so it may be corrupt on {leader}, the leader that sent it. To check that, \
@@ -91,7 +102,10 @@ pub fn suggest_for_unread_disk(name: &str) -> String {
 
 /// Says which cluster has replaced the diagnosed one in a rebuild or a restore.
 pub(super) fn describe_successor(request: &RecoveryRequest) -> Option<String> {
-    let (new, _) = request.successor.as_ref().filter(|(it, has_run)| *has_run && !it.is_unfinished_return)?;
+    let (new, has_run) = request.successor.as_ref()?;
+    if !has_run || new.is_unfinished_return {
+        return None;
+    }
     Some(format!("cluster {} on {} has replaced it", new.cluster, new.members.join(", ")))
 }
 
@@ -104,76 +118,158 @@ pub fn advise_on_member(
     member: &DiagnosedMember<'_>,
     request: &RecoveryRequest,
 ) -> String {
-    let view = &diagnosis.evidence.view;
-    let waiting = diagnosis.members.iter().filter(|it| it.is_voter() && it.state == MemberState::Waiting);
-    let is_cut_off = waiting.count() >= view.quorum_size();
-    // Without a quorum, a member that waits for one has no fault of its own.
-    let is_obstacle = |it: &&DiagnosedMember<'_>| {
-        let is_fit = it.state.can_run() && (it.state != MemberState::Waiting || !view.has_quorum());
-        it.is_voter() && it.at != member.at && !is_fit && !diagnosis.evidence.is_not_reached(it)
-    };
-    let obstacles =
-        diagnosis.members.iter().filter(is_obstacle).filter(|it| !it.state.needs_new_data() || !it.has_host);
-    let obstacles = obstacles.map(|it| &*it.name).collect::<Vec<_>>().join(", ");
-    let closed = diagnosis.members.iter().filter(|it| it.state == MemberState::Waiting);
-    let closed: Vec<_> =
-        closed.filter_map(|it| Some(format!("{}: {}", it.name, it.peer_port.clone()?.err()?))).collect();
-    let learner = diagnosis.members.iter().find(|it| it.view.is_some() && !it.is_voter() && it.at != member.at);
+    if let Some(remedy) = suggest_for_misplaced_data(diagnosis, member, request) {
+        return remedy;
+    }
+
+    let is_rejoining = request.rejoin.contains(&member.name);
+    if member.view.is_none() && !is_rejoining {
+        let rejoin = format_rejoin(diagnosis, &[member]);
+        return format!("it is not a member: stop it, or archive its data and let it join with {rejoin}");
+    }
+
+    if matches!(member.state, MemberState::DiskFull | MemberState::CannotStart) {
+        return suggest_repair(member);
+    }
+    if let Some(remedy) = suggest_for_exits(diagnosis, member) {
+        return remedy;
+    }
+
     match member.state {
-        _ if let Some(remedy) = misplaced::suggest_for_pair(diagnosis, member) => remedy,
-        _ if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member, request) => remedy,
-        MemberState::Waiting | MemberState::Unknown if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) => remedy,
-        _ if member.view.is_none() && !request.rejoin.contains(&member.name) => {
-            format!("it is not a member: stop it, or archive its data and let it join with {}", format_rejoin(diagnosis, &[member]))
+        MemberState::Waiting => advise_on_waiting(diagnosis, member),
+        MemberState::Unstarted => advise_on_unstarted(diagnosis, member, request),
+        MemberState::Unknown => advise_on_unknown(diagnosis, member, request),
+        _ => host_advice::suggest_for_host(diagnosis, member, request)
+            .unwrap_or_else(|| advise_on_postponed_repair(diagnosis, member)),
+    }
+}
+
+fn suggest_for_misplaced_data(
+    diagnosis: &ClusterDiagnosis<'_>,
+    member: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> Option<String> {
+    if let Some(remedy) = misplaced::suggest_for_pair(diagnosis, member) {
+        return Some(remedy);
+    }
+    if let Some(remedy) = misplaced::suggest_for_host(diagnosis, member, request) {
+        return Some(remedy);
+    }
+    if matches!(member.state, MemberState::Waiting | MemberState::Unknown) {
+        return misplaced::suggest_for_others(diagnosis, request);
+    }
+    None
+}
+
+/// Returns true if enough voters wait for a quorum to form one.
+fn is_cut_off(diagnosis: &ClusterDiagnosis<'_>) -> bool {
+    let waiting = diagnosis.members.iter().filter(|member| member.is_voter() && member.state == MemberState::Waiting);
+    waiting.count() >= diagnosis.evidence.view.quorum_size()
+}
+
+/// Names the other voters that the operator has to repair first.
+fn join_obstacles(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> String {
+    let evidence = diagnosis.evidence;
+    let mut names = Vec::new();
+    for other in diagnosis.members.iter().filter(|other| other.is_voter() && other.at != member.at) {
+        // Without a quorum, a member that waits for one has no fault of its own.
+        let is_fit = other.state.can_run() && (other.state != MemberState::Waiting || !evidence.view.has_quorum());
+        let is_replaceable = other.state.needs_new_data() && other.has_host;
+        if !is_fit && !is_replaceable && !evidence.is_not_reached(other) {
+            names.push(other.name.as_str());
         }
-        MemberState::DiskFull | MemberState::CannotStart => suggest_repair(member),
-        _ if let Some(remedy) = suggest_for_exits(diagnosis, member) => remedy,
-        MemberState::Waiting if !closed.is_empty() => format!(
+    }
+    names.join(", ")
+}
+
+fn advise_on_waiting(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> String {
+    let mut closed = Vec::new();
+    for waiting in diagnosis.members.iter().filter(|other| other.state == MemberState::Waiting) {
+        if let Some(Err(problem)) = &waiting.peer_port {
+            closed.push(format!("{}: {problem}", waiting.name));
+        }
+    }
+    if !closed.is_empty() {
+        return format!(
             "the members cannot reach each other, so neither a restart nor a replacement helps ({}); check the peer URLs, \
              --listen-peer-urls, the firewall and the peer certificates. If the hosts have new addresses, set their `peer_urls` under \
              `hosts` in the profile, and run `cluster recover`",
             closed.join("; ")
-        ),
-        MemberState::Waiting if !obstacles.is_empty() && !is_cut_off && !view.has_quorum() => {
-            format!("leave it running, and repair {obstacles}")
-        }
-        MemberState::Waiting => {
-            "check its log, the network between the peer ports, and the peer certificates; `doctor` finds expired ones. If no member \
-             responds, also check the endpoints and the login: the cluster may be serving other clients"
-                .to_owned()
-        }
-        MemberState::Unstarted if view.hosting.joins_by_wal(&member.name) && !request.rejoin.contains(&member.name) => {
-            format!("let it join as a voter with {}", format_rejoin(diagnosis, &[member]))
-        }
-        MemberState::Unstarted => {
-            format!(
-                "if `change list` shows an unfinished replacement, resume that. Otherwise start the member with the \
-                 settings that `member add` printed, or remove it with {}",
-format_lost(diagnosis, request, &[member])
-            )
-        }
-        MemberState::Unknown if let Some(remedy) = suggest_for_unknown(diagnosis, member, request) => remedy,
-        _ if let Some(remedy) = host_advice::suggest_for_host(diagnosis, member, request) => remedy,
-        MemberState::Unknown => format!(
-            "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
-            format_lost(diagnosis, request, &[member])
-        ),
-        _ if is_cut_off => "run `cluster recover` again when the running members reach each other".to_owned(),
-        _ if !obstacles.is_empty() => format!("repair {obstacles} first, and then run `cluster recover`"),
-        _ if let Some(learner) = learner => {
-            // A learner returns no hash, and may have copied the data of a leader that has diverged.
-            let is_trusted =
-                learner.state.is_serving() && diagnosis.members.iter().all(|it| it.state != MemberState::Diverged);
-            let name = quote_argument(&learner.name);
-            let promote = if is_trusted { format!("`member promote {name}` or ") } else { String::new() };
-            format!(
-                "etcd admits only one learner, and a new member joins as one: run {promote}`member remove {name}`, and then `cluster recover`"
-            )
-        }
-        _ if view.alarms.is_empty() => "repair the other members first, and then run `cluster recover`".to_owned(),
-        _ => {
-            "the members' data could not be compared; check them with `hash`, and then run `cluster recover`".to_owned()
-        }
+        );
+    }
+
+    let obstacles = join_obstacles(diagnosis, member);
+    if !obstacles.is_empty() && !is_cut_off(diagnosis) && !diagnosis.evidence.view.has_quorum() {
+        return format!("leave it running, and repair {obstacles}");
+    }
+
+    "check its log, the network between the peer ports, and the peer certificates; `doctor` finds expired ones. If no member \
+     responds, also check the endpoints and the login: the cluster may be serving other clients"
+    .to_owned()
+}
+
+fn advise_on_unstarted(
+    diagnosis: &ClusterDiagnosis<'_>,
+    member: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> String {
+    if diagnosis.evidence.view.hosting.joins_by_wal(&member.name) && !request.rejoin.contains(&member.name) {
+        return format!("let it join as a voter with {}", format_rejoin(diagnosis, &[member]));
+    }
+
+    format!(
+        "if `change list` shows an unfinished replacement, resume that. Otherwise start the member with the \
+         settings that `member add` printed, or remove it with {}",
+        format_lost(diagnosis, request, &[member])
+    )
+}
+
+fn advise_on_unknown(
+    diagnosis: &ClusterDiagnosis<'_>,
+    member: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> String {
+    if let Some(remedy) = suggest_for_unknown(diagnosis, member, request) {
+        return remedy;
+    }
+    if let Some(remedy) = host_advice::suggest_for_host(diagnosis, member, request) {
+        return remedy;
+    }
+
+    format!(
+        "check its host, and its entry under `hosts` in the profile. If the host is gone for good, remove the member with {}",
+        format_lost(diagnosis, request, &[member])
+    )
+}
+
+/// Says what in the rest of the cluster keeps a plan from repairing a member.
+fn advise_on_postponed_repair(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> String {
+    if is_cut_off(diagnosis) {
+        return "run `cluster recover` again when the running members reach each other".to_owned();
+    }
+
+    let obstacles = join_obstacles(diagnosis, member);
+    if !obstacles.is_empty() {
+        return format!("repair {obstacles} first, and then run `cluster recover`");
+    }
+
+    let learner =
+        diagnosis.members.iter().find(|other| other.view.is_some() && !other.is_voter() && other.at != member.at);
+    if let Some(learner) = learner {
+        // A learner returns no hash, and may have copied the data of a leader that has diverged.
+        let is_trusted =
+            learner.state.is_serving() && diagnosis.members.iter().all(|other| other.state != MemberState::Diverged);
+        let name = quote_argument(&learner.name);
+        let promote = if is_trusted { format!("`member promote {name}` or ") } else { String::new() };
+        return format!(
+            "etcd admits only one learner, and a new member joins as one: run {promote}`member remove {name}`, and then `cluster recover`"
+        );
+    }
+
+    if diagnosis.evidence.view.alarms.is_empty() {
+        "repair the other members first, and then run `cluster recover`".to_owned()
+    } else {
+        "the members' data could not be compared; check them with `hash`, and then run `cluster recover`".to_owned()
     }
 }
 
@@ -187,7 +283,7 @@ pub(super) fn describe_plan(
         (Some((NewData::Disk { database, .. }, _)), _) => {
             format!(
                 "rebuilds the cluster from the data of {}",
-                diagnosis.get(Some(*database)).map_or("", |it| &it.name)
+                diagnosis.get(Some(*database)).map_or("", |source| &source.name)
             )
         }
         (_, Some(member)) if member.state.needs_new_data() => "replaces the member, and archives its data".to_owned(),
@@ -195,7 +291,13 @@ pub(super) fn describe_plan(
         (_, Some(member)) if !member.state.can_run() || member.state.can_start() => "starts the member".to_owned(),
         _ => "repairs the cluster".to_owned(),
     };
-    let empty = plan.new_cluster.as_ref().and(join_empty_disks(diagnosis));
-    let first = empty.map(|names| format!("check that the volumes of {names} are mounted, and ")).unwrap_or_default();
+
+    let first = if plan.new_cluster.is_some()
+        && let Some(names) = join_empty_disks(diagnosis)
+    {
+        format!("check that the volumes of {names} are mounted, and ")
+    } else {
+        String::new()
+    };
     format!("{first}run `cluster recover`, which {effect}; `--dry-run` shows the steps")
 }

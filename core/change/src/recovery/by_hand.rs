@@ -38,8 +38,13 @@ pub(super) fn list_steps_after_refusal(
         RecoveryRefusal::Unread(_) if suits_quorum_steps(diagnosis, request) => {
             list_quorum_steps(diagnosis, &RecoveryRequest::default())
         }
-        _ if refusal.needs_steps_by_hand(request) => list_quorum_steps(diagnosis, request),
-        _ => Vec::new(),
+        _ => {
+            if refusal.needs_steps_by_hand(request) {
+                list_quorum_steps(diagnosis, request)
+            } else {
+                Vec::new()
+            }
+        }
     }
 }
 

@@ -28,49 +28,28 @@ pub fn advise_on_cluster(
     let request = RecoveryRequest { successor, lone, ..RecoveryRequest::default() };
     let diagnosis = ClusterDiagnosis::new(evidence, DataChoice::default());
     let plan = plan_recovery(&diagnosis, &request);
+
     let wrong = find_wrong_cluster(facts, evidence);
     // A recovery would plan for other members, so the commands of this plan would not fit.
     let is_doubted = wrong.is_some() || infer_intended(facts, None).doubted.is_some();
     let whole =
         if is_doubted { Some(RECOVER_ADVICE.to_owned()) } else { suggest_for_whole(&diagnosis, &plan, &request) };
-    let other_repair = evidence.layout.as_ref().and_then(|layout| layout.other_repair.clone());
-    let advise = |member: &DiagnosedMember<'_>| match &whole {
-        _ if member.state.is_blocked() => suggest_repair(member),
-        Some(scale) if matches!(plan.refusals[..], [RecoveryRefusal::ScaledDown { .. }]) => scale.clone(),
-        _ if let Some(remedy) = &other_repair
-            && !member.is_serving
-            && !evidence.is_not_reached(member) =>
-        {
-            remedy.clone()
-        }
-        _ if let Some(remedy) = suggest_for_exits(&diagnosis, member) => remedy,
-        _ if member.details.is_disk_skipped && member.state == MemberState::Unknown => {
-            format!("unless the cause is outside its data, {READ_DISKS}")
-        }
-        _ if member.details.is_disk_skipped => READ_DISKS.to_owned(),
-        Some(_) if member.state == MemberState::Waiting => {
-            "leave it running; `cluster recover --dry-run` shows the way back".to_owned()
-        }
-        Some(_) => RECOVER_ADVICE.to_owned(),
-        None if member.has_host && member.state == MemberState::Unknown && member.find_access_failure().is_none() => {
-            "run `cluster recover --dry-run`, which reads the member's disk if it can".to_owned()
-        }
-        None if needs_steps_by_hand(&diagnosis, member) => STEPS_BY_HAND.to_owned(),
-        None if plan.left_alone.contains(&member.at) || evidence.is_not_reached(member) => {
-            advise_on_member(&diagnosis, member, &request)
-        }
-        None => describe_plan(&diagnosis, &plan, Some(member)),
-    };
+    let advise =
+        |member: &DiagnosedMember<'_>| suggest_for_member(&diagnosis, &plan, &request, member, whole.as_deref());
+
     let mut remedy = suggest_for_only_exits(&diagnosis).or(whole.clone());
-    if diagnosis.members.iter().any(|member| !member.is_serving && !evidence.is_not_reached(member)) {
-        remedy = other_repair.clone().or(remedy);
+    if let Some(repair) = diagnosis.members.iter().find_map(|member| find_other_repair(evidence, member)) {
+        remedy = Some(repair);
     }
     if remedy.is_none() && plan.steps.is_empty() {
-        let left =
-            plan.left_alone.iter().filter_map(|at| diagnosis.members.get(*at)).min_by_key(|it| it.state.can_run());
-        remedy = left.map(|member| format!("{}: {}", member.name, advise(member)));
-        remedy = remedy.or_else(|| Some(format!("note that {}", describe_outsiders(&diagnosis, &plan, &request)?)));
+        let left_alone = plan.left_alone.iter().filter_map(|at| diagnosis.members.get(*at));
+        if let Some(member) = left_alone.min_by_key(|member| member.state.can_run()) {
+            remedy = Some(format!("{}: {}", member.name, advise(member)));
+        } else if let Some(outsiders) = describe_outsiders(&diagnosis, &plan, &request) {
+            remedy = Some(format!("note that {outsiders}"));
+        }
     }
+
     let set_faults = if wrong.is_none() { list_set_faults(&diagnosis) } else { Vec::new() };
     let mut members = Vec::new();
     let mut warning = None;
@@ -78,6 +57,7 @@ pub fn advise_on_cluster(
         let Some(view) = &member.view else { continue };
         let mut state = member.state;
         let mut reason = member.reason.clone();
+
         if let Some(wrong) = &wrong
             && (member.is_serving || !evidence.view.accepts_writes())
         {
@@ -85,6 +65,7 @@ pub fn advise_on_cluster(
             let finding = if member.is_serving { "responds, but" } else { "does not serve, and" };
             warning.get_or_insert(format!("{} {finding} {reason}; run `cluster recover --dry-run`", member.name));
         }
+
         members.push(MemberAdvice {
             id: view.member.id,
             was_serving: view.is_serving(),
@@ -94,8 +75,65 @@ pub fn advise_on_cluster(
             has_supervisor_problem: member.details.supervisor.describe_problem().is_some(),
         });
     }
+
     let remedy = remedy.unwrap_or_else(|| describe_plan(&diagnosis, &plan, None));
     (ClusterAdvice { members, remedy, is_down: is_down(&diagnosis), set_faults }, warning)
+}
+
+/// Returns what to do about a member that is down, if the installation of its StatefulSet rules out every repair.
+fn find_other_repair(evidence: &ClusterEvidence, member: &DiagnosedMember<'_>) -> Option<String> {
+    if member.is_serving || evidence.is_not_reached(member) {
+        return None;
+    }
+    evidence.layout.as_ref()?.other_repair.clone()
+}
+
+/// Returns the remedy for one member. `whole` is the remedy for all of them, if there is one.
+fn suggest_for_member(
+    diagnosis: &ClusterDiagnosis<'_>,
+    plan: &RecoveryPlan<'_>,
+    request: &RecoveryRequest,
+    member: &DiagnosedMember<'_>,
+    whole: Option<&str>,
+) -> String {
+    if member.state.is_blocked() {
+        return suggest_repair(member);
+    }
+    if let Some(scale) = whole
+        && matches!(plan.refusals[..], [RecoveryRefusal::ScaledDown { .. }])
+    {
+        return scale.to_owned();
+    }
+    if let Some(remedy) = find_other_repair(diagnosis.evidence, member) {
+        return remedy;
+    }
+    if let Some(remedy) = suggest_for_exits(diagnosis, member) {
+        return remedy;
+    }
+
+    if member.details.is_disk_skipped {
+        return match member.state {
+            MemberState::Unknown => format!("unless the cause is outside its data, {READ_DISKS}"),
+            _ => READ_DISKS.to_owned(),
+        };
+    }
+
+    if whole.is_some() {
+        return match member.state {
+            MemberState::Waiting => "leave it running; `cluster recover --dry-run` shows the way back".to_owned(),
+            _ => RECOVER_ADVICE.to_owned(),
+        };
+    }
+
+    if member.has_host && member.state == MemberState::Unknown && member.find_access_failure().is_none() {
+        "run `cluster recover --dry-run`, which reads the member's disk if it can".to_owned()
+    } else if needs_steps_by_hand(diagnosis, member) {
+        STEPS_BY_HAND.to_owned()
+    } else if plan.left_alone.contains(&member.at) || diagnosis.evidence.is_not_reached(member) {
+        advise_on_member(diagnosis, member, request)
+    } else {
+        describe_plan(diagnosis, plan, Some(member))
+    }
 }
 
 /// Returns the remedy for all members, if the plan has none for each.
@@ -104,31 +142,39 @@ fn suggest_for_whole(
     plan: &RecoveryPlan<'_>,
     request: &RecoveryRequest,
 ) -> Option<String> {
-    let evidence = diagnosis.evidence;
-    Some(match plan.refusals.first() {
+    if let Some(refusal) = plan.refusals.first() {
         // A check looks at the cluster that it has found, whereas a recovery chooses the newer one if it can read that.
-        Some(_) if let Some(reason) = describe_successor(request) => {
-            format!("start no member on the data of this cluster, because {reason}; {RECOVER_ADVICE}")
+        if let Some(reason) = describe_successor(request) {
+            return Some(format!("start no member on the data of this cluster, because {reason}; {RECOVER_ADVICE}"));
         }
-        Some(RecoveryRefusal::NoHosts(_) | RecoveryRefusal::LoneMember(_)) => STEPS_BY_HAND.to_owned(),
-        Some(
-            refusal @ (RecoveryRefusal::AddressesChanged(_)
+
+        match refusal {
+            RecoveryRefusal::NoHosts(_) | RecoveryRefusal::LoneMember(_) => return Some(STEPS_BY_HAND.to_owned()),
+            RecoveryRefusal::AddressesChanged(_)
             | RecoveryRefusal::NeverStarted(_)
-            | RecoveryRefusal::ScaledDown { .. }),
-        ) => refusal.render(diagnosis, request).remedy,
-        Some(RecoveryRefusal::OwnProcedure { .. }) => RECOVER_ADVICE.to_owned(),
-        _ if !evidence.view.has_quorum() && evidence.members.iter().any(|it| it.details.is_disk_skipped) => {
-            READ_DISKS.to_owned()
+            | RecoveryRefusal::ScaledDown { .. } => return Some(refusal.render(diagnosis, request).remedy),
+            RecoveryRefusal::OwnProcedure { .. } => return Some(RECOVER_ADVICE.to_owned()),
+            _ => {}
         }
-        // The best copy may be on a disk that was not read.
-        _ if !evidence.view.has_quorum() && evidence.members.iter().any(|it| it.details.summary.is_some()) => {
-            RECOVER_ADVICE.to_owned()
+    }
+
+    // The best copy may be on a disk that was not read.
+    let evidence = diagnosis.evidence;
+    if !evidence.view.has_quorum() {
+        if evidence.members.iter().any(|member| member.details.is_disk_skipped) {
+            return Some(READ_DISKS.to_owned());
         }
-        Some(RecoveryRefusal::NoCopy | RecoveryRefusal::Unread(_) | RecoveryRefusal::Blocked(_)) => {
+        if evidence.members.iter().any(|member| member.details.summary.is_some()) {
+            return Some(RECOVER_ADVICE.to_owned());
+        }
+    }
+
+    Some(match plan.refusals.first()? {
+        RecoveryRefusal::NoCopy | RecoveryRefusal::Unread(_) | RecoveryRefusal::Blocked(_) => {
             "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back".to_owned()
         }
         refusal => {
-            let rendered = refusal?.render(diagnosis, request);
+            let rendered = refusal.render(diagnosis, request);
             format!("{}; {}", rendered.message, rendered.remedy)
         }
     })
@@ -136,8 +182,8 @@ fn suggest_for_whole(
 
 /// Returns true if the evidence shows that the cluster serves no client at all.
 fn is_down(diagnosis: &ClusterDiagnosis<'_>) -> bool {
-    let may_vote = |it: &&DiagnosedMember<'_>| {
-        it.is_voter() && (it.is_serving || matches!(it.state, MemberState::Waiting | MemberState::Unknown))
+    let may_vote = |member: &&DiagnosedMember<'_>| {
+        member.is_voter() && (member.is_serving || matches!(member.state, MemberState::Waiting | MemberState::Unknown))
     };
     let voters: Vec<_> = diagnosis.members.iter().filter(may_vote).collect();
     let view = &diagnosis.evidence.view;
@@ -154,19 +200,25 @@ fn is_down(diagnosis: &ClusterDiagnosis<'_>) -> bool {
 fn find_wrong_cluster(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Option<(MemberState, String)> {
     if !evidence.view.accepts_writes() {
         let is_read = evidence.members.iter().all(|member| member.view.is_none() || member.disk.is_ok());
+        if !is_read || !is_bootstrapped_alone(facts, evidence) {
+            return None;
+        }
         let reason = "it has the data of a cluster of its own, without most hosts of the profile";
-        return (is_read && is_bootstrapped_alone(facts, evidence))
-            .then(|| (MemberState::OtherCluster, reason.to_owned()));
+        return Some((MemberState::OtherCluster, reason.to_owned()));
     }
+
     if let Some(new) = find_replacement(evidence) {
         return Some((MemberState::Removed, format!("it serves old data: cluster {new} has replaced its cluster")));
     }
+
     if let Some(other) = find_larger_cluster(evidence) {
         let reason = format!("it serves a cluster of its own: other hosts of the profile have data of cluster {other}");
         return Some((MemberState::OtherCluster, reason));
     }
+
     if lacks_members(facts, evidence) {
-        let others: Vec<_> = evidence.members.iter().filter(|it| it.view.is_none()).map(|it| &*it.name).collect();
+        let others: Vec<_> =
+            evidence.members.iter().filter(|host| host.view.is_none()).map(|host| &*host.name).collect();
         let reason = format!(
             "it may serve a cluster of its own: its member list lacks {}, and nothing shows a removal",
             others.join(" and ")
@@ -179,12 +231,14 @@ fn find_wrong_cluster(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Opti
 /// Finds the cluster that has replaced the serving one. Lost members can come back, and a wiped one bootstraps with its first settings.
 fn find_replacement(evidence: &ClusterEvidence) -> Option<ClusterId> {
     let own = evidence.view.cluster_id;
-    let running = evidence.members.iter().filter(|it| it.process == ProcessFact::Running);
-    if let Some(new) =
-        running.filter_map(|it| it.find_other_cluster(own)).find(|id| evidence.lineage.descends_from(*id, own))
-    {
-        return Some(new);
+    for member in evidence.members.iter().filter(|member| member.process == ProcessFact::Running) {
+        if let Some(other) = member.find_other_cluster(own)
+            && evidence.lineage.descends_from(other, own)
+        {
+            return Some(other);
+        }
     }
+
     evidence.find_successor_of_serving().map(|successor| successor.cluster)
 }
 
@@ -194,6 +248,7 @@ fn find_larger_cluster(evidence: &ClusterEvidence) -> Option<ClusterId> {
     if is_restored(evidence) {
         return None;
     }
+
     let is_empty = view.newest_revision()?.0 <= 1 && view.members.len() == 1;
     let others: Vec<_> =
         evidence.members.iter().filter_map(|member| member.find_other_cluster(view.cluster_id)).collect();

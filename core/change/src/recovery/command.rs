@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use etcdsh_base::units::quote_argument;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
+use itertools::Itertools;
 
 use super::request::RecoveryRequest;
 
@@ -61,7 +62,8 @@ impl fmt::Display for RecoverCommand {
             ("--rejoin", self.rejoin.join(",")),
         ];
         options.extend(self.paths.iter().map(|(option, path)| (*option, path.to_string_lossy().into_owned())));
-        options.push(("--allow", self.allow.iter().map(|code| code.word()).collect::<Vec<_>>().join(",")));
+        options.push(("--allow", self.allow.iter().map(|code| code.word()).join(",")));
+
         write!(f, "`cluster recover")?;
         for (option, value) in options.iter().filter(|(_, value)| !value.is_empty()) {
             write!(f, " {option} {}", quote_argument(value))?;
@@ -82,6 +84,7 @@ pub(super) fn format_lost(
     let mut command = RecoverCommand::repeat(request);
     command.lost.extend(members.iter().map(|member| member.name.clone()));
     command.source.take_if(|source| command.lost.contains(source));
+
     if diagnosis.members.iter().all(|member| !member.is_voter() || command.lost.contains(&member.name)) {
         return RESTORE_ELSEWHERE.to_owned();
     }
@@ -105,6 +108,7 @@ pub(super) fn format_restore(request: &RecoveryRequest, file: &Path, needs_ident
 pub(super) fn format_rejoin(diagnosis: &ClusterDiagnosis<'_>, hosts: &[&DiagnosedMember<'_>]) -> String {
     let mut command = RecoverCommand::repeat(&RecoveryRequest::default());
     command.rejoin = hosts.iter().map(|host| host.name.clone()).collect();
+
     // Only the choice of a source gives up data that are not shown to be a part of the cluster's.
     let has_other_data =
         |host: &&DiagnosedMember<'_>| host.copy.is_none() && host.copy().is_some_and(|copy| !copy.holds_nothing());

@@ -28,13 +28,18 @@ pub async fn refuse_last_copy(
     let real = find_real_view(ctx, view);
     let view = real.as_ref().unwrap_or(view);
 
-    let is_serving = view.members.iter().any(|it| it.member.name == name && it.is_serving());
-    let differs = view.inputs.comparison.as_ref().is_some_and(|it| it.is_undecided || !it.differing.is_empty());
+    let is_serving = view.members.iter().any(|own| own.member.name == name && own.is_serving());
+    let differs = view
+        .inputs
+        .comparison
+        .as_ref()
+        .is_some_and(|comparison| comparison.is_undecided || !comparison.differing.is_empty());
     // A host that does not respond has a refusal of its own.
     let has_data = view.hosting.knows_process(name) && !matches!(view.host_data(name), None | Some(DataOwner::None));
-    if is_serving && !differs || !view.accepts_writes() || !has_data {
+    if (is_serving && !differs) || !view.accepts_writes() || !has_data {
         return Ok(None);
     }
+
     let gathered = gather_about(ctx, view, hasher).await;
     ctx.check_cancelled()?;
     Ok(match gathered {
@@ -47,6 +52,7 @@ pub async fn refuse_last_copy(
 pub fn check_replacement(evidence: &ClusterEvidence, name: &str) -> Option<StepRefusal> {
     let diagnosis = ClusterDiagnosis::new(evidence, DataChoice::default());
     let member = diagnosis.get(evidence.find(name))?;
+
     // `data_in_use` protects the data of another cluster.
     if let Err(problem) = &member.disk
         && !member.details.is_disk_skipped
@@ -54,14 +60,20 @@ pub fn check_replacement(evidence: &ClusterEvidence, name: &str) -> Option<StepR
     {
         return Some(refuse_unchecked(name, problem));
     }
-    let conflict = diagnosis.conflict.as_ref().filter(|it| match it.code {
-        RefusalCode::WritesMissing => it.members.contains(&member.at),
+
+    let conflict = diagnosis.conflict.as_ref()?;
+    let is_at_stake = match conflict.code {
+        RefusalCode::WritesMissing => conflict.members.contains(&member.at),
         // Until one history is chosen, nothing shows which copies can be spared.
         RefusalCode::HistoriesDiffer => {
-            it.members.iter().all(|at| diagnosis.get(Some(*at)).is_some_and(|it| it.is_serving))
+            conflict.members.iter().all(|at| diagnosis.get(Some(*at)).is_some_and(|other| other.is_serving))
         }
         _ => false,
-    })?;
+    };
+    if !is_at_stake {
+        return None;
+    }
+
     let mut refused = RecoveryRefusal::Conflict(conflict.clone()).render(&diagnosis, &RecoveryRequest::default());
     if member.view.is_none() && refused.code == RefusalCode::WritesMissing {
         refused.remedy = suggest_for_former_member(name);

@@ -4,9 +4,11 @@ mod new_cluster;
 mod own_procedure;
 mod repair;
 
+use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
+use itertools::Itertools;
 
 use super::refusal::RecoveryRefusal;
 use super::replicas::refuse_for_replicas;
@@ -36,6 +38,7 @@ pub fn plan_recovery<'d>(diagnosis: &'d ClusterDiagnosis<'d>, request: &'d Recov
         Planner::refuse_unlisted_member,
         Planner::stop_second_quorum,
     ];
+
     let plan = rules.iter().find_map(|rule| rule(&planner)).unwrap_or_else(|| planner.plan_repair());
     planner.refuse_unchecked(&plan).or_else(|| planner.leave_to_platform(&plan)).unwrap_or(plan)
 }
@@ -64,6 +67,7 @@ impl<'d> Planner<'d> {
     fn finish_interrupted_install(&self) -> Option<RecoveryPlan<'d>> {
         let backup = self.request.backup.as_ref()?;
         let replaced = backup.installed_over.as_ref()?;
+
         let members = self.select(|member| replaced.may_have_later_write(member));
         if members.is_empty() {
             return Some(self.plan_restore(backup));
@@ -76,18 +80,24 @@ impl<'d> Planner<'d> {
 
     /// The operator has chosen the other one of two quorums. Its member list counts once this one is stopped.
     fn stop_for_other_quorum(&self) -> Option<RecoveryPlan<'d>> {
-        self.plan_stop_for_outsider(self.find_source().filter(|source| source.has_own_quorum)?)
+        let source = self.source()?;
+        if !source.has_own_quorum {
+            return None;
+        }
+        self.plan_stop_for_outsider(source)
     }
 
     /// No disk of this cluster has a valid database, and the operator prefers a backup to the clusters that run in its place.
     fn restore_over_other_clusters(&self) -> Option<RecoveryPlan<'d>> {
         let backup = self.request.backup.as_ref()?;
-        let mut members =
-            self.diagnosis.conflict.as_ref()?.members.iter().filter_map(|at| self.diagnosis.members.get(*at));
+        let conflict = self.diagnosis.conflict.as_ref()?;
+
+        let mut members = conflict.members.iter().filter_map(|at| self.diagnosis.members.get(*at));
+        let has_no_own_data = members.all(|member| {
+            member.state == MemberState::OtherCluster || member.copy.is_some_and(DataCopy::holds_nothing)
+        });
         let is_chosen = backup.is_named && self.request.allows_dropped_log && self.request.allows_serving;
-        if !is_chosen
-            || !members.all(|it| it.state == MemberState::OtherCluster || it.copy.is_some_and(DataCopy::holds_nothing))
-        {
+        if !is_chosen || !has_no_own_data {
             return None;
         }
         Some(self.plan_restore(backup))
@@ -100,9 +110,10 @@ impl<'d> Planner<'d> {
             conflict = self.diagnosis.find_other_cluster(|name| self.is_involved(name));
         }
         let conflict = conflict?;
+
         // Data of another cluster, or from before a rebuild, are no choice while a disk of this one may still be valid.
         let mut members = conflict.members.iter().filter_map(|at| self.diagnosis.members.get(*at));
-        if members.all(|it| it.is_superseded || it.state == MemberState::OtherCluster)
+        if members.all(|member| member.is_superseded || member.state == MemberState::OtherCluster)
             && let Some(refusal) = self.refuse_unread(is_unknown_member)
         {
             return Some(refusal.into());
@@ -112,7 +123,8 @@ impl<'d> Planner<'d> {
 
     /// A damaged database with a whole WAL has more than any valid one.
     fn repair_newest_disk(&self) -> Option<RecoveryPlan<'d>> {
-        let disk = self.diagnosis.get(self.diagnosis.evidence.find(&self.request.repairable.as_ref()?.member))?;
+        let repairable = self.request.repairable.as_ref()?;
+        let disk = self.diagnosis.get(self.diagnosis.evidence.find(&repairable.member))?;
         if let Some(refusal) = self.refuse_replaced_cluster(disk) {
             return Some(refusal.into());
         }
@@ -131,6 +143,7 @@ impl<'d> Planner<'d> {
     /// The best disk may lack the writes of a later cluster, of a backup, or of a WAL without a database.
     fn refuse_outdated_best_copy(&self) -> Option<RecoveryPlan<'d>> {
         let best = self.diagnosis.get(self.diagnosis.best)?;
+
         let mut refusals = Vec::from_iter(self.refuse_replaced_cluster(best));
         if self.request.source.is_none() {
             if let Some(backup @ BackupCopy { doubt: Some(doubt), .. }) = &self.request.backup
@@ -142,6 +155,7 @@ impl<'d> Planner<'d> {
                 refusals.push(RecoveryRefusal::OrphanedLog { orphaned, best });
             }
         }
+
         if refusals.is_empty() { None } else { Some(RecoveryPlan { refusals, ..RecoveryPlan::default() }) }
     }
 
@@ -152,14 +166,20 @@ impl<'d> Planner<'d> {
         if !self.request.has_open_loss() {
             return None;
         }
+
         if !self.needs_rebuild() && (self.has_quorum() || self.request.backup.is_none()) {
             let repair = self.plan_repair();
             if !repair.steps.is_empty() || !repair.left_alone.is_empty() {
                 return None;
             }
         }
-        let unread = if self.needs_rebuild() { self.refuse_unread(is_unknown_member) } else { None };
-        Some(unread.unwrap_or(RecoveryRefusal::MissingWrites { best }).into())
+
+        if self.needs_rebuild()
+            && let Some(refusal) = self.refuse_unread(is_unknown_member)
+        {
+            return Some(refusal.into());
+        }
+        Some(RecoveryRefusal::MissingWrites { best }.into())
     }
 
     /// Members find each other by the peer URLs in their list, and only a quorum can change that list.
@@ -171,6 +191,7 @@ impl<'d> Planner<'d> {
         if self.request.allows_new_addresses {
             return Some(self.plan_rebuild());
         }
+
         // Only a running member shows that its old URL no longer leads to it.
         if moved.iter().all(|member| member.peer_port.is_none()) {
             return None;
@@ -185,15 +206,16 @@ impl<'d> Planner<'d> {
 
     /// The disks may be from before a member joined that cannot be read, and a start would then bring back an old state.
     fn refuse_unlisted_member(&self) -> Option<RecoveryPlan<'d>> {
-        Some(self.refuse_unread(|it| it.is_unlisted && it.is_unread_outsider())?.into())
+        Some(self.refuse_unread(|member| member.is_unlisted && member.is_unread_outsider())?.into())
     }
 
     /// Members that may be serving beside the cluster can receive writes until they are stopped, so the next round plans the rest.
     fn stop_second_quorum(&self) -> Option<RecoveryPlan<'d>> {
-        let apart = self.select(|it| (it.has_own_quorum || it.is_other_bootstrap) && it.may_run());
+        let apart = self.select(|member| (member.has_own_quorum || member.is_other_bootstrap) && member.may_run());
         if apart.is_empty() {
             return None;
         }
+
         let mut plan = RecoveryPlan::default();
         plan.add_step(
             RecoveryStep::fence(&apart, false),
@@ -207,6 +229,7 @@ impl<'d> Planner<'d> {
         if self.request.allows_unchecked || plan.steps.is_empty() {
             return None;
         }
+
         // The start of a cluster that has been replaced gives up the newer one.
         let archives = plan.steps.iter().any(|step| matches!(step.action, ChangeAction::ArchiveData(_)));
         if let Some(problem) = &self.diagnosis.evidence.lineage.problem
@@ -214,6 +237,7 @@ impl<'d> Planner<'d> {
         {
             return Some(RecoveryRefusal::RecordUnreadable(problem).into());
         }
+
         // The raised revision of a rebuild would hide for good that a backup had more.
         if let Some(problem) = &self.request.history.problem
             && matches!(plan.new_cluster, Some((NewData::Disk { .. } | NewData::Repaired { .. }, _)))
@@ -227,9 +251,11 @@ impl<'d> Planner<'d> {
 
 /// Lists the voters that can run, if there is no quorum, all of them have new peer URLs, and none responds at its old ones.
 pub fn list_moved_voters<'d>(diagnosis: &'d ClusterDiagnosis<'d>) -> Vec<&'d DiagnosedMember<'d>> {
-    let voters: Members<'d> = diagnosis.members.iter().filter(|it| it.is_voter() && it.state.can_run()).collect();
-    let have_moved =
-        voters.iter().all(|it| !it.is_serving && it.new_peer_urls.is_some() && it.peer_port != Some(Ok(())));
+    let voters: Members<'d> =
+        diagnosis.members.iter().filter(|member| member.is_voter() && member.state.can_run()).collect();
+    let have_moved = voters
+        .iter()
+        .all(|member| !member.is_serving && member.new_peer_urls.is_some() && member.peer_port != Some(Ok(())));
     if have_moved && voters.len() > 1 { voters } else { Vec::new() }
 }
 
@@ -278,7 +304,7 @@ fn explain_step(members: &[&DiagnosedMember<'_>]) -> String {
 }
 
 fn list_reasons(members: &[&DiagnosedMember<'_>]) -> String {
-    members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect::<Vec<_>>().join("; ")
+    members.iter().map(|member| format!("{}: {}", member.name, member.reason)).join("; ")
 }
 
 /// Returns true for a host that is no member, and has another cluster with data.
@@ -309,11 +335,11 @@ impl<'d> Planner<'d> {
 
     /// Lists the lost members that would serve their old data if they woke up.
     fn list_frozen_lost(&self) -> impl Iterator<Item = &'d DiagnosedMember<'d>> {
-        self.diagnosis.members.iter().filter(|it| self.is_lost(it) && it.process == ProcessFact::Frozen)
+        self.diagnosis.members.iter().filter(|member| self.is_lost(member) && member.process == ProcessFact::Frozen)
     }
 
     fn list_running_others(&self) -> Members<'d> {
-        self.select(|it| is_other_cluster(it) && it.may_run())
+        self.select(|host| is_other_cluster(host) && host.may_run())
     }
 
     fn count_voters(&self, is_wanted: impl Fn(&DiagnosedMember<'_>) -> bool) -> usize {
@@ -332,6 +358,7 @@ impl<'d> Planner<'d> {
     fn is_ahead(&self, backup: &BackupCopy) -> Option<bool> {
         self.diagnosis.find_best_with_data()?;
         let log = self.diagnosis.choose_log()?.copy?;
+
         let has_revision = backup.revision > self.diagnosis.estimate_revision()?;
         // Not every write has a revision, so the index can tell more.
         Some(has_revision || backup.index > log.position().1)
@@ -339,17 +366,20 @@ impl<'d> Planner<'d> {
 
     /// Returns true if a backup has all that any disk has and more, or the operator has chosen it.
     fn is_better(&self, backup: &BackupCopy) -> bool {
+        if backup.is_chosen || backup.later_log.is_some() {
+            return true;
+        }
+        let Some(is_ahead) = self.is_ahead(backup) else { return true };
+
         let is_preferred = backup.is_named && self.request.allows_dropped_log;
-        backup.is_chosen
-            || backup.later_log.is_some()
-            || self.is_ahead(backup).is_none_or(|is_ahead| backup.continues_best && (is_ahead || is_preferred))
+        backup.continues_best && (is_ahead || is_preferred)
     }
 
     /// Lists the members that can run, and have every write that is known to be committed.
     fn list_electable(&self) -> Members<'d> {
-        let copies = [self.diagnosis.get(self.diagnosis.best), self.diagnosis.choose_log()];
+        let newest = [self.diagnosis.get(self.diagnosis.best), self.diagnosis.choose_log()];
         let has_all =
-            |own: &DataCopy| copies.iter().filter_map(|it| it.and_then(|it| it.copy)).all(|copy| own.covers(copy));
+            |own: &DataCopy| newest.iter().flatten().filter_map(|member| member.copy).all(|copy| own.covers(copy));
         self.select(|member| member.is_voter() && member.state.can_run() && member.copy.is_some_and(has_all))
     }
 
@@ -358,44 +388,48 @@ impl<'d> Planner<'d> {
         if self.has_quorum() {
             return false;
         }
-        let has_data = |it: &DiagnosedMember<'_>| it.state.can_run() || it.state.is_blocked();
+
+        let has_data = |member: &DiagnosedMember<'_>| member.state.can_run() || member.state.is_blocked();
+        if self.count_voters(has_data) < self.quorum {
+            return true;
+        }
+
         let is_best_blocked = self.diagnosis.get(self.diagnosis.best).is_some_and(|best| best.state.is_blocked());
         let has_disks = self.diagnosis.best.is_some();
-        self.count_voters(has_data) < self.quorum || has_disks && !is_best_blocked && self.list_electable().is_empty()
+        has_disks && !is_best_blocked && self.list_electable().is_empty()
     }
 
     /// Returns true if a member serves from a corrupt database beside a healthy one. The quorum needs its vote until it is removed.
     fn is_failing(&self, member: &DiagnosedMember<'_>) -> bool {
+        let alarms = &self.diagnosis.evidence.view.alarms;
         member.is_serving
             && member.has_host
             && member.state == MemberState::CorruptDatabase
-            && self
-                .diagnosis
-                .evidence
-                .view
-                .alarms
-                .iter()
-                .all(|alarm| alarm.kind == etcdsh_client::rpc::AlarmKind::NoSpace)
-            && self.count_voters(|it| it.state.is_serving()) > 0
+            && alarms.iter().all(|alarm| alarm.kind == AlarmKind::NoSpace)
+            && self.count_voters(|voter| voter.state.is_serving()) > 0
     }
 
-    fn find_source(&self) -> Option<&'d DiagnosedMember<'d>> {
+    fn source(&self) -> Option<&'d DiagnosedMember<'d>> {
         self.diagnosis.get(self.diagnosis.evidence.find(self.request.source.as_ref()?))
     }
 
     fn is_joining_voter(&self, member: &DiagnosedMember<'_>) -> bool {
-        self.request.joining.iter().any(|it| it.name == member.name && it.is_voter)
+        self.request.joining.iter().any(|joining| joining.name == member.name && joining.is_voter)
     }
 
     /// Returns true if the data of a host matter although it is no member.
     fn is_involved(&self, name: &str) -> bool {
-        if self.request.joining.iter().any(|it| it.name == name) || self.request.left_out.contains_key(name) {
+        if self.request.joining.iter().any(|joining| joining.name == name) || self.request.left_out.contains_key(name) {
             return true;
         }
+
         // No quorum is brought up beside another cluster that is running, or that may be the real one.
         let starts_quorum = !self.diagnosis.evidence.view.has_quorum() || self.request.backup.is_some();
         starts_quorum
-            && self.select(is_other_cluster).iter().any(|it| it.name == name && (it.may_run() || !it.is_superseded))
+            && self
+                .select(is_other_cluster)
+                .iter()
+                .any(|host| host.name == name && (host.may_run() || !host.is_superseded))
     }
 
     /// Refuses to go on without those that may still serve, or have newer data.
@@ -404,6 +438,7 @@ impl<'d> Planner<'d> {
         if unread.is_empty() {
             return None;
         }
+
         if self.diagnosis.members.iter().all(|member| !member.has_host) {
             let view = &self.diagnosis.evidence.view;
             if view.accepts_writes() && !view.has_quorum() {
@@ -411,9 +446,10 @@ impl<'d> Planner<'d> {
             }
             return Some(RecoveryRefusal::NoHosts(unread));
         }
+
         // A member without a name may belong to a host that has no member.
         if unread.iter().all(|member| member.state == MemberState::Unstarted)
-            && self.diagnosis.members.iter().all(|it| it.view.is_some())
+            && self.diagnosis.members.iter().all(|host| host.view.is_some())
         {
             return Some(RecoveryRefusal::NeverStarted(unread));
         }
@@ -424,22 +460,29 @@ impl<'d> Planner<'d> {
     fn refuse_replaced_cluster(&self, best: &'d DiagnosedMember<'d>) -> Option<RecoveryRefusal<'d>> {
         let (successor, has_run) = self.request.successor.as_ref()?;
         let view = &self.diagnosis.evidence.view;
-        let is_back =
-            |it: &DiagnosedMember<'_>| it.is_serving || it.owner.is_some_and(|it| it.cluster == view.cluster_id);
-        let is_listed = |it: &DiagnosedMember<'_>| successor.members.contains(&it.name);
-        if self.diagnosis.members.iter().filter(|it| is_listed(it) && is_back(it)).count() == successor.members.len() {
+
+        let is_back = |member: &DiagnosedMember<'_>| {
+            member.is_serving || member.owner.is_some_and(|owner| owner.cluster == view.cluster_id)
+        };
+        let is_listed = |member: &DiagnosedMember<'_>| successor.members.contains(&member.name);
+        let returned = self.diagnosis.members.iter().filter(|member| is_listed(member) && is_back(member));
+        if returned.count() == successor.members.len() {
             return None;
         }
+
         // Other hosts may have joined it since.
-        let is_away = |it: &DiagnosedMember<'_>| !is_back(it) && (is_listed(it) || *has_run && it.view.is_none());
-        let is_unknown = |it: &DiagnosedMember<'_>| is_away(it) && it.state == MemberState::Unknown;
+        let is_away =
+            |member: &DiagnosedMember<'_>| !is_back(member) && (is_listed(member) || *has_run && member.view.is_none());
+        let is_unknown = |member: &DiagnosedMember<'_>| is_away(member) && member.state == MemberState::Unknown;
         let unknown = self.select(is_unknown);
+
         // Without the start of its WAL, a database does not tell its cluster.
-        let unplaced =
-            self.select(|it| is_away(it) && it.owner.is_none() && it.copy().is_some_and(|copy| copy.database.is_ok()));
+        let unplaced = self.select(|member| {
+            is_away(member) && member.owner.is_none() && member.copy().is_some_and(|copy| copy.database.is_ok())
+        });
         let is_settled = view.has_quorum() && unknown.is_empty() && unplaced.is_empty();
         if *has_run && self.request.source.is_none() && !is_settled {
-            let away = self.diagnosis.members.iter().filter(|it| is_away(it)).collect();
+            let away = self.diagnosis.members.iter().filter(|member| is_away(member)).collect();
             return Some(RecoveryRefusal::Replaced { successor, best, away, unknown });
         }
         self.refuse_unread(is_unknown)
@@ -447,13 +490,14 @@ impl<'d> Planner<'d> {
 
     /// Stops the cluster if the source is no member of it. The next round takes the member list of the source.
     fn plan_stop_for_outsider(&self, source: &DiagnosedMember<'_>) -> Option<RecoveryPlan<'d>> {
-        let running = self.select(|it| it.view.is_some() && it.may_run());
+        let running = self.select(|member| member.view.is_some() && member.may_run());
         if source.view.is_some() || running.is_empty() {
             return None;
         }
         if let Some(refusal) = self.refuse_unread(is_unknown_member) {
             return Some(refusal.into());
         }
+
         let mut plan = RecoveryPlan::default();
         let reason = format!("the data of {} are kept; the members are then diagnosed again", source.name);
         plan.add_step(RecoveryStep::fence(&running, false), reason);

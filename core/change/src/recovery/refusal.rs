@@ -110,9 +110,13 @@ pub enum RecoveryRefusal<'d> {
 impl RecoveryRefusal<'_> {
     /// Returns true if its remedy is a list of steps by hand.
     pub fn needs_steps_by_hand(&self, request: &RecoveryRequest) -> bool {
-        let is_replaced = request.successor.as_ref().is_some_and(|(it, has_run)| *has_run || it.is_unfinished_return);
-        matches!(self, Self::LoneMember(_) | Self::OwnProcedure { .. })
-            || matches!(self, Self::NoHosts(_)) && !is_replaced
+        let is_replaced =
+            request.successor.as_ref().is_some_and(|(successor, has_run)| *has_run || successor.is_unfinished_return);
+        match self {
+            Self::LoneMember(_) | Self::OwnProcedure { .. } => true,
+            Self::NoHosts(_) => !is_replaced,
+            _ => false,
+        }
     }
 
     pub fn render(&self, diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> StepRefusal {
@@ -166,6 +170,7 @@ impl RecoveryRefusal<'_> {
             Self::BestBlocked { best, next } => texts::render_without_best(best, next, request),
             Self::V2Data { members, data } => texts::render_v2_data(members, data, request),
         };
+
         if let Some(DoubtedCluster { id: doubted, had_more_members: false }) = diagnosis.evidence.doubted
             && rendered.code == RefusalCode::MemberUnknown
             && request.pinned.is_none()

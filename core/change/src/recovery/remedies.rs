@@ -105,15 +105,20 @@ pub async fn observe_and_diagnose(
         let view = observe_briefly(ctx).await?;
         Some(diagnose_view(ctx, brief.get_or_init(|| view)).await)
     });
+
     let (mut view, mut early) = match select(pin!(observe), early).await {
         Either::Left((view, early)) => (view?, Either::Left(early)),
         Either::Right((early, observe)) => (observe.await?, Either::Right(std::future::ready(early))),
     };
+
     if brief.get().is_some_and(|brief| has_same_faults(brief, &view))
         && let Some(diagnosed) = (&mut early).await
     {
-        return accept_diagnosis(ctx, &mut view, diagnosed).map(|()| view);
+        accept_diagnosis(ctx, &mut view, diagnosed)?;
+        return Ok(view);
     }
+
     drop(early);
-    add_diagnosis(ctx, &mut view).await.map(|()| view)
+    add_diagnosis(ctx, &mut view).await?;
+    Ok(view)
 }

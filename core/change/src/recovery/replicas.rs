@@ -8,6 +8,7 @@ use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence};
 use etcdsh_observe::state::small_cluster::{has_first_members, is_restored};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use etcdsh_observe::state::{SetFault, SetFaultKind};
+use itertools::Itertools;
 
 use super::command::{RecoverCommand, format_lost, format_rejoin};
 use super::planner::{Members, RecoveryRequest};
@@ -98,7 +99,10 @@ pub(super) fn render_remaining_claims(
 /// Lists the pods and the claims that are outside a cluster with a quorum.
 pub fn list_set_faults(diagnosis: &ClusterDiagnosis<'_>) -> Vec<SetFault> {
     let evidence = diagnosis.evidence;
-    let Some(layout) = evidence.layout.as_ref().filter(|_| evidence.view.has_quorum()) else { return Vec::new() };
+    let Some(layout) = &evidence.layout else { return Vec::new() };
+    if !evidence.view.has_quorum() {
+        return Vec::new();
+    }
 
     // Until one of two clusters is chosen, nothing should join or be deleted.
     let rivals: Members<'_> = diagnosis.members.iter().filter(|member| member.details.has_other_leader).collect();
@@ -111,7 +115,7 @@ pub fn list_set_faults(diagnosis: &ClusterDiagnosis<'_>) -> Vec<SetFault> {
                 layout.name
             ),
             remedy: "stop the clients, and run `cluster recover --dry-run`, which shows what each cluster holds, and how to join them"
-                .to_owned(),
+            .to_owned(),
         }];
     }
 
@@ -128,7 +132,7 @@ fn check_outside_pods(layout: &SetLayout, diagnosis: &ClusterDiagnosis<'_>) -> O
         Some(status) => format!("{} is no member, and {status}", host.name),
         None => format!("{} is no member, but has a pod", host.name),
     };
-    let message = pods.iter().map(describe).collect::<Vec<_>>().join("; ");
+    let message = pods.iter().map(describe).join("; ");
 
     // Two pods on empty volumes could bootstrap a cluster, so one has to join before the next claim is deleted.
     let (unscheduled, startable): (Members<'_>, Members<'_>) =

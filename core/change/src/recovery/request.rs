@@ -217,9 +217,12 @@ pub struct ReplacedData {
 impl ReplacedData {
     pub(super) fn may_have_later_write(&self, member: &DiagnosedMember<'_>) -> bool {
         let Some(copy) = member.copy() else { return false };
+        if self.lost.contains(&member.name) && !copy.holds_nothing() {
+            return true;
+        }
+
         let is_old = copy.log.owner.is_none_or(|owner| self.clusters.contains(&owner.cluster));
         let last = copy.log.list_writes().next().and_then(|index| copy.log.get(index));
-        self.lost.contains(&member.name) && !copy.holds_nothing()
-            || last.is_some_and(|it| !is_old || it.term > self.term)
+        last.is_some_and(|entry| !is_old || entry.term > self.term)
     }
 }

@@ -33,6 +33,7 @@ pub(super) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>, members: Membe
     if members.is_empty() {
         return Vec::new();
     }
+
     let platform = diagnosis.evidence.setup.platform;
     let (members, needed) = split_by_quorum_guard(&diagnosis.evidence.view, members);
     let (mut intact, others): (Members<'_>, Members<'_>) =
@@ -75,10 +76,12 @@ fn split_by_quorum_guard<'d>(view: &ClusterView, members: Members<'d>) -> (Membe
     }
 
     members.into_iter().partition(|member| {
-        let own = member.view.as_ref().and_then(|own| predicted.get(own.member.id));
-        let Some(own) = own.filter(|own| own.is_serving() && view.accepts_writes()) else { return true };
-        let stop = ChangeAction::from(StopMember { id: own.member.id, name: member.name.clone() });
+        let Some(own) = member.view.as_ref().and_then(|own| predicted.get(own.member.id)) else { return true };
+        if !own.is_serving() || !view.accepts_writes() {
+            return true;
+        }
 
+        let stop = ChangeAction::from(StopMember { id: own.member.id, name: member.name.clone() });
         let mut refusals = Vec::new();
         check_quorum_kept(&stop, &predicted, &mut refusals);
         if refusals.is_empty() {

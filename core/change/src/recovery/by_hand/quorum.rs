@@ -18,9 +18,13 @@ const RULE_OUT_ACCESS: &str = "on a host where etcd is running, if there is one,
 
 /// Returns the step that comes before any start, unless the platform writes the settings of etcd itself.
 pub(super) fn describe_force_flag(platform: Platform) -> Option<String> {
+    if let Platform::Rancher(_) = platform {
+        return None;
+    }
+
     let step = "on every host, remove --force-new-cluster and ETCD_FORCE_NEW_CLUSTER from the settings of etcd, if they are there: a \
                 member that starts with them shuts the others down";
-    (!matches!(platform, Platform::Rancher(_))).then(|| step.to_owned())
+    Some(step.to_owned())
 }
 
 /// Says how `wal list` and `snapshot verify` show that a valid disk is not one of this cluster.
@@ -84,10 +88,13 @@ fn list_source_steps(platform: Platform, source: &str) -> Vec<String> {
     vec![
         "on each host whose etcd is not running, run `snapshot verify DATA_DIR`, and stop here if its `revision` is above that of the \
          source: that disk has writes that these steps lose. To keep them, pass that member as `--source`"
-            .to_owned(),
+        .to_owned(),
         "stop the clients, because later writes are lost".to_owned(),
         format!("here, run `snapshot save {file} --member {}`", quote_argument(source)),
-        format!("{} on every host, follow `snapshot restore plan {file}`, and keep all old directories", platform.describe_stop()),
+        format!(
+            "{} on every host, follow `snapshot restore plan {file}`, and keep all old directories",
+            platform.describe_stop()
+        ),
     ]
 }
 
@@ -192,7 +199,7 @@ fn list_start_steps(platform: Platform, quorum: &str, backup: Option<&BackupCopy
         steps.push(
             "if that has worked, go to the last step. If the other servers are only cut off, repair the network, and stop here. \
              Otherwise choose the server with valid data whose WAL has the last term and index"
-                .to_owned(),
+            .to_owned(),
         );
         steps.push(describe_backup_choice(platform, backup));
         steps.push(
@@ -214,7 +221,7 @@ fn list_start_steps(platform: Platform, quorum: &str, backup: Option<&BackupCopy
 
     steps.push(
         "in any case, run `cluster recover --dry-run` before the clients return: it compares the members, and shows the steps for the others"
-            .to_owned(),
+        .to_owned(),
     );
     steps
 }

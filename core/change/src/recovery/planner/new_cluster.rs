@@ -11,22 +11,26 @@ use crate::recovery::replicas::refuse_remaining_claims;
 
 impl<'d> Planner<'d> {
     pub(super) fn plan_rebuild(&self) -> RecoveryPlan<'d> {
-        // A member that was wiped and started again is a copy only if the operator says so.
-        let has_data =
-            |log: &&DiagnosedMember<'_>| self.request.source.is_some() || !log.copy.is_some_and(DataCopy::is_blank);
-        let Some((database, log)) = self.diagnosis.best.zip(self.diagnosis.choose_log().filter(has_data)) else {
-            return self.refuse_unread(is_unknown_member).unwrap_or(RecoveryRefusal::NoCopy).into();
-        };
-        self.plan_from_disk(NewData::Disk { database, log: log.at })
+        if let Some(database) = self.diagnosis.best
+            && let Some(log) = self.diagnosis.choose_log()
+        {
+            // A member that was wiped and started again is a copy only if the operator says so.
+            let is_blank = log.copy.is_some_and(DataCopy::is_blank);
+            if !is_blank || self.request.source.is_some() {
+                return self.plan_from_disk(NewData::Disk { database, log: log.at });
+            }
+        }
+
+        self.refuse_unread(is_unknown_member).unwrap_or(RecoveryRefusal::NoCopy).into()
     }
 
     pub(super) fn plan_from_disk(&self, data: NewData) -> RecoveryPlan<'d> {
         // These may be serving at other endpoints. A quorum that is seen to hold nothing gives way to the members' own data.
-        let unseen = self.count_voters(|it| {
-            it.process == ProcessFact::Running
-                && it.copy.is_some()
-                && !it.is_serving
-                && it.state != MemberState::Unknown
+        let unseen = self.count_voters(|member| {
+            member.process == ProcessFact::Running
+                && member.copy.is_some()
+                && !member.is_serving
+                && member.state != MemberState::Unknown
         });
         if unseen >= self.quorum
             && !self.request.allows_serving
@@ -35,6 +39,7 @@ impl<'d> Planner<'d> {
         {
             return RecoveryRefusal::Serving(data).into();
         }
+
         if let Some(refusal) = self.refuse_new_cluster(&data, false) {
             return refusal.into();
         }
@@ -44,13 +49,16 @@ impl<'d> Planner<'d> {
     pub(super) fn plan_restore(&self, backup: &'d BackupCopy) -> RecoveryPlan<'d> {
         let data = NewData::Backup(Box::new(backup.clone()));
         let is_resumed = backup.installed_over.is_some();
-        let running = self.count_voters(|it| it.is_serving || it.state == MemberState::Waiting);
+
+        let running = self.count_voters(|member| member.is_serving || member.state == MemberState::Waiting);
         if running >= self.quorum && !self.request.allows_serving && !is_resumed {
             return RecoveryRefusal::Serving(data).into();
         }
+
         if let Some(refusal) = self.refuse_new_cluster(&data, is_resumed) {
             return refusal.into();
         }
+
         if let Some((member, obstacle)) = &backup.dropped_log
             && !self.request.allows_dropped_log
         {
@@ -62,6 +70,7 @@ impl<'d> Planner<'d> {
         {
             return RecoveryRefusal::Decrypting { backup, member }.into();
         }
+
         self.plan_new_cluster(data)
     }
 
@@ -71,19 +80,23 @@ impl<'d> Planner<'d> {
         if !blocked.is_empty() {
             return Some(RecoveryRefusal::Blocked(blocked));
         }
+
         // A member list from an outdated disk lacks the hosts that have joined later.
-        if let Some(refusal) = self.refuse_unread(|it| is_unknown_member(it) || !is_resumed && it.is_unread_outsider())
-        {
+        let is_unread =
+            |member: &DiagnosedMember<'_>| is_unknown_member(member) || (!is_resumed && member.is_unread_outsider());
+        if let Some(refusal) = self.refuse_unread(is_unread) {
             return Some(refusal);
         }
+
         if !self.request.allows_claims
             && !is_resumed
             && let Some(refusal) = refuse_remaining_claims(self.diagnosis, &self.request.lost)
         {
             return Some(refusal);
         }
+
         // A database has none of the data of the v2 API.
-        let members = self.select(|it| it.copy.is_some_and(|copy| copy.log.v2_write.is_some()));
+        let members = self.select(|member| member.copy.is_some_and(|copy| copy.log.v2_write.is_some()));
         if !members.is_empty() && !self.request.allows_dropped_v2 && !is_resumed {
             return Some(RecoveryRefusal::V2Data { members, data: data.clone() });
         }
@@ -92,24 +105,30 @@ impl<'d> Planner<'d> {
 
     fn plan_new_cluster(&self, data: NewData) -> RecoveryPlan<'d> {
         // Without a WAL, the source may be of another cluster, which only has some of the same member IDs.
-        if let Some(source) = self.find_source().filter(|source| source.owner.is_none())
+        if let Some(source) = self.source()
+            && source.owner.is_none()
             && let Some(plan) = self.plan_stop_for_outsider(source)
         {
             return plan;
         }
+
         // A host whose member was removed may still run on its old data, and a learner would join no new cluster.
-        let mut stopped = self.select(|it| {
-            it.has_host && (it.view.is_some() || it.state == MemberState::Removed || self.is_joining_voter(it))
+        let mut stopped = self.select(|member| {
+            member.has_host
+                && (member.view.is_some() || member.state == MemberState::Removed || self.is_joining_voter(member))
         });
         stopped.extend(self.list_frozen_lost());
-        stopped.extend(self.list_running_others().into_iter().filter(|it| !self.is_joining_voter(it)));
-        let mut members = self.select(|it| it.is_voter() || it.has_host && self.is_joining_voter(it));
+        stopped.extend(self.list_running_others().into_iter().filter(|member| !self.is_joining_voter(member)));
+
+        let mut members = self.select(|member| member.is_voter() || member.has_host && self.is_joining_voter(member));
         members.retain(|member| !self.request.spare_hosts.contains(&member.name));
+
         let mut reason = "no old member may run while the disks are read again".to_owned();
         let unusable = self.select(|member| member.is_voter() && member.state.needs_new_data());
         if !unusable.is_empty() {
             reason = format!("{reason}; {}", list_reasons(&unusable));
         }
+
         let mut plan = RecoveryPlan::default();
         plan.add_step(RecoveryStep::fence(&stopped, true), reason);
         plan.new_cluster = Some((data, members.iter().map(|member| member.at).collect()));

@@ -27,7 +27,7 @@ fn find_id(member: &DiagnosedMember<'_>) -> Option<MemberId> {
 }
 
 fn is_among(member: &DiagnosedMember<'_>, all: &[&DiagnosedMember<'_>]) -> bool {
-    all.iter().any(|it| it.at == member.at)
+    all.iter().any(|other| other.at == member.at)
 }
 
 impl<'d> Planner<'d> {
@@ -38,18 +38,22 @@ impl<'d> Planner<'d> {
             if let Some(refusal) = self.refuse_without_best() {
                 return refusal.into();
             }
-            let stopped = self.select(|it| it.view.is_some() && it.state.can_start());
+
+            let stopped = self.select(|member| member.view.is_some() && member.state.can_start());
             let replaced = self.select(|member| self.is_replaced(member));
             let given_up = self.list_given_up();
+
             self.plan_leader_move(&mut plan);
             self.plan_stops(&mut plan, [replaced.clone(), stopped.clone(), given_up.clone()].concat());
+
             if self.is_cut_off() {
                 self.plan_starts(&mut plan, Vec::new(), stopped.clone(), true);
                 repaired = stopped;
             } else {
                 // A member that waits beside a quorum is cut off from it.
-                let running =
-                    self.select(|it| self.is_voting(it) || !self.has_quorum() && it.state == MemberState::Waiting);
+                let running = self.select(|member| {
+                    self.is_voting(member) || !self.has_quorum() && member.state == MemberState::Waiting
+                });
                 self.plan_starts(&mut plan, running.clone(), stopped.clone(), self.has_quorum());
                 repaired = [running, stopped].concat();
                 repaired.retain(|member| !self.is_failing(member));
@@ -57,9 +61,13 @@ impl<'d> Planner<'d> {
             }
             repaired.extend(given_up);
         }
-        for member in self.select(|it| {
-            it.view.is_some() || it.process == ProcessFact::Running || self.request.rejoin.contains(&it.name)
-        }) {
+
+        let concerned = self.select(|member| {
+            member.view.is_some()
+                || member.process == ProcessFact::Running
+                || self.request.rejoin.contains(&member.name)
+        });
+        for member in concerned {
             if !is_among(member, &repaired) {
                 plan.left_alone.push(member.at);
             }
@@ -73,22 +81,26 @@ impl<'d> Planner<'d> {
 
     /// Returns true if enough members run for a quorum, and still have none.
     fn is_cut_off(&self) -> bool {
-        !self.has_quorum() && self.count_voters(|it| it.state == MemberState::Waiting) >= self.quorum
+        !self.has_quorum() && self.count_voters(|member| member.state == MemberState::Waiting) >= self.quorum
     }
 
     /// Returns true if the start of the stopped members can give a quorum.
     fn can_form_quorum(&self) -> bool {
         if !self.is_cut_off() {
-            return self.count_voters(|it| self.is_voting(it) || it.state.can_run()) >= self.quorum;
+            return self.count_voters(|member| self.is_voting(member) || member.state.can_run()) >= self.quorum;
         }
+
         // Only a start can show which of the running members another one reaches.
-        let stopped = self.count_voters(|it| it.state.can_start());
-        let reachable =
-            self.count_voters(|it| it.state == MemberState::Waiting && !matches!(it.peer_port, Some(Err(_))));
+        let stopped = self.count_voters(|member| member.state.can_start());
+        let reachable = self
+            .count_voters(|member| member.state == MemberState::Waiting && !matches!(member.peer_port, Some(Err(_))));
+
         // The best copy may be the one that is cut off, so no quorum may be possible without its writes.
         let electable = self.list_electable();
-        let behind = self.count_voters(|it| it.state.can_run() && !is_among(it, &electable));
-        stopped > 0 && stopped + reachable >= self.quorum && (behind < self.quorum || self.diagnosis.best.is_none())
+        let behind = self.count_voters(|member| member.state.can_run() && !is_among(member, &electable));
+
+        let keeps_best = behind < self.quorum || self.diagnosis.best.is_none();
+        stopped > 0 && stopped + reachable >= self.quorum && keeps_best
     }
 
     /// Refuses to form a quorum that would discard the last writes of a member that cannot start.
@@ -97,9 +109,13 @@ impl<'d> Planner<'d> {
         if self.has_quorum() || !best.state.is_blocked() {
             return None;
         }
+
         let others = self.select(|member| member.is_voter() && member.state.can_run());
         let next = others.into_iter().max_by_key(|member| member.copy.map(DataCopy::position))?;
-        if next.copy.zip(best.copy).is_some_and(|(own, best)| own.may_replace(best, DiscardPurpose::Start)) {
+        if let Some(next_copy) = next.copy
+            && let Some(best_copy) = best.copy
+            && next_copy.may_replace(best_copy, DiscardPurpose::Start)
+        {
             return None;
         }
         Some(RecoveryRefusal::BestBlocked { best, next })
@@ -107,9 +123,12 @@ impl<'d> Planner<'d> {
 
     /// Returns true if the process of a member would do harm, or none of its work.
     fn must_stop(&self, member: &DiagnosedMember<'_>) -> bool {
+        if member.state == MemberState::Frozen {
+            return true;
+        }
+
         let needs_wal = member.state == MemberState::Unstarted && self.joins_by_wal(member);
         member.may_run() && (member.state.needs_new_data() || self.has_bad_files(member) || needs_wal)
-            || member.state == MemberState::Frozen
     }
 
     fn joins_by_wal(&self, member: &DiagnosedMember<'_>) -> bool {
@@ -119,19 +138,23 @@ impl<'d> Planner<'d> {
     /// Lists the hosts that stay outside, and run a cluster that this one has replaced, or beside which no quorum may be started.
     fn list_given_up(&self) -> Members<'d> {
         let others = if self.has_quorum() { Vec::new() } else { self.list_running_others() };
-        self.select(|it| {
-            it.view.is_none()
-                && (it.is_superseded || is_among(it, &others))
-                && !self.is_replaced(it)
-                && self.must_stop(it)
+        self.select(|host| {
+            host.view.is_none()
+                && (host.is_superseded || is_among(host, &others))
+                && !self.is_replaced(host)
+                && self.must_stop(host)
         })
     }
 
     fn plan_leader_move(&self, plan: &mut RecoveryPlan<'_>) {
         let leader = self.diagnosis.evidence.view.find_leader().map(|leader| leader.member.id);
-        if self.select(|it| self.is_failing(it)).iter().any(|it| find_id(it) == leader)
-            && let Some(to) = self.select(|it| it.is_voter() && it.state.is_serving()).into_iter().find_map(find_id)
-        {
+        let failing = self.select(|member| self.is_failing(member));
+        if !failing.iter().any(|member| find_id(member) == leader) {
+            return;
+        }
+
+        let healthy = self.select(|member| member.is_voter() && member.state.is_serving());
+        if let Some(to) = healthy.into_iter().find_map(find_id) {
             plan.add_step(
                 MoveLeader { to, from: leader },
                 "the leader would send its corrupt database to other members",
@@ -145,7 +168,10 @@ impl<'d> Planner<'d> {
         if !members.is_empty() {
             plan.add_step(RecoveryStep::fence(&members, false), explain_step(&members));
         }
-        members.retain(|it| it.state == MemberState::OtherCluster && it.copy().is_some_and(DataCopy::holds_nothing));
+
+        members.retain(|member| {
+            member.state == MemberState::OtherCluster && member.copy().is_some_and(DataCopy::holds_nothing)
+        });
         if !members.is_empty() {
             let check = RecoveryStep::CheckUnused { members: list_names(&members) };
             plan.add_step(check, "another cluster can receive writes until it is stopped");
@@ -158,8 +184,10 @@ impl<'d> Planner<'d> {
         let voters = || serving.iter().filter(|member| member.is_voter());
         let all_agree = voters().all(|one| voters().all(|other| evidence.is_same(one.at, other.at) == Some(true)));
         let has_alarm = evidence.view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt);
+
         // Without a host, a member that has diverged cannot be stopped.
-        has_alarm && !all_agree || !self.select(|it| it.state == MemberState::Diverged && !it.has_host).is_empty()
+        let unstoppable = self.select(|member| member.state == MemberState::Diverged && !member.has_host);
+        (has_alarm && !all_agree) || !unstoppable.is_empty()
     }
 
     /// Removes the members with bad data and the lost ones, and lets the former join again. Returns those that do.
@@ -172,13 +200,18 @@ impl<'d> Planner<'d> {
         if self.may_spread_wrong_data(serving) {
             return Vec::new();
         }
+
         // etcd adds no member while a voter is down.
-        let is_down = |it: &DiagnosedMember<'_>| it.is_voter() && !is_among(it, serving);
+        let is_down = |member: &DiagnosedMember<'_>| member.is_voter() && !is_among(member, serving);
         // It admits one learner, and whether another one is promoted or removed is the operator's decision.
-        let is_learner = |it: &DiagnosedMember<'_>| it.view.is_some() && !it.is_voter() && !self.is_joining_voter(it);
-        if !self.select(|it| (is_down(it) || is_learner(it)) && !is_among(it, &replaced)).is_empty() {
+        let is_learner = |member: &DiagnosedMember<'_>| {
+            member.view.is_some() && !member.is_voter() && !self.is_joining_voter(member)
+        };
+        let obstacles = self.select(|member| (is_down(member) || is_learner(member)) && !is_among(member, &replaced));
+        if !obstacles.is_empty() {
             replaced.clear();
         }
+
         let alarms: Vec<_> =
             self.diagnosis.evidence.view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::Corrupt).collect();
         let failing: Members<'_> = replaced.iter().copied().filter(|member| self.is_failing(member)).collect();
@@ -191,10 +224,13 @@ impl<'d> Planner<'d> {
                 "the members that are running have the same data",
             );
         }
+
         // A member that has never run keeps its place in the list, but only a new one may get a join WAL.
         let mut removed = replaced.clone();
-        removed.retain(|it| {
-            !it.is_unstarted() || it.owner.map(|owner| owner.member) == find_id(it) || self.joins_by_wal(it)
+        removed.retain(|member| {
+            !member.is_unstarted()
+                || member.owner.map(|owner| owner.member) == find_id(member)
+                || self.joins_by_wal(member)
         });
         removed.extend(self.diagnosis.members.iter().filter(|member| self.is_lost(member)));
         removed.sort_by_key(|member| self.is_failing(member));
@@ -203,8 +239,9 @@ impl<'d> Planner<'d> {
             plan.add_step(RecoveryStep::fence(&failing, false), "the quorum no longer needs its vote");
             plan.add_step(CompareHashes { all: false }, COMPARISON_REASON);
         }
+
         // etcd admits one learner at a time, so one that has already joined is promoted first.
-        for member in serving.iter().filter(|it| !it.is_voter() && self.is_joining_voter(it)) {
+        for member in serving.iter().filter(|member| !member.is_voter() && self.is_joining_voter(member)) {
             self.plan_join(plan, member, false);
         }
         replaced.sort_by_key(|member| (!member.is_unstarted(), member.view.is_some() && !member.is_voter()));
@@ -216,17 +253,17 @@ impl<'d> Planner<'d> {
 
     fn plan_removals(&self, plan: &mut RecoveryPlan<'_>, members: &[&DiagnosedMember<'_>]) {
         if members.iter().any(|member| member.view.is_some()) {
+            let failing = members.iter().copied().find(|member| self.is_failing(member));
             plan.add_step(
-                SaveSnapshot {
-                    path: None,
-                    except: members.iter().find(|it| self.is_failing(it)).and_then(|it| find_id(it)),
-                },
+                SaveSnapshot { path: None, except: failing.and_then(find_id) },
                 "keep a copy of the data before anything is removed",
             );
         }
+
         for member in members {
             let Some(id) = find_id(member) else { continue };
             plan.add_step(RemoveMember { id }, member.reason.clone());
+
             for alarm in &self.diagnosis.evidence.view.alarms {
                 if alarm.member_id == id && alarm.kind != AlarmKind::Corrupt {
                     plan.add_step(DisarmAlarm { id, kind: alarm.kind }, "etcd keeps the alarms of removed members");
@@ -239,23 +276,34 @@ impl<'d> Planner<'d> {
     fn has_bad_files(&self, member: &DiagnosedMember<'_>) -> bool {
         match member.disk {
             // An unused database is no copy, but etcd would start with its member list and its applied index.
-            Ok(None) => self.diagnosis.evidence.view.host_data(&member.name).is_some_and(|it| *it != DataOwner::None),
+            Ok(None) => {
+                self.diagnosis.evidence.view.host_data(&member.name).is_some_and(|owner| *owner != DataOwner::None)
+            }
             _ => member.state.needs_new_data(),
         }
     }
 
     /// Returns true if a member gets an empty data directory, or has one and still has to join.
     fn is_replaced(&self, member: &DiagnosedMember<'_>) -> bool {
+        if !member.has_host {
+            return false;
+        }
+
         let is_joining = self.request.joining.iter().any(|joining| joining.name == member.name);
-        let is_voter_missing = self.diagnosis.evidence.view.voters().count().is_multiple_of(2)
-            && self.select(|it| it.view.is_none() && it.process == ProcessFact::Running).len() == 1;
-        member.has_host
-            && match (&member.view, member.state) {
-                (Some(_), MemberState::Unstarted) => is_joining || member.is_voter(),
-                (Some(_), state) => state.needs_new_data(),
-                (None, MemberState::Removed) if is_voter_missing && member.process == ProcessFact::Running => true,
-                (None, state) => is_joining && state.needs_new_data(),
-            }
+        if member.view.is_some() {
+            return match member.state {
+                MemberState::Unstarted => is_joining || member.is_voter(),
+                state => state.needs_new_data(),
+            };
+        }
+
+        let running_outsiders = self.select(|host| host.view.is_none() && host.process == ProcessFact::Running);
+        let is_voter_missing =
+            self.diagnosis.evidence.view.voters().count().is_multiple_of(2) && running_outsiders.len() == 1;
+        if is_voter_missing && member.state == MemberState::Removed && member.process == ProcessFact::Running {
+            return true;
+        }
+        is_joining && member.state.needs_new_data()
     }
 
     /// Starts the stopped members. Without a quorum, the first ones are just enough for one, so that it cannot form without the best copy.
@@ -268,19 +316,25 @@ impl<'d> Planner<'d> {
     ) {
         stopped.sort_by_key(|member| (!member.is_voter(), std::cmp::Reverse(member.copy.map(DataCopy::position))));
         let position =
-            |member: &&DiagnosedMember<'_>| member.copy.filter(|_| member.is_voter()).map(DataCopy::position);
+            |member: &&DiagnosedMember<'_>| if member.is_voter() { member.copy.map(DataCopy::position) } else { None };
         let best = running.iter().chain(&stopped).map(position).max().flatten();
+
         let missing = self.quorum.saturating_sub(running.iter().filter(|member| member.is_voter()).count());
-        let behind = running.iter().chain(&stopped).filter(|it| it.is_voter() && position(it) < best).count();
-        let count = match has_quorum || behind < self.quorum {
-            true => stopped.len(),
-            false => missing.max(stopped.iter().filter(|member| position(member) == best).count()),
+        let behind =
+            running.iter().chain(&stopped).filter(|member| member.is_voter() && position(member) < best).count();
+        let first_count = if has_quorum || behind < self.quorum {
+            stopped.len()
+        } else {
+            missing.max(stopped.iter().filter(|member| position(member) == best).count())
         };
-        let later = stopped.split_off(count.min(stopped.len()));
+        let later = stopped.split_off(first_count.min(stopped.len()));
+
         for group in [stopped, later].into_iter().filter(|group| !group.is_empty()) {
             running.extend(&group);
-            let serving =
-                running.iter().filter(|it| it.state.can_run()).filter_map(|it| Some(it.view.as_ref()?.member.id));
+            let serving = running
+                .iter()
+                .filter(|member| member.state.can_run())
+                .filter_map(|member| Some(member.view.as_ref()?.member.id));
             let start = RecoveryStep::StartWithData { members: list_names(&group), serving: serving.collect() };
             plan.add_step(start, explain_step(&group));
         }
@@ -289,28 +343,36 @@ impl<'d> Planner<'d> {
     fn plan_join(&self, plan: &mut RecoveryPlan<'_>, member: &DiagnosedMember<'_>, is_added: bool) {
         let joining = self.request.joining.iter().find(|joining| joining.name == member.name);
         let name = member.name.clone();
-        let peer_urls = joining.map_or(&member.peer_urls, |it| &it.peer_urls).clone();
+        let peer_urls = joining.map_or(&member.peer_urls, |joining| &joining.peer_urls).clone();
         let who = MemberSelector::At { name: name.clone(), peer_urls: peer_urls.clone() };
+
         if self.has_bad_files(member) {
-            let id = member.owner.map(|it| it.member);
+            let id = member.owner.map(|owner| owner.member);
             let cluster = member.find_other_cluster(self.diagnosis.evidence.view.cluster_id);
             let archive = ArchiveData { name: name.clone(), id, other_cluster: cluster };
             plan.add_step(archive, "a new member needs an empty data directory; the old one is archived");
         }
+
         if is_added {
             let add = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true };
             plan.add_step(add, "a learner does not vote, so it cannot break quorum while it catches up");
             if self.joins_by_wal(member) {
-                let versions = self.diagnosis.members.iter().filter_map(|it| it.copy?.database.as_ref().ok()?.version);
+                let versions =
+                    self.diagnosis.members.iter().filter_map(|other| other.copy?.database.as_ref().ok()?.version);
                 let write =
                     WriteJoinWal { name: name.clone(), peer_urls: peer_urls.clone(), stored_version: versions.max() };
                 plan.add_step(write, WriteJoinWal::REASON);
             }
         }
+
         if !member.state.can_run() {
             plan.add_step(StartMember { name, peer_urls }, "the new member copies the data from the leader");
         }
-        let is_voter = joining.map_or(member.is_voter() || member.view.is_none(), |joining| joining.is_voter);
+
+        let is_voter = match joining {
+            Some(joining) => joining.is_voter,
+            None => member.is_voter() || member.view.is_none(),
+        };
         if is_voter && (is_added || !member.is_voter()) {
             plan.add_step(PromoteMember { who: who.clone() }, "make the new member a voter when it has caught up");
         }

@@ -7,6 +7,7 @@ use etcdsh_observe::platform::RancherProduct;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::lineage::Successor;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
+use itertools::Itertools;
 
 use crate::guard::refuse_not_reached;
 use crate::own_procedure::refuse_untested;
@@ -26,13 +27,16 @@ pub(super) fn render_conflict(
 ) -> StepRefusal {
     let at_stake = diagnosis.list_at_stake(conflict);
     let members = || at_stake.iter().copied();
-    let choices: Vec<_> = members().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
+    let choices: Vec<_> =
+        members().filter(|member| has_database(member)).map(|member| format_source(request, member)).collect();
     let message = format!("{}: {}", conflict.problem, describe_holdings(members()));
+
     // Any choice would give up data that may be the right ones.
-    if let Some(unread) = members().find(|it| it.has_host && it.disk.is_err()) {
+    if let Some(unread) = members().find(|member| member.has_host && member.disk.is_err()) {
         let why = unread.disk.as_ref().err().map_or("", String::as_str);
         return refusal(conflict.code, format!("{message} ({why})"), suggest_for_unread_disk(&unread.name));
     }
+
     if choices.is_empty() {
         let members: Vec<_> = members().collect();
         let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
@@ -44,6 +48,7 @@ pub(super) fn render_conflict(
         );
         return refusal(conflict.code, message, remedy);
     }
+
     if members().all(|member| member.is_superseded) {
         let old = members().collect::<Vec<_>>();
         let sources = choices.join(" or ");
@@ -56,23 +61,32 @@ pub(super) fn render_conflict(
         );
         return refusal(conflict.code, message, remedy);
     }
+
     let (others, own): (Vec<_>, Vec<_>) = members().partition(|member| member.state == MemberState::OtherCluster);
-    if !others.is_empty()
-        && own.iter().all(|member| member.copy.is_some_and(|copy| copy.holds_nothing() || copy.database.is_err()))
-    {
+    let has_no_own_data =
+        own.iter().all(|member| member.copy.is_some_and(|copy| copy.holds_nothing() || copy.database.is_err()));
+    if !others.is_empty() && has_no_own_data {
         return render_only_other_cluster(diagnosis, &others, request);
     }
-    let only_log =
-        members().find(|it| it.copy().is_some() && !has_database(it) && conflict.code == RefusalCode::WritesMissing);
-    let best = diagnosis.get(diagnosis.best).and_then(|best| best.copy);
-    let is_continued = |it: &&DiagnosedMember<'_>| it.copy.zip(best).is_some_and(|(log, best)| log.continues(best));
-    let by_log = only_log.filter(is_continued).map(|it| {
+
+    let only_log = match conflict.code {
+        RefusalCode::WritesMissing => members().find(|member| member.copy().is_some() && !has_database(member)),
+        _ => None,
+    };
+    let by_log = if let Some(member) = only_log
+        && let Some(log) = member.copy
+        && let Some(best) = diagnosis.get(diagnosis.best).and_then(|best| best.copy)
+        && log.continues(best)
+    {
         let command = RecoverCommand::repeat(request);
         format!(
             "to apply the WAL of {} to another database, stop etcd on all members, and run {command}. Otherwise ",
-            it.name
+            member.name
         )
-    });
+    } else {
+        String::new()
+    };
+
     let is_serving = members().filter(|member| member.is_serving).count() > 1;
     let keys = if only_log.is_some() {
         "`wal list DATA_DIR` shows the writes in a WAL"
@@ -82,9 +96,8 @@ pub(super) fn render_conflict(
         "`snapshot diff` compares the data directories of two stopped members"
     };
     let remedy = format!(
-        "{}choose the member whose data are kept: {}. The data that contradict them are not deleted, but their writes are not in the \
+        "{by_log}choose the member whose data are kept: {}. The data that contradict them are not deleted, but their writes are not in the \
          cluster afterwards; {keys}",
-        by_log.unwrap_or_default(),
         choices.join(" or ")
     );
     refusal(conflict.code, message, remedy)
@@ -96,19 +109,24 @@ fn render_only_other_cluster(
     others: &[&DiagnosedMember<'_>],
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let logs =
-        diagnosis.members.iter().filter(|it| it.log_copy().is_some_and(|log| log.log.list_writes().next().is_some()));
-    let backup = request
-        .backup
-        .iter()
-        .map(|it| format!("{} (revision {})", quote_argument(&it.file.to_string_lossy()), it.revision));
-    let left: Vec<_> = backup.chain(logs.map(|it| format!("the WAL of {}", it.name))).collect();
-    let left = if left.is_empty() { String::new() } else { format!(", but there is {}", left.join(", and ")) };
-    let sources: Vec<_> = others.iter().filter(|it| has_database(it)).map(|it| format_source(request, it)).collect();
+    let mut remains = Vec::new();
+    if let Some(backup) = &request.backup {
+        remains.push(format!("{} (revision {})", quote_argument(&backup.file.to_string_lossy()), backup.revision));
+    }
+    for member in &diagnosis.members {
+        if member.log_copy().is_some_and(|copy| copy.log.list_writes().next().is_some()) {
+            remains.push(format!("the WAL of {}", member.name));
+        }
+    }
+    let left = if remains.is_empty() { String::new() } else { format!(", but there is {}", remains.join(", and ")) };
+
+    let sources: Vec<_> =
+        others.iter().filter(|other| has_database(other)).map(|other| format_source(request, other)).collect();
     let message = format!(
         "{}; the other hosts of the profile do not belong to that cluster, and have no valid database{left}",
         describe_holdings(others.iter().copied())
     );
+
     let earlier = match (&request.repairable, &request.backup) {
         (Some(disk), _) => RecoverCommand::repeat(request).with_source(&disk.member).to_string(),
         (None, Some(backup)) => format_restore(request, &backup.file, false),
@@ -133,6 +151,7 @@ pub(super) fn render_later_writes(
         backup.revision,
         describe_holdings(members.iter().copied())
     );
+
     let choices: Vec<_> = members.iter().map(|member| format_source(request, member)).collect();
     let remedy = format!(
         "keep those writes with {}, or discard them with `restore cluster {file} --allow cluster_serves,other_cluster`",
@@ -146,57 +165,85 @@ pub(super) fn render_unknown(
     unknown: &[&DiagnosedMember<'_>],
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let names = unknown.iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ");
+    let names = unknown.iter().map(|member| &*member.name).join(", ");
     let reasons: Vec<_> = unknown.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let best = diagnosis
         .get(diagnosis.best)
         .map(|best| format!("; the best copy here: {}", describe_holdings([best].into_iter())));
     let message =
         format!("{names} may still serve or have newer data ({}){}", reasons.join("; "), best.unwrap_or_default());
+
     let (responding, silent): (Vec<&DiagnosedMember<'_>>, Vec<_>) =
         unknown.iter().partition(|member| member.view.as_ref().is_some_and(|view| view.known_status().is_some()));
     let without_wal = silent.iter().filter(|member| member.may_have_wal_elsewhere);
-    let is_disputed = |member: &DiagnosedMember<'_>| {
-        member.state == MemberState::Diverged
-            || request.source.as_ref().is_some_and(|source| *source != member.name)
-            || diagnosis.members.iter().any(|it| diagnosis.evidence.is_same(it.at, member.at) == Some(false))
-    };
-    let remedy = match responding.first() {
-        _ if let Some(member) = without_wal.max_by_key(|member| member.copy.map(|copy| copy.position())) => format!(
+    let remedy = if let Some(member) = without_wal.max_by_key(|member| member.copy.map(|copy| copy.position())) {
+        format!(
             "if etcd uses --wal-dir, set `wal_dir` under `hosts` in the profile. If the WAL is lost, run {}",
             format_source(request, member)
-        ),
-        Some(member) if is_disputed(member) && member.has_host => {
-            format!("if you give up the data of {}, stop its etcd by hand, and run the command again", member.name)
-        }
-        Some(member) if is_disputed(member) => format!(
+        )
+    } else if let Some(member) = responding.first() {
+        suggest_for_responding(diagnosis, member, request)
+    } else {
+        suggest_for_silent(diagnosis, &silent, request)
+    };
+    refusal(RefusalCode::MemberUnknown, message, remedy)
+}
+
+/// Says what to do about an unknown member that responds to clients.
+fn suggest_for_responding(
+    diagnosis: &ClusterDiagnosis<'_>,
+    member: &DiagnosedMember<'_>,
+    request: &RecoveryRequest,
+) -> String {
+    let is_disputed = member.state == MemberState::Diverged
+        || request.source.as_ref().is_some_and(|source| *source != member.name)
+        || diagnosis.members.iter().any(|other| diagnosis.evidence.is_same(other.at, member.at) == Some(false));
+
+    if is_disputed && member.has_host {
+        format!("if you give up the data of {}, stop its etcd by hand, and run the command again", member.name)
+    } else if is_disputed {
+        format!(
             "the profile has no host for {}, so it cannot be stopped. Add it under `hosts`, or correct its `--name` and restart it, and \
              run the command again",
             member.name
-        ),
-        Some(member) => format!(
+        )
+    } else {
+        format!(
             "save the data of the running member with `snapshot save FILE --member {}`, and restore them with `restore cluster FILE`",
             quote_argument(&member.name)
-        ),
-        None if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member, request)) => {
-            remedy
-        }
-        None if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) => remedy,
-        None if let Some(member) = silent.iter().find(|it| it.is_unstarted() && !it.has_host) => format!(
+        )
+    }
+}
+
+/// Says what to do about unknown members of which none responds.
+fn suggest_for_silent(
+    diagnosis: &ClusterDiagnosis<'_>,
+    silent: &[&DiagnosedMember<'_>],
+    request: &RecoveryRequest,
+) -> String {
+    if let Some(remedy) = silent.iter().find_map(|member| suggest_for_unknown(diagnosis, member, request)) {
+        return remedy;
+    }
+    if let Some(remedy) = misplaced::suggest_for_others(diagnosis, request) {
+        return remedy;
+    }
+
+    if let Some(member) = silent.iter().find(|member| member.is_unstarted() && !member.has_host) {
+        return format!(
             "{} has no name, so only its peer URLs can tell its host. Set `peer_urls = {:?}` for that host under `hosts` in the \
              profile, and run the command again. If it has no host any more, run {}; those members must then never start on their \
              old data",
             member.name,
             member.peer_urls,
-            format_lost(diagnosis, request, &silent)
-        ),
-        None => format!(
-            "{}. If they are gone for good, run {}; those members must then never start on their old data",
-            suggest_readable(diagnosis, &silent),
-            format_lost(diagnosis, request, &silent)
-        ),
-    };
-    refusal(RefusalCode::MemberUnknown, message, remedy)
+            format_lost(diagnosis, request, silent)
+        );
+    }
+
+    format!(
+        "{}. If they are gone for good, run {}; those members must then never start on their old data",
+        suggest_readable(diagnosis, silent),
+        format_lost(diagnosis, request, silent)
+    )
 }
 
 /// Says how the hosts of some members become readable, once for each reason.
@@ -222,7 +269,7 @@ pub(super) fn render_no_hosts(
     unknown: &[&DiagnosedMember<'_>],
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let names = unknown.iter().map(|member| &*member.name).collect::<Vec<_>>().join(", ");
+    let names = unknown.iter().map(|member| &*member.name).join(", ");
     let why = if diagnosis.evidence.view.has_quorum() {
         "the cluster has to be rebuilt"
     } else {
@@ -230,12 +277,14 @@ pub(super) fn render_no_hosts(
     };
     let message =
         format!("{why}, and the disks of {names} were not read, because no driver under `hosts` controls the members");
+
     let configure_hosts = format!("{}, and run `cluster recover`", describe_profile_update(&diagnosis.evidence.setup));
-    if request.successor.as_ref().is_some_and(|(it, _)| it.is_unfinished_return) {
+    if request.successor.as_ref().is_some_and(|(successor, _)| successor.is_unfinished_return) {
         let message =
             format!("{message}; a recovery has begun to go back to an older cluster, so both may have writes");
         return refusal(RefusalCode::NoHost, message, format!("start no member by hand, but {configure_hosts}"));
     }
+
     if let Some(reason) = describe_successor(request) {
         let remedy = format!(
             "start no member on the data of this cluster, because {reason}. Stop those that run on these data, and start the other \
@@ -243,6 +292,7 @@ pub(super) fn render_no_hosts(
         );
         return refusal(RefusalCode::NoHost, message, remedy);
     }
+
     render_without_hosts(diagnosis, message)
 }
 
@@ -266,12 +316,13 @@ pub(super) fn render_no_copy(diagnosis: &ClusterDiagnosis<'_>, request: &Recover
     let reasons: Vec<_> =
         diagnosis.members.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
     let blank = diagnosis.get(diagnosis.best);
-    let except = blank.map(|it| format!(" except the empty one of {}", it.name)).unwrap_or_default();
+    let except = blank.map(|member| format!(" except the empty one of {}", member.name)).unwrap_or_default();
     let message = format!(
         "no disk has a valid database{except}, none can be repaired completely, and no backup is known ({})",
         reasons.join("; ")
     );
-    let empty = blank.map(|it| format!(". For a cluster without any data, run {}", format_source(request, it)));
+
+    let empty = blank.map(|member| format!(". For a cluster without any data, run {}", format_source(request, member)));
     let remedy = format!(
         "pass a backup location or a snapshot with `cluster recover --backup LOCATION`; earlier changes may have saved one in \
          `snapshots` of the state directory. Without any backup, run `data-dir repair DATA_DIR FILE --allow writes_missing` \
@@ -295,7 +346,9 @@ pub(super) fn render_serving(
         }
     };
     let message = format!("enough members are running for a quorum, and {what} would replace what they serve");
-    if let Some(empty) = diagnosis.get(diagnosis.best).filter(|best| best.copy.is_some_and(|copy| copy.holds_nothing()))
+
+    if let Some(empty) = diagnosis.get(diagnosis.best)
+        && empty.copy.is_some_and(|copy| copy.holds_nothing())
     {
         let remedy = format!(
             "if they have lost their data, run {command}. To keep the cluster empty, run {}",
@@ -303,12 +356,14 @@ pub(super) fn render_serving(
         );
         return refusal(RefusalCode::ClusterServes, format!("{message}, which is no data at all"), remedy);
     }
-    let remedy = match diagnosis.evidence.view.members.iter().all(|it| it.known_status().is_none()) {
-        true => format!(
+
+    let remedy = if diagnosis.evidence.view.members.iter().all(|member| member.known_status().is_none()) {
+        format!(
             "none of them responds here, so first check the endpoints of the profile: with the right ones, less may be needed. If \
              their clients can do without their latest writes, run {command}"
-        ),
-        false => format!("if their clients can do without their latest writes, run {command}"),
+        )
+    } else {
+        format!("if their clients can do without their latest writes, run {command}")
     };
     refusal(RefusalCode::ClusterServes, message, remedy)
 }
@@ -324,6 +379,7 @@ pub(super) fn render_dropped_log(
     let message = format!(
         "the WAL of {member} may have writes that {file} (revision {revision}) lacks, and they cannot be applied: {obstacle}"
     );
+
     let command =
         RecoverCommand::repeat(request).with_path("--backup", &backup.file).with_allowed(RefusalCode::WritesMissing);
     refusal(
@@ -338,18 +394,19 @@ pub(super) fn render_v2_data(
     data: &NewData,
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let names: Vec<_> = members.iter().map(|it| &*it.name).collect();
+    let names: Vec<_> = members.iter().map(|member| &*member.name).collect();
     let source = match data {
-        NewData::Disk { database, log } if database == log => members.iter().find(|it| it.at == *database),
+        NewData::Disk { database, log } if database == log => members.iter().find(|member| member.at == *database),
         _ => None,
     };
-    let by_hand = source.filter(|it| it.state.can_run()).map(|it| {
+    let by_hand = source.filter(|member| member.state.can_run()).map(|member| {
         format!(
             ". To keep them, stop all members, and start {} once with --force-new-cluster, which can lose its last writes; then add the \
              others again",
-            it.name
+            member.name
         )
     });
+
     let message = format!(
         "keys or users were written to {} with the v2 API, and a new cluster would lack them",
         names.join(" and ")
@@ -383,6 +440,7 @@ pub(super) fn render_doubtful_backup(
         "{held}; the backup {file} has revision {}, but is not shown to continue that: {doubt}",
         backup.revision
     );
+
     let restore =
         RecoverCommand::repeat(request).with_path("--backup", &backup.file).with_allowed(RefusalCode::WritesMissing);
     let remedy = format!(
@@ -398,11 +456,13 @@ pub(super) fn render_orphaned_log(
     best: &DiagnosedMember<'_>,
     request: &RecoveryRequest,
 ) -> StepRefusal {
+    let holders = if orphaned.at == best.at { vec![best] } else { vec![best, orphaned] };
     let message = format!(
         "the WAL of {} has no usable database, and may have writes that the best copy lacks and cannot get: {}",
         orphaned.name,
-        describe_holdings([best].into_iter().chain((orphaned.at != best.at).then_some(orphaned)))
+        describe_holdings(holders.into_iter())
     );
+
     let tried = request.backup.as_ref().map(|backup| {
         let file = quote_argument(&backup.file.to_string_lossy());
         format!("{file} (revision {}) is not shown to have or to get them either; ", backup.revision)
@@ -417,12 +477,16 @@ pub(super) fn render_orphaned_log(
 }
 
 pub(super) fn render_all_lost(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> StepRefusal {
-    let has_old_data = |it: &&DiagnosedMember<'_>| {
-        it.is_superseded && !request.lost.contains(&it.name) && it.copy().is_some_and(|copy| copy.database.is_ok())
+    let has_old_data = |member: &&DiagnosedMember<'_>| {
+        member.is_superseded
+            && !request.lost.contains(&member.name)
+            && member.copy().is_some_and(|copy| copy.database.is_ok())
     };
+
     let old = diagnosis.members.iter().find(has_old_data);
-    let back =
-        old.map(|it| format!(", or go back to the data from before the rebuild with {}", format_source(request, it)));
+    let back = old.map(|member| {
+        format!(", or go back to the data from before the rebuild with {}", format_source(request, member))
+    });
     let command = RESTORE_ELSEWHERE.to_owned() + &back.unwrap_or_default();
     refusal(RefusalCode::NoHost, "all voters were declared lost", format!("run {command}"))
 }
@@ -438,21 +502,24 @@ pub(super) fn render_replaced(
     let old = diagnosis.evidence.view.cluster_id;
     let new = successor.cluster;
     let names = successor.members.join(", ");
-    let states: String = away.iter().flat_map(|it| ["; ", &it.name, ": ", &it.reason]).collect();
-    let history = match successor.is_unfinished_return {
-        true => format!("an unfinished recovery has begun to go back from cluster {old} to the older cluster {new}"),
-        false => format!("cluster {new} on {names} has replaced cluster {old}"),
+    let states: String = away.iter().flat_map(|member| ["; ", &member.name, ": ", &member.reason]).collect();
+    let history = if successor.is_unfinished_return {
+        format!("an unfinished recovery has begun to go back from cluster {old} to the older cluster {new}")
+    } else {
+        format!("cluster {new} on {names} has replaced cluster {old}")
     };
     let message = format!(
         "another cluster may have later writes, because {history}: {}",
         describe_holdings([best].into_iter()) + &states
     );
+
     let command = match unknown {
         [] => format_source(request, best),
         _ => format_lost(diagnosis, &RecoveryRequest { source: Some(best.name.clone()), ..request.clone() }, unknown),
     };
-    let has_new_data = |it: &&&DiagnosedMember<'_>| {
-        it.owner.is_none_or(|owner| owner.cluster == new) && it.copy().is_some_and(|copy| copy.database.is_ok())
+
+    let has_new_data = |member: &&&DiagnosedMember<'_>| {
+        member.owner.is_none_or(|owner| owner.cluster == new) && member.copy().is_some_and(|copy| copy.database.is_ok())
     };
     let advice = match away.iter().find(has_new_data) {
         Some(member) => format!("run {}", format_source(request, member)),
@@ -460,6 +527,7 @@ pub(super) fn render_replaced(
                  --allow writes_missing`"
             .to_owned(),
     };
+
     let remedy = format!(
         "for the data of cluster {new}, {advice}. For those of cluster {old}, make sure that the other one is stopped, and run {command}. \
          The writes of the cluster that you give up are not kept"
@@ -514,7 +582,7 @@ pub(super) fn render_other_servers(signs: &[String]) -> StepRefusal {
 fn list_restores(request: &RecoveryRequest) -> String {
     let missing = request.history.missing.iter();
     let commands: Vec<_> =
-        missing.filter_map(|it| Some(format_restore(request, it.file.as_ref()?, it.needs_identity))).collect();
+        missing.filter_map(|state| Some(format_restore(request, state.file.as_ref()?, state.needs_identity))).collect();
     if commands.is_empty() { format_restore(request, "FILE".as_ref(), false) } else { commands.join(" or ") }
 }
 
@@ -533,6 +601,7 @@ pub(super) fn render_missing_writes(best: &DiagnosedMember<'_>, request: &Recove
         describe_holdings([best].into_iter()),
         states.join(", and ")
     );
+
     let keep = format!("To keep the data of the members, run {}", format_source(request, best));
     if !best.is_serving && request.history.missing.iter().all(|state| state.needs_identity) {
         let command = RecoverCommand::repeat(request).with_path("--identity", "KEY_FILE".as_ref());
@@ -542,6 +611,7 @@ pub(super) fn render_missing_writes(best: &DiagnosedMember<'_>, request: &Recove
             format!("the backup is encrypted, so pass its key with {command}. {keep}"),
         );
     }
+
     let mut choices =
         [keep, format!("To archive the data of the members and restore a backup, run {}", list_restores(request))];
     // The higher revision comes first, because the other one may be that of a member that has started empty.
@@ -549,6 +619,7 @@ pub(super) fn render_missing_writes(best: &DiagnosedMember<'_>, request: &Recove
     if request.history.missing.iter().any(|state| Some(state.revision) > own) {
         choices.reverse();
     }
+
     let other = if best.is_serving { "--live" } else { "DATA_DIR" };
     let remedy = format!(
         "check that the data volumes are mounted; `snapshot diff FILE {other}` shows what differs. {}",
@@ -562,7 +633,8 @@ pub(super) fn render_never_started(
     members: &[&DiagnosedMember<'_>],
     request: &RecoveryRequest,
 ) -> StepRefusal {
-    let names: Vec<_> = members.iter().map(|it| format!("{} ({})", it.name, it.peer_urls.join(","))).collect();
+    let names: Vec<_> =
+        members.iter().map(|member| format!("{} ({})", member.name, member.peer_urls.join(","))).collect();
     let message = format!(
         "the quorum needs {}, which was added as a voter, but is not known to have started",
         names.join(" and ")
@@ -575,18 +647,17 @@ pub(super) fn render_never_started(
 }
 
 pub(super) fn render_new_addresses(members: &[&DiagnosedMember<'_>], request: &RecoveryRequest) -> StepRefusal {
-    let describe = |it: &&DiagnosedMember<'_>| {
+    let describe = |member: &&DiagnosedMember<'_>| {
         format!(
             "{} has {} instead of {}",
-            it.name,
-            it.new_peer_urls.as_deref().unwrap_or_default().join(","),
-            it.peer_urls.join(",")
+            member.name,
+            member.new_peer_urls.as_deref().unwrap_or_default().join(","),
+            member.peer_urls.join(",")
         )
     };
-    let message = format!(
-        "the members look for each other at their old peer URLs: {}",
-        members.iter().map(describe).collect::<Vec<_>>().join("; ")
-    );
+    let message =
+        format!("the members look for each other at their old peer URLs: {}", members.iter().map(describe).join("; "));
+
     let command = RecoverCommand::repeat(request).with_allowed(RefusalCode::AddressesChanged);
     refusal(
         RefusalCode::AddressesChanged,
