@@ -429,7 +429,7 @@ impl ActionTraits {
 /// change, so the last known one is enough for actions that voters have to agree on.
 pub fn find_reason_to_skip(view: &ClusterView, action: &ChangeAction) -> Option<String> {
     let is_settled = action.traits().needs_agreement && view.healthy_voters() < view.quorum_size();
-    action.find_done_reason(view).filter(|_| view.confirmed || is_settled)
+    if view.confirmed || is_settled { action.find_done_reason(view) } else { None }
 }
 
 /// Returns the cluster after an action, as the guards expect it.

@@ -46,12 +46,15 @@ impl Action for AccessChange {
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        view.inputs.access.iter_mut().for_each(|access| access.apply(self));
+        if let Some(access) = &mut view.inputs.access {
+            access.apply(self);
+        }
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let password = step.ctx.new_password.get();
         step.send(async |writer, deadline| writer.change_access(self, password, deadline).await).await?;
+
         // Whether the next request needs a token may have changed.
         step.cluster.drop_token();
         Ok(StepEffect::default())
@@ -66,6 +69,7 @@ impl Action for AccessChange {
         // Only a cluster with authentication refuses a user.
         let may_lock_out = *self == AccessChange::EnableAuth && step.allows(RefusalCode::LoginUnverified);
         let lockout: &[&str] = if may_lock_out { &[codes::UNAUTHENTICATED, codes::PERMISSION_DENIED] } else { &[] };
+
         let assess = |view: &ClusterView| Ok(assess_shown(view, self.find_done_reason(view).is_some()));
         match step.wait_until_confirmed(step.timeout, lockout, assess).await {
             Err(source) if lockout.contains(&source.code()) => Err(CallerLockedOut { source }.into()),
@@ -77,8 +81,11 @@ impl Action for AccessChange {
 /// Returns whether the user can log in with a new password. This is only known while authentication is enabled.
 async fn is_password_set(change: &AccessChange, run: &Executor<'_>, view: &ClusterView) -> bool {
     let AccessChange::SetUserPassword { user } = change else { return false };
-    let is_enabled = view.inputs.access.as_ref().is_some_and(|access| access.auth_enabled);
-    let Some(password) = run.ctx.new_password.get().filter(|_| is_enabled) else { return false };
+    let Some(password) = run.ctx.new_password.get() else { return false };
+    if !view.inputs.access.as_ref().is_some_and(|access| access.auth_enabled) {
+        return false;
+    }
+
     let user = &UserCredentials { name: user.clone(), password: password.clone() };
     let deadline = run.cluster.call_deadline();
     let ask = |node: Arc<Node>| async move { node.can_log_in(user, deadline).await };
@@ -127,18 +134,16 @@ impl PasswordRequest {
             Some(file) => read_password_file(file)?,
             None => ctx.read_secret(&format!("New password for user {}", escape_word(&self.user)))?,
         };
-        match check_password(secret.expose_secret()) {
-            Some(problem) => Err(InvalidPassword { problem, file: self.file.clone() }.into()),
-            None => {
-                if secret.expose_secret().trim() != secret.expose_secret() {
-                    let message =
-                        "the new password begins or ends with whitespace, which is kept as part of the password"
-                            .to_owned();
-                    ctx.send_event(&OperationEvent::Warning { message });
-                }
-                Ok(secret)
-            }
+        if let Some(problem) = check_password(secret.expose_secret()) {
+            return Err(InvalidPassword { problem, file: self.file.clone() }.into());
         }
+
+        if secret.expose_secret().trim() != secret.expose_secret() {
+            let message =
+                "the new password begins or ends with whitespace, which is kept as part of the password".to_owned();
+            ctx.send_event(&OperationEvent::Warning { message });
+        }
+        Ok(secret)
     }
 }
 
@@ -149,11 +154,14 @@ fn read_password_file(file: &Path) -> Result<SecretText> {
 
 /// Returns what is wrong with a new password.
 fn check_password(password: &str) -> Option<&'static str> {
-    match password {
-        "" => Some("is empty"),
-        _ if password.contains(['\n', '\0']) => Some("has more than one line"),
-        _ if password.len() > MAX_PASSWORD_BYTES => Some("is longer than etcd's limit of 72 bytes"),
-        _ => None,
+    if password.is_empty() {
+        Some("is empty")
+    } else if password.contains(['\n', '\0']) {
+        Some("has more than one line")
+    } else if password.len() > MAX_PASSWORD_BYTES {
+        Some("is longer than etcd's limit of 72 bytes")
+    } else {
+        None
     }
 }
 

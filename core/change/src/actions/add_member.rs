@@ -12,6 +12,7 @@ use etcdsh_host::JoinMethod;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, MemberView, quorum_of};
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::start_member::build_start_config;
@@ -72,7 +73,7 @@ impl Action for AddMember {
     }
 
     fn find_added_member(&self, view: &ClusterView) -> Option<MemberId> {
-        view.find_unstarted(&self.peer_urls, self.learner).map(|m| m.member.id)
+        view.find_unstarted(&self.peer_urls, self.learner).map(|listed| listed.member.id)
     }
 
     fn affects_members(&self, _view: &ClusterView) -> bool {
@@ -103,12 +104,14 @@ impl Action for AddMember {
         if !self.learner && voters > 1 && view.voters().filter(has_started).count() < needed {
             return Err(NOT_ENOUGH_STARTED.to_owned());
         }
+
         let connected = view.voters().filter(is_connected).count();
         let by_quorum = view.oldest_version().is_none_or(|version| version.has_backport(ADD_NEEDS_ONLY_A_QUORUM));
         let enough = if by_quorum { voters == 1 || connected >= needed } else { connected == voters };
         if !enough {
             return Err(UNHEALTHY_CLUSTER.to_owned());
         }
+
         if self.learner && view.learners().count() >= MAX_LEARNERS {
             return Err(TOO_MANY_LEARNERS.to_owned());
         }
@@ -123,6 +126,7 @@ impl Action for AddMember {
             codes::TOO_MANY_LEARNERS => TooManyLearners { source, remedy: suggest_fewer_learners(step.view) }.into(),
             _ => source,
         })?;
+
         step.added.set(Some(member.id));
         Ok(StepEffect::default())
     }
@@ -138,22 +142,30 @@ impl Action for AddMember {
     }
 
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
-        let settings = report.start.as_ref()?.as_record().filter(|_| !run.plan().has_step(|it| it.starts_process))?;
+        let settings = report.start.as_ref()?.as_record()?;
+        if run.plan().has_step(|traits| traits.starts_process) {
+            return None;
+        }
+
         let format_line =
             |(name, value): (&str, &Value)| Some(format!("{name}={}", shell_words::quote(value.as_text()?)));
-        let lines = settings.iter().filter_map(format_line).collect::<Vec<_>>().join("\n");
+        let lines = settings.iter().filter_map(format_line).join("\n");
         let mut text = format!("Start the new member with these settings:\n{lines}");
+
         let name = etcdsh_base::units::quote_argument(&self.name);
         if let Ok(Some(_)) = find_driver(run.ctx, &self.name) {
             text.push_str(&format!("\nOr run `member start {name}`, which uses its host in the profile."));
         }
+
         // An earlier call may have added it as a voter.
-        let listed = run.added.get().and_then(|id| Some(run.last_view.borrow().get(id)?.member.is_learner));
-        if listed.unwrap_or(self.learner) {
+        let is_listed_as_learner =
+            run.added.get().and_then(|id| Some(run.last_view.borrow().get(id)?.member.is_learner));
+        if is_listed_as_learner.unwrap_or(self.learner) {
             text.push_str(&format!(
                 "\nThe member joins as a learner, which does not vote. Once it runs, run `member promote {name}`."
             ));
         }
+
         if let Ok(Some(host)) = find_driver(run.ctx, &self.name)
             && host.join_method() == JoinMethod::Wal
             && let Some(id) = run.added.get()
@@ -169,7 +181,7 @@ impl Action for AddMember {
 impl AddMember {
     /// Returns the start settings that the member would get, from the cluster that is predicted after the change.
     pub(crate) fn predict_start(&self, after: &ClusterView) -> Option<Value> {
-        let added = after.members.iter().rfind(|it| it.member.peer_urls == self.peer_urls)?;
+        let added = after.members.iter().rfind(|listed| listed.member.peer_urls == self.peer_urls)?;
         Some(Value::Record(build_start_config(&self.name, added.member.id, after)?.to_record()))
     }
 
@@ -181,7 +193,7 @@ impl AddMember {
 }
 
 fn check_name_free(view: &ClusterView, name: &str, refusals: &mut Vec<StepRefusal>) {
-    if let Some(twin) = view.members.iter().find(|m| !name.is_empty() && m.member.name == name) {
+    if let Some(twin) = view.members.iter().find(|listed| !name.is_empty() && listed.member.name == name) {
         let message = format!("the name {name:?} is already used by {}", view.member_label(twin.member.id));
         refusals.push(refusal(RefusalCode::NameInUse, message, "choose another name, or remove the old member first"));
     }
@@ -208,10 +220,11 @@ pub(super) fn check_peer_url_scheme<'a>(
     refusals: &mut Vec<StepRefusal>,
 ) {
     let find_scheme = |url: &String| url.split_once("://").map(|(scheme, _)| scheme.to_owned());
-    let mut used: Vec<_> = others.flat_map(|m| m.member.peer_urls.iter().filter_map(find_scheme)).collect();
+    let mut used: Vec<_> = others.flat_map(|other| other.member.peer_urls.iter().filter_map(find_scheme)).collect();
     used.sort();
     used.dedup();
     let [only] = used.as_slice() else { return };
+
     if let Some(url) = urls.iter().find(|url| find_scheme(url).as_ref() != Some(only)) {
         let message = format!("all other peer URLs use {only}, but {url} does not");
         refusals.push(refusal(
@@ -233,40 +246,39 @@ pub(super) fn check_local_urls(
     changed: Option<MemberId>,
     refusals: &mut Vec<StepRefusal>,
 ) {
-    let Some(local) = find_local_only(next.members.iter().map(|m| &m.member)) else { return };
+    let Some(local) = find_local_only(next.members.iter().map(|listed| &listed.member)) else { return };
     if changed.is_some_and(|changed| changed != local.id) {
         return;
     }
+
     let urls = local.peer_urls.join(", ");
-    let (message, remedy) = match view.get(local.id).filter(|_| changed.is_none()) {
-        Some(existing) => {
-            let label = existing.member.display_name();
-            let message = format!("{label} has the peer URL {urls}, which members on other hosts cannot reach");
-            (
-                message,
-                format!(
-                    "make {label} listen at its host's address, and run `member update {} --peer-urls URL`; \
-                     docs/guides/members.md has the steps",
-                    existing.member.command_name()
-                ),
-            )
-        }
-        None => {
-            let message =
-                format!("{urls} is reachable only from the member's own host, but other members run on other hosts");
-            (message, "pass `--peer-urls` that the other members can reach".to_owned())
-        }
-    };
-    refusals.push(refusal(RefusalCode::PeerUrlLocal, message, remedy));
+    if changed.is_none()
+        && let Some(existing) = view.get(local.id)
+    {
+        let label = existing.member.display_name();
+        let message = format!("{label} has the peer URL {urls}, which members on other hosts cannot reach");
+        let remedy = format!(
+            "make {label} listen at its host's address, and run `member update {} --peer-urls URL`; \
+             docs/guides/members.md has the steps",
+            existing.member.command_name()
+        );
+        refusals.push(refusal(RefusalCode::PeerUrlLocal, message, remedy));
+    } else {
+        let message =
+            format!("{urls} is reachable only from the member's own host, but other members run on other hosts");
+        let remedy = "pass `--peer-urls` that the other members can reach";
+        refusals.push(refusal(RefusalCode::PeerUrlLocal, message, remedy));
+    }
 }
 
 pub(super) fn check_urls_free<'a>(
     mut others: impl Iterator<Item = &'a MemberView>,
     urls: &[String],
 ) -> Result<(), String> {
-    match others.any(|m| m.member.peer_urls.iter().any(|url| urls.contains(url))) {
-        true => Err("etcdserver: Peer URLs already exists".to_owned()),
-        false => Ok(()),
+    if others.any(|other| other.member.peer_urls.iter().any(|url| urls.contains(url))) {
+        Err("etcdserver: Peer URLs already exists".to_owned())
+    } else {
+        Ok(())
     }
 }
 
@@ -277,8 +289,8 @@ pub(crate) fn depends_on_settings(answer: &str, view: &ClusterView) -> bool {
 
 /// Suggests how to make room for another learner.
 pub(crate) fn suggest_fewer_learners(view: &ClusterView) -> String {
-    let learner = view.learners().min_by_key(|m| m.is_serving());
-    let name = learner.map_or_else(|| "MEMBER".to_owned(), |m| m.member.command_name());
+    let learner = view.learners().min_by_key(|learner| learner.is_serving());
+    let name = learner.map_or_else(|| "MEMBER".to_owned(), |listed| listed.member.command_name());
     if learner.is_some_and(MemberView::is_serving) {
         format!("promote the existing learner with `member promote {name}`, or remove it with `member remove {name}`")
     } else if learner.is_some_and(|learner| !learner.member.has_started()) {

@@ -39,11 +39,17 @@ impl Action for ArchiveData {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (*view.host_data(&self.name)? == DataOwner::None).then(|| "the member has no data to archive".to_owned())
+        if *view.host_data(&self.name)? == DataOwner::None {
+            Some("the member has no data to archive".to_owned())
+        } else {
+            None
+        }
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        view.hosts_mut().filter(|host| host.name == self.name).for_each(|host| host.data = DataOwner::None);
+        for host in view.hosts_mut().filter(|host| host.name == self.name) {
+            host.data = DataOwner::None;
+        }
     }
 
     /// The data must belong to no current member. A started member that loses its data cannot rejoin (etcd issues 10254, 20269 and
@@ -56,20 +62,25 @@ impl Action for ArchiveData {
             let remedy = format!("run `member stop {}` first", quote_argument(name));
             refusals.push(refusal(RefusalCode::ProcessRuns, message, remedy));
         }
+
         if let Some(foreign) = find_foreign_data(view, host) {
             let is_expected =
                 matches!(host.data, DataOwner::Member { cluster, .. } if Some(cluster) == self.other_cluster);
-            refusals.extend((!is_expected).then_some(foreign));
+            if !is_expected {
+                refusals.push(foreign);
+            }
             return;
         }
+
         let (message, remedy) = match &host.data {
             DataOwner::Member { member, .. } if view.get(*member).is_some() => {
                 let message = format!(
                     "the data directory of {name} belongs to {}, which is still a member of the cluster",
                     view.member_label(*member)
                 );
-                let own = view.get(*member).is_some_and(|m| m.member.name == name || !m.member.has_started());
-                let remedy = if own {
+                let is_own =
+                    view.get(*member).is_some_and(|owner| owner.member.name == name || !owner.member.has_started());
+                let remedy = if is_own {
                     "first remove the member that the data belongs to; a member that has started cannot rejoin without its \
                      data"
                 } else {
@@ -102,13 +113,10 @@ impl Action for ArchiveData {
             host.set_join_guard(step.ctx).await?;
         }
 
-        let archived = host.archive_data(step.ctx, None).await?;
-        let archived = archived.map(|paths| paths.to_string());
-        let path = archived.clone().map_or(Value::Null, Value::from);
-        let detail = archived.map_or_else(
-            || "there was no data to archive".to_owned(),
-            |path| format!("the old data was archived in {path}"),
-        );
+        let (detail, path) = match host.archive_data(step.ctx, None).await? {
+            Some(path) => (format!("the old data was archived in {path}"), Value::from(path.to_string())),
+            None => ("there was no data to archive".to_owned(), Value::Null),
+        };
         Ok(StepEffect::with_fields(detail, [("data_dir_aside", path)]))
     }
 
@@ -120,8 +128,8 @@ impl Action for ArchiveData {
 /// Returns whether the member list has this name, or a started member with the peer URLs of this host.
 fn is_still_listed(view: &ClusterView, name: &str) -> bool {
     let urls = view.hosting.find_host(name).and_then(|host| host.peer_urls.as_ref());
-    view.members.iter().any(|m| m.member.name == name)
-        || urls.is_some_and(|urls| view.find_by_peer_urls(urls).is_some_and(|m| m.member.has_started()))
+    view.members.iter().any(|listed| listed.member.name == name)
+        || urls.is_some_and(|urls| view.find_by_peer_urls(urls).is_some_and(|listed| listed.member.has_started()))
 }
 
 #[cfg(test)]

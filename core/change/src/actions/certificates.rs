@@ -38,10 +38,12 @@ pub async fn run_replacements(
     let of_files = [RefusalCode::PeerCertExpired, RefusalCode::CertNameMismatch, RefusalCode::CertInvalid];
     plan.refusals.retain(|refusal| !of_files.contains(&refusal.code));
     plan.refusals.extend(of_new_files);
+
     check_hosts_ready(ctx, view, &mut plan, &options.allow).await?;
     if options.dry_run {
         return Ok(report_dry_run(plan, view, &options.allow).with_summary(&ctx.name_source()));
     }
+
     let approved = guard::approve_after_catch_up(plan, view, &options.allow)?;
     let closures = HostClosures { settle: SETTLE_TIME, ..HostClosures::default() };
     execute_plan(ctx, approved, view, options.wait.to_duration().max(Duration::from_secs(1)), closures, None).await
@@ -97,10 +99,12 @@ impl Action for ReplaceCertificate {
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let new = self.certificate.as_ref().ok_or_else(|| Error::internal("the step has no certificate"))?;
         let host = find_tls_host(step.ctx, self.member.as_deref())?;
-        if !host.replace_certificate(&step.ctx.without_cancellation(), &self.path, &self.backup, &self.old, new).await?
-        {
+        let uncancelled = step.ctx.without_cancellation();
+        let was_replaced = host.replace_certificate(&uncancelled, &self.path, &self.backup, &self.old, new).await?;
+        if !was_replaced {
             return Ok(StepEffect::already("the file has the new certificate"));
         }
+
         let detail = format!("the old file is {}", escape_word(&self.backup));
         let expires = etcdsh_base::value::Value::Time(new.not_after.0);
         Ok(StepEffect::with_fields(detail, [("backup", self.backup.clone().into()), ("expires", expires)]))
@@ -132,6 +136,7 @@ impl Action for CheckCertificates {
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         // A member that has another fault does not make the renewal fail; the report has its state.
         allow_time_to_serve(step, &self.returning).await?;
+
         let served = join_all(self.ports.iter().map(|(url, _)| step.cluster.read_certificates(url))).await;
         let mut unread = Vec::new();
         for ((url, expected), served) in self.ports.iter().zip(served) {
@@ -143,6 +148,7 @@ impl Action for CheckCertificates {
                 _ => unread.push(url.to_string()),
             }
         }
+
         if !unread.is_empty() {
             step.ctx.warn(format!("the served certificates could not be compared at {}", unread.join(", ")));
         }
@@ -167,11 +173,13 @@ pub(super) async fn wait_until_serving(step: &RunningStep<'_>, members: &[Member
     if members.is_empty() {
         return Ok(());
     }
+
     poll_until(step.ctx, "the members are healthy", timeout, async || {
         let view = match step.observe_members().await {
             Ok(view) => view,
             Err(error) => return Ok(WaitStatus::NotYet(error.to_single_line())),
         };
+
         let is_ready = view.confirmed && members.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving));
         let status = if is_ready { WaitStatus::Ready(()) } else { WaitStatus::NotYet(describe_health(&view)) };
         step.last_view.replace(view);

@@ -36,36 +36,43 @@ impl Action for CheckSpace {
         let quota = self.quota;
         let mut is_unknown = false;
         let mut sizes = None;
-        let fullest = poll_until(step.ctx, what, step.timeout.min(SIZE_REPORT_DELAY), async || {
+        let waited = poll_until(step.ctx, what, step.timeout.min(SIZE_REPORT_DELAY), async || {
             let view = step.ctx.run_cancellable(observe_cluster(step.cluster, ObserveDepth::Status)).await?;
             is_unknown = refuse_unknown_space(&view, quota).is_some();
-            sizes = find_fullest(&view, quota).and_then(|(m, _, quota)| Some((m.known_status()?.db_in_use, quota)));
-            Ok(match (refuse_full_database(&view, quota), find_fullest(&view, quota)) {
-                (None, Some((member, size, quota))) => {
-                    let name = member.member.display_name();
-                    let size = ByteSize(size);
-                    let quota = ByteSize(quota);
-                    WaitStatus::Ready(format!("{name} is closest to its quota and uses {size} of {quota}"))
-                }
-                (refusal, _) => WaitStatus::NotYet(refusal.map(|refusal| refusal.message).unwrap_or_default()),
-            })
+            let fullest = find_fullest(&view, quota);
+            sizes = fullest.and_then(|(member, _, quota)| Some((member.known_status()?.db_in_use, quota)));
+
+            if let Some(refusal) = refuse_full_database(&view, quota) {
+                return Ok(WaitStatus::NotYet(refusal.message));
+            }
+            let Some((member, size, quota)) = fullest else { return Ok(WaitStatus::NotYet(String::new())) };
+
+            let name = member.member.display_name();
+            let size = ByteSize(size);
+            let quota = ByteSize(quota);
+            Ok(WaitStatus::Ready(format!("{name} is closest to its quota and uses {size} of {quota}")))
         });
-        match fullest.await {
+
+        match waited.await {
             // A member that is down may have free space, so the error stays a timeout.
             Err(source) if source.code() == WaitTimedOut::CODE && !is_unknown => {
                 let remedy = explain_full_database(&step.last_view.borrow().inputs, sizes.unwrap_or_default());
                 Err(SpaceNotFreed { remedy, source }.into())
             }
-            fullest => fullest.map(StepEffect::with_detail),
+            waited => waited.map(StepEffect::with_detail),
         }
     }
 }
 
 /// Returns the member that is closest to its quota, with both sizes as in [`MemberView::size_and_quota`].
 fn find_fullest(view: &ClusterView, quota: Option<i64>) -> Option<(&MemberView, i64, i64)> {
-    let all = view.members.iter().filter_map(|m| m.size_and_quota(quota).map(|(size, quota)| (m, size, quota)));
-    all.max_by(|(_, a, of_a), (_, b, of_b)| {
-        (i128::from(*a) * i128::from(*of_b)).cmp(&(i128::from(*b) * i128::from(*of_a)))
+    let all = view
+        .members
+        .iter()
+        .filter_map(|member| member.size_and_quota(quota).map(|(size, quota)| (member, size, quota)));
+    // Compares the shares of the quotas without a division.
+    all.max_by(|(_, size, quota), (_, other_size, other_quota)| {
+        (i128::from(*size) * i128::from(*other_quota)).cmp(&(i128::from(*other_size) * i128::from(*quota)))
     })
 }
 
@@ -73,6 +80,7 @@ fn find_fullest(view: &ClusterView, quota: Option<i64>) -> Option<(&MemberView, 
 pub fn refuse_full_database(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
     let fullest = find_fullest(view, quota).filter(|(_, size, quota)| is_nearly_full(*size, *quota));
     let Some((member, size, quota)) = fullest else { return refuse_unknown_space(view, quota) };
+
     let message =
         format!("{} uses {} of its quota of {}", member.member.display_name(), ByteSize(size), ByteSize(quota));
     let remedy = "compact and defragment first; `space recover` does both and disarms the alarm".to_owned();
@@ -81,8 +89,8 @@ pub fn refuse_full_database(view: &ClusterView, quota: Option<i64>) -> Option<St
 
 /// Refuses to continue while members do not report their database size or quota.
 pub fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
-    let unresponsive = view.join_names(|m| m.member.has_started() && m.known_status().is_none());
-    let unlimited = view.join_names(|m| m.member.has_started() && m.size_and_quota(quota).is_none());
+    let unresponsive = view.join_names(|listed| listed.member.has_started() && listed.known_status().is_none());
+    let unlimited = view.join_names(|listed| listed.member.has_started() && listed.size_and_quota(quota).is_none());
     let (cause, remedy) = if !unresponsive.is_empty() {
         let is_not_reached = unresponsive == view.list_not_reached().join(", ");
         let remedy =
@@ -94,6 +102,7 @@ pub fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Option<St
     } else {
         return None;
     };
+
     let message = format!("cannot determine the free database space: {cause}");
     Some(refusal(RefusalCode::SpaceNotFree, message, remedy))
 }
@@ -117,11 +126,14 @@ pub fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
 /// Says what fills a database, given its size in use and its quota. Deleting keys is advised only if they do.
 fn explain_full_database(inputs: &PlanInputs, (in_use, quota): (i64, i64)) -> String {
     let used = ByteSize(in_use);
+    if !is_nearly_full(in_use, quota) {
+        return format!(
+            "only {used} of the database is in use, and the rest is free pages: release them with `defrag`"
+        );
+    }
+
     let delete = inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None));
     match inputs.live {
-        _ if !is_nearly_full(in_use, quota) => {
-            format!("only {used} of the database is in use, and the rest is free pages: release them with `defrag`")
-        }
         // Pages may be half empty, so keys take up to twice their size.
         Some(live) if live < in_use / 2 => format!(
             "current keys account for only {} of the {used} in use: keep fewer old revisions with `space recover --keep 0`, or \

@@ -63,18 +63,23 @@ impl Action for CompareHashes {
         if view.voters().count() == 1 {
             return Ok(StepEffect::with_detail(format!("{}: there is only one voter", DataConsistency::Consistent)));
         }
+
         let hasher = MemberHasher::new(NeededMember::UseSnapshot);
         let compare = compare_data(ctx, step.cluster, &view, step.copy_timeout(), KeyFallback::IfUnproven, &hasher);
         let report = ctx.run_cancellable(compare).await?;
         let reason = format!("{}: {}", report.verdict, report.reason);
+
         // A member that is down cannot be compared; a voter that serves must be.
-        let serves = |id| view.get(id).is_some_and(|m| m.is_serving() && !m.member.is_learner);
+        let serves = |id| view.get(id).is_some_and(|listed| listed.is_serving() && !listed.member.is_learner);
         let is_equal = report.has_equal_keys();
         let is_incomplete =
             !is_equal && report.members.iter().any(|row| row.hash.is_none() && row.member_id.is_some_and(serves));
-        let revisions: BTreeSet<_> = view.voters().map(|m| m.known_status().map(|status| status.revision)).collect();
+
+        let revisions: BTreeSet<_> =
+            view.voters().map(|voter| voter.known_status().map(|status| status.revision)).collect();
         let is_all_equal = is_equal && revisions.len() == 1 && !revisions.contains(&None);
         let is_doubtful = self.all && report.verdict != DataConsistency::Consistent && !is_all_equal;
+
         if report.verdict == DataConsistency::Divergent || is_incomplete || is_doubtful {
             return Err(DataMayDiffer { reason }.into());
         }
@@ -112,11 +117,13 @@ impl Action for AwaitHealthy {
                 // The alarm does not clear by itself.
                 return Err(MemberHasAlarm { member: member.member.display_name(), alarm: *alarm }.into());
             }
+
             Ok(match view.assess_member(member) {
                 MemberVerdict::Healthy if view.confirmed => WaitStatus::Ready(view),
                 verdict => WaitStatus::NotYet(format!("the member is {verdict}; {}", describe_health(&view))),
             })
         });
+
         step.last_view.replace(healthy.await?);
         Ok(StepEffect::with_detail(describe_health(&step.last_view.borrow())))
     }
@@ -160,6 +167,7 @@ impl Action for CheckObject {
         let deadline = step.cluster.call_deadline();
         let node = find_reader(step.cluster, ReadConsistency::Linearizable).await?;
         let page = step.ctx.run_cancellable(node.read_range(&query, deadline)).await?;
+
         if page.items.iter().any(|item| is_corrupt(&item.value)) {
             return Err(StoredObjectError::NotAnObject.into());
         }

@@ -10,8 +10,9 @@ use etcdsh_base::units::KeyBytes;
 use etcdsh_base::wait::await_response;
 use etcdsh_client::rpc::{RangeQuery, ReadConsistency};
 use etcdsh_observe::keys::KeySelection;
-use etcdsh_observe::view::ClusterView;
+use etcdsh_observe::view::{ClusterView, MemberView};
 use futures_util::future::join_all;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits};
@@ -45,6 +46,7 @@ impl Action for CompactHistory {
             Err(error) if error.code() == codes::COMPACTED => StepEffect::already("the history was already compacted"),
             done => done.map(|()| StepEffect::default())?,
         };
+
         Ok(self.wait_for_all_members(step, step.view, effect).await)
     }
 
@@ -60,7 +62,8 @@ impl CompactHistory {
         let probe = KeySelection::Key(KeyBytes(vec![0])).to_probe(Revision(self.revision.0 - 1));
         // One member that has applied the compaction proves that a quorum agreed on it.
         let query = RangeQuery { limit: 1, consistency: ReadConsistency::Serializable, ..probe };
-        for endpoint in view.voters().filter(|m| m.is_serving()).filter_map(|m| m.endpoint.as_ref()) {
+
+        for endpoint in view.voters().filter(|voter| voter.is_serving()).filter_map(|voter| voter.endpoint.as_ref()) {
             let Ok(node) = run.cluster.node(endpoint) else { continue };
             let read = run.ctx.run_cancellable(node.read_range(&query, run.cluster.call_deadline())).await;
             if read.is_err_and(|error| error.code() == codes::COMPACTED) {
@@ -77,16 +80,10 @@ impl CompactHistory {
         if !self.physical {
             return effect;
         }
+
         let deadline = Instant::now() + step.copy_timeout();
-        let asked = view.voters().map(async |m| {
-            let is_done = match m.endpoint.as_ref().filter(|_| m.is_serving()).map(|at| step.cluster.node(at)) {
-                Some(Ok(node)) => {
-                    let answer = step.permit.write_to(&node).compact_store(self.revision, true, deadline).await;
-                    answer.err().is_none_or(|error| error.code() == codes::COMPACTED)
-                }
-                _ => false,
-            };
-            (!is_done).then(|| m.member.display_name())
+        let asked = view.voters().map(async |voter| {
+            if self.wait_for_member(step, voter, deadline).await { None } else { Some(voter.member.display_name()) }
         });
         let answers = await_response(
             step.ctx,
@@ -95,9 +92,10 @@ impl CompactHistory {
             join_all(asked),
         );
         let late = match step.ctx.run_cancellable(async { Ok(answers.await) }).await {
-            Ok(answers) => answers.into_iter().flatten().collect::<Vec<_>>().join(", "),
+            Ok(answers) => answers.into_iter().flatten().join(", "),
             Err(_) => "every member".to_owned(),
         };
+
         let summary = if late.is_empty() {
             "every member has freed its space".to_owned()
         } else {
@@ -105,6 +103,18 @@ impl CompactHistory {
         };
         let detail = if effect.detail.is_empty() { summary } else { format!("{}; {summary}", effect.detail) };
         StepEffect { detail, ..effect }
+    }
+
+    /// Returns whether a member has finished the compaction by the deadline.
+    async fn wait_for_member(&self, step: &RunningStep<'_>, member: &MemberView, deadline: Instant) -> bool {
+        if !member.is_serving() {
+            return false;
+        }
+        let Some(endpoint) = &member.endpoint else { return false };
+        let Ok(node) = step.cluster.node(endpoint) else { return false };
+
+        let answer = step.permit.write_to(&node).compact_store(self.revision, true, deadline).await;
+        answer.err().is_none_or(|error| error.code() == codes::COMPACTED)
     }
 }
 

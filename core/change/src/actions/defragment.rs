@@ -65,16 +65,19 @@ impl Action for DefragmentMember {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        find_skip_reason(view.get(self.id).filter(|_| self.only_if_free)?)
+        if self.only_if_free { find_skip_reason(view.get(self.id)?) } else { None }
     }
 
     fn simulate(&self, view: &mut ClusterView) {
-        view.statuses_mut().filter(|it| it.member_id == self.id).for_each(|status| status.db_size = status.db_in_use);
+        for status in view.statuses_mut().filter(|status| status.member_id == self.id) {
+            status.db_size = status.db_in_use;
+        }
     }
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         check_no_version_change(view, refusals);
         check_others_available(view, self.id, refusals);
+
         let Some(target) = view.get(self.id) else { return };
         if view.is_not_reached(target) {
             let message = format!(
@@ -91,13 +94,17 @@ impl Action for DefragmentMember {
                 "make the member healthy first; `health` shows the cause",
             ));
         }
+
         let Some(version) = target.etcd_version().filter(|version| *version >= Version::new(3, 5, 0)) else { return };
         if !version.has_backport(DEFRAG_KEEPS_INDEX) {
             let message = format!("etcd {version} can lose entries if it exits during a defragmentation");
             refusals.push(refusal(RefusalCode::KnownCorruption, message, "upgrade etcd to 3.5.6 or later first"));
         }
-        let behind = view.members.iter().find(|m| view.member_lag(m).is_none_or(|lag| lag > MAX_OTHERS_LAG));
-        if let Some(behind) = behind.filter(|_| !version.has_backport(DEFRAG_WHILE_CATCHING_UP)) {
+
+        let behind = view.members.iter().find(|member| view.member_lag(member).is_none_or(|lag| lag > MAX_OTHERS_LAG));
+        if let Some(behind) = behind
+            && !version.has_backport(DEFRAG_WHILE_CATCHING_UP)
+        {
             let label = view.member_label(behind.member.id);
             let message = format!(
                 "{label} is catching up, and etcd {version} can corrupt data received during a defragmentation"
@@ -108,7 +115,7 @@ impl Action for DefragmentMember {
     }
 
     fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
-        let is_learner = view.get(self.id).is_some_and(|m| m.member.is_learner);
+        let is_learner = view.get(self.id).is_some_and(|listed| listed.member.is_learner);
         if is_learner { Err("etcdserver: rpc not supported for learner".to_owned()) } else { Ok(()) }
     }
 
@@ -121,11 +128,13 @@ impl Action for DefragmentMember {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let member = step.view.get(self.id).filter(|m| !m.member.is_learner);
+        let member = step.view.get(self.id).filter(|listed| !listed.member.is_learner);
         let what = format!("{} is defragmented", step.view.member_label(self.id));
-        let size = member.and_then(MemberView::known_status);
-        let size = size.map(|it| format!("{} of {} are in use; ", ByteSize(it.db_in_use), ByteSize(it.db_size)));
+        let size = member
+            .and_then(MemberView::known_status)
+            .map(|status| format!("{} of {} are in use; ", ByteSize(status.db_in_use), ByteSize(status.db_size)));
         let status = format!("{}the member serves no requests until it has finished", size.unwrap_or_default());
+
         let took = step.send_to(member.as_slice(), async |writer, _| {
             let start = Instant::now();
             // The duration depends on the disk, so only a lost connection ends it.
@@ -145,11 +154,16 @@ impl Action for DefragmentMember {
         if wait_until_defragmented(step, self.id, what, status).await.is_err() {
             return Err(step.give_up(lost));
         }
+
         let is_smaller = async || {
-            let sizes = read_size(&step.observe().await?, self.id).zip(read_size(step.view, self.id));
-            Ok(sizes.filter(|(after, before)| after < before))
+            let now = step.observe().await?;
+            Ok(match (read_size(step.view, self.id), read_size(&now, self.id)) {
+                (Some(before), Some(after)) if after < before => Some(()),
+                _ => None,
+            })
         };
         step.wait_for_outcome(lost, is_smaller).await?;
+
         let effect = measure_freed_space(step, self.id, start.elapsed()).await;
         let detail = format!("the response was lost, but the database is smaller; {}", effect.detail);
         Ok(StepEffect { detail, ..effect })
@@ -163,13 +177,17 @@ impl Action for DefragmentMember {
 /// Returns a reason to skip a member whose database has less than 1 % free space. Defragmentation blocks the member while the part in use
 /// is copied, and the next writes would reuse the free part anyway.
 pub fn find_skip_reason(member: &MemberView) -> Option<String> {
-    let status = member.known_status().filter(|status| status.db_size >= MIN_SKIPPED_SIZE)?;
+    let status = member.known_status()?;
     let free = (status.db_size - status.db_in_use).max(0);
+    if status.db_size < MIN_SKIPPED_SIZE || free >= status.db_size / 100 {
+        return None;
+    }
+
     let free_size = ByteSize(free);
     let size = ByteSize(status.db_size);
-    (free < status.db_size / 100).then(|| {
-        format!("only {free_size} of {size} can be freed; to defragment the member anyway, select it with `--members`")
-    })
+    Some(format!(
+        "only {free_size} of {size} can be freed; to defragment the member anyway, select it with `--members`"
+    ))
 }
 
 /// Checks that a member's disk has room for the copy of its database. A defragmentation needs no host access, so an
@@ -180,10 +198,14 @@ pub(super) async fn check_room_to_defragment(
     id: MemberId,
     allow: &[RefusalCode],
 ) -> Result<()> {
-    let Some(member) = view.get(id).filter(|_| !allow.contains(&RefusalCode::DiskFull)) else { return Ok(()) };
+    if allow.contains(&RefusalCode::DiskFull) {
+        return Ok(());
+    }
+    let Some(member) = view.get(id) else { return Ok(()) };
     let (Some(status), Ok(Some(host))) = (member.known_status(), find_driver(ctx, &member.member.name)) else {
         return Ok(());
     };
+
     match host.check_free_space(ctx, status.db_in_use.unsigned_abs(), 0).await {
         Err(error) if error.code() != RefusalCode::DiskFull.word() => {
             ctx.check_cancelled()?;
@@ -208,10 +230,10 @@ fn read_size(view: &ClusterView, id: MemberId) -> Option<i64> {
 }
 
 pub(super) async fn measure_freed_space(step: &RunningStep<'_>, id: MemberId, took: Duration) -> StepEffect {
-    let after = step.observe().await.ok().and_then(|after| read_size(&after, id));
-    let Some((before, after)) = read_size(step.view, id).zip(after) else {
-        return StepEffect::default();
-    };
+    let Ok(now) = step.observe().await else { return StepEffect::default() };
+    let Some(before) = read_size(step.view, id) else { return StepEffect::default() };
+    let Some(after) = read_size(&now, id) else { return StepEffect::default() };
+
     let fields = [
         ("db_size_before", Value::Size(before)),
         ("db_size_after", Value::Size(after)),

@@ -28,7 +28,7 @@ impl Action for DisarmAlarm {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (!view.has_alarm(self.id, self.kind)).then(|| "the alarm is not active".to_owned())
+        if view.has_alarm(self.id, self.kind) { None } else { Some("the alarm is not active".to_owned()) }
     }
 
     fn predict(&self, view: &mut ClusterView) {

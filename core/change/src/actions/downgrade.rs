@@ -31,12 +31,17 @@ impl Action for EnableDowngrade {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (view.downgrade_target()? == self.version)
-            .then(|| format!("a downgrade to {} is already in progress", self.version))
+        if view.downgrade_target()? == self.version {
+            Some(format!("a downgrade to {} is already in progress", self.version))
+        } else {
+            None
+        }
     }
 
     fn simulate(&self, view: &mut ClusterView) {
-        view.statuses_mut().for_each(|status| status.downgrade_target = Some(self.version.clone()));
+        for status in view.statuses_mut() {
+            status.downgrade_target = Some(self.version.clone());
+        }
     }
 
     fn affects_members(&self, _view: &ClusterView) -> bool {
@@ -46,13 +51,15 @@ impl Action for EnableDowngrade {
     /// A downgrade is by one minor version, from 3.6 or later. An older server would apply the request and respond with a timeout.
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         let (Some(oldest), Some(wanted)) = (view.oldest_version(), Version::parse(&self.version)) else { return };
-        let unreachable = view.join_names(|m| m.member.has_started() && m.etcd_version().is_none());
+
+        let unreachable = view.join_names(|listed| listed.member.has_started() && listed.etcd_version().is_none());
         if !unreachable.is_empty() {
             let message =
                 format!("the version of {unreachable} is unknown, and all members must be downgraded together");
             let remedy = "make all members healthy first; `health` shows the cause";
             refusals.push(refusal(RefusalCode::OthersUnhealthy, message, remedy));
         }
+
         if let Some(unsupported) = refuse_unsupported_downgrade(view) {
             refusals.push(unsupported);
         } else if (oldest.major, oldest.minor) != (wanted.major, wanted.minor.saturating_add(1)) {
@@ -82,11 +89,13 @@ impl Action for CancelDowngrade {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        view.downgrade_target().is_none().then(|| "no downgrade is in progress".to_owned())
+        if view.downgrade_target().is_none() { Some("no downgrade is in progress".to_owned()) } else { None }
     }
 
     fn simulate(&self, view: &mut ClusterView) {
-        view.statuses_mut().for_each(|status| status.downgrade_target = None);
+        for status in view.statuses_mut() {
+            status.downgrade_target = None;
+        }
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
@@ -148,25 +157,36 @@ pub fn derive_progress(view: &ClusterView) -> DowngradeProgress {
     let target = view.statuses().find_map(|status| status.downgrade_target.as_deref());
     let (stage, reason) = match target.and_then(Version::parse) {
         Some(target) => describe_active_downgrade(view, target),
-        None if view.members.iter().filter_map(MemberView::etcd_version).all(|v| v < FIRST_WITH_DOWNGRADE) => {
+        None if view
+            .members
+            .iter()
+            .filter_map(MemberView::etcd_version)
+            .all(|version| version < FIRST_WITH_DOWNGRADE) =>
+        {
             (DowngradeStage::Unknown, "only etcd 3.6 and later support downgrades and report their status".to_owned())
         }
         None => (DowngradeStage::Inactive, "no member reports a downgrade".to_owned()),
     };
+
     let members = view.members.iter().map(build_member_row).collect();
     DowngradeProgress { stage, target: target.map(escape_word), reason, members }
 }
 
 fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeStage, String) {
     let to_minor = |version: Version| (version.major, version.minor);
-    let is_older = |m: &MemberView| m.etcd_version().is_some_and(|version| to_minor(version) <= to_minor(target));
-    let parse_storage =
-        |m: &MemberView| m.known_status().and_then(|s| s.storage_version.as_deref()).and_then(Version::parse);
-    let is_ready =
-        |m: &MemberView| is_older(m) || parse_storage(m).is_some_and(|version| to_minor(version) <= to_minor(target));
+    let is_older =
+        |member: &MemberView| member.etcd_version().is_some_and(|version| to_minor(version) <= to_minor(target));
+    let parse_storage = |member: &MemberView| {
+        member.known_status().and_then(|status| status.storage_version.as_deref()).and_then(Version::parse)
+    };
+    let is_ready = |member: &MemberView| {
+        is_older(member) || parse_storage(member).is_some_and(|version| to_minor(version) <= to_minor(target))
+    };
+
     let (major, minor) = to_minor(target);
     let target = format!("{major}.{minor}");
-    let far = view.join_names(|m| m.etcd_version().is_some_and(|version| to_minor(version) > (major, minor + 1)));
+    let far =
+        view.join_names(|member| member.etcd_version().is_some_and(|version| to_minor(version) > (major, minor + 1)));
     if !far.is_empty() {
         let reason = format!(
             "{far} is more than one minor version above {target} and could not join members that run {target}; run \
@@ -174,7 +194,8 @@ fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeS
         );
         return (DowngradeStage::Preparing, reason);
     }
-    let waiting = view.join_names(|m| !is_ready(m));
+
+    let waiting = view.join_names(|member| !is_ready(member));
     if !waiting.is_empty() {
         let reason = format!(
             "the data of {waiting} may not be ready for etcd {target} yet; do not restart members with that version \
@@ -182,19 +203,19 @@ fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeS
         );
         return (DowngradeStage::Preparing, reason);
     }
-    let left = view.join_names(|m| !is_older(m));
+
+    let left = view.join_names(|member| !is_older(member));
     let all = view.members.len();
-    let reason = match view.members.iter().filter(|m| is_older(m)).count() {
-        0 => format!(
+    let done = view.members.iter().filter(|member| is_older(member)).count();
+    let reason = if done == 0 {
+        format!(
             "the data of all members is ready for etcd {target}; restart the members with that version, one \
              at a time"
-        ),
-        _ if left.is_empty() => {
-            format!("all members run {target}; the cluster will complete the downgrade automatically within seconds")
-        }
-        done => {
-            format!("{done} of {all} members run {target}; restart the remaining members with that version: {left}")
-        }
+        )
+    } else if left.is_empty() {
+        format!("all members run {target}; the cluster will complete the downgrade automatically within seconds")
+    } else {
+        format!("{done} of {all} members run {target}; restart the remaining members with that version: {left}")
     };
     (DowngradeStage::Ready, reason)
 }
@@ -217,6 +238,7 @@ fn build_member_row(member: &MemberView) -> DowngradeMember {
 pub fn refuse_unsupported_downgrade(view: &ClusterView) -> Option<StepRefusal> {
     let oldest = view.oldest_version()?;
     let newest = view.members.iter().filter_map(MemberView::etcd_version).max()?;
+
     if oldest < FIRST_WITH_DOWNGRADE {
         let message = format!("downgrades require etcd 3.6 or later, but a member runs {oldest}");
         let remedy = match oldest.minor {
@@ -225,6 +247,7 @@ pub fn refuse_unsupported_downgrade(view: &ClusterView) -> Option<StepRefusal> {
         };
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
+
     if (newest.major, newest.minor) > (oldest.major, oldest.minor) {
         let message = format!(
             "members run etcd {oldest} and {newest}, but a downgrade requires the same minor version on all members"

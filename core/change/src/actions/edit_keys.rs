@@ -52,6 +52,7 @@ impl ChangePlan {
         if count == 0 {
             return self;
         }
+
         let action = EditKeys::new(self.cluster_id, revision, count);
         ChangePlan { difference: Some(difference.clone()), ..self.with_step(action, difference.describe() + remark) }
     }
@@ -71,58 +72,18 @@ impl Action for EditKeys {
         let difference = step.plan().difference.as_ref().ok_or_else(|| Error::internal("the plan has no edits"))?;
         let largest = self.save_list(&step.ctx.caller_dirs().state, &difference.edits)?;
         let marks = SentMarks::create(&self.locate_list(&step.ctx.caller_dirs().state))?;
-        let mut next = 0;
         if let Some(largest) = largest {
-            // The condition is never true, so this only shows whether the members accept the size.
-            let probe = [KeyEdit { key: largest.key.clone(), unchanged: Revision(-1), ..largest }];
-            let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, &[], false, deadline).await).await;
-            sent.map_err(|error| if is_too_large(&error) { refuse_large_value(&largest.key) } else { error })?;
+            check_size_accepted(step, largest).await?;
         }
-        let mut reader = difference.edits.read_edits()?;
-        let batch_keys = BATCH_KEYS - difference.guards.len();
-        let mut running = FuturesUnordered::new();
-        let mut done = 0;
-        let mut revisions = None::<(Revision, Revision)>;
-        let mut failure = None;
-        loop {
-            while failure.is_none() && running.len() < PARALLEL_BATCHES {
-                match step.ctx.check_cancelled().and_then(|()| reader.read_batch(batch_keys, BATCH_BYTES / 2)) {
-                    Ok(batch) if batch.is_empty() => break,
-                    Ok(batch) => {
-                        let range = next..next + batch.len();
-                        next = range.end;
-                        match marks.mark(range.clone(), true) {
-                            Ok(()) => running.push(async move { (range, write_batch(step, batch, difference).await) }),
-                            Err(error) => failure = Some(error),
-                        }
-                    }
-                    Err(error) => failure = Some(error),
-                }
-            }
-            let Some((range, (written, error))) = running.next().await else { break };
-            if error.as_ref().is_some_and(|error| {
-                error.code() == etcdsh_base::codes::KEYS_CHANGED || error.send_state() == Some(SendState::Never)
-            }) {
-                // If this fails, undo still compares the values.
-                let _ =
-                    marks.mark(range.start + written.iter().map(|(count, _)| count).sum::<usize>()..range.end, false);
-            }
-            for (count, at) in written {
-                done += to_i64(count);
-                revisions = Some(revisions.map_or((at, at), |(first, last)| (first.min(at), last.max(at))));
-            }
-            failure = failure.or(error);
-            step.ctx.send_event(&OperationEvent::Keys { done, total: Some(self.count) });
-        }
-        let (first, last) = match (failure, revisions) {
-            (None, revisions) => revisions.unwrap_or((self.revision, self.revision)),
-            (Some(source), None) => return Err(source),
-            (Some(source), Some(_)) => return Err(EditsStopped { done, count: self.count, source }.into()),
-        };
-        let [created, changed, deleted] =
-            [&difference.created, &difference.changed, &difference.deleted].map(|keys| keys.count);
+
+        let written = self.write_edits(step, difference, &marks).await?;
+        let (first, last) = written.revisions.unwrap_or((self.revision, self.revision));
+
+        let created = difference.created.count;
+        let changed = difference.changed.count;
+        let deleted = difference.deleted.count;
         let fields = [
-            ("keys", done),
+            ("keys", written.keys),
             ("created", created),
             ("changed", changed),
             ("deleted", deleted),
@@ -160,18 +121,109 @@ impl EditKeys {
         let path = self.locate_list(state);
         let directory = state.join("edits");
         std::fs::create_dir_all(&directory).map_err(|source| FileWriteError::from_io("create", &directory, source))?;
+
         let mut list = EditWriter::create(&path)?;
         let mut reader = edits.read_edits()?;
-        let mut largest = (BATCH_BYTES, None);
+        let mut largest = None;
+        let mut largest_size = BATCH_BYTES;
         while let Some(edit) = reader.read_edit()? {
             list.add_edit(&KeyEdit { key: edit.key.clone(), value: edit.value.as_deref().map(hash_value), ..edit })?;
             let size = edit.key.len() + edit.value.as_ref().map_or(0, Vec::len);
-            if size > largest.0 {
-                largest = (size, Some(edit));
+            if size > largest_size {
+                largest_size = size;
+                largest = Some(edit);
             }
         }
-        list.finish(true).map(|_| largest.1)
+
+        list.finish(true)?;
+        Ok(largest)
     }
+
+    /// Writes all edits in concurrent batches. After a failure, it begins no more, and waits for those that run.
+    async fn write_edits(
+        &self,
+        step: &RunningStep<'_>,
+        difference: &KeyDifference,
+        marks: &SentMarks,
+    ) -> Result<WrittenEdits> {
+        let mut reader = difference.edits.read_edits()?;
+        let batch_keys = BATCH_KEYS - difference.guards.len();
+        let mut next = 0;
+        let mut take_batch = || -> Result<_> {
+            step.ctx.check_cancelled()?;
+            let batch = reader.read_batch(batch_keys, BATCH_BYTES / 2)?;
+            if batch.is_empty() {
+                return Ok(None);
+            }
+
+            let range = next..next + batch.len();
+            next = range.end;
+            marks.mark(range.clone(), true)?;
+            Ok(Some((range, batch)))
+        };
+
+        let mut running = FuturesUnordered::new();
+        let mut written = WrittenEdits::default();
+        let mut failure = None;
+        loop {
+            while failure.is_none() && running.len() < PARALLEL_BATCHES {
+                match take_batch() {
+                    Ok(Some((range, batch))) => {
+                        running.push(async move { (range, write_batch(step, batch, difference).await) })
+                    }
+                    Ok(None) => break,
+                    Err(error) => failure = Some(error),
+                }
+            }
+
+            let Some((range, (transactions, error))) = running.next().await else { break };
+            if error.as_ref().is_some_and(is_not_applied) {
+                let applied: usize = transactions.iter().map(|(count, _)| count).sum();
+                // If this fails, undo still compares the values.
+                let _ = marks.mark(range.start + applied..range.end, false);
+            }
+
+            for (count, revision) in transactions {
+                written.add(count, revision);
+            }
+            failure = failure.or(error);
+            step.ctx.send_event(&OperationEvent::Keys { done: written.keys, total: Some(self.count) });
+        }
+
+        match failure {
+            None => Ok(written),
+            Some(source) if written.revisions.is_none() => Err(source),
+            Some(source) => Err(EditsStopped { done: written.keys, count: self.count, source }.into()),
+        }
+    }
+}
+
+#[derive(Default)]
+struct WrittenEdits {
+    keys: i64,
+    /// The revisions of the first and the last transaction.
+    revisions: Option<(Revision, Revision)>,
+}
+
+impl WrittenEdits {
+    fn add(&mut self, keys: usize, revision: Revision) {
+        let (first, last) = self.revisions.unwrap_or((revision, revision));
+        self.revisions = Some((first.min(revision), last.max(revision)));
+        self.keys += to_i64(keys);
+    }
+}
+
+/// Returns true if an error proves that its transaction has written nothing.
+fn is_not_applied(error: &Error) -> bool {
+    error.code() == etcdsh_base::codes::KEYS_CHANGED || error.send_state() == Some(SendState::Never)
+}
+
+async fn check_size_accepted(step: &RunningStep<'_>, largest: KeyEdit) -> Result<()> {
+    // The condition is never true, so this only shows whether the members accept the size.
+    let probe = [KeyEdit { key: largest.key.clone(), unchanged: Revision(-1), ..largest }];
+    let sent = step.send(async |writer, deadline| writer.edit_keys(&probe, &[], false, deadline).await).await;
+    sent.map_err(|error| if is_too_large(&error) { refuse_large_value(&largest.key) } else { error })?;
+    Ok(())
 }
 
 /// Applies edits in as few transactions as the members accept. Returns the number of keys and the revision of each, and the first error.
@@ -187,15 +239,15 @@ async fn write_batch(
     let mut size = edits.len();
     while !rest.is_empty() {
         let (part, later) = rest.split_at(size.min(rest.len()));
-        let sent = match step
-            .send(async |writer, deadline| writer.edit_keys(part, guards, needs_empty_range, deadline).await)
-            .await
-        {
+        let response =
+            step.send(async |writer, deadline| writer.edit_keys(part, guards, needs_empty_range, deadline).await).await;
+        let sent = match response {
             Err(lost) if lost.send_state() == Some(SendState::Maybe) => {
                 step.wait_for_outcome(lost, async || find_outcome(step, part).await).await.map(Some)
             }
             sent => sent,
         };
+
         match sent {
             Ok(Some(revision)) => {
                 written.push((part.len(), revision));
@@ -228,9 +280,13 @@ async fn find_outcome(step: &RunningStep<'_>, edits: &[KeyEdit]) -> Result<Optio
     let keys = list_keys(edits);
     let now = super::write_keys::read_revision(step.cluster, &node, &KeySelection::List(keys.clone())).await?;
     let found = read_listed_keys(step.cluster, &node, &keys, now, false).await?;
+
     let written = edits.iter().filter_map(|edit| Some((&edit.key, edit.value.as_ref()?, edit.lease)));
     let is_applied = found.iter().map(|item| (&item.key, &item.value, item.lease)).eq(written);
-    Ok(is_applied.then(|| found.iter().map(|item| item.mod_revision).min().unwrap_or(now)))
+    if !is_applied {
+        return Ok(None);
+    }
+    Ok(Some(found.iter().map(|item| item.mod_revision).min().unwrap_or(now)))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -38,11 +38,8 @@ impl Action for GrantLease {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        view.inputs
-            .lease
-            .as_ref()
-            .filter(|lease| lease.id == self.id && lease.keys.is_some())
-            .map(|_| "the lease exists".to_owned())
+        let lease = view.inputs.lease.as_ref()?;
+        if lease.id == self.id && lease.keys.is_some() { Some("the lease exists".to_owned()) } else { None }
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -51,9 +48,8 @@ impl Action for GrantLease {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let ttl = Duration::from_secs(self.seconds);
-        step.send(async |writer, deadline| writer.grant_lease(self.id, ttl, deadline).await)
-            .await
-            .map(|()| StepEffect::default())
+        step.send(async |writer, deadline| writer.grant_lease(self.id, ttl, deadline).await).await?;
+        Ok(StepEffect::default())
     }
 
     fn describe_result(&self, _run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {

@@ -35,11 +35,13 @@ impl Action for MoveLeader {
         if leader.id == self.to {
             return Some("the member is already the leader".to_owned());
         }
-        (leader.id != self.from?).then(|| format!("{} is the leader", leader.display_name()))
+        if leader.id != self.from? { Some(format!("{} is the leader", leader.display_name())) } else { None }
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        view.statuses_mut().for_each(|status| status.leader = Some(self.to));
+        for status in view.statuses_mut() {
+            status.leader = Some(self.to);
+        }
     }
 
     fn affects_members(&self, _view: &ClusterView) -> bool {
@@ -53,13 +55,17 @@ impl Action for MoveLeader {
                  automatically";
             refusals.push(refusal(RefusalCode::BadTransferee, message, remedy));
         };
+
         if target.member.is_learner {
             return refuse("the target member is a learner and cannot become the leader");
         }
         if !target.is_serving() {
             return refuse("the target member does not serve linearizable reads");
         }
-        if let Some(lag) = view.member_lag(target).filter(|lag| *lag > MAX_LAG) {
+
+        if let Some(lag) = view.member_lag(target)
+            && lag > MAX_LAG
+        {
             refuse(&format!("the target member is {lag} log entries behind"));
         }
         if view.has_different_data(self.to) {
@@ -74,7 +80,8 @@ impl Action for MoveLeader {
     }
 
     fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
-        let target = view.get(self.to).filter(|m| !m.member.is_learner).ok_or("etcdserver: bad leader transferee")?;
+        let target =
+            view.get(self.to).filter(|listed| !listed.member.is_learner).ok_or("etcdserver: bad leader transferee")?;
         view.find_leader().ok_or("etcdserver: no leader")?;
         // The server does not check whether the member responds; the leader waits for it to take over.
         target.known_status().ok_or("etcdserver: request timed out, leader transfer took too long")?;
@@ -83,23 +90,28 @@ impl Action for MoveLeader {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         // Only the leader accepts this request.
-        let leader = step.view.find_leader().filter(|m| !m.member.is_learner);
-        let voters = leader.map_or_else(|| step.view.list_serving_voters(), |leader| vec![leader]);
+        let voters = match step.view.find_leader() {
+            Some(leader) if !leader.member.is_learner => vec![leader],
+            _ => step.view.list_serving_voters(),
+        };
         step.send_to(&voters, async |writer, deadline| writer.move_leader(self.to, deadline).await).await?;
         Ok(StepEffect::default())
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
-        step.wait_until_shown(|view| view.find_leader().is_some_and(|m| m.member.id == self.to)).await
+        step.wait_until_shown(|view| view.find_leader().is_some_and(|leader| leader.member.id == self.to)).await
     }
 }
 
 impl ChangePlan {
     /// Leaves leadership with a member that the interrupted run has restarted.
     pub(crate) fn skip_needless_transfers(&mut self, resumed: &ResumeState) {
-        let finished = self.actions().filter(|it| it.traits().is_restart() && find_completion(resumed, it).is_some());
+        let finished =
+            self.actions().filter(|action| action.traits().is_restart() && find_completion(resumed, action).is_some());
         let restarted: Vec<_> = finished.map(|action| action.target_member()).collect();
-        self.steps.retain(|step| !matches!(&step.action, ChangeAction::MoveLeader(it) if restarted.contains(&it.from)));
+        self.steps.retain(
+            |step| !matches!(&step.action, ChangeAction::MoveLeader(transfer) if restarted.contains(&transfer.from)),
+        );
     }
 }
 

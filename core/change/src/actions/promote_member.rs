@@ -41,11 +41,16 @@ impl Action for PromoteMember {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (!self.who.find_member(view)?.member.is_learner).then(|| "the member is already a voter".to_owned())
+        if self.who.find_member(view)?.member.is_learner {
+            None
+        } else {
+            Some("the member is already a voter".to_owned())
+        }
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        if let Some(learner) = self.who.find_member(view).map(|m| m.member.id).and_then(|id| view.get_mut(id)) {
+        let Some(id) = self.who.find_member(view).map(|learner| learner.member.id) else { return };
+        if let Some(learner) = view.get_mut(id) {
             learner.member.is_learner = false;
             learner.linearizable = learner.serializable.clone();
         }
@@ -53,6 +58,7 @@ impl Action for PromoteMember {
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         check_no_version_change(view, refusals);
+
         let Some(learner) = self.who.find_member(view) else { return };
         let (message, remedy) = match view.member_lag(learner) {
             Some(lag) if lag <= MAX_LAG => return,
@@ -75,13 +81,18 @@ impl Action for PromoteMember {
         if !target.member.is_learner {
             return Err("etcdserver: can only promote a learner member".to_owned());
         }
+
         let leader = view.find_leader().and_then(MemberView::known_status).map(|status| status.raft_index);
         let learner = target.known_status().map(|status| status.raft_applied_index);
         #[expect(clippy::cast_precision_loss, reason = "the server compares in floats too")]
-        let is_in_sync = |(leader, learner): (i64, i64)| learner as f64 >= leader as f64 * PROMOTION_LOG_SHARE;
-        if !leader.zip(learner).is_some_and(is_in_sync) {
+        let is_in_sync = match (leader, learner) {
+            (Some(leader), Some(learner)) => learner as f64 >= leader as f64 * PROMOTION_LOG_SHARE,
+            _ => false,
+        };
+        if !is_in_sync {
             return Err("etcdserver: can only promote a learner member which is in sync with leader".to_owned());
         }
+
         if view.voters().filter(has_started).count() + 1 < quorum_of(view.voters().count() + 1) {
             return Err(NOT_ENOUGH_STARTED.to_owned());
         }

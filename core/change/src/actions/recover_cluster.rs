@@ -22,6 +22,7 @@ use etcdsh_observe::state::read_host::read_disk;
 use etcdsh_observe::state::rebuilds::{record_lost, record_outside_sources};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
 use etcdsh_observe::view::{ClusterView, MemberView};
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::restore_cluster::shorten_stop;
@@ -53,7 +54,7 @@ impl RecoveryStep {
         };
         RecoveryStep::FenceMembers {
             members: list(|_| true),
-            frozen: list(|it| it.process == ProcessFact::Frozen),
+            frozen: list(|member| member.process == ProcessFact::Frozen),
             is_whole_cluster,
         }
     }
@@ -88,7 +89,9 @@ impl Action for RecoveryStep {
 
     fn saved_snapshot(&self) -> Option<&Path> {
         match self {
-            Self::ChooseSource { request, file, .. } if request.backup.as_ref().is_none_or(|it| it.file != *file) => {
+            Self::ChooseSource { request, file, .. }
+                if request.backup.as_ref().is_none_or(|backup| backup.file != *file) =>
+            {
                 Some(file)
             }
             _ => None,
@@ -96,10 +99,14 @@ impl Action for RecoveryStep {
     }
 
     fn target_label(&self, _view: &ClusterView) -> String {
-        self.members().iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ")
+        self.members().iter().map(|name| escape_word(name)).join(", ")
     }
 
     async fn check_host(&self, ctx: &CallContext<'_>, _: &ClusterView, _: &[RefusalCode]) -> Result<()> {
+        if matches!(self, Self::CheckUnused { .. } | Self::ChooseSource { .. }) {
+            return Ok(());
+        }
+
         let check = async |name: &String| {
             let host = require_driver(ctx, name)?;
             match self {
@@ -108,11 +115,8 @@ impl Action for RecoveryStep {
             }
             host.check_profile_dirs(ctx).await
         };
-        if matches!(self, Self::CheckUnused { .. } | Self::ChooseSource { .. }) {
-            Ok(())
-        } else {
-            run_on_all(self.members(), check).await.map(drop)
-        }
+        run_on_all(self.members(), check).await?;
+        Ok(())
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -129,7 +133,10 @@ impl Action for RecoveryStep {
             }
             Self::CheckUnused { .. } | Self::ChooseSource { .. } => return,
         };
-        view.hosts_mut().filter(|host| self.members().contains(&host.name)).for_each(|host| host.process = process);
+
+        for host in view.hosts_mut().filter(|host| self.members().contains(&host.name)) {
+            host.process = process;
+        }
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
@@ -140,11 +147,13 @@ impl Action for RecoveryStep {
                     let stop = host.fence(step.ctx, frozen.iter().any(|name| name == host.member_name()), step.timeout);
                     if *is_whole_cluster { shorten_stop(step, host, stop).await } else { stop.await }
                 };
-                stop_in_order(step.ctx, &hosts, fence).await.map(|()| StepEffect::default())
+                stop_in_order(step.ctx, &hosts, fence).await?;
+                Ok(StepEffect::default())
             }
-            Self::CheckUnused { members } => run_on_all(members, async |name| check_unused(step.ctx, name).await)
-                .await
-                .map(|_| StepEffect::default()),
+            Self::CheckUnused { members } => {
+                run_on_all(members, async |name| check_unused(step.ctx, name).await).await?;
+                Ok(StepEffect::default())
+            }
             Self::StartWithData { members, serving } => start_with_data(step, members, serving).await,
             Self::ChooseSource { request, file, etcd, .. } => {
                 Box::pin(choose_source(step, request, file, etcd.as_deref())).await
@@ -155,26 +164,26 @@ impl Action for RecoveryStep {
 
 fn find_id(view: &ClusterView, name: &str) -> Option<MemberId> {
     let by_urls = || view.find_by_peer_urls(view.hosting.find_host(name)?.peer_urls.as_ref()?);
-    view.members
-        .iter()
-        .find(|it| it.member.name == name)
-        .or_else(by_urls)
-        .filter(|it| it.member.has_started())
-        .map(|it| it.member.id)
+    let listed = view.members.iter().find(|listed| listed.member.name == name).or_else(by_urls)?;
+    if listed.member.has_started() { Some(listed.member.id) } else { None }
 }
 
 pub(super) fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
-    let leader =
-        view.find_leader().map(|it| it.member.id).filter(|id| serving.contains(id)).or(serving.first().copied());
-    let known = view.statuses().max_by_key(|status| status.raft_index).cloned();
-    let known = known.unwrap_or_else(|| StatusResponse::bare(view.cluster_id));
-    for member in view.members.iter_mut().filter(|it| serving.contains(&it.member.id)) {
+    let leader = match view.find_leader() {
+        Some(leader) if serving.contains(&leader.member.id) => Some(leader.member.id),
+        _ => serving.first().copied(),
+    };
+    let newest = view.statuses().max_by_key(|status| status.raft_index).cloned();
+    let known = newest.unwrap_or_else(|| StatusResponse::bare(view.cluster_id));
+
+    for member in view.members.iter_mut().filter(|member| serving.contains(&member.member.id)) {
         let member_id = member.member.id;
         let is_learner = member.member.is_learner;
         let status =
             StatusResponse { member_id, is_learner, leader, raft_applied_index: known.raft_index, ..known.clone() };
-        (member.status, member.serializable) = (Some(Ok(status)), Some(Ok(())));
-        member.linearizable = (!is_learner).then_some(Ok(()));
+        member.status = Some(Ok(status));
+        member.serializable = Some(Ok(()));
+        member.linearizable = if is_learner { None } else { Some(Ok(())) };
     }
     view.confirmed = true;
 }
@@ -194,6 +203,7 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
         if !matches!(host.read_owner(ctx).await?, DataOwner::Member { cluster, .. } if cluster == cluster_id) {
             return Err(DisksChanged.into());
         }
+
         ctx.record_start(name);
         host.start(ctx, None, step.timeout).await?;
         if step.view.voters().any(|voter| voter.member.name == *name) {
@@ -202,6 +212,7 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
         Ok((host.process_id(ctx).await?, host))
     };
     let started = run_on_all(members, start).await?;
+
     let served = poll_until(ctx, "the started members are healthy", step.copy_timeout(), async || {
         for (pid, host) in &started {
             // A process manager may have started it again.
@@ -211,18 +222,17 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
                 return Err(MemberExited { member, host: host.describe_driver(), log }.into());
             }
         }
-        Ok(match step.observe_members().await.and_then(ClusterView::require_access) {
-            Ok(view)
-                if view.has_quorum() && serving.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving)) =>
-            {
-                WaitStatus::Ready(view)
-            }
-            Ok(view) => {
-                WaitStatus::NotYet(format!("{} of {} voters are healthy", view.healthy_voters(), view.voters().count()))
-            }
-            Err(error) => WaitStatus::NotYet(error.to_single_line()),
-        })
+
+        let view = match step.observe_members().await.and_then(ClusterView::require_access) {
+            Ok(view) => view,
+            Err(error) => return Ok(WaitStatus::NotYet(error.to_single_line())),
+        };
+        if view.has_quorum() && serving.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving)) {
+            return Ok(WaitStatus::Ready(view));
+        }
+        Ok(WaitStatus::NotYet(format!("{} of {} voters are healthy", view.healthy_voters(), view.voters().count())))
     });
+
     step.last_view.replace(write_while(ctx, step.view, served).await?);
     Ok(StepEffect::default())
 }
@@ -235,49 +245,56 @@ async fn choose_source(
 ) -> Result<StepEffect> {
     let ctx = step.ctx;
     let restore = step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?;
+
     let gathered =
         gather_evidence(ctx, request.data_choice(), request.pinned, &request.joining, EvidenceDepth::Full).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
     let plan = plan_recovery(&diagnosis, request);
     if !plan.refusals.is_empty() {
-        return Err(PlanRefused {
-            operation: step.plan().operation,
-            refusals: plan.render_refusals(&diagnosis, request),
-        }
-        .into());
+        let refusals = plan.render_refusals(&diagnosis, request);
+        return Err(PlanRefused { operation: step.plan().operation, refusals }.into());
     }
+
     let is_backup = request.backup.as_ref().is_some_and(|backup| backup.file == file);
     let detail = match plan.new_cluster {
         Some((NewData::Backup(backup), _)) if is_backup => format!("the new cluster gets {}", backup.file.display()),
         Some((data, _)) if !is_backup && gathered.evidence.fits_plan_for(step.plan().cluster_id) => {
-            let (revision, detail) = save_best_copy(step, (&gathered, &diagnosis), &data, (file, etcd)).await?;
+            let (revision, detail) = save_best_copy(step, &gathered, &diagnosis, &data, file, etcd).await?;
             check_reaches_backups(request, revision)?;
             restore.set_snapshot_revision(revision)?;
             format!("{detail}; revision {revision} is saved in {}", file.display())
         }
         _ => return Err(DisksChanged.into()),
     };
+
     record_lost(ctx.caller_dirs(), restore.cluster_id, Some(request.left_out.clone()))?;
     let evidence = diagnosis.evidence;
-    let outside = request.source.as_ref().filter(|it| restore.find_member(it).is_none());
-    let outside = outside.and_then(|name| evidence.members.get(evidence.find(name)?));
+    let outside = match &request.source {
+        Some(name) if restore.find_member(name).is_none() => {
+            evidence.find(name).and_then(|at| evidence.members.get(at))
+        }
+        _ => None,
+    };
     record_outside_sources(ctx.caller_dirs(), (evidence.view.cluster_id, restore.cluster_id), outside)?;
+
     let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
     let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
-    let term = terms.chain(earlier.map(|it| it.term)).max().unwrap_or(0);
+    let term = terms.chain(earlier.map(|replaced| replaced.term)).max().unwrap_or(0);
     let replaced = ReplacedData { clusters: restore.replaces.clone(), term, lost: request.lost.clone() };
-    let replaced = serde_json::to_string(&replaced).map_err(Error::internal)?;
-    Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(replaced))]))
+    let json = serde_json::to_string(&replaced).map_err(Error::internal)?;
+    Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(json))]))
 }
 
 /// Checks that the data with the writes of the WAL have come as far as the backups. Not every write adds a revision.
 fn check_reaches_backups(request: &RecoveryRequest, revision: Revision) -> Result<(), WalBehindChangeLog> {
-    if let Some(backup) = request.backup.as_ref().filter(|it| it.continues_best || it.later_log.is_some())
+    if let Some(backup) = &request.backup
+        && (backup.continues_best || backup.later_log.is_some())
         && revision < backup.revision
     {
-        let limit = backup.later_log.as_ref().map(|_| format!("@r{}", backup.revision)).unwrap_or_default();
+        let limit = if backup.later_log.is_some() { format!("@r{}", backup.revision) } else { String::new() };
         return Err(WalBehindChangeLog { file: quote_argument(&format!("{}{limit}", backup.file.display())) });
     }
+
     if let Some(KnownState { file: Some(file), revision: known, .. }) = &request.history.highest
         && revision < *known
         && !request.accepts_missing_writes()
@@ -309,16 +326,20 @@ pub async fn find_programs(
 /// Saves the database of one member or a backup as a snapshot, with the later writes in the WAL of a member.
 async fn save_best_copy(
     step: &RunningStep<'_>,
-    (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
+    gathered: &GatheredEvidence,
+    diagnosis: &ClusterDiagnosis<'_>,
     data: &NewData,
-    (file, etcd): (&Path, Option<&str>),
+    file: &Path,
+    etcd: Option<&str>,
 ) -> Result<(Revision, String)> {
     let ctx = step.ctx;
     let files = |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged);
     let (source, log, database, own, mut detail) = match data {
         NewData::Disk { database, log } => {
-            let (source, log) = diagnosis.get(Some(*database)).zip(diagnosis.get(Some(*log))).ok_or(DisksChanged)?;
-            let (path, own) = files(source)?.database.clone().zip(source.copy.cloned()).ok_or(DisksChanged)?;
+            let source = diagnosis.get(Some(*database)).ok_or(DisksChanged)?;
+            let log = diagnosis.get(Some(*log)).ok_or(DisksChanged)?;
+            let path = files(source)?.database.clone().ok_or(DisksChanged)?;
+            let own = source.copy.cloned().ok_or(DisksChanged)?;
             (source, log, path, own, format!("the database of {} is the best copy", source.name))
         }
         NewData::Repaired { disk } => {
@@ -326,26 +347,34 @@ async fn save_best_copy(
             return save_repaired_copy(step, &member.name, files(member)?, file, etcd).await;
         }
         NewData::Backup(backup) => {
-            let log =
-                diagnosis.members.iter().find(|it| Some(&it.name) == backup.later_log.as_ref()).ok_or(DisksChanged)?;
+            let log = diagnosis
+                .members
+                .iter()
+                .find(|member| Some(&member.name) == backup.later_log.as_ref())
+                .ok_or(DisksChanged)?;
             let own = DataCopy::of_snapshot(read_database(ctx, &backup.file).await?.map_err(Error::internal)?);
-            log.log_copy().filter(|tail| tail.count_writes_after(&own) > 0).ok_or(DisksChanged)?;
+            let has_later_writes = log.log_copy().is_some_and(|tail| tail.count_writes_after(&own) > 0);
+            if !has_later_writes {
+                return Err(DisksChanged.into());
+            }
             (log, log, backup.file.clone(), own, format!("{} is the best database", backup.file.display()))
         }
     };
+
     let tail = log.log_copy().ok_or(DisksChanged)?;
     let count = tail.count_writes_after(&own);
     let mut later = None;
     if count > 0 {
+        let version = own.database.as_ref().ok().and_then(|database| database.version);
         later = Some(LaterEntries {
             wal: files(log)?.wal.as_deref().ok_or(DisksChanged)?,
             indexes: own.find_replay_start() + 1..=tail.log.last_index(),
-            programs: find_programs(ctx, &source.name, own.database.as_ref().ok().and_then(|it| it.version), etcd)
-                .await?,
+            programs: find_programs(ctx, &source.name, version, etcd).await?,
             timeout: step.timeout,
         });
         detail += &format!(", and etcd applied the later writes in the WAL of {}: {count}", log.name);
     }
+
     let parts =
         SnapshotParts { base: &database, is_temporary: matches!(data, NewData::Disk { .. }), later, identity: None };
     let saved = save_with_later_entries(ctx, parts, file).await?;
@@ -363,6 +392,7 @@ async fn save_repaired_copy(
     let ctx = step.ctx;
     let scratch = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
     let base = find_complete_base(ctx, files, scratch.path()).await?.ok_or(DisksChanged)?;
+
     let later = LaterEntries {
         wal: files.wal.as_deref().ok_or(DisksChanged)?,
         indexes: base.indexes,
@@ -372,6 +402,7 @@ async fn save_repaired_copy(
     let parts =
         SnapshotParts { base: &base.database, is_temporary: true, later: Some(later), identity: Some(base.identity) };
     let saved = save_with_later_entries(ctx, parts, file).await?;
+
     if saved.revision < base.seen_revision {
         return Err(RepairIncomplete { member: member.to_owned() }.into());
     }

@@ -67,6 +67,7 @@ impl Action for ReloadCa {
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         check_host_identity(view, self.id, &self.name, refusals);
         check_data_present(view, view.get(self.id), &self.name, refusals);
+
         if let Some(member) = view.get(self.id)
             && view.process_state(&self.name) == Some(HostProcessState::Stopped)
         {
@@ -77,6 +78,7 @@ impl Action for ReloadCa {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         require_driver(step.ctx, &self.name)?.restart(&step.ctx.without_cancellation(), step.timeout).await?;
+
         if self.completes_quorum {
             wait_until_serving(step, &[self.id], step.copy_timeout()).await?;
         } else {
@@ -106,29 +108,39 @@ impl CaOutage {
         if !view.has_quorum() && view.statuses().next().is_some() {
             sleep_cancellable(ctx, ELECTION_TIME).await?;
         }
+
         let findings = check_tls(facts);
-        let is_client_valid = facts.own_certificates.first().is_some_and(|own| own.is_valid_at(facts.now))
-            && !findings
-                .iter()
-                .any(|it| it.code == FindingCode::CERT_REJECTED && it.severity == ReleaseSeverity::Error);
-        let planned = ctx.resume_state().into_iter().flat_map(|state| &state.planned);
-        let planned: Vec<_> = planned.filter_map(|action| ChangeAction::deserialize(action).ok()).collect();
+        let is_client_rejected = findings
+            .iter()
+            .any(|finding| finding.code == FindingCode::CERT_REJECTED && finding.severity == ReleaseSeverity::Error);
+        let is_client_valid =
+            facts.own_certificates.first().is_some_and(|own| own.is_valid_at(facts.now)) && !is_client_rejected;
+
+        let stored = ctx.resume_state().into_iter().flat_map(|state| &state.planned);
+        let planned: Vec<_> = stored.filter_map(|action| ChangeAction::deserialize(action).ok()).collect();
+
         let idle = join_all(view.members.iter().map(|member| is_idle(cluster, view, member))).await;
+
         let mut peer_cas = facts.members.iter().filter_map(|known| known.find_tls_files()?.find(TlsRole::PeerCa));
         let has_peer_links =
-            peer_cas.all(|it| !it.is_not_loaded && it.certificates.iter().all(|ca| ca.is_valid_at(facts.now)));
+            peer_cas.all(|file| !file.is_not_loaded && file.certificates.iter().all(|ca| ca.is_valid_at(facts.now)));
+
         let mut outage = CaOutage { has_peer_links, ..CaOutage::default() };
         for ((member, known), is_idle) in facts.each_member().zip(idle) {
             let id = member.member.id;
             if is_idle {
                 outage.idle.push(id);
             }
-            let has_expired_file =
-                findings.iter().any(|it| it.code == FindingCode::AUTHORITY_EXPIRING && it.member_id == Some(id));
-            let was_locked = planned.iter().any(|it| matches!(it, ChangeAction::ReloadCa(step) if step.id == id));
+
+            let has_expired_file = findings
+                .iter()
+                .any(|finding| finding.code == FindingCode::AUTHORITY_EXPIRING && finding.member_id == Some(id));
+            let was_locked =
+                planned.iter().any(|action| matches!(action, ChangeAction::ReloadCa(step) if step.id == id));
             let rejects = is_client_valid && member.has_failed_with(&[codes::TLS_CLIENT_CERTIFICATE_REJECTED]);
             let has_old_ca = known.find_tls_files().is_some_and(TlsFiles::has_unloaded_ca);
-            if has_expired_file || has_old_ca && (rejects || was_locked && !member.is_serving()) {
+            let is_still_locked = was_locked && !member.is_serving();
+            if has_expired_file || (has_old_ca && (rejects || is_still_locked)) {
                 outage.locked.push(id);
             }
         }
@@ -137,23 +149,27 @@ impl CaOutage {
 
     /// Plans the restarts of those among these members that cannot have the checks of an ordinary one.
     pub fn plan_restarts(&self, view: &ClusterView, members: &[MemberId]) -> Vec<PlanStep> {
-        let may_serve = view.voters().filter(|it| !self.idle.contains(&it.member.id)).count();
+        let may_serve = view.voters().filter(|voter| !self.idle.contains(&voter.member.id)).count();
         let together = !view.accepts_writes() && may_serve < view.quorum_size();
         if !together && self.locked.is_empty() {
             return Vec::new();
         }
-        let mut left: Vec<_> = members.iter().filter_map(|id| view.get(*id)).map(|it| &it.member).collect();
-        left.retain(|it| together || self.locked.contains(&it.id) || self.idle.contains(&it.id));
-        left.sort_by_key(|it| (!self.idle.contains(&it.id), it.is_learner));
+
+        let mut left: Vec<_> = members.iter().filter_map(|id| view.get(*id)).map(|member| &member.member).collect();
+        left.retain(|member| together || self.locked.contains(&member.id) || self.idle.contains(&member.id));
+        left.sort_by_key(|member| (!self.idle.contains(&member.id), member.is_learner));
+
         let mut steps = Vec::new();
         for (at, member) in left.iter().enumerate() {
             let is_ready = |voter: &&MemberView| {
                 let id = voter.member.id;
-                let is_restarted = left.iter().position(|it| it.id == id).is_some_and(|turn| together || turn <= at);
+                let is_restarted =
+                    left.iter().position(|other| other.id == id).is_some_and(|turn| together || turn <= at);
                 let runs = view.process_state(&voter.member.name) == Some(HostProcessState::Running);
                 is_restarted || runs && (self.has_peer_links || !self.locked.contains(&id))
             };
             let completes_quorum = view.voters().filter(is_ready).count() >= view.quorum_size();
+
             let reason = if together {
                 "the cluster is down, so its members restart together"
             } else {
@@ -173,11 +189,13 @@ async fn is_idle(cluster: &Cluster, view: &ClusterView, member: &MemberView) -> 
     if view.process_state(&member.member.name) == Some(HostProcessState::Stopped) {
         return true;
     }
+
     let Some(client) = client_port(cluster, member).or_else(|| member.endpoint.clone()) else { return false };
     if let Some(first) = member.known_status() {
         let ask_again = async { cluster.node(&client)?.member_status(cluster.call_deadline()).await };
         return first.leader.is_none() && ask_again.await.is_ok_and(|status| status.leader.is_none());
     }
+
     // Until a member has had a quorum, only its peer port completes a handshake.
     let Some(peer) = parse_peer_urls(member, &member.member.peer_urls).pop() else { return false };
     cluster.read_certificates(&client).await.is_err_and(|error| error.code() == codes::HANDSHAKE_TIMEOUT)

@@ -34,21 +34,21 @@ impl Action for RemoveMember {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        view.get(self.id).is_none().then(|| "the member is not in the member list".to_owned())
+        if view.get(self.id).is_none() { Some("the member is not in the member list".to_owned()) } else { None }
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        view.members.retain(|m| m.member.id != self.id);
+        view.members.retain(|listed| listed.member.id != self.id);
         view.replace_leader(self.id);
     }
 
     fn affects_members(&self, view: &ClusterView) -> bool {
-        view.get(self.id).is_some_and(|m| m.member.has_started())
+        view.get(self.id).is_some_and(|listed| listed.member.has_started())
     }
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         check_no_version_change(view, refusals);
-        if view.get(self.id).is_some_and(|m| !m.member.is_learner) && view.voters().count() == 1 {
+        if view.get(self.id).is_some_and(|listed| !listed.member.is_learner) && view.voters().count() == 1 {
             let message = "the member is the only voter, and a cluster cannot run without voters";
             let remedy = "to shut down the cluster, stop the etcd process and keep its data directory";
             refusals.push(refusal(RefusalCode::LastVoter, message, remedy));
@@ -59,16 +59,18 @@ impl Action for RemoveMember {
     fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
         let target = require_member(view, self.id)?;
         if !target.member.is_learner {
-            let rest = || view.voters().filter(|m| m.member.id != self.id);
+            let rest = || view.voters().filter(|voter| voter.member.id != self.id);
             let needed = quorum_of(rest().count());
             if rest().filter(has_started).count() < needed {
                 return Err(NOT_ENOUGH_STARTED.to_owned());
             }
+
             // A voter that is down is not part of the working quorum, so its removal cannot break it.
             if is_connected(&target) && rest().filter(is_connected).count() < needed {
                 return Err(UNHEALTHY_CLUSTER.to_owned());
             }
         }
+
         check_proposal(view)
     }
 

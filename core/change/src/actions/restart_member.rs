@@ -73,11 +73,13 @@ impl Action for RestartMember {
 
     async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
         let Some(host) = find_driver(ctx, &self.name)? else { return Ok(()) };
+
         // This comes first, because the other checks would use the old settings.
         if !allow.contains(&RefusalCode::UnitChanged) {
             host.check_unit_loaded(ctx).await?;
         }
         host.check_profile_dirs(ctx).await?;
+
         // The start of a stopped member takes nothing down, and shows etcd's own error.
         if !allow.contains(&RefusalCode::SettingInvalid) && view.get(self.id).is_some_and(MemberView::is_serving) {
             host.check_setting_values(ctx).await?;
@@ -85,6 +87,7 @@ impl Action for RestartMember {
         if !allow.contains(&RefusalCode::DataMissing) {
             host.check_database_not_deleted(ctx).await?;
         }
+
         if let Some(flag) = self.find_defragment_flag(view) {
             host.check_defragmenting_start(ctx, flag).await?;
             check_room_to_defragment(ctx, view, self.id, allow).await?;
@@ -105,9 +108,10 @@ impl Action for RestartMember {
         } else if view.healthy_voters() > 1 {
             view.replace_leader(self.id);
         }
-        view.hosts_mut()
-            .filter(|host| host.name == self.name)
-            .for_each(|host| host.process = HostProcessState::Running);
+
+        for host in view.hosts_mut().filter(|host| host.name == self.name) {
+            host.process = HostProcessState::Running;
+        }
         if self.defragment {
             DefragmentMember::new(self.id).simulate(view);
         }
@@ -115,12 +119,13 @@ impl Action for RestartMember {
 
     /// If the member serves, the stopped host may belong to another one.
     fn only_starts(&self, view: &ClusterView) -> bool {
-        view.get(self.id).is_some_and(|m| match view.process_state(&self.name) {
-            Some(process) => process == HostProcessState::Stopped && !m.is_serving(),
+        let Some(member) = view.get(self.id) else { return false };
+        match view.process_state(&self.name) {
+            Some(process) => process == HostProcessState::Stopped && !member.is_serving(),
             // Without a driver, a closed port is the only evidence. While no member is healthy, a needless restart is
             // harmless.
-            None => !view.confirmed && view.healthy_voters() == 0 && view.assess_member(m) == MemberVerdict::Down,
-        })
+            None => !view.confirmed && view.healthy_voters() == 0 && view.assess_member(member) == MemberVerdict::Down,
+        }
     }
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
@@ -131,6 +136,7 @@ impl Action for RestartMember {
                 check_downgrade_ready(view, refusals);
             }
         }
+
         check_host_identity(view, self.id, &self.name, refusals);
         check_data_present(view, view.get(self.id), &self.name, refusals);
     }
@@ -171,13 +177,21 @@ impl Action for RestartMember {
                 // The alarm does not clear by itself, and no other member may go down while data differ.
                 return Err(MemberHasAlarm { member: view.member_label(alarm.member_id), alarm: alarm.kind }.into());
             }
+
             let member = view.get(self.id);
             let too_few = view.has_too_few_running();
-            let follows =
-                |m: &MemberView| m.is_serving() && view.member_lag(m).is_some_and(|lag| lag <= MAX_OTHERS_LAG);
-            let serves =
-                member.is_some_and(|m| follows(m) || (too_few && view.assess_member(m) != MemberVerdict::Down));
-            serving_since = serves.then(|| serving_since.unwrap_or_else(Instant::now));
+            let follows = |member: &MemberView| {
+                member.is_serving() && view.member_lag(member).is_some_and(|lag| lag <= MAX_OTHERS_LAG)
+            };
+            let serves = member.is_some_and(|member| {
+                follows(member) || (too_few && view.assess_member(member) != MemberVerdict::Down)
+            });
+            if !serves {
+                serving_since = None;
+            } else if serving_since.is_none() {
+                serving_since = Some(Instant::now());
+            }
+
             let left = serving_since.map(|since: Instant| settle.saturating_sub(since.elapsed()));
             if left == Some(Duration::ZERO) && (view.confirmed || too_few) {
                 return Ok(WaitStatus::Ready(()));
@@ -197,9 +211,11 @@ impl Action for RestartMember {
         if let Some(expected) = step.closures.version
             && let Some(member) = step.last_view.borrow().get(self.id)
             && let Some(found) = member.etcd_version()
-            && expected.version != if expected.exact { found } else { found.first_of_minor() }
         {
-            return Err(VersionUnexpected { member: member.member.display_name(), found, expected }.into());
+            let compared = if expected.exact { found } else { found.first_of_minor() };
+            if compared != expected.version {
+                return Err(VersionUnexpected { member: member.member.display_name(), found, expected }.into());
+            }
         }
         Ok(())
     }
@@ -212,7 +228,7 @@ impl RestartMember {
 
     /// Returns whether the member has no process. Without a driver, a closed port shows that.
     pub fn is_stopped(&self, view: &ClusterView) -> bool {
-        let is_down = view.get(self.id).is_some_and(|m| view.assess_member(m) == MemberVerdict::Down);
+        let is_down = view.get(self.id).is_some_and(|member| view.assess_member(member) == MemberVerdict::Down);
         self.only_starts(view) || (is_down && view.process_state(&self.name).is_none())
     }
 
@@ -235,7 +251,7 @@ impl RestartMember {
     }
 
     fn find_defragment_flag(&self, view: &ClusterView) -> Option<&'static str> {
-        view.get(self.id)?.etcd_version().and_then(defragment_flag).filter(|_| self.defragment)
+        if self.defragment { defragment_flag(view.get(self.id)?.etcd_version()?) } else { None }
     }
 
     /// Restarts the member, and returns whether it was seen going down. If not, that has to be allowed.
@@ -244,6 +260,7 @@ impl RestartMember {
         let downtime = DowntimeWatcher::start(step.cluster, member)?;
         let node = member.endpoint.as_ref().map(|endpoint| step.cluster.node(endpoint)).transpose()?;
         let connection = node.map(|node| node.watch_connection());
+
         let is_allowed = step.allows(RefusalCode::NotRestarted);
         let (host, timeout) = match step.call_closure(self)? {
             Some(_) => {
@@ -262,6 +279,7 @@ impl RestartMember {
                 DOWN_TIMEOUT.max(step.cluster.limits().at_least(STATUS_TIMEOUT)),
             ),
         };
+
         let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
             // A quick restart can fall between two requests. A closed connection counts only if a process has exited too.
             let was_cut = host.is_some() && connection.as_ref().is_some_and(|has_ended| has_ended());
@@ -271,6 +289,7 @@ impl RestartMember {
                 WaitStatus::NotYet("the member still responds".to_owned())
             })
         });
+
         match waited.await {
             Ok(()) => Ok(true),
             Err(error) if error.code() != WaitTimedOut::CODE => Err(error),
@@ -290,11 +309,13 @@ impl RestartMember {
             }
             Ok(host.describe_driver())
         });
+
         tokio::select! {
             biased;
             done = &mut work => return done,
             () = step.ctx.cancel_token().cancelled() => {}
         }
+
         let message = format!("interrupted; waiting for the restart of {} to finish", escape_word(&self.name));
         step.ctx.send_event(&OperationEvent::Warning { message });
         work.await

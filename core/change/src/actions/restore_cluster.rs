@@ -36,6 +36,7 @@ use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::storage_error::{StorageError, StorageFileError};
 use etcdsh_storage::restore::{RestoreSpec, raise_revision, restore_data_dir};
 use futures_util::future::join_all;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::ChangePlan;
@@ -129,28 +130,41 @@ impl ClusterCheck {
     }
 
     pub fn describe_failure(&self) -> Option<String> {
-        (self.ok == Some(false)).then(|| format!("the {} check failed: {}", self.check, self.found))
+        if self.ok == Some(false) { Some(format!("the {} check failed: {}", self.check, self.found)) } else { None }
     }
 }
 
 impl RestoreStep {
     pub(super) fn word(&self) -> &'static str {
-        self.split().0
+        match self {
+            Self::CreateDataDirs { .. } => "create_data_dirs",
+            Self::CopyDataDirs { .. } => "copy_data_dirs",
+            Self::StopMembers { .. } => "stop_members",
+            Self::InstallDataDirs { .. } => "install_data_dirs",
+            Self::StartMembers { .. } => "start_members",
+            Self::CompareMembers { .. } => "compare_members",
+        }
     }
 
-    /// Returns its word, its members, and what it does.
-    fn split(&self) -> (&'static str, &[String], &'static str) {
+    fn members(&self) -> &[String] {
         match self {
-            Self::CreateDataDirs { members, .. } => ("create_data_dirs", members, "create the data directories"),
-            Self::CopyDataDirs { members } => {
-                ("copy_data_dirs", members, "copy the data directories to the members' hosts")
-            }
-            Self::StopMembers { members } => ("stop_members", members, "stop the members"),
-            Self::InstallDataDirs { members, .. } => {
-                ("install_data_dirs", members, "archive the old data directories, and install the new ones")
-            }
-            Self::StartMembers { members } => ("start_members", members, "start all members"),
-            Self::CompareMembers { members } => ("compare_members", members, "compare all members"),
+            Self::CreateDataDirs { members, .. }
+            | Self::CopyDataDirs { members }
+            | Self::StopMembers { members }
+            | Self::InstallDataDirs { members, .. }
+            | Self::StartMembers { members }
+            | Self::CompareMembers { members } => members,
+        }
+    }
+
+    fn title(&self) -> &'static str {
+        match self {
+            Self::CreateDataDirs { .. } => "create the data directories",
+            Self::CopyDataDirs { .. } => "copy the data directories to the members' hosts",
+            Self::StopMembers { .. } => "stop the members",
+            Self::InstallDataDirs { .. } => "archive the old data directories, and install the new ones",
+            Self::StartMembers { .. } => "start all members",
+            Self::CompareMembers { .. } => "compare all members",
         }
     }
 }
@@ -167,11 +181,11 @@ impl Action for RestoreStep {
     }
 
     fn target_label(&self, _view: &ClusterView) -> String {
-        self.split().1.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ")
+        self.members().iter().map(|name| escape_word(name)).join(", ")
     }
 
     fn announce(&self) -> Option<String> {
-        let title = self.split().2;
+        let title = self.title();
         // The token is reported first: a killed process cannot report it later.
         let Self::CreateDataDirs { token, .. } = self else { return Some(title.to_owned()) };
         if token.starts_with(RECOVERY_TOKEN) {
@@ -188,10 +202,16 @@ impl Action for RestoreStep {
             Self::StopMembers { .. } => restore.stop_members(step).await?,
             Self::InstallDataDirs { .. } => restore.install_data_dirs(step.ctx).await?,
             Self::StartMembers { .. } => restore.start_members(step).await?,
-            Self::CompareMembers { .. } => drop(restore.progress.checks.replace(restore.compare_members(step).await?)),
+            Self::CompareMembers { .. } => {
+                let checks = restore.compare_members(step).await?;
+                restore.progress.checks.replace(checks);
+            }
+        }
+
+        if self.members().is_empty() {
+            return Ok(StepEffect::already("all members have the restored data"));
         }
         Ok(match self {
-            _ if self.split().1.is_empty() => StepEffect::already("all members have the restored data"),
             Self::InstallDataDirs { .. } => StepEffect::with_detail(match &*restore.list_archives() {
                 [] => "there was no old data".to_owned(),
                 archives => format!("the old data was archived in {}", archives.join(", ")),
@@ -235,6 +255,7 @@ impl ClusterRestore {
             (RestoreStep::StartMembers { members: all() }, "the cluster serves requests only once a quorum is running"),
             (RestoreStep::CompareMembers { members: all() }, "confirm that the new cluster is healthy"),
         ];
+
         let plan = ChangePlan { cluster_id: self.cluster_id, ..plan };
         steps.into_iter().fold(plan, |plan, (action, reason)| plan.with_step(action, reason))
     }
@@ -275,9 +296,12 @@ impl ClusterRestore {
         let create = async |member: &RestoreMember| {
             let spec = RestoreSpec { data_dir: member.data_dir_in(directory), ..member.spec.clone() };
             let checked = self.sha256.clone();
-            let write = move |image: &BoltFile| match restore_data_dir(image, &spec)?.sha256 {
-                found if checked.is_none_or(|checked| checked == found) => Ok(()),
-                _ => Err(StorageError::new(image.file_location(), StorageFileError::Changed).into()),
+            let write = move |image: &BoltFile| {
+                let found = restore_data_dir(image, &spec)?.sha256;
+                if checked.is_some_and(|checked| checked != found) {
+                    return Err(StorageError::new(image.file_location(), StorageFileError::Changed).into());
+                }
+                Ok(())
             };
             file_source::create_from_file(ctx, "file", &self.file, write).await
         };
@@ -311,6 +335,7 @@ impl ClusterRestore {
         })
         .await?;
         drop(self.progress.staging.take());
+
         // The old cluster may have recovered in the meantime.
         match step.observe_members().await {
             Ok(old) if old.cluster_id != self.cluster_id && !step.allows(RefusalCode::ClusterServes) => {
@@ -324,9 +349,11 @@ impl ClusterRestore {
     async fn stop_members(&self, step: &RunningStep<'_>) -> Result<()> {
         self.progress.may_have_stopped.set(true);
         run_on_all(self.list_pending(), async |member| guard_member(step.ctx, member.require_host()?).await).await?;
+
         let hosts: Vec<_> = self.list_pending().map(|member| member.require_host().cloned()).collect::<Result<_>>()?;
         stop_in_order(step.ctx, &hosts, async |host| shorten_stop(step, host, host.stop(step.ctx, step.timeout)).await)
             .await?;
+
         if self.members.iter().any(|member| member.is_restored) || step.allows(RefusalCode::MemberAnswers) {
             return Ok(());
         }
@@ -335,6 +362,7 @@ impl ClusterRestore {
 
     async fn install_data_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
         self.record_as_successor(ctx)?;
+
         run_on_all(self.list_pending(), async |member| {
             let copy = member.copy.get().ok_or_else(|| Error::internal("the new data was not copied"))?;
             ctx.check_cancelled()?;
@@ -345,13 +373,17 @@ impl ClusterRestore {
             Ok(copy.move_into_place().await?)
         })
         .await?;
+
         // An interrupted run may have left the guard of a restored member.
         run_on_all(&self.members, async |member| member.require_host()?.remove_restore_guard(ctx).await).await.map(drop)
     }
 
     async fn start_members(&self, step: &RunningStep<'_>) -> Result<()> {
         revision_samples::record_cluster_start(step.ctx.caller_dirs(), self.cluster_id)?;
-        self.members.iter().for_each(|member| step.ctx.record_start(&member.spec.name));
+        for member in &self.members {
+            step.ctx.record_start(&member.spec.name);
+        }
+
         let start = async |member: &RestoreMember| member.require_host()?.start(step.ctx, None, step.timeout).await;
         run_on_all(&self.members, start).await?;
         run_on_all(&self.members, async |member| {
@@ -367,24 +399,31 @@ impl ClusterRestore {
         let cluster = connect_any_cluster(step.ctx)?;
         let view = self.wait_until_healthy(step, &cluster).await?;
         step.last_view.replace(view.clone());
+
         let mut members = ClusterCheck::compare("members", self.members.len(), view.members.len());
         if view.healthy_voters() < self.members.len() {
-            members.ok = members.ok.filter(|ok| !ok);
+            if members.ok == Some(true) {
+                members.ok = None;
+            }
             members.found =
                 format!("{}, of which {} can be reached from this host", members.found, view.healthy_voters());
         }
+
         let least = self.revision.get();
         let newest = view.newest_revision();
         let found = newest.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string());
+
         let alarms: Vec<_> = view.alarms.iter().map(|alarm| format!("{} of {}", alarm.kind, alarm.member_id)).collect();
         let alarms = if alarms.is_empty() { "none".to_owned() } else { alarms.join(", ") };
+
         let hashes =
             compare_members(step.ctx, &cluster, &view, None, step.timeout, &MemberHasher::new(NeededMember::Ask))
                 .await?;
         // etcd 3.4 has no hash for the compacted revision, which is the current one after a revision bump.
         let verdict = hashes.verdict;
         let expected = DataConsistency::Consistent;
-        let is_equal = (verdict != DataConsistency::NotComparable).then_some(verdict == expected);
+        let is_equal = if verdict == DataConsistency::NotComparable { None } else { Some(verdict == expected) };
+
         Ok(vec![
             ClusterCheck::compare("cluster_id", self.cluster_id, view.cluster_id),
             members,
@@ -407,6 +446,7 @@ impl ClusterRestore {
                     check_still_running(step.ctx, host).await?;
                 }
             }
+
             Ok(match observe_cluster(cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
                 Ok(view) if view.cluster_id == id && view.healthy_voters() == all => WaitStatus::Ready(view),
                 Ok(view) => {
@@ -417,8 +457,8 @@ impl ClusterRestore {
                     );
                     // A member publishes its client URLs when it joins, which takes a quorum.
                     let have_joined = view.members.iter().all(|member| !member.member.client_urls.is_empty());
-                    joined =
-                        Some(view).filter(|view| view.cluster_id == id && view.healthy_voters() > 0 && have_joined);
+                    let is_enough = view.cluster_id == id && view.healthy_voters() > 0 && have_joined;
+                    joined = if is_enough { Some(view) } else { None };
                     WaitStatus::NotYet(status)
                 }
                 // Waiting does not change the user's permissions.
@@ -429,19 +469,24 @@ impl ClusterRestore {
                 Err(error) => WaitStatus::NotYet(error.to_single_line()),
             })
         });
-        served.await.or_else(|error| match (error.code(), joined) {
-            (WaitTimedOut::CODE, Some(joined)) => Ok(joined),
-            (WaitTimedOut::CODE, None) => Err(error.with_help(
-                "check the members' logs. If the members are on new hosts, list them with `restore cluster FILE --initial-cluster \
-                 MEMBERS`, and pass their `--endpoints`",
-            )),
-            _ => Err(error),
-        })
+
+        let error = match served.await {
+            Err(error) if error.code() == WaitTimedOut::CODE => error,
+            served => return served,
+        };
+        if let Some(joined) = joined {
+            return Ok(joined);
+        }
+        Err(error.with_help(
+            "check the members' logs. If the members are on new hosts, list them with `restore cluster FILE --initial-cluster \
+             MEMBERS`, and pass their `--endpoints`",
+        ))
     }
 
     /// Deletes the copies that a failed run has not installed. Once members may be stopped, the error says how to resume.
     pub(crate) async fn abort(&self, source: Error, explain_stop: impl FnOnce(Error) -> Error) -> Error {
         join_all(self.members.iter().filter_map(|member| member.copy.get()).map(StagedData::delete_staged)).await;
+
         if self.token.starts_with(RECOVERY_TOKEN) {
             return explain_stop(source);
         }
@@ -460,14 +505,18 @@ pub(super) async fn shorten_stop(
     host: &MemberDriver,
     stop: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let member =
-        step.view.members.iter().find(|it| it.member.name == host.member_name() && it.known_status().is_some());
-    let Some(endpoint) = member.and_then(|it| it.endpoint.as_ref()).filter(|it| it.socket_path().is_none()) else {
+    let member = step
+        .view
+        .members
+        .iter()
+        .find(|listed| listed.member.name == host.member_name() && listed.known_status().is_some());
+    let Some(endpoint) = member.and_then(|member| member.endpoint.as_ref()) else {
         return stop.await;
     };
-    if is_port_closed(step.ctx, endpoint).await {
+    if endpoint.socket_path().is_some() || is_port_closed(step.ctx, endpoint).await {
         return stop.await;
     }
+
     let kill = async {
         while !is_port_closed(step.ctx, endpoint).await {
             sleep(PORT_CHECK_PAUSE).await;
@@ -475,6 +524,7 @@ pub(super) async fn shorten_stop(
         sleep(SHUTDOWN_GRACE).await;
         host.cut_shutdown_short(step.ctx).await;
     };
+
     let mut stop = std::pin::pin!(stop);
     tokio::select! {
         stopped = &mut stop => stopped,
@@ -521,7 +571,10 @@ pub fn check_not_serving(old: &ClusterView) -> Result<(), RestoreObstacle> {
 
 /// Checks that no peer URL of a new cluster is in use.
 pub async fn check_urls_free(ctx: &CallContext<'_>, urls: impl Iterator<Item = &String>) -> Result<()> {
-    find_url_in_use(ctx, urls).await.map_or(Ok(()), |url| Err(RestoreObstacle::PeerUrlInUse { url }.into()))
+    match find_url_in_use(ctx, urls).await {
+        Some(url) => Err(RestoreObstacle::PeerUrlInUse { url }.into()),
+        None => Ok(()),
+    }
 }
 
 /// Returns the first peer URL that accepts connections.
@@ -529,8 +582,10 @@ pub async fn find_url_in_use(ctx: &CallContext<'_>, urls: impl Iterator<Item = &
     let calls = urls.map(async |url| {
         let endpoint = Endpoint::parse(url, false).ok()?;
         let connection = tokio::net::TcpStream::connect((endpoint.host().to_owned(), endpoint.port()));
-        matches!(tokio::time::timeout(ctx.limits().at_least(CONNECT_TIMEOUT), connection).await, Ok(Ok(_)))
-            .then(|| url.clone())
+        match tokio::time::timeout(ctx.limits().at_least(CONNECT_TIMEOUT), connection).await {
+            Ok(Ok(_)) => Some(url.clone()),
+            _ => None,
+        }
     });
     join_all(calls).await.into_iter().flatten().next()
 }

@@ -63,7 +63,9 @@ impl Action for RestoreKeys {
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        view.inputs.keys.iter_mut().for_each(|keys| keys.count = 0);
+        if let Some(keys) = &mut view.inputs.keys {
+            keys.count = 0;
+        }
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
@@ -90,10 +92,12 @@ impl RestoreKeys {
         let nodes = step.connect_to(&step.view.list_serving_voters())?;
         let first = nodes.first().ok_or(NoHealthyVoter)?;
         step.last_endpoint.replace(Some(first.endpoint().clone()));
+
         let deleted = ctx.run_cancellable(self.find_deleted_keys(step, first)).await?;
         let existing = RangeQuery { count_only: true, ..keys.to_query(Revision(0), true) };
         let is_range_empty = matches!(keys, KeySelection::Prefix(_))
             && ctx.run_cancellable(first.read_range(&existing, step.cluster.call_deadline())).await?.count == 0;
+
         let writer = Arc::new(BatchWriter {
             cluster: Arc::clone(step.cluster),
             permit: step.permit,
@@ -103,6 +107,7 @@ impl RestoreKeys {
             timeout: step.settle_timeout(),
         });
         let mut run = RestoreRun { ctx, writer, tasks: JoinSet::new(), counts: RestoreCounts::default() };
+
         let mut batch = Vec::new();
         let mut bytes = 0;
         let mut begun = 0_usize;
@@ -116,10 +121,12 @@ impl RestoreKeys {
                     run.counts.deleted += 1;
                     continue;
                 }
+
                 let size = item.key.len() + item.value.len();
                 if batch.len() == BATCH_KEYS || (bytes + size > BATCH_BYTES && !batch.is_empty()) {
                     run.begin_batch(std::mem::take(&mut batch)).await?;
-                    (bytes, begun) = (0, begun + 1);
+                    bytes = 0;
+                    begun += 1;
                     if begun % BATCHES_PER_EVENT == 0 {
                         ctx.send_event(&OperationEvent::Keys { done: run.counts.restored, total: Some(self.count) });
                     }
@@ -130,6 +137,8 @@ impl RestoreKeys {
             Ok(())
         });
         let read = read.await;
+
+        // The batches that have begun are awaited also after an error.
         let last = if read.is_ok() && !batch.is_empty() { run.begin_batch(batch).await } else { Ok(()) };
         let finished = run.finish_batches().await;
         match read.and(last).and(finished) {
@@ -143,6 +152,7 @@ impl RestoreKeys {
         let cluster = run.cluster;
         let keys = &self.keys;
         let since = self.since;
+
         let mut deleted = DeletedKeys::default();
         let now = read_revision(cluster, node, keys).await?;
         match deleted.scan_keys(cluster, keys, Revision(since.0.saturating_add(1)), now).await {
@@ -289,6 +299,7 @@ impl BatchWriter {
             if items.is_empty() {
                 break;
             }
+
             let found = match self.send_batch(&items, needs_empty_range).await {
                 Ok(CreatedKeys::All(revision)) => {
                     counts.add_restored(&items, revision);
@@ -320,6 +331,7 @@ impl BatchWriter {
                 }
                 Err(error) => return Err(error),
             };
+
             let before = items.len();
             let mut found = found.into_iter();
             items.retain(|_| found.next() != Some(true));
@@ -347,6 +359,7 @@ impl BatchWriter {
         let start = Instant::now();
         let key = KeySelection::Key(KeyBytes(first.key.clone()));
         let query = RangeQuery { limit: 1, ..key.to_query(Revision(0), false) };
+
         while start.elapsed() < self.timeout {
             let ask = |node: Arc<Node>| {
                 let query = &query;
@@ -355,7 +368,7 @@ impl BatchWriter {
             if let Ok(page) = self.cluster.read_any(self.cluster.call_deadline(), ask).await
                 && let Some(item) = page.items.into_iter().next()
             {
-                return Ok((item.value == first.value).then_some(item.create_revision));
+                return Ok(if item.value == first.value { Some(item.create_revision) } else { None });
             }
             sleep(MAX_PAUSE).await;
         }
@@ -367,12 +380,16 @@ impl BatchWriter {
         if items.iter().all(|item| item.lease.is_none()) {
             return Ok(0);
         }
+
         let live = self.find_live_leases(items).await?;
         let is_gone = |item: &KeyValue| item.lease.is_some_and(|lease| !live.contains(&lease));
         if self.without_lease {
-            items.iter_mut().filter(|item| is_gone(item)).for_each(|item| item.lease = None);
+            for item in items.iter_mut().filter(|item| is_gone(item)) {
+                item.lease = None;
+            }
             return Ok(0);
         }
+
         let before = items.len();
         items.retain(|item| !is_gone(item));
         Ok(to_i64(before - items.len()))
@@ -387,7 +404,8 @@ impl BatchWriter {
                 Ok(node.has_lease(id, deadline).await?.then_some(id))
             })
         };
-        Ok(try_join_all(leases.into_iter().map(|id| ask(id).boxed())).await?.into_iter().flatten().collect())
+        let live = try_join_all(leases.into_iter().map(|id| ask(id).boxed())).await?;
+        Ok(live.into_iter().flatten().collect())
     }
 }
 

@@ -12,6 +12,7 @@ use etcdsh_observe::inputs::LeaseView;
 use etcdsh_observe::keys::NAMED_KEYS;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::ClusterView;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits};
@@ -40,8 +41,11 @@ impl Action for RevokeLease {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (view.inputs.lease == Some(LeaseView { id: self.id, keys: None }))
-            .then(|| "the lease does not exist".to_owned())
+        if view.inputs.lease == Some(LeaseView { id: self.id, keys: None }) {
+            Some("the lease does not exist".to_owned())
+        } else {
+            None
+        }
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -71,28 +75,29 @@ pub fn describe_loss(lease: &LeaseView) -> String {
     if keys.is_empty() {
         return "no keys are attached to the lease".to_owned();
     }
-    let named = keys.iter().take(NAMED_KEYS).map(|key| escape_word(&String::from_utf8_lossy(key)));
+
+    let named = keys.iter().take(NAMED_KEYS).map(|key| escape_word(&String::from_utf8_lossy(key))).join(", ");
     let more = if keys.len() > NAMED_KEYS { ", …" } else { "" };
     let count = if keys.len() == 1 { "1 key is".to_owned() } else { format!("{} keys are", keys.len()) };
-    format!("{count} deleted with the lease: {}{more}", named.collect::<Vec<_>>().join(", "))
+    format!("{count} deleted with the lease: {named}{more}")
 }
 
 /// Refuses to revoke a lease that a client certainly still needs.
 pub fn refuse_if_needed(lease: &LeaseView) -> Option<StepRefusal> {
     let keys = lease.keys.as_deref().unwrap_or_default();
-    let (message, remedy) = if keys.iter().any(|key| key == LOCK_KEY.as_bytes()) {
+    if keys.iter().any(|key| key == LOCK_KEY.as_bytes()) {
         let message = "this lease holds the lock of a running change; revoking it would let a second change start";
         let remedy = "`change list` shows the running change; the lock is released when the change ends, or 30 s \
              after its process dies";
-        (message.to_owned(), remedy)
-    } else {
-        let count = keys.iter().filter(|key| find_kubernetes_use(key).is_some()).count();
-        if count == 0 {
-            return None;
-        }
-        let message = format!("a Kubernetes API server uses this lease: Kubernetes owns {count} of its keys");
-        (message, "delete the objects with kubectl; the API server manages its leases itself")
-    };
+        return Some(refusal(RefusalCode::LeaseInUse, message, remedy));
+    }
+
+    let count = keys.iter().filter(|key| find_kubernetes_use(key).is_some()).count();
+    if count == 0 {
+        return None;
+    }
+    let message = format!("a Kubernetes API server uses this lease: Kubernetes owns {count} of its keys");
+    let remedy = "delete the objects with kubectl; the API server manages its leases itself";
     Some(refusal(RefusalCode::LeaseInUse, message, remedy))
 }
 

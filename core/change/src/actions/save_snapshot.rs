@@ -51,6 +51,7 @@ impl Action for SaveSnapshot {
         let path = self.path.as_ref().ok_or_else(|| Error::internal("the snapshot has no path"))?;
         let saved = step.ctx.run_cancellable(save_snapshot(step.ctx, step.view, path, self.except)).await;
         let saved = saved.map_err(|source| SnapshotFailed { source })?;
+
         let detail = format!("{} from {}, revision {}: {}", saved.size, saved.member, saved.revision, saved.path);
         Ok(StepEffect { detail, result: to_value(&saved).ok(), already: false })
     }
@@ -77,6 +78,7 @@ impl ChangePlan {
                 let file = path.insert(new_snapshot_path(&dirs.state, self.cluster_id));
                 self.resume_args.insert("snapshot", file.to_string_lossy().into_owned());
             }
+
             let planned = || resumed.and_then(find_planned_snapshot);
             let path = path
                 .get_or_insert_with(|| planned().unwrap_or_else(|| new_snapshot_path(&dirs.state, self.cluster_id)));
@@ -94,8 +96,8 @@ fn find_planned_snapshot(resumed: &ResumeState) -> Option<PathBuf> {
 
 /// Returns whether a snapshot may have been saved to this file: the last attempt succeeded, or its outcome is unknown.
 pub(crate) fn may_have_saved(resumed: &ResumeState, file: &Path) -> bool {
-    let last = list_begun(resumed).find_map(|(action, outcome)| (action.saved_snapshot()? == file).then_some(outcome));
-    matches!(last, Some(None | Some("done" | "already")))
+    let last = list_begun(resumed).find(|(action, _)| action.saved_snapshot() == Some(file));
+    last.is_some_and(|(_, outcome)| matches!(outcome, None | Some("done" | "already")))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -53,6 +53,7 @@ impl Action for StartMember {
                 host.check_unit_loaded(ctx).await?;
             }
             host.check_preflight(ctx, None).await?;
+
             if !allow.contains(&RefusalCode::DiskFull)
                 && !has_joined(view, &self.name, &self.peer_urls)
                 && !host.is_disk_skipped(ctx).await
@@ -63,6 +64,7 @@ impl Action for StartMember {
             }
             host.precheck_work(ctx, HostWork::Replace).await
         };
+
         let advise = |error: Error| {
             if error.code() == codes::HOST_UNREACHABLE { error.with_help(LOST_HOST_ADVICE) } else { error }
         };
@@ -71,20 +73,25 @@ impl Action for StartMember {
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
         let member = view.find_by_peer_urls(&self.peer_urls)?;
-        (member.member.has_started() && member.known_status().is_some())
-            .then(|| "the member is already running".to_owned())
+        if member.member.has_started() && member.known_status().is_some() {
+            Some("the member is already running".to_owned())
+        } else {
+            None
+        }
     }
 
     /// The member counts as caught up, because its promotion waits for that.
     fn predict(&self, view: &mut ClusterView) {
-        let Some(id) = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id) else { return };
+        let Some(id) = view.find_by_peer_urls(&self.peer_urls).map(|listed| listed.member.id) else { return };
         view.mark_serving(id);
         if let Some(member) = view.get_mut(id) {
             member.member.name.clone_from(&self.name);
         }
+
         let data = DataOwner::Member { member: id, cluster: view.cluster_id };
         if let Some(host) = view.hosts_mut().find(|host| host.name == self.name) {
-            (host.process, host.data) = (HostProcessState::Running, data);
+            host.process = HostProcessState::Running;
+            host.data = data;
         }
     }
 
@@ -97,10 +104,11 @@ impl Action for StartMember {
         let Some(host) = view.hosting.find_host(&self.name).map(|host| &host.view) else { return };
         let listed = view.find_by_peer_urls(&self.peer_urls);
         check_data_present(view, listed, &self.name, refusals);
+
         if let Some(foreign) = find_foreign_data(view, host) {
             refusals.push(foreign);
         } else if let DataOwner::Member { member, cluster } = &host.data
-            && listed.is_some_and(|m| m.member.id != *member)
+            && listed.is_some_and(|listed| listed.member.id != *member)
         {
             let message =
                 format!("the data directory of {} belongs to member {member} of cluster {cluster}", self.name);
@@ -123,26 +131,32 @@ impl Action for StartMember {
     }
 
     fn find_closure(&self, closures: HostClosures, view: &ClusterView) -> Option<ClosureCall> {
-        let id = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id);
+        let id = view.find_by_peer_urls(&self.peer_urls).map(|listed| listed.member.id);
         let start = id.and_then(|id| build_start_config(&self.name, id, view));
         ClosureCall::for_host(closures, "start", &self.name, id, start.map(|start| Value::Record(start.to_record())))
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let name = &self.name;
-        let view = step.view;
-        let id = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id);
-        let start = id.and_then(|id| build_start_config(name, id, view));
         if let Some(effect) = step.call_closure(self)? {
             return Ok(effect);
         }
+
+        let name = &self.name;
+        let view = step.view;
+        let id = view.find_by_peer_urls(&self.peer_urls).map(|listed| listed.member.id);
         if id.is_some_and(|id| view.hosting.lacks_join_wal(name, id)) {
             return Err(LearnerMayHaveRun { member: name.clone() }.into());
         }
+
         // A member that has its data reads nothing else. A member that may have none needs the start settings, or it would create its own
         // cluster.
         let is_stopped = view.process_state(name) != Some(HostProcessState::Running);
-        let start = start.filter(|_| is_stopped && !matches!(view.host_data(name), Some(DataOwner::Member { .. })));
+        let has_data = matches!(view.host_data(name), Some(DataOwner::Member { .. }));
+        let start = match id {
+            Some(id) if is_stopped && !has_data => build_start_config(name, id, view),
+            _ => None,
+        };
+
         let host = require_driver(step.ctx, name)?;
         if start.is_some() || is_stopped && view.hosting.joins_by_wal(name) {
             let leader = view.find_leader().and_then(MemberView::known_status);
@@ -155,35 +169,41 @@ impl Action for StartMember {
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
         // A new member serves only after it has copied all data.
         let confirmed = step.wait_until_confirmed(step.copy_timeout(), &[], |view| {
-            Ok(assess_serving(view, view.find_by_peer_urls(&self.peer_urls), |m| m.member.has_started()))
+            Ok(assess_serving(view, view.find_by_peer_urls(&self.peer_urls), |listed| listed.member.has_started()))
         });
-        confirmed.await.map_err(|source| match step.closures.has_closure() && source.code() == WaitTimedOut::CODE {
-            true => StartNotSeen { member: self.name.clone(), source }.into(),
-            false => source,
+        confirmed.await.map_err(|source| {
+            if step.closures.has_closure() && source.code() == WaitTimedOut::CODE {
+                StartNotSeen { member: self.name.clone(), source }.into()
+            } else {
+                source
+            }
         })
     }
 
     /// A resumed run starts the new member with the data that it has.
     fn advise_after_stop(&self, run: &Executor<'_>, after: &ClusterView, code: &str) -> Option<String> {
-        let id = after.find_by_peer_urls(&self.peer_urls).filter(|m| !m.is_serving())?.member.id;
+        let id = after.find_by_peer_urls(&self.peer_urls).filter(|member| !member.is_serving())?.member.id;
         // The run may have stopped before it removed the old member, and a recovery replaces a corrupt one itself.
         let is_old = run.plan().actions().any(|action| *action == RemoveMember { id }.into());
         let is_recovery = run.plan().operation == "cluster recover";
         let has_failed =
             [codes::MEMBER_ENDED, codes::HOST_MEMBER_ENDED, codes::SANDBOX_MEMBER_ENDED, codes::WAIT_TIMEOUT]
                 .contains(&code);
-        (has_failed && !is_old && !is_recovery && !run.closures.has_closure()).then(|| {
-            format!(
-                "if the new member's data is corrupt, for example after a power failure, run \
-                 `member remove {id}` first"
-            )
-        })
+        if !has_failed || is_old || is_recovery || run.closures.has_closure() {
+            return None;
+        }
+
+        Some(format!(
+            "if the new member's data is corrupt, for example after a power failure, run \
+             `member remove {id}` first"
+        ))
     }
 }
 
 /// Returns whether the data on a host belongs to the learner that an interrupted replacement added.
 fn has_joined(view: &ClusterView, name: &str, peer_urls: &[String]) -> bool {
-    let learner = view.find_by_peer_urls(peer_urls).filter(|m| m.member.is_learner).map(|m| m.member.id);
+    let learner =
+        view.find_by_peer_urls(peer_urls).filter(|listed| listed.member.is_learner).map(|listed| listed.member.id);
     matches!(view.host_data(name), Some(DataOwner::Member { member, .. }) if learner == Some(*member))
 }
 
@@ -192,21 +212,23 @@ fn has_joined(view: &ClusterView, name: &str, peer_urls: &[String]) -> bool {
 /// name, two may share one, and a name may contain separators. In these cases the ID replaces the name.
 pub(crate) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -> Option<StartConfiguration> {
     let added = view.get(id)?;
-    let is_duplicate = |m: &MemberView| {
-        let mut others = view.members.iter().filter(|other| other.member.id != m.member.id);
-        m.member.name == name || others.any(|other| other.member.name == m.member.name)
-    };
-    let entries = view.members.iter().flat_map(|m| {
-        let name = match check_member_name(m.member.name.clone()) {
-            _ if m.member.id == id => name.to_owned(),
-            Ok(name) if !is_duplicate(m) => name,
-            _ => m.member.id.to_string(),
+
+    let mut entries = Vec::new();
+    for member in view.members.iter().map(|listed| &listed.member) {
+        let is_duplicate = member.name == name
+            || view.members.iter().any(|other| other.member.id != member.id && other.member.name == member.name);
+        let entry_name = if member.id == id {
+            name.to_owned()
+        } else if !is_duplicate && let Ok(valid) = check_member_name(member.name.clone()) {
+            valid
+        } else {
+            member.id.to_string()
         };
-        m.member.peer_urls.iter().map(move |url| format!("{name}={url}"))
-    });
-    let name = name.to_owned();
+        entries.extend(member.peer_urls.iter().map(|url| format!("{entry_name}={url}")));
+    }
+
     let peer_urls = added.member.peer_urls.clone();
-    Some(StartConfiguration { name, initial_cluster: entries.collect::<Vec<_>>().join(","), peer_urls })
+    Some(StartConfiguration { name: name.to_owned(), initial_cluster: entries.join(","), peer_urls })
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -49,19 +49,19 @@ pub(crate) async fn start_stopped(
         );
     }
     complete_plan(&mut plan, &view, given, &options);
+
     let hosts = if ctx.replay().is_some() { Vec::new() } else { list_drivers(ctx, &plan)? };
     let fit = ctx.run_cancellable(try_join_all(hosts.iter().map(|host| host.check_profile_dirs(ctx)))).await;
     fit.map_err(Error::mark_not_sent)?;
     let loaded = join_all(hosts.iter().map(|host| host.check_unit_loaded(ctx))).await;
     plan.refusals.extend(loaded.iter().filter_map(|checked| to_refusal(checked.as_ref().err()?)));
+
     if !hosts.is_empty() {
-        let facts = ctx
-            .run_cancellable(gather_tls_files_of(ctx, &view, |it| {
-                hosts.iter().any(|host| host.member_name() == it.member.name)
-            }))
-            .await?;
+        let is_started = |listed: &MemberView| hosts.iter().any(|host| host.member_name() == listed.member.name);
+        let facts = ctx.run_cancellable(gather_tls_files_of(ctx, &view, is_started)).await?;
         plan.refusals.extend(refuse_futile_starts(&facts, |_| true));
     }
+
     run_on_hosts(ctx, plan, &view, &options, None).await
 }
 
@@ -98,15 +98,19 @@ fn plan_start(
     members: Vec<Member>,
     is_named: bool,
 ) -> ChangePlan {
-    let is_stopped =
-        |m: &Member| view.hosting.find_host(&m.name).is_some_and(|host| host.view.process == HostProcessState::Stopped);
+    let is_stopped = |member: &Member| {
+        view.hosting.find_host(&member.name).is_some_and(|host| host.view.process == HostProcessState::Stopped)
+    };
     let start =
         |Member { name, peer_urls, .. }| StartWithoutQuorum::StartMember(StartMember { name, peer_urls }).into();
     let mut actions: Vec<ChangeAction> = members.into_iter().filter(is_stopped).map(start).collect();
+
     if !is_named && actions.iter().any(|action| check_action(action, view).is_empty()) {
         actions.retain(|action| {
-            let reasons: Vec<_> =
-                check_action(action, view).iter().map(|it| format!("{}: {}", it.message, it.remedy)).collect();
+            let reasons: Vec<_> = check_action(action, view)
+                .iter()
+                .map(|refusal| format!("{}: {}", refusal.message, refusal.remedy))
+                .collect();
             if !reasons.is_empty() {
                 let message = format!("{} will not be started: {}", action.target_label(view), reasons.join("; "));
                 ctx.send_event(&OperationEvent::Warning { message });
@@ -114,9 +118,12 @@ fn plan_start(
             reasons.is_empty()
         });
     }
-    let add_step =
-        |plan: ChangePlan, action| plan.with_step(action, "the member is stopped, and no other member responds");
-    actions.into_iter().fold(ChangePlan::new(operation, view), add_step)
+
+    let mut plan = ChangePlan::new(operation, view);
+    for action in actions {
+        plan = plan.with_step(action, "the member is stopped, and no other member responds");
+    }
+    plan
 }
 
 /// The start of a member with its existing data. The journal records it like any other start.
@@ -169,6 +176,7 @@ impl Action for StartWithoutQuorum {
     /// A member with unreadable data could create a new cluster.
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         self.start().refuse(view, refusals);
+
         let name = &self.start().name;
         if let Some(DataOwner::Unknown(why)) = view.host_data(name) {
             let message = format!("the data of {name} cannot be read: {why}");
@@ -212,9 +220,10 @@ impl Action for StartWithoutQuorum {
         if run.plan().actions().next_back().and_then(|last| last.host_name()) != self.host_name() {
             return Ok(());
         }
+
         let started = list_drivers(run.ctx, run.plan())?;
         let before = run.last_view.borrow().clone();
-        let is_started = |m: &&MemberView| started.iter().any(|host| host.member_name() == m.member.name);
+        let is_started = |listed: &&MemberView| started.iter().any(|host| host.member_name() == listed.member.name);
         let runs = |voter: &&MemberView| {
             is_started(voter) || voter.known_status().is_some() || is_process_running(&before, voter)
         };
@@ -232,6 +241,7 @@ impl Action for StartWithoutQuorum {
             for host in &started {
                 check_still_running(run.ctx, host).await?;
             }
+
             Ok(match observe_cluster(run.cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
                 Ok(view)
                     if view.accepts_writes() && view.members.iter().filter(is_started).all(MemberView::is_serving) =>

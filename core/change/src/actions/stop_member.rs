@@ -56,8 +56,11 @@ impl Action for StopMember {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        (view.process_state(&self.name)? == HostProcessState::Stopped)
-            .then(|| "the member's process is not running".to_owned())
+        if view.process_state(&self.name)? == HostProcessState::Stopped {
+            Some("the member's process is not running".to_owned())
+        } else {
+            None
+        }
     }
 
     fn is_waived(&self, view: &ClusterView, allow: &[RefusalCode]) -> bool {
@@ -66,16 +69,19 @@ impl Action for StopMember {
 
     fn predict(&self, view: &mut ClusterView) {
         *view = view.predict_without(self.id);
+
         // During a rename the host knows the member by both names.
-        let hosts = view.hosts_mut().filter(|host| {
-            host.name == self.name || matches!(host.data, DataOwner::Member { member, .. } if member == self.id)
-        });
-        hosts.for_each(|host| host.process = HostProcessState::Stopped);
+        for host in view.hosts_mut() {
+            if host.name == self.name || matches!(host.data, DataOwner::Member { member, .. } if member == self.id) {
+                host.process = HostProcessState::Stopped;
+            }
+        }
     }
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
-        if let Some(last) = view.get(self.id).filter(|m| view.is_waiting_for_quorum(m))
-            && view.voters().all(|m| m.member.id == self.id || m.known_status().is_none())
+        if let Some(last) = view.get(self.id)
+            && view.is_waiting_for_quorum(last)
+            && view.voters().all(|voter| voter.member.id == self.id || voter.known_status().is_none())
         {
             let message =
                 format!("{} is the last running member that has the cluster's data", last.member.display_name());
@@ -85,6 +91,7 @@ impl Action for StopMember {
                 "keep this member running, and start the other members",
             ));
         }
+
         check_quorum_not_corrupt(view, self.id, refusals);
         check_host_identity(view, self.id, &self.name, refusals);
     }
@@ -97,6 +104,7 @@ impl Action for StopMember {
         if let Some(effect) = step.call_closure(self)? {
             return Ok(effect);
         }
+
         require_driver(step.ctx, &self.name)?.stop(step.ctx, step.timeout).await?;
         Ok(StepEffect::default())
     }
@@ -115,7 +123,7 @@ impl Action for StopMember {
     fn describe_result(&self, run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {
         let is_last = run.plan().actions().next_back() == Some(&self.clone().into());
         let is_member = run.last_view.borrow().get(self.id).is_some();
-        (is_last && is_member).then(|| format!("Next: `member start {}`", quote_argument(&self.name)))
+        if is_last && is_member { Some(format!("Next: `member start {}`", quote_argument(&self.name))) } else { None }
     }
 }
 

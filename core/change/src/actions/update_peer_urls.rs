@@ -35,12 +35,16 @@ impl Action for UpdatePeerUrls {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        same_urls(&view.get(self.id)?.member.peer_urls, &self.peer_urls)
-            .then(|| "the member already has these peer URLs".to_owned())
+        if same_urls(&view.get(self.id)?.member.peer_urls, &self.peer_urls) {
+            Some("the member already has these peer URLs".to_owned())
+        } else {
+            None
+        }
     }
 
     fn predict(&self, view: &mut ClusterView) {
         self.simulate(view);
+
         // The new URLs may be wrong. No other voter needs those of the only voter.
         if view.voters().any(|voter| voter.member.id != self.id)
             && let Some(member) = view.get_mut(self.id)
@@ -58,13 +62,14 @@ impl Action for UpdatePeerUrls {
     }
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
-        let others = || view.members.iter().filter(|m| m.member.id != self.id);
+        let others = || view.members.iter().filter(|listed| listed.member.id != self.id);
         check_no_version_change(view, refusals);
         check_local_urls(view, &predict_after(view, &self.clone().into()), Some(self.id), refusals);
         check_peer_urls_free(others(), &self.peer_urls, refusals);
         check_peer_url_scheme(others(), &self.peer_urls, refusals);
+
         if let Some(version) = view.oldest_version()
-            && view.get(self.id).is_some_and(|m| m.member.is_learner)
+            && view.get(self.id).is_some_and(|listed| listed.member.is_learner)
             && !version.has_backport(UPDATE_KEEPS_LEARNERS)
         {
             let message = format!("etcd {version} turns a learner into a voter when its peer URLs are updated");
@@ -75,7 +80,7 @@ impl Action for UpdatePeerUrls {
 
     fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
         require_member(view, self.id)?;
-        check_urls_free(view.members.iter().filter(|m| m.member.id != self.id), &self.peer_urls)?;
+        check_urls_free(view.members.iter().filter(|listed| listed.member.id != self.id), &self.peer_urls)?;
         check_proposal(view)
     }
 

@@ -91,7 +91,9 @@ pub async fn refuse_used_host(
     let mut has_keys = stored.revision > FIRST_REVISION;
 
     if let DataOwner::Member { member, cluster } = found.data {
-        if let Some(owner) = view.get(member).filter(|_| cluster == view.cluster_id) {
+        if let Some(owner) = view.get(member)
+            && cluster == view.cluster_id
+        {
             let has_other_urls = stored
                 .members
                 .iter()

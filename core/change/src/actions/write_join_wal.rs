@@ -51,12 +51,17 @@ impl Action for WriteJoinWal {
 
     async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, _: &[RefusalCode]) -> Result<()> {
         let mut versions: Vec<_> = view.members.iter().filter_map(MemberView::etcd_version).collect();
-        if versions.is_empty() {
-            // A cluster has the version 3.0 until all of its members have been seen.
-            versions.extend(self.stored_version.filter(|version| version.minor > 0));
+        // A cluster has the version 3.0 until all of its members have been seen.
+        if versions.is_empty()
+            && let Some(stored) = self.stored_version
+            && stored.minor > 0
+        {
+            versions.push(stored);
         }
+
         let own = require_driver(ctx, &self.name)?.etcd_version(ctx).await?;
         versions.extend(own.as_deref().and_then(Version::parse));
+
         match find_untested(&versions) {
             Some(version) => Err(JoinWalUntested { member: self.name.clone(), version }.into()),
             None => Ok(()),
@@ -64,7 +69,7 @@ impl Action for WriteJoinWal {
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        let Some(member) = view.find_by_peer_urls(&self.peer_urls).map(|m| m.member.id) else { return };
+        let Some(member) = view.find_by_peer_urls(&self.peer_urls).map(|listed| listed.member.id) else { return };
         let data = DataOwner::Member { member, cluster: view.cluster_id };
         if let Some(host) = view.hosts_mut().find(|host| host.name == self.name) {
             host.data = data;
@@ -79,18 +84,24 @@ impl Action for WriteJoinWal {
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let ctx = step.ctx;
         let view = step.view;
-        let listed = view.find_unstarted(&self.peer_urls, true).filter(|m| m.member.is_learner).map(|m| m.member.id);
+        let listed = view
+            .find_unstarted(&self.peer_urls, true)
+            .filter(|listed| listed.member.is_learner)
+            .map(|listed| listed.member.id);
         let member = match step.just_added.take() {
             Some(id) if listed == Some(id) && view.hosting.lacks_join_wal(&self.name, id) => id,
             _ => return Err(LearnerMayHaveRun { member: self.name.clone() }.into()),
         };
+
         // Members that this run has started may be newer than their data.
         self.check_host(ctx, view, &[]).await?;
+
         let host = require_driver(ctx, &self.name)?;
         let local = StagingDir::create_beside(&ctx.caller_dirs().state.join("join"))?;
         let data_dir = local.path().join("data");
         create_join_dir(&data_dir, WalMetadata { member, cluster: view.cluster_id })?;
         let staged = host.stage_data(ctx, &data_dir).await?;
+
         let install = async {
             // Ctrl-C must not leave an empty data directory without its guard.
             host.archive_data(&ctx.without_cancellation(), Some(&staged)).await?;

@@ -52,6 +52,7 @@ impl Action for PutKey {
         let put = step.send(async |writer, deadline| {
             writer.put_key(&self.key.0, &new.value, new.lease, self.unchanged, deadline).await
         });
+
         match put.await {
             Ok(Some(revision)) => Ok(report_write(1, "written", revision)),
             Ok(None) => Err(KeysChanged { keys }.into()),
@@ -68,6 +69,7 @@ impl Action for PutKey {
             find_first_change(step.cluster, &node, &keys, self.revision, false).await
         };
         let change = step.wait_for_outcome(lost, find_change).await?;
+
         // Any other change makes the comparison of the request fail.
         let is_ours = change.put.is_some_and(|item| *item.value == *new.value && item.lease == new.lease);
         if is_ours { Ok(report_write(1, "written", change.revision)) } else { Err(KeysChanged { keys }.into()) }
@@ -104,13 +106,16 @@ impl Action for DeleteKeys {
     }
 
     fn predict(&self, view: &mut ClusterView) {
-        view.inputs.keys.iter_mut().for_each(|keys| keys.count = 0);
+        if let Some(keys) = &mut view.inputs.keys {
+            keys.count = 0;
+        }
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         if let KeySelection::List(keys) = &self.keys {
             return delete_list(step, keys, self.revision).await;
         }
+
         match self.send_deletion(step).await {
             Ok((count, revision)) => Ok(report_write(count, "deleted", revision)),
             Err(error) => Err(explain_denial(step, &self.keys, error).await),
@@ -122,6 +127,7 @@ impl Action for DeleteKeys {
         if let KeySelection::List(_) = self.keys {
             return Err(lost);
         }
+
         let (count, revision) = step.wait_for_outcome(lost, async || self.find_deletion(step.cluster).await).await?;
         Ok(report_write(count, "deleted", revision))
     }
@@ -148,21 +154,23 @@ impl DeleteKeys {
     /// Looks for that transaction in the key history.
     async fn find_deletion(&self, cluster: &Arc<Cluster>) -> Result<Option<(i64, Revision)>> {
         let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-        let mut first = RangeQuery { limit: 1, ..self.keys.to_query(self.revision, true) };
+        let mut query = RangeQuery { limit: 1, ..self.keys.to_query(self.revision, true) };
         if let KeySelection::List(_) = self.keys {
-            first.end.clear();
+            query.end.clear();
         }
-        let Some(first) = node.read_range(&first, cluster.call_deadline()).await?.items.into_iter().next() else {
+        let Some(first) = node.read_range(&query, cluster.call_deadline()).await?.items.into_iter().next() else {
             return Ok(None);
         };
-        let first = KeySelection::Key(KeyBytes(first.key));
-        let Some(change) = find_first_change(cluster, &node, &first, self.revision, true).await? else {
+
+        let key = KeySelection::Key(KeyBytes(first.key));
+        let Some(change) = find_first_change(cluster, &node, &key, self.revision, true).await? else {
             return Ok(None);
         };
+
         // The request deletes all keys at once. Another client may have deleted only this one.
         let is_ours = self.count_keys(cluster, &node, change.revision).await? == 0;
         let deleted = self.count_keys(cluster, &node, Revision(change.revision.0 - 1)).await?;
-        Ok(is_ours.then_some((deleted, change.revision)))
+        Ok(if is_ours { Some((deleted, change.revision)) } else { None })
     }
 
     async fn count_keys(&self, cluster: &Cluster, node: &Node, at: Revision) -> Result<i64> {
@@ -186,16 +194,20 @@ async fn delete_list(step: &RunningStep<'_>, keys: &[KeyBytes], planned: Revisio
             deleted => deleted,
         }
     };
+
     let mut rest = keys;
     let mut size = BATCH_KEYS;
     let mut deleted = 0;
-    let mut revisions = None;
+    let mut first_revision = None;
+    let mut last = planned;
     while !rest.is_empty() {
         let (part, later) = rest.split_at(size.min(rest.len()));
         match delete_part(part).await {
-            Ok((count, at)) => {
-                (rest, deleted) = (later, deleted + count);
-                revisions = Some((revisions.map_or(at, |(first, _)| first), at));
+            Ok((count, revision)) => {
+                rest = later;
+                deleted += count;
+                first_revision.get_or_insert(revision);
+                last = revision;
                 step.ctx.send_event(&OperationEvent::Keys { done: deleted, total: keys.len().try_into().ok() });
             }
             Err(error) if is_too_large(&error) && part.len() > 1 => size = part.len() / 2,
@@ -203,9 +215,12 @@ async fn delete_list(step: &RunningStep<'_>, keys: &[KeyBytes], planned: Revisio
             Err(source) => return Err(DeletionStopped { deleted, source }.into()),
         }
     }
-    let (first, last) = revisions.unwrap_or((planned, planned));
+
+    let first = first_revision.unwrap_or(planned);
     let mut effect = report_write(deleted, "deleted", first);
-    if let Some(result) = effect.result.as_mut().and_then(Value::as_record_mut).filter(|_| last > first) {
+    if last > first
+        && let Some(result) = effect.result.as_mut().and_then(Value::as_record_mut)
+    {
         result.insert("last_revision", last.0);
         effect.detail.push_str(&format!(" to {last}"));
     }
@@ -213,7 +228,7 @@ async fn delete_list(step: &RunningStep<'_>, keys: &[KeyBytes], planned: Revisio
 }
 
 pub(super) fn find_no_keys(view: &ClusterView) -> Option<String> {
-    (view.inputs.keys.as_ref()?.count == 0).then(|| "no keys match".to_owned())
+    if view.inputs.keys.as_ref()?.count == 0 { Some("no keys match".to_owned()) } else { None }
 }
 
 fn require_new_value<'r>(run: &Executor<'r>) -> Result<&'r NewValue> {
@@ -228,9 +243,14 @@ async fn find_first_change(
     after: Revision,
     deletions_only: bool,
 ) -> Result<Option<KeyChange>> {
-    let scan = KeyScan::new(cluster, key, Revision(after.0 + 1), read_revision(cluster, node, key).await?);
+    let now = read_revision(cluster, node, key).await?;
+    let mut scan = KeyScan::new(cluster, key, Revision(after.0 + 1), now);
+    if deletions_only {
+        scan = scan.with_deletions_only();
+    }
+
     let mut first = FirstChange::default();
-    (if deletions_only { scan.with_deletions_only() } else { scan }).read_changes(&mut first).await?;
+    scan.read_changes(&mut first).await?;
     Ok(first.0)
 }
 
@@ -255,6 +275,7 @@ fn report_write(count: i64, verb: &str, revision: Revision) -> StepEffect {
 /// Says how to revert the writes or deletions of a step.
 pub(super) fn describe_undo(run: &Executor<'_>, report: &ChangeReport, word: &str) -> Option<String> {
     report.find_step(word)?.find_number("revision")?;
+
     let until = if report.find_step(SaveSnapshot::WORD).is_some() {
         "while the snapshot exists"
     } else {
