@@ -98,6 +98,7 @@ pub async fn run_on_hosts(
         crate::preview::warn_of_running_change(ctx, before).await;
         return Ok(report_dry_run(plan, before, &options.allow));
     }
+
     let approved = guard::approve_plan(plan, before, &options.allow)?;
     execute_plan(ctx, approved, before, options.wait.to_duration(), HostClosures::default(), restore).await
 }
@@ -118,15 +119,22 @@ pub(crate) async fn execute_plan(
     if let Some(replay) = ctx.replay() {
         return crate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
     }
+
     let plan = approved.plan();
     confirm_plan(ctx, plan, before)?;
     let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
     let resumes = ctx.resume_state().map(|state| state.run.as_str());
     journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
     let mut report = ChangeReport::new(plan, before, Some(journal.path()));
-    let lock = acquire_lock(ctx, before, plan, journal.run_id(), timeout).await;
-    let lock =
-        lock.inspect_err(|error| drop(journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) })))?;
+
+    let lock = match acquire_lock(ctx, before, plan, journal.run_id(), timeout).await {
+        Ok(lock) => lock,
+        Err(error) => {
+            let _ = journal.write_entry(JournalEntry::End { ok: false, code: Some(error.code()) });
+            return Err(error);
+        }
+    };
+
     let mut run = Executor {
         ctx,
         cluster: ctx.require_cluster()?,
@@ -144,28 +152,23 @@ pub(crate) async fn execute_plan(
         readable_hosts: RefCell::default(),
         has_applied_step: Cell::new(ctx.resume_state().is_some()),
     };
-    let done = async {
-        if closures.calls_user_code() {
-            run.lock.open_scope(ctx, journal.run_id())?;
-        }
-        if run.lock.has_asked_cluster() {
-            run.check_members_unchanged().await?;
-        }
-        if run.lock.excludes_others() {
-            check_not_resumed(ctx, journal.run_id())?;
-        }
-        run.run_steps(before, &journal, &mut report).await
-    };
-    let done = done.await;
+
+    let done = run.run_locked(before, &journal, &mut report).await;
     let stops = run.lock.read_stops();
     run.lock.release().await;
 
     // Every step is in the journal already, so a missing last line loses nothing.
     let _ = journal.write_entry(JournalEntry::End { ok: done.is_ok(), code: done.as_ref().err().map(Error::code) });
+
     let observed = if plan.has_step(|traits| traits.is_on_hosts) { None } else { observe_at_end(ctx).await };
     let after = observed.clone().unwrap_or_else(|| run.last_view.borrow().clone());
-    (report.ok, report.after, report.member_id) = (done.is_ok(), QuorumReport::from_view(&after), run.added.get());
-    plan.actions().for_each(|action| action.finish(&run, &after, &mut report));
+    report.ok = done.is_ok();
+    report.after = QuorumReport::from_view(&after);
+    report.member_id = run.added.get();
+    for action in plan.actions() {
+        action.finish(&run, &after, &mut report);
+    }
+
     if let Err(error) = done {
         let error = run.add_situation(error, stops, observed.as_ref());
         return Err(match restore {
@@ -173,12 +176,13 @@ pub(crate) async fn execute_plan(
             None => run.explain_stop(report, &after, error),
         });
     }
+
     run.encrypt_snapshots(&journal, &mut report).await;
     report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
     let advice = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
     let times = report.steps.iter().map(|step| step.took.to_duration());
     let took: Duration =
-        if plan.has_step(|it| it.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
+        if plan.has_step(|traits| traits.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
     Ok(report.with_result(&ctx.name_source(), took, advice))
 }
 
@@ -188,11 +192,12 @@ pub(crate) async fn execute_plan(
 /// It was not confirmed.
 pub fn confirm_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView) -> Result<()> {
     let Some(confirmation) = ctx.confirmation else { return Ok(()) };
-    let loses_values = plan.difference.as_ref().is_some_and(|it| it.deleted.count + it.changed.count > 0);
+    let loses_values = plan.difference.as_ref().is_some_and(|edits| edits.deleted.count + edits.changed.count > 0);
     let mut pending = plan.actions().filter(|action| find_reason_to_skip(view, action).is_none());
     if !pending.any(|action| confirmation.is_destructive || loses_values || action.is_destructive()) {
         return Ok(());
     }
+
     let report = ChangeReport { refusals: Vec::new(), ..report_dry_run(plan.clone(), view, &[]) };
     confirmation.obtain(&report.build_question(&ctx.name_source()))
 }
@@ -307,9 +312,29 @@ impl<'r> Executor<'r> {
     /// Checks that the membership did not change while this run waited for the lock.
     async fn check_members_unchanged(&self) -> Result<()> {
         let view = self.observe_members().await.map_err(Error::mark_not_sent)?;
-        let now: BTreeSet<_> = view.members.iter().map(|m| m.member.id).collect();
+        let now: BTreeSet<_> = view.members.iter().map(|listed| listed.member.id).collect();
         let is_same = now == self.plan().members.iter().copied().collect() || self.allows(RefusalCode::StalePlan);
         if is_same { Ok(()) } else { Err(PlanRefused::stale_plan(self.plan().operation).into()) }
+    }
+
+    /// Checks that the wait for the lock has not outdated the plan, and runs it.
+    async fn run_locked(
+        &mut self,
+        before: &ClusterView,
+        journal: &RunJournal,
+        report: &mut ChangeReport,
+    ) -> Result<()> {
+        if self.closures.calls_user_code() {
+            self.lock.open_scope(self.ctx, journal.run_id())?;
+        }
+        if self.lock.has_asked_cluster() {
+            self.check_members_unchanged().await?;
+        }
+        if self.lock.excludes_others() {
+            check_not_resumed(self.ctx, journal.run_id())?;
+        }
+
+        self.run_steps(before, journal, report).await
     }
 
     /// Runs the steps in order, and stops at the first error. Steps that run at the same time all run to their end.
@@ -318,17 +343,18 @@ impl<'r> Executor<'r> {
         for action in plan.actions() {
             action.prepare(self).await.map_err(Error::mark_not_sent)?;
         }
+
         let numbered: Vec<(&PlanStep, usize)> = plan.steps.iter().zip(1..).collect();
         let runs_together = |step: &PlanStep| step.action.traits().runs_together;
         let mut done = Ok(());
-        for group in numbered.chunk_by(|(a, _), (b, _)| runs_together(a) && runs_together(b)) {
+        for group in numbered.chunk_by(|(one, _), (next, _)| runs_together(one) && runs_together(next)) {
             if done.is_err() {
-                let skip = |(step, _): &(&PlanStep, usize)| {
-                    StepReport::new(step, before, StepOutcome::Skipped, Duration::ZERO)
-                };
-                report.steps.extend(group.iter().map(skip));
+                for (step, _) in group {
+                    report.steps.push(StepReport::new(step, before, StepOutcome::Skipped, Duration::ZERO));
+                }
                 continue;
             }
+
             for &(step, number) in group {
                 self.ctx.send_event(&OperationEvent::Step {
                     number,
@@ -337,6 +363,7 @@ impl<'r> Executor<'r> {
                     title: step.describe_in_words(before),
                 });
             }
+
             let runs = group.iter().map(|&(step, number)| self.run_planned_step(step, number, before, journal));
             for (rows, (step, _)) in join_all(runs).await.into_iter().zip(group) {
                 for (row, ended) in rows {
@@ -346,6 +373,7 @@ impl<'r> Executor<'r> {
             }
         }
         done?;
+
         if self.needs_recheck.take() {
             Box::pin(self.warn_after_last_restart()).await;
         }
@@ -381,10 +409,15 @@ impl<'r> Executor<'r> {
         {
             return None;
         }
+
         let id = action.target_member()?;
         let view = self.observe_members().await.ok()?;
         let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
-        let next = view.choose_transferee().filter(|_| leads && find_reason_to_skip(&view, action).is_none())?;
+        if !leads || find_reason_to_skip(&view, action).is_some() {
+            return None;
+        }
+
+        let next = view.choose_transferee()?;
         let action = MoveLeader { to: next.member.id, from: Some(id) }.into();
         Some(PlanStep { action, reason: "the current leader is about to go down".to_owned() })
     }
@@ -404,13 +437,15 @@ impl<'r> Executor<'r> {
         let start = Instant::now();
         let word = step.action.word();
         let last_endpoint = RefCell::new(None);
-        let added = self.added.get();
+        let added_before = self.added.get();
+
         let span = tracing::info_span!("step", number, step = word);
         let work = Box::pin(self.run_step(step, number, journal, &last_endpoint)).instrument(span.clone());
         let ended =
             if step.action.traits().needs_log_entries { write_while(self.ctx, before, work).await } else { work.await };
         let StepResult { outcome, effect: StepEffect { detail, result, .. }, error } =
             ended.unwrap_or_else(StepResult::from_error);
+
         let entry = JournalEntry::Outcome { number, step, outcome: outcome.word(), detail: &detail, result: &result };
         let written = journal.write_entry(entry);
         self.ctx.send_event(&OperationEvent::Outcome {
@@ -419,12 +454,19 @@ impl<'r> Executor<'r> {
             outcome,
             detail: detail.clone(),
         });
+
         let row = StepReport { detail, result, ..StepReport::new(step, before, outcome, start.elapsed()) };
-        let new_id = self.added.get().filter(|_| added.is_none());
-        let member = new_id.map_or_else(|| row.target.clone(), |id| format!("{} ({id})", row.target));
+        let member = match self.added.get() {
+            Some(id) if added_before.is_none() => format!("{} ({id})", row.target),
+            _ => row.target.clone(),
+        };
         let endpoint = last_endpoint.take().map(tracing::field::display);
         tracing::info!(parent: &span, member, endpoint, took = ?start.elapsed(), outcome = outcome.word(), "step");
-        (row, error.or(written.err()).map_or(Ok(()), Err))
+
+        match error {
+            Some(error) => (row, Err(error)),
+            None => (row, written),
+        }
     }
 
     /// Lets the error of a run that has begun to restart members start with their state.
@@ -460,6 +502,7 @@ impl<'r> Executor<'r> {
         {
             error = error.with_help(&advice);
         }
+
         // An error thrown by a closure keeps its original value.
         let native = error.take_native();
         let situation = error.take_situation();

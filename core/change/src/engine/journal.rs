@@ -95,6 +95,7 @@ impl RunJournal {
             move |source| Error::from(JournalFailed { path, source })
         };
         DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failed(&directory))?;
+
         let id = format!(
             "{}-{}-{:04x}",
             format_file_time(),
@@ -104,6 +105,7 @@ impl RunJournal {
         let path = directory.join(format!("{id}.jsonl"));
         let mut options = OpenOptions::new();
         let file = options.append(true).create_new(true).mode(0o600).open(&path).map_err(failed(&path))?;
+
         // The name of the file must survive a crash too.
         sync_dir(&directory).map_err(failed(&directory))?;
         // The lock shows readers that the run is active. No other process can hold it yet.

@@ -114,8 +114,10 @@ impl LockHolder {
 
     /// Returns whether the holder still runs. This is only known for processes on this host.
     pub fn is_running(&self) -> Option<bool> {
-        let here = self.machine == read_hostname() && self.place == read_process_scope();
-        here.then(|| !matches!(self.process.condition(), ProcessCondition::Ended(_)))
+        if self.machine != read_hostname() || self.place != read_process_scope() {
+            return None;
+        }
+        Some(!matches!(self.process.condition(), ProcessCondition::Ended(_)))
     }
 }
 
@@ -147,48 +149,49 @@ impl ChangeLock {
         let timeout = request.timeout;
         let value = serde_json::to_vec(&LockHolder::from_request(request)).map_err(Error::internal)?;
         let voters = LockEndpoints::from_view(ctx, view)?;
+
         let mut holder: Option<LockHolder> = None;
         let start = Instant::now();
         let mut tries = 0;
-        let acquired =
-            poll_until(ctx, "no other change is in progress", timeout.max(LOCK_TTL + RENEW_INTERVAL), async || {
-                tries += 1;
-                match ctx.run_cancellable(try_acquire(&voters, tries - 1, &value)).await {
-                    Ok(LockAttempt::Acquired(lease)) => Ok(WaitStatus::Ready(Some(lease))),
-                    // A holder that is known to run will not lose the lock.
-                    Ok(LockAttempt::Held(Some(current)))
-                        if current.is_running() == Some(true) && start.elapsed() >= timeout =>
-                    {
-                        Err(ChangeInProgress { holder: current.describe_holder() }.into())
-                    }
-                    Ok(LockAttempt::Held(current)) => {
-                        let status = current
-                            .as_ref()
-                            .map_or_else(|| "another change holds the lock".to_owned(), LockHolder::describe_holder);
-                        holder = current;
-                        Ok(WaitStatus::NotYet(status))
-                    }
-                    // A user without write permission lacks the root role. Later requests would fail too, while a
-                    // member is down.
-                    Err(error) if error.code() == codes::PERMISSION_DENIED && request.needs_write_permission => {
-                        Err(MissingRootRole { source: error }.into())
-                    }
-                    // A cluster that is full or has corrupt data accepts no writes, but must still be repairable.
-                    Err(error)
-                        if matches!(error.code(), codes::NOSPACE | codes::CORRUPT | codes::PERMISSION_DENIED) =>
-                    {
-                        ctx.send_event(&OperationEvent::Warning { message: explain_missing_lock(&error) });
-                        Ok(WaitStatus::Ready(None))
-                    }
-                    Err(error) if error.is_retryable() => Ok(WaitStatus::NotYet(error.to_single_line())),
-                    Err(error) => Err(error),
+        let limit = timeout.max(LOCK_TTL + RENEW_INTERVAL);
+        let acquired = poll_until(ctx, "no other change is in progress", limit, async || {
+            tries += 1;
+            match ctx.run_cancellable(try_acquire(&voters, tries - 1, &value)).await {
+                Ok(LockAttempt::Acquired(lease)) => Ok(WaitStatus::Ready(Some(lease))),
+                // A holder that is known to run will not lose the lock.
+                Ok(LockAttempt::Held(Some(current)))
+                    if current.is_running() == Some(true) && start.elapsed() >= timeout =>
+                {
+                    Err(ChangeInProgress { holder: current.describe_holder() }.into())
                 }
-            })
-            .await;
+                Ok(LockAttempt::Held(current)) => {
+                    let status = current
+                        .as_ref()
+                        .map_or_else(|| "another change holds the lock".to_owned(), LockHolder::describe_holder);
+                    holder = current;
+                    Ok(WaitStatus::NotYet(status))
+                }
+                // A user without write permission lacks the root role. Later requests would fail too, while a
+                // member is down.
+                Err(error) if error.code() == codes::PERMISSION_DENIED && request.needs_write_permission => {
+                    Err(MissingRootRole { source: error }.into())
+                }
+                // A cluster that is full or has corrupt data accepts no writes, but must still be repairable.
+                Err(error) if matches!(error.code(), codes::NOSPACE | codes::CORRUPT | codes::PERMISSION_DENIED) => {
+                    ctx.send_event(&OperationEvent::Warning { message: explain_missing_lock(&error) });
+                    Ok(WaitStatus::Ready(None))
+                }
+                Err(error) if error.is_retryable() => Ok(WaitStatus::NotYet(error.to_single_line())),
+                Err(error) => Err(error),
+            }
+        })
+        .await;
+
         let lease = acquired.map_err(|error| match (error.code(), holder) {
             (WaitTimedOut::CODE, Some(holder)) => ChangeInProgress { holder: holder.describe_holder() }.into(),
             _ => error,
         })?;
+
         let renewing = lease.map(|lease| tokio::spawn(renew_lease(voters.clone(), lease)));
         Ok(ChangeLock { voters, lease, renewing })
     }
@@ -205,6 +208,7 @@ impl ChangeLock {
         if revoke_lease(&self.voters, lease).await {
             return;
         }
+
         let voters = self.voters.clone();
         let end = Instant::now() + LOCK_TTL;
         tokio::spawn(async move {
@@ -238,34 +242,41 @@ impl MaintenanceLock {
         let voters = LockEndpoints::from_view(ctx, view)?;
         let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
         let deadline = || voters.cluster.call_deadline();
+
         let margin = 2 * MAINTENANCE_RENEW_INTERVAL;
         let mut expiry: Option<Instant> = None;
-        let is_acquired =
-            poll_until(ctx, "the maintenance lock is renewed or expires", 4 * MAINTENANCE_TTL, async || {
-                let asked = Instant::now();
-                let lease = node.lease_status(MAINTENANCE_LEASE, deadline()).await?;
-                let remaining = lease.map(|lease| Duration::from_secs(lease.remaining.unsigned_abs()));
-                match (remaining, expiry) {
-                    (Some(left), Some(end)) if left > margin && asked + left > end + margin => {
-                        return Ok(WaitStatus::Ready(false));
-                    }
-                    (None, Some(end)) if Instant::now() + margin < end => return Ok(WaitStatus::Ready(false)),
-                    (Some(left), _) => drop(expiry.get_or_insert(Instant::now() + left)),
-                    (None, _) => match node
-                        .lease_lock()
-                        .grant_lease_with_id(MAINTENANCE_LEASE, MAINTENANCE_TTL, deadline())
-                        .await
-                    {
-                        Ok(_) => return Ok(WaitStatus::Ready(true)),
-                        Err(_) if node.has_lease(MAINTENANCE_LEASE, deadline()).await? => expiry = None,
-                        Err(error) => return Err(error),
-                    },
+        let check = async || {
+            let asked = Instant::now();
+            if let Some(lease) = node.lease_status(MAINTENANCE_LEASE, deadline()).await? {
+                let left = Duration::from_secs(lease.remaining.unsigned_abs());
+                let was_renewed = expiry.is_some_and(|end| left > margin && asked + left > end + margin);
+                if was_renewed {
+                    return Ok(WaitStatus::Ready(false));
                 }
-                Ok(WaitStatus::NotYet("another run of maintain holds the lock".to_owned()))
-            });
-        let is_acquired = is_acquired.await?;
-        Ok(is_acquired
-            .then(|| MaintenanceLock { renewing: tokio::spawn(renew_maintenance_lease(voters.clone())), voters }))
+
+                expiry.get_or_insert(Instant::now() + left);
+            } else {
+                let was_revoked = expiry.is_some_and(|end| Instant::now() + margin < end);
+                if was_revoked {
+                    return Ok(WaitStatus::Ready(false));
+                }
+
+                match node.lease_lock().grant_lease_with_id(MAINTENANCE_LEASE, MAINTENANCE_TTL, deadline()).await {
+                    Ok(_) => return Ok(WaitStatus::Ready(true)),
+                    Err(_) if node.has_lease(MAINTENANCE_LEASE, deadline()).await? => expiry = None,
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(WaitStatus::NotYet("another run of maintain holds the lock".to_owned()))
+        };
+        let is_acquired =
+            poll_until(ctx, "the maintenance lock is renewed or expires", 4 * MAINTENANCE_TTL, check).await?;
+        if !is_acquired {
+            return Ok(None);
+        }
+
+        let renewing = tokio::spawn(renew_maintenance_lease(voters.clone()));
+        Ok(Some(MaintenanceLock { voters, renewing }))
     }
 
     pub async fn release(self) {
@@ -341,9 +352,10 @@ impl LocalLock {
         busy: Error,
     ) -> Result<Self> {
         let path = state.join(name);
-        let file = (DirBuilder::new().recursive(true).mode(0o700).create(state))
-            .and_then(|()| OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path))
-            .map_err(|source| FileWriteError::from_io("open", &path, source))?;
+        let failed = |source| FileWriteError::from_io("open", &path, source);
+        DirBuilder::new().recursive(true).mode(0o700).create(state).map_err(failed)?;
+        let file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path).map_err(failed)?;
+
         // Other errors come from file systems without locks.
         if let Err(TryLockError::WouldBlock) = try_lock(&file) {
             return Err(busy);
@@ -430,9 +442,11 @@ async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<
         Ok(Some(holder)) => Ok(holder),
         Err(error) => Err(error),
     };
+
     // If the response was lost, the key may be ours. It expires with its lease.
     let _ = lease_lock.revoke_lease(lease, deadline()).await;
     let holder = holder?;
+
     let lock_holder: Option<LockHolder> = serde_json::from_slice(&holder.value).ok();
     if lock_holder.as_ref().and_then(LockHolder::is_running) == Some(false) {
         lease_lock.delete_stale_lock(LOCK_KEY, &holder, deadline()).await?;
@@ -450,7 +464,7 @@ pub(super) struct LockEndpoints {
 
 impl LockEndpoints {
     pub(super) fn from_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Self> {
-        let first = view.list_serving_voters().into_iter().filter_map(|m| m.endpoint.clone()).collect();
+        let first = view.list_serving_voters().into_iter().filter_map(|member| member.endpoint.clone()).collect();
         Ok(LockEndpoints { cluster: Arc::clone(ctx.require_cluster()?), first })
     }
 
@@ -481,6 +495,7 @@ impl LockEndpoints {
                 endpoints.push(endpoint);
             }
         }
+
         let turn = tries.checked_rem(endpoints.len()).unwrap_or_default();
         endpoints.rotate_left(turn);
         endpoints.iter().filter_map(|endpoint| self.cluster.node(endpoint).ok()).collect()
@@ -515,6 +530,7 @@ pub(crate) async fn write_while<T>(
             voters.ask_any(append).await;
         }
     };
+
     tokio::select! {
         done = Box::pin(wait) => done,
         never = write => never,

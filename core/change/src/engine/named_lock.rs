@@ -39,13 +39,15 @@ impl NamedLock {
         let asked = Instant::now();
         let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
         let lease = node.lease_lock().grant_lease(ttl, voters.cluster.call_deadline()).await?;
+
         let key = format!("{name}/{:x}", lease.0);
         let lost = CancelToken::new();
         if let Err(error) = node.lease_lock().try_acquire(&key, b"", lease, voters.cluster.call_deadline()).await {
             revoke_lease(&voters, lease).await;
             return Err(error);
         }
-        let renewing = tokio::spawn(keep_alive(voters.clone(), (lease, key.clone()), (asked, ttl), lost.clone()));
+
+        let renewing = tokio::spawn(keep_alive(voters.clone(), lease, key.clone(), asked, ttl, lost.clone()));
         Ok(NamedLock { voters, lease, key, lost, renewing })
     }
 
@@ -60,6 +62,7 @@ impl NamedLock {
             let query = &query;
             async move { node.read_range(query, cluster.call_deadline()).await }
         };
+
         poll_until(ctx, "the lock is free", timeout, async || {
             self.check_held()?;
             let page = match ctx.run_cancellable(cluster.read_any(cluster.call_deadline(), read)).await {
@@ -68,7 +71,7 @@ impl NamedLock {
             };
             Ok(match page.items.iter().min_by_key(|item| item.create_revision) {
                 Some(oldest) if oldest.key == self.key.as_bytes() => WaitStatus::Ready(page.revision),
-                oldest => WaitStatus::NotYet(format!("{} holds it", label_key(oldest.map_or(&[], |it| &it.key)))),
+                oldest => WaitStatus::NotYet(format!("{} holds it", label_key(oldest.map_or(&[], |item| &item.key)))),
             })
         })
         .await
@@ -113,8 +116,10 @@ enum LockRenewal {
 /// Renews the lease, until the key is gone or a quarter of the TTL is left. That is the time for the holder to stop.
 async fn keep_alive(
     voters: LockEndpoints,
-    (lease, key): (LeaseId, String),
-    (mut renewed, ttl): (Instant, Duration),
+    lease: LeaseId,
+    key: String,
+    mut renewed: Instant,
+    ttl: Duration,
     lost: CancelToken,
 ) {
     let voters = &voters;

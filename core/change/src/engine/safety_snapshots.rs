@@ -25,6 +25,7 @@ impl Executor<'_> {
         if keys.is_empty() || self.plan().resume_args.get("snapshot_first") == Some(&Value::Bool(true)) {
             return;
         }
+
         for path in self.list_own_snapshots() {
             let from = path.to_string_lossy();
             let replace = async {
@@ -33,6 +34,7 @@ impl Executor<'_> {
                 std::fs::remove_file(&path).map_err(|source| FileWriteError::from_io("remove", &path, source))?;
                 Ok::<_, Error>(file)
             };
+
             match replace.await {
                 Ok(file) => {
                     let to = encrypted_path(&path).to_string_lossy().into_owned();
@@ -47,6 +49,7 @@ impl Executor<'_> {
     fn list_own_snapshots(&self) -> BTreeSet<PathBuf> {
         let earlier = self.ctx.resume_state().into_iter().flat_map(list_begun).map(|(action, _)| action);
         let actions = self.plan().actions().cloned().chain(earlier);
+
         let named = self.plan().resume_args.get("backup").and_then(Value::as_text).map(Path::new);
         let is_own = |path: &PathBuf| {
             is_generated_path(&self.ctx.caller_dirs().state, path) && named != Some(path) && path.exists()
@@ -70,11 +73,11 @@ async fn encrypt_file(path: &Path, recipients: Recipients) -> Result<Record> {
         new.finish().map(|()| ByteSize::new(size))
     };
     let size = tokio::task::spawn_blocking(write).await.map_err(Error::internal)??;
+
     let sum = Value::from(hash_file(&to).await.map_err(|source| FileWriteError::from_io("read", &to, source))?);
     let path = Value::from(&*to.to_string_lossy());
-    Ok([("path", path), ("size", Value::Size(size.0)), ("sha256", sum.clone()), ("file_sha256", sum)]
-        .into_iter()
-        .collect())
+    let fields = [("path", path), ("size", Value::Size(size.0)), ("sha256", sum.clone()), ("file_sha256", sum)];
+    Ok(fields.into_iter().collect())
 }
 
 fn rename_snapshot(report: &mut ChangeReport, from: &str, to: &str, file: &Record) {

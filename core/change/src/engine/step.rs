@@ -16,6 +16,7 @@ use etcdsh_base::wait::{MAX_PAUSE, WaitStatus, WaitTimedOut, poll_until, sleep_c
 use etcdsh_client::rpc::{ClusterWriter, Node};
 use etcdsh_observe::hosts::observe_hosts;
 use etcdsh_observe::view::{ClusterView, MemberView};
+use itertools::Itertools;
 
 use crate::PlanStep;
 use crate::actions::restart_hook::{RestartHook, SKIP_REASON};
@@ -133,9 +134,11 @@ impl Executor<'_> {
         if self.needs_recheck.get() && !matches!(action, ChangeAction::Hook(RestartHook::RunAfter(_))) {
             Box::pin(self.recheck_before(step, number)).await.map_err(Error::mark_not_sent)?;
         }
-        let view = &match traits.is_on_hosts {
-            true => self.last_view.borrow().clone(),
-            false => self.wait_until_allowed(step).await.map_err(Error::mark_not_sent)?,
+
+        let view = &if traits.is_on_hosts {
+            self.last_view.borrow().clone()
+        } else {
+            self.wait_until_allowed(step).await.map_err(Error::mark_not_sent)?
         };
         Box::pin(self.check_lock(action, view)).await?;
         self.ctx.check_cancelled().map_err(Error::mark_not_sent)?;
@@ -147,6 +150,7 @@ impl Executor<'_> {
         self.record_downtime(action)?;
         journal.write_entry(JournalEntry::Intent { number, step })?;
         self.ctx.send_event(&OperationEvent::Intent { number, step: action.word().to_owned() });
+
         let running = &RunningStep { run: self, action, view, last_endpoint, permit: WritePermit(()) };
         let mut effect = match action.perform(running).await {
             Err(lost) if lost.send_state() == Some(SendState::Maybe) && !traits.is_read_only && !traits.is_on_hosts => {
@@ -158,6 +162,7 @@ impl Executor<'_> {
         if effect.already {
             return Ok(StepResult::already_done(effect));
         }
+
         // The action is done, even if its effect cannot be confirmed.
         let confirmed = if traits.is_confirmed_by_response { Ok(String::new()) } else { action.confirm(running).await };
         let (confirmation, error) = match confirmed {
@@ -167,14 +172,16 @@ impl Executor<'_> {
             }
             Err(error) => (format!("applied, but not confirmed: {}", error.to_single_line()), Some(error)),
         };
+
         self.has_applied_step.set(true);
         if action.as_restart().is_some() {
             self.needs_recheck.set(self.plan().repeats_checks);
         }
-        effect.detail =
-            [effect.detail, confirmation].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ");
+
+        effect.detail = [effect.detail, confirmation].into_iter().filter(|text| !text.is_empty()).join("; ");
         // A resumed run repeats a step that was not confirmed.
-        Ok(StepResult { outcome: if error.is_some() { StepOutcome::Unseen } else { StepOutcome::Done }, effect, error })
+        let outcome = if error.is_some() { StepOutcome::Unseen } else { StepOutcome::Done };
+        Ok(StepResult { outcome, effect, error })
     }
 
     fn may_restart_serving_member(&self, action: &ChangeAction) -> bool {
@@ -214,10 +221,13 @@ impl Executor<'_> {
 
     /// Returns whether a member that an earlier run took down serves again. If not, the step is repeated.
     async fn is_healthy_again(&self, action: &ChangeAction) -> Result<bool> {
-        let Some(id) = action.target_member().filter(|_| action.traits().downtime == MemberDowntime::Temporary) else {
+        if action.traits().downtime != MemberDowntime::Temporary {
             return Ok(true);
-        };
-        Ok(self.observe_members().await.map_err(Error::mark_not_sent)?.get(id).is_some_and(MemberView::is_serving))
+        }
+        let Some(id) = action.target_member() else { return Ok(true) };
+
+        let view = self.observe_members().await.map_err(Error::mark_not_sent)?;
+        Ok(view.get(id).is_some_and(MemberView::is_serving))
     }
 
     /// Observes the members, and what else an action depends on in the cluster.
@@ -230,7 +240,9 @@ impl Executor<'_> {
     /// Observes all that the guards of an action need.
     async fn observe_for_guards(&self, action: &ChangeAction) -> Result<ClusterView> {
         let mut view = self.observe_inputs(action).await?.require_access()?;
-        if let Some(name) = action.host_name().filter(|_| !self.closures.has_closure()) {
+        if let Some(name) = action.host_name()
+            && !self.closures.has_closure()
+        {
             view.hosting = self.ctx.run_cancellable(observe_hosts(self.ctx, &[name.to_owned()])).await?;
         }
         Ok(view)
@@ -241,6 +253,7 @@ impl Executor<'_> {
         let usual = format!("the cluster is ready for the {} step", step.action.word());
         let (what, timeout) = step.action.describe_readiness(self).unwrap_or((&usual, self.timeout));
         let planned = self.plan().cluster_id;
+
         let mut last_refusal = None;
         let ready = poll_until(self.ctx, what, timeout, async || {
             let view = match self.observe_for_guards(&step.action).await {
@@ -252,6 +265,7 @@ impl Executor<'_> {
             if view.cluster_id != planned {
                 return Err(ClusterChanged { planned, found: view.cluster_id }.into());
             }
+
             if find_reason_to_skip(&view, &step.action).is_some() {
                 return Ok(WaitStatus::Ready(view));
             }
@@ -263,6 +277,7 @@ impl Executor<'_> {
                 Err(refused) => Err(refused.into()),
             }
         });
+
         let ready = ready.await;
         ready.map_err(|error| match (error.code(), last_refusal) {
             // After a timeout the help of the refusal is more useful.
@@ -280,7 +295,9 @@ impl Executor<'_> {
     /// Returns why there is nothing to do, if so, and stores the ID of a member that was added before.
     fn find_nothing_to_do(&self, action: &ChangeAction, view: &ClusterView) -> Option<String> {
         let reason = find_reason_to_skip(view, action)?;
-        self.added.set(action.find_added_member(view).or(self.added.get()));
+        if let Some(id) = action.find_added_member(view) {
+            self.added.set(Some(id));
+        }
         Some(reason)
     }
 }
@@ -299,7 +316,7 @@ impl RunningStep<'_> {
     pub(crate) async fn send<T>(&self, request: impl AsyncFn(ClusterWriter<'_>, Instant) -> Result<T>) -> Result<T> {
         let mut voters = self.view.list_serving_voters();
         if voters.len() > 1 {
-            voters.retain(|m| Some(m.member.id) != self.action.target_member());
+            voters.retain(|voter| Some(voter.member.id) != self.action.target_member());
         }
         self.send_to(&voters, request).await
     }
@@ -312,6 +329,7 @@ impl RunningStep<'_> {
     ) -> Result<T> {
         let is_temporary =
             |code| TEMPORARY_CODES.contains(&code) || self.action.traits().temporary_codes.contains(&code);
+
         let start = Instant::now();
         loop {
             let mut answer = Err(NoHealthyVoter.into());
@@ -323,10 +341,10 @@ impl RunningStep<'_> {
                     break;
                 }
             }
+
             // After these codes the server has not applied the request, so a retry is safe.
-            if !answer.as_ref().is_err_and(|error| is_temporary(error.code()))
-                || start.elapsed() >= self.settle_timeout()
-            {
+            let may_retry = answer.as_ref().is_err_and(|error| is_temporary(error.code()));
+            if !may_retry || start.elapsed() >= self.settle_timeout() {
                 return answer;
             }
             sleep_cancellable(self.ctx, Duration::from_millis(500)).await?;
@@ -334,7 +352,11 @@ impl RunningStep<'_> {
     }
 
     pub(crate) fn connect_to(&self, members: &[&MemberView]) -> Result<Vec<Arc<Node>>> {
-        members.iter().filter_map(|m| m.endpoint.as_ref()).map(|endpoint| self.cluster.node(endpoint)).collect()
+        members
+            .iter()
+            .filter_map(|member| member.endpoint.as_ref())
+            .map(|endpoint| self.cluster.node(endpoint))
+            .collect()
     }
 
     /// After a lost response, calls `find_outcome` until it returns an outcome. Its errors count as "not yet".
@@ -368,7 +390,7 @@ impl RunningStep<'_> {
             let view = self.observe_inputs(self.action).await?;
             let is_done =
                 view.confirmed && (self.find_nothing_to_do(self.action, &view).is_some() || is_applied(&view).await);
-            Ok(is_done.then_some(view))
+            Ok(if is_done { Some(view) } else { None })
         };
         self.wait_for_outcome(lost, find_effect).await
     }
@@ -394,6 +416,7 @@ impl RunningStep<'_> {
         let what = format!("the cluster confirms the {} step", self.action.word());
         let is_fatal =
             |code| matches!(code, codes::CLUSTER_MISMATCH | CallInterrupted::CODE) || fatal_codes.contains(&code);
+
         let mut last_host_check = Instant::now();
         let confirmed = poll_until(self.ctx, &what, timeout, async || {
             let view = match self.observe_inputs(self.action).await {
@@ -401,6 +424,7 @@ impl RunningStep<'_> {
                 observed => observed?,
             };
             let WaitStatus::NotYet(status) = assess(&view)? else { return Ok(WaitStatus::Ready(view)) };
+
             if last_host_check.elapsed() >= HOST_CHECK_INTERVAL {
                 last_host_check = Instant::now();
                 if let Some(name) = self.action.host_name()
@@ -413,6 +437,7 @@ impl RunningStep<'_> {
             }
             Ok(WaitStatus::NotYet(status))
         });
+
         let view = confirmed.await?;
         let mut last = self.last_view.borrow_mut();
         *last = ClusterView { inputs: std::mem::take(&mut last.inputs), ..view };
@@ -430,12 +455,13 @@ pub(crate) fn assess_serving(
     member: Option<&MemberView>,
     is_ready: impl Fn(&MemberView) -> bool,
 ) -> WaitStatus<()> {
-    let serves = view.confirmed && member.is_some_and(|m| m.is_serving() && is_ready(m));
+    let serves = view.confirmed && member.is_some_and(|member| member.is_serving() && is_ready(member));
     if serves { WaitStatus::Ready(()) } else { WaitStatus::NotYet(describe_wait(view, member, "")) }
 }
 
 pub(crate) fn describe_wait(view: &ClusterView, member: Option<&MemberView>, remark: &str) -> String {
-    let state = member.map(|m| format!("{} is {}{remark}; ", m.member.display_name(), view.assess_member(m)));
+    let state =
+        member.map(|listed| format!("{} is {}{remark}; ", listed.member.display_name(), view.assess_member(listed)));
     format!("{}{}", state.unwrap_or_default(), describe_health(view))
 }
 
