@@ -53,9 +53,10 @@ impl UserWithoutPassword {
         let user = if self.is_needed { "NAME".to_owned() } else { quote_argument(&self.user) };
         let grants: String =
             self.roles.iter().map(|role| format!(", `user grant {user} {}`", quote_argument(role))).collect();
-        Some(match self.is_needed {
-            true => format!("add another user with a password: `user add {user}`{grants}"),
-            false => format!("delete the user and add it again: `user delete {user}`, `user add {user}`{grants}"),
+        Some(if self.is_needed {
+            format!("add another user with a password: `user add {user}`{grants}")
+        } else {
+            format!("delete the user and add it again: `user delete {user}`, `user add {user}`{grants}")
         })
     }
 }
@@ -65,6 +66,7 @@ pub async fn add_access_inputs(ctx: &CallContext<'_>, view: &mut ClusterView) ->
     if ctx.replay().is_some() {
         return add_lockout_inputs(ctx, view).await;
     }
+
     view.inputs.access = Some(predict_access(ctx, observe_access(ctx.require_cluster()?).await?));
     Ok(())
 }
@@ -82,6 +84,7 @@ pub async fn observe_lockout(ctx: &CallContext<'_>) -> Result<AccessView> {
     if let Some(replay) = ctx.replay() {
         return replay.recall(USERS_AND_ROLES);
     }
+
     let cluster = ctx.require_cluster()?;
     let access = observe_access(cluster).await?;
     Ok(AccessView { kubernetes: find_storage_prefixes(cluster).await?, ..access })
@@ -102,9 +105,11 @@ pub async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView> {
             let roles = try_join_all(names.iter().map(|name| node.role_permissions(name, deadline))).await?;
             Ok::<_, Error>(roles.into_iter().map(|role| (role.name, role.permissions)).collect())
         };
+
         let (users, roles) = try_join(users, roles).await?;
         Ok(AccessView { auth_enabled, users, roles, ..AccessView::default() })
     };
+
     let caller = cluster.profile().user.as_ref().map(|user| user.name.clone());
     Ok(AccessView {
         caller,
@@ -123,6 +128,7 @@ impl ChangePlan {
                 after.apply(change);
             }
         }
+
         self.refusals.extend(refuse_own_loss(access, &after));
         self.refusals.extend(refuse_root_loss(access, &after));
         self.refusals.extend(refuse_api_server_loss(access, &after));
@@ -132,15 +138,22 @@ impl ChangePlan {
 
 /// Refuses to take the caller's own access away. The caller could then not revert the change.
 fn refuse_own_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
-    // etcd itself protects root.
-    let by_certificate = before.certificate.as_deref().filter(|name| before.auth_enabled && *name != ROOT);
-    let caller = before.caller.as_deref().or(by_certificate).filter(|caller| before.users.contains_key(*caller))?;
-    let lost = match (after.users.contains_key(caller), before.has_role(caller, ROOT), after.has_role(caller, ROOT)) {
-        (false, ..) => format!("the change would delete the user {caller}, which this connection uses"),
-        (true, true, false) => {
-            format!("the change would revoke the root role from the user {caller}, which this connection uses")
-        }
+    let caller = match (before.caller.as_deref(), before.certificate.as_deref()) {
+        (Some(user), _) => user,
+        // etcd itself protects root.
+        (None, Some(name)) if before.auth_enabled && name != ROOT => name,
         _ => return None,
+    };
+    if !before.users.contains_key(caller) {
+        return None;
+    }
+
+    let lost = if !after.users.contains_key(caller) {
+        format!("the change would delete the user {caller}, which this connection uses")
+    } else if before.has_role(caller, ROOT) && !after.has_role(caller, ROOT) {
+        format!("the change would revoke the root role from the user {caller}, which this connection uses")
+    } else {
+        return None;
     };
     Some(refusal(RefusalCode::OwnAccess, lost, "use `--user` to connect as another user that has the root role"))
 }
@@ -151,12 +164,14 @@ fn refuse_root_loss(before: &AccessView, after: &AccessView) -> Option<StepRefus
     if !before.has_role(ROOT, ROOT) || after.has_role(ROOT, ROOT) {
         return None;
     }
+
     if before.auth_enabled {
         let message =
             "etcd would reject the request: the root user must have the root role while authentication is enabled";
         let remedy = "to make the change anyway, run `auth disable` first";
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
+
     let message = "authentication could no longer be enabled, because etcd requires a root user with the root role";
     Some(refusal(
         RefusalCode::LastRoot,
@@ -170,6 +185,7 @@ pub fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
     if access.auth_enabled {
         return None;
     }
+
     if !access.users.contains_key(ROOT) {
         let message = "etcd would reject the request: the root user does not exist";
         let remedy = "run `user add root`, then `user grant root root`";
@@ -179,6 +195,7 @@ pub fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
         let message = "etcd would reject the request: the root user does not have the root role";
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, "run `user grant root root`"));
     }
+
     let caller = access.caller.as_deref().unwrap_or_default();
     let named = escape_word(access.certificate.as_deref().unwrap_or_default());
     let (message, remedy) = match &access.login {
@@ -194,21 +211,23 @@ pub fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
             format!("the user {caller} has no password, so it can log in only with a certificate"),
             "connect as another user that has the root role; a certificate is accepted only if every member runs with \
              --client-cert-auth"
-                .to_owned(),
+            .to_owned(),
         ),
         Some(LoginCheck::Unknown(reason)) => {
             (format!("the password of the user {caller} could not be checked: {reason}"), "try again".to_owned())
         }
         None if access.certificate.as_ref().is_some_and(|name| access.has_role(name, ROOT)) => (
-            format!("the client certificate identifies the user {named}, who has the root role, but the members are \
-                 not known to accept certificate authentication"),
+            format!(
+                "the client certificate identifies the user {named}, who has the root role, but the members are \
+                 not known to accept certificate authentication"
+            ),
             "check that every member runs with --client-cert-auth".to_owned(),
         ),
         None => (
             "no user was given for this connection, so logging in as root could not be verified".to_owned(),
             "pass `--user root` with `--password-file`. If root logs in with a certificate, every member must run with \
              --client-cert-auth"
-                .to_owned(),
+            .to_owned(),
         ),
     };
     Some(refusal(RefusalCode::LoginUnverified, message, remedy))
@@ -216,8 +235,11 @@ pub fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
 
 /// Refuses to enable authentication if the caller's certificate certainly gives no access afterwards.
 pub fn refuse_certificate(access: &AccessView) -> Option<StepRefusal> {
-    let name =
-        access.certificate.as_deref().filter(|name| access.is_ready_for_auth() && !access.has_role(name, ROOT))?;
+    let name = access.certificate.as_deref()?;
+    if !access.is_ready_for_auth() || access.has_role(name, ROOT) {
+        return None;
+    }
+
     let message = format!(
         "this connection would be locked out: its client certificate identifies the user {}, who does not have the \
          root role",
@@ -243,19 +265,30 @@ fn list_permissions<'a>(access: &'a AccessView, user: &str) -> Vec<&'a Permissio
     access.users.get(user).into_iter().flatten().filter_map(|role| access.roles.get(role)).flatten().collect()
 }
 
-/// Returns whether a user has each access that API servers need: to their objects, and to the key for compactions.
-fn rate_api_server_access(access: &AccessView, user: &str, prefix: &[u8]) -> [bool; 2] {
+/// The keys that a user may read and write, of those that API servers need.
+struct ApiServerAccess {
+    objects: bool,
+    compaction_key: bool,
+}
+
+fn rate_api_server_access(access: &AccessView, user: &str, prefix: &[u8]) -> ApiServerAccess {
     let directory = [prefix, b"/"].concat();
     let permissions = list_permissions(access, user);
-    [(&directory[..], &prefix_end(&directory)[..]), (COMPACTION_KEY, &[])]
-        .map(|(key, end)| access.has_role(user, ROOT) || covers_range(&permissions, KeyAccess::ReadWrite, key, end))
+    let covers = |key: &[u8], end: &[u8]| {
+        access.has_role(user, ROOT) || covers_range(&permissions, KeyAccess::ReadWrite, key, end)
+    };
+    ApiServerAccess {
+        objects: covers(&directory, &prefix_end(&directory)),
+        compaction_key: covers(COMPACTION_KEY, &[]),
+    }
 }
 
 /// Returns the users that seem to be API servers: etcd does not tell who its clients are. They have a name that distributions use, or
 /// a permission that was made for the storage prefix.
 fn list_api_servers<'a>(access: &'a AccessView, prefix: &[u8]) -> Vec<&'a str> {
-    let is_for_prefix =
-        |p: &&PermissionRecord| p.access != KeyAccess::Read && p.key.strip_suffix(b"/").unwrap_or(&p.key) == prefix;
+    let is_for_prefix = |permission: &&PermissionRecord| {
+        permission.access != KeyAccess::Read && permission.key.strip_suffix(b"/").unwrap_or(&permission.key) == prefix
+    };
     let is_named = |user: &&str| user.contains("apiserver") || ["etcd-client", "kubernetes"].contains(user);
     let users = access.users.keys().map(String::as_str);
     users.filter(|user| is_named(user) || list_permissions(access, user).iter().any(is_for_prefix)).collect()
@@ -264,41 +297,67 @@ fn list_api_servers<'a>(access: &'a AccessView, prefix: &[u8]) -> Vec<&'a str> {
 /// Refuses to enable authentication if Kubernetes API servers could not log in. They have certificates, and no
 /// passwords.
 pub fn refuse_api_server_lockout(view: &ClusterView, access: &AccessView) -> Option<StepRefusal> {
-    let has_tls = view.members.iter().flat_map(|m| &m.member.client_urls).any(|url| !url.starts_with("http://"));
-    let has_user = |prefix| {
-        list_api_servers(access, prefix).iter().any(|user| rate_api_server_access(access, user, prefix) == [true; 2])
+    if access.auth_enabled {
+        return None;
+    }
+
+    let has_tls =
+        view.members.iter().flat_map(|listed| &listed.member.client_urls).any(|url| !url.starts_with("http://"));
+    let has_user = |prefix: &[u8]| {
+        list_api_servers(access, prefix).iter().any(|user| {
+            let granted = rate_api_server_access(access, user, prefix);
+            granted.objects && granted.compaction_key
+        })
     };
-    let prefix =
-        access.kubernetes.iter().filter(|_| !access.auth_enabled).find(|prefix| !has_tls || !has_user(prefix))?;
+    let prefix = access.kubernetes.iter().find(|prefix| !has_tls || !has_user(prefix))?;
+
     let user = list_api_servers(access, prefix).first().copied().unwrap_or(KUBEADM_USER);
     let keys = label_key(prefix);
     let commands = list_root_grants(access, user);
-    let (message, remedy) = match has_tls {
-        true => (
-            format!("Kubernetes API servers use this cluster and would stop working, because they have no etcd user \
-                 with access to {keys}/ and compact_rev_key"),
-            format!("first grant access to the common name in the API servers' --etcd-certfile; if that name is {}, \
-                 run {commands}", escape_word(user)),
-        ),
-        false => (
-            format!("Kubernetes API servers use {keys}/ in this cluster and would stop working, because they cannot \
-                 log in without TLS"),
-            "start the members with https client URLs and --client-cert-auth, and add a user for the name in the API servers' \
-             certificate first".to_owned(),
-        ),
-    };
+    if has_tls {
+        let message = format!(
+            "Kubernetes API servers use this cluster and would stop working, because they have no etcd user \
+             with access to {keys}/ and compact_rev_key"
+        );
+        let remedy = format!(
+            "first grant access to the common name in the API servers' --etcd-certfile; if that name is {}, \
+             run {commands}",
+            escape_word(user)
+        );
+        return Some(refusal(RefusalCode::KubernetesAccess, message, remedy));
+    }
+
+    let message = format!(
+        "Kubernetes API servers use {keys}/ in this cluster and would stop working, because they cannot \
+         log in without TLS"
+    );
+    let remedy = "start the members with https client URLs and --client-cert-auth, and add a user for the name in the \
+                  API servers' certificate first";
     Some(refusal(RefusalCode::KubernetesAccess, message, remedy))
 }
 
 /// Refuses to take access from a user that Kubernetes API servers may log in as.
 fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<StepRefusal> {
-    before.kubernetes.iter().filter(|_| before.auth_enabled).find_map(|prefix| {
-        let has_objects = |user: &&str| matches!(rate_api_server_access(before, user, prefix), [true, _]);
+    if !before.auth_enabled {
+        return None;
+    }
+
+    for prefix in &before.kubernetes {
+        let has_objects = |user: &&str| rate_api_server_access(before, user, prefix).objects;
         let mut users: Vec<&str> = list_api_servers(before, prefix).into_iter().filter(has_objects).collect();
         if users.is_empty() {
             users = before.users.keys().map(String::as_str).filter(has_objects).collect();
         }
-        users.retain(|user| rate_api_server_access(after, user, prefix) < rate_api_server_access(before, user, prefix));
+
+        users.retain(|user| {
+            let old = rate_api_server_access(before, user, prefix);
+            let new = rate_api_server_access(after, user, prefix);
+            !new.objects || (old.compaction_key && !new.compaction_key)
+        });
+        if users.is_empty() {
+            continue;
+        }
+
         let names = escape_word(&users.join(", "));
         let keys = label_key(prefix);
         let message = format!(
@@ -306,8 +365,9 @@ fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<Ste
         );
         let remedy = "check that no API server has this user as the common name in its --etcd-certfile, or first \
              grant the same access through another role";
-        (!users.is_empty()).then(|| refusal(RefusalCode::KubernetesAccess, message, remedy))
-    })
+        return Some(refusal(RefusalCode::KubernetesAccess, message, remedy));
+    }
+    None
 }
 
 // While authentication is disabled, etcd checks no password. So the hash of the password is read from a snapshot. This changes nothing,
@@ -331,12 +391,14 @@ pub async fn lacks_password(ctx: &CallContext<'_>, view: &ClusterView, name: &st
         let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
         return Ok(node.lacks_password(name, cluster.call_deadline()).await);
     }
+
     if view.statuses().all(|status| status.db_size <= MAX_READ_BYTES) {
         let user = UserCredentials { name: name.to_owned(), password: SecretText::new(String::new()) };
         if let Ok(login) = compare_hash(ctx, view, &user).await {
             return Ok(login == LoginCheck::NoPassword);
         }
     }
+
     let message = "could not check whether the user was created without a password; in that case, etcd ignores the \
          new password";
     ctx.send_event(&OperationEvent::Warning { message: message.to_owned() });
@@ -347,6 +409,7 @@ async fn compare_hash(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCred
     let directory = StagingDir::create_beside(&ctx.caller_dirs().state.join("login-check"))?;
     let file = directory.path().join("snapshot.db");
     save_snapshot(ctx, view, &file, None).await?;
+
     let user = user.clone();
     let compare = move || -> Result<LoginCheck> {
         let store = open_store(&file, std::sync::Arc::default())?;

@@ -28,8 +28,10 @@ pub async fn gather_facts(
 /// Lists the times at which changes from this host stopped a member or moved the leadership.
 fn list_own_elections(state: &std::path::Path, view: &ClusterView) -> Vec<i64> {
     let is_disturbing = |step: &StepRecord| {
-        serde_json::from_value::<ChangeAction>(step.action.clone()).is_ok_and(|it| it.traits().may_change_leader())
+        serde_json::from_value::<ChangeAction>(step.action.clone())
+            .is_ok_and(|action| action.traits().may_change_leader())
     };
+
     let runs = list_runs(state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     let steps = runs.flat_map(|run| run.steps).filter(is_disturbing);
     steps.filter_map(|step| parse_time(&Value::Text(step.time))).collect()

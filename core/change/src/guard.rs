@@ -12,6 +12,7 @@ use etcdsh_observe::diagnosis::finding::add_conditions;
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::RECOVER_ADVICE;
 use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+use itertools::Itertools;
 
 use crate::actions::add_member::{depends_on_settings, suggest_fewer_learners};
 use crate::actions::{ActionTraits, ChangeAction, MemberDowntime, find_reason_to_skip, predict_after};
@@ -59,6 +60,7 @@ pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode])
         refusals.extend(remove_allowed(check_step(&step.action, &predicted, plan.steps.len() == 1), allow));
         predicted = predict_after(&predicted, &step.action);
     }
+
     for refusal in &mut refusals {
         // The plan itself would end the quorum, so the advice is about the cluster before it.
         if refusal.code == RefusalCode::NoQuorum && view.has_quorum() {
@@ -66,7 +68,9 @@ pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode])
         }
         refusal.remedy = add_conditions(view, &refusal.remedy);
     }
-    let refusals = remove_duplicates(refusals, |a, b| a.code == b.code && a.message == b.message);
+
+    let refusals: Vec<_> =
+        refusals.into_iter().unique_by(|refusal| (refusal.code.word(), refusal.message.clone())).collect();
     #[cfg(any(test, feature = "fixtures"))]
     assert_overrides_declared(&plan, &refusals);
     if refusals.is_empty() {
@@ -104,22 +108,12 @@ pub fn approve_after_catch_up(
         .or_else(|refused| approve_plan(plan, &view.predict_caught_up(), allow).map_err(|_| refused))
 }
 
-/// Removes duplicates, and keeps the order.
-fn remove_duplicates<T>(all: impl IntoIterator<Item = T>, same: impl Fn(&T, &T) -> bool) -> Vec<T> {
-    let mut kept = Vec::new();
-    for one in all {
-        if !kept.iter().any(|known| same(known, &one)) {
-            kept.push(one);
-        }
-    }
-    kept
-}
-
 /// Removes the allowed refusals. Refusals that only follow from a missing quorum are removed too, unless that one is allowed.
 fn remove_allowed(mut refusals: Vec<StepRefusal>, allow: &[RefusalCode]) -> Vec<StepRefusal> {
     refusals.retain(|refusal| !allow.contains(&refusal.code));
     // Allowing a missing quorum also allows one that is unreachable from this host.
     refusals.retain(|refusal| !(refusal.code.hides_others() && allow.contains(&RefusalCode::NoQuorum)));
+
     if refusals.iter().any(|refusal| refusal.code.hides_others()) {
         refusals
             .retain(|refusal| !matches!(refusal.code, RefusalCode::ServerWouldRefuse | RefusalCode::OthersUnhealthy));
@@ -140,6 +134,7 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
         action.refuse_when_done(view, &mut refusals);
         return refusals;
     }
+
     // Starting a member never costs a quorum, and may restore one.
     let starts = action.only_starts(view);
     if !starts && !view.accepts_writes() {
@@ -147,9 +142,11 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
     } else if !starts && !view.has_quorum() && action.affects_members(view) {
         refusals.push(refuse_not_reached(view));
     }
+
     // The member was removed after the plan was made, so it cannot come back.
     if action.traits().downtime == MemberDowntime::Temporary
-        && let Some(id) = action.target_member().filter(|id| view.get(*id).is_none())
+        && let Some(id) = action.target_member()
+        && view.get(id).is_none()
     {
         let message = format!("{id} is no longer a member");
         refusals.push(refusal(
@@ -159,10 +156,12 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
         ));
         return refusals;
     }
+
     action.refuse(view, &mut refusals);
-    if !starts && view.has_quorum() && refusals.iter().all(|r| r.code != RefusalCode::LastVoter) {
+    if !starts && view.has_quorum() && refusals.iter().all(|refusal| refusal.code != RefusalCode::LastVoter) {
         check_quorum_kept(action, view, &mut refusals);
     }
+
     // Our own refusals explain more than the server's response, so they come first.
     if let Err(answer) = action.check_accepted(view)
         && !(is_alone && depends_on_settings(&answer, view))
@@ -181,6 +180,7 @@ pub(crate) fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refus
         Some(id) if is_down => view.predict_without(id),
         _ => predict_after(view, action),
     };
+
     let healthy = next.healthy_voters();
     let voters = next.voters().count();
     let quorum = next.quorum_size();
@@ -195,21 +195,24 @@ pub(crate) fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refus
 
 /// Builds the refusal for members that may be healthy, but are unreachable from this host.
 pub(crate) fn refuse_not_reached(view: &ClusterView) -> StepRefusal {
-    let names = view.join_names(|m| m.evidence != PeerEvidence::None);
+    let names = view.join_names(|member| member.evidence != PeerEvidence::None);
     let message = format!("the cluster has a quorum, but this host cannot reach {names}");
     refusal(RefusalCode::MemberNotReached, message, REACH_ALL)
 }
 
 /// Builds the refusal for the predicted response of a server.
 pub(crate) fn refuse_as_server(action: &ChangeAction, view: &ClusterView, answer: &str) -> StepRefusal {
-    let remedy = match answer {
-        text if text.contains("unhealthy cluster") => suggest_healthy_voters(view, action.target_member()),
-        text if text.contains("not supported for learner") => "promote the learner first, or omit it".to_owned(),
-        text if text.contains("too many learner") => format!(
+    let remedy = if answer.contains("unhealthy cluster") {
+        suggest_healthy_voters(view, action.target_member())
+    } else if answer.contains("not supported for learner") {
+        "promote the learner first, or omit it".to_owned()
+    } else if answer.contains("too many learner") {
+        format!(
             "{}; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`",
             suggest_fewer_learners(view)
-        ),
-        _ => "check `health` and `member list`".to_owned(),
+        )
+    } else {
+        "check `health` and `member list`".to_owned()
     };
     refusal(RefusalCode::ServerWouldRefuse, format!("etcd would reject the request: {answer}"), remedy)
 }
@@ -228,9 +231,12 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
             "run the command again; if it is still refused, check `quorum`",
         );
     }
+
     let message = format!("{healthy} of {voters} voters are healthy; a change requires a quorum of {quorum}");
-    let connected = view.voters().filter(|m| m.known_status().is_some()).count();
-    if let Some(new) = view.voters().find(|m| !m.member.has_started()).filter(|_| connected + 1 >= quorum) {
+    let connected = view.voters().filter(|voter| voter.known_status().is_some()).count();
+    if connected + 1 >= quorum
+        && let Some(new) = view.voters().find(|voter| !voter.member.has_started())
+    {
         let id = new.member.id;
         let urls = new.member.peer_urls.join(",");
         let remedy = format!(
@@ -238,13 +244,17 @@ fn refuse_without_quorum(view: &ClusterView) -> StepRefusal {
         );
         return refusal(RefusalCode::NoQuorum, message, remedy);
     }
-    let down = view.join_names(|m| !m.member.is_learner && m.member.has_started() && m.known_status().is_none());
-    let remedy = match healthy > 0 && !down.is_empty() {
+
+    let down = view.join_names(|listed| {
+        !listed.member.is_learner && listed.member.has_started() && listed.known_status().is_none()
+    });
+    let remedy = if healthy > 0 && !down.is_empty() {
         // A linearizable read needs a quorum, so a healthy voter proves that the cluster is not lost.
-        true => format!(
+        format!(
             "if {down} can be reached through other endpoints, pass those with `--endpoints`; otherwise {RECOVER_ADVICE}"
-        ),
-        false => view.suggest_recovery(None),
+        )
+    } else {
+        view.suggest_recovery(None)
     };
     refusal(RefusalCode::NoQuorum, message, remedy)
 }
@@ -254,6 +264,7 @@ fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
     if view.healthy_voters() < view.voters().count() {
         return suggest_healthy_voters(view, except);
     }
+
     // No voter can join until this one has been restarted with another address.
     if let [only] = view.members.as_slice()
         && list_routable(&only.member.peer_urls).next().is_none()
@@ -271,12 +282,13 @@ fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
 /// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so that the help of an
 /// error has it once.
 fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
-    let unhealthy: Vec<_> = view.voters().filter(|m| Some(m.member.id) != except && !m.is_serving()).collect();
-    if let Some(down) = unhealthy.iter().find(|m| view.assess_member(m) == MemberVerdict::Down) {
+    let unhealthy: Vec<_> =
+        view.voters().filter(|voter| Some(voter.member.id) != except && !voter.is_serving()).collect();
+    if let Some(down) = unhealthy.iter().find(|member| view.assess_member(member) == MemberVerdict::Down) {
         format!("make the other voters healthy first: {}", view.suggest_recovery(Some(down.member.id)))
-    } else if unhealthy.iter().any(|m| view.is_not_reached(m)) {
+    } else if unhealthy.iter().any(|member| view.is_not_reached(member)) {
         REACH_ALL.to_owned()
-    } else if unhealthy.iter().any(|m| m.member.has_started()) {
+    } else if unhealthy.iter().any(|listed| listed.member.has_started()) {
         "make the other voters healthy first; `doctor` shows the cause".to_owned()
     } else {
         "start the other voters first, or remove them with `member remove`; `health` lists them".to_owned()
@@ -288,13 +300,20 @@ fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> Strin
 /// Checks that the other members can serve while this one is down.
 pub(crate) fn check_others_available(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepRefusal>) {
     check_no_corrupt_alarm(view, refusals);
+
     // An unhealthy member can be restarted even if others are unhealthy too.
-    let unhealthy = view.join_names(|m| m.member.id != id && !m.member.is_learner && !m.is_serving());
+    let unhealthy =
+        view.join_names(|listed| listed.member.id != id && !listed.member.is_learner && !listed.is_serving());
     if !unhealthy.is_empty() && view.get(id).is_none_or(MemberView::is_serving) {
         let message = format!("another voter is unhealthy: {unhealthy}");
         refusals.push(refusal(RefusalCode::OthersUnhealthy, message, suggest_healthy_voters(view, Some(id))));
     }
-    let mut lags = view.members.iter().filter(|m| m.member.id != id).filter_map(|m| Some((m, view.member_lag(m)?)));
+
+    let mut lags = view
+        .members
+        .iter()
+        .filter(|listed| listed.member.id != id)
+        .filter_map(|member| Some((member, view.member_lag(member)?)));
     if let Some((behind, lag)) = lags.find(|(_, lag)| *lag > MAX_OTHERS_LAG) {
         let label = behind.member.display_name();
         let message = format!(
@@ -309,14 +328,16 @@ pub(crate) fn check_others_available(view: &ClusterView, id: MemberId, refusals:
 /// Refuses to take a member down while members have different data, because the correct data is not known yet.
 fn check_no_corrupt_alarm(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     let Some(alarm) = view.alarms.iter().find(|alarm| alarm.kind == AlarmKind::Corrupt) else { return };
-    let label =
-        view.get(alarm.member_id).map_or_else(|| "an unknown member".to_owned(), |m| m.member.display_name_with_id());
+    let label = view
+        .get(alarm.member_id)
+        .map_or_else(|| "an unknown member".to_owned(), |listed| listed.member.display_name_with_id());
     let message = format!("{label} has a CORRUPT alarm, so members have different data");
     refusals.push(refusal(RefusalCode::CorruptAlarm, message, CORRUPT_ADVICE));
 }
 
 pub(crate) fn check_version_skew(view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
-    let minors = || view.members.iter().filter_map(MemberView::etcd_version).map(|v| (v.major, v.minor));
+    let minors =
+        || view.members.iter().filter_map(MemberView::etcd_version).map(|version| (version.major, version.minor));
     if let (Some(oldest), Some(newest)) = (minors().min(), minors().max())
         && (oldest.0 != newest.0 || newest.1 - oldest.1 > 1)
     {
@@ -341,7 +362,8 @@ pub(crate) fn check_no_version_change(view: &ClusterView, refusals: &mut Vec<Ste
 
 /// Checks that the quorum does not depend on a member with corrupt data after this voter is gone.
 pub(crate) fn check_quorum_not_corrupt(view: &ClusterView, id: MemberId, refusals: &mut Vec<StepRefusal>) {
-    let corrupt = view.voters().find(|m| m.member.id != id && view.has_alarm(m.member.id, AlarmKind::Corrupt));
+    let corrupt =
+        view.voters().find(|voter| voter.member.id != id && view.has_alarm(voter.member.id, AlarmKind::Corrupt));
     if let Some(corrupt) = corrupt {
         let label = view.member_label(corrupt.member.id);
         let message = format!("{label} has a CORRUPT alarm, and the cluster would need that member for its quorum");
@@ -371,23 +393,23 @@ impl PlanRefused {
 
     /// Returns all messages in one line.
     pub fn reasons(&self) -> String {
-        self.refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("; ")
+        self.refusals.iter().map(|refusal| refusal.message.as_str()).join("; ")
     }
 
     fn suggest_remedies(&self) -> Option<String> {
-        let remedies = remove_duplicates(self.refusals.iter().map(|r| r.remedy.as_str()), |a, b| a == b);
-        let codes = remove_duplicates(self.refusals.iter().map(|r| r.code.word()), |a, b| a == b);
+        let remedies = self.refusals.iter().map(|refusal| &refusal.remedy).unique().join("; ");
 
         // An override of only some refusals would leave the change refused.
         let is_offered = |refusal: &StepRefusal| refusal.code.declaration().is_override_offered_on(self.operation);
         let is_in_remedies = self.refusals.iter().all(|refusal| refusal.code.is_of_recovery());
         if is_in_remedies || !self.refusals.iter().all(is_offered) {
-            return Some(remedies.join("; "));
+            return Some(remedies);
         }
 
         // Only etcdsh's own check is skipped, not that of the server.
-        let is_predicted = self.refusals.iter().any(|r| r.code == RefusalCode::ServerWouldRefuse);
+        let is_predicted = self.refusals.iter().any(|refusal| refusal.code == RefusalCode::ServerWouldRefuse);
         let purpose = if is_predicted { "To send the request anyway" } else { "To override" };
-        Some(format!("{}. {purpose}, pass `--allow {}`", remedies.join("; "), codes.join(",")))
+        let codes = self.refusals.iter().map(|refusal| refusal.code.word()).unique().join(",");
+        Some(format!("{remedies}. {purpose}, pass `--allow {codes}`"))
     }
 }

@@ -37,7 +37,8 @@ pub fn advise_on_kubernetes(ctx: &CallContext<'_>) -> Option<String> {
     let Some(HostsConfig::Members(hosts)) = &ctx.cluster.as_ref()?.profile().hosts else { return None };
     let advice =
         "Kubernetes recovers later than etcd: an API server can return errors or outdated objects for some minutes";
-    hosts.values().any(|host| matches!(host.runs, ProcessManager::Manifest { .. })).then(|| advice.to_owned())
+    let has_static_pods = hosts.values().any(|host| matches!(host.runs, ProcessManager::Manifest { .. }));
+    if has_static_pods { Some(advice.to_owned()) } else { None }
 }
 
 /// Closures that act on hosts instead of the profile's drivers.
@@ -122,9 +123,12 @@ impl ClosureCall {
         let count_simulated = || ctx.simulated_runs.map(|count| count());
         let before = count_simulated();
         let answer = ctx.call_closure(self.0, &self.1)?;
-        let effect =
-            StepEffect { result: Some(answer).filter(|answer| *answer != Value::Null), ..StepEffect::default() };
-        Ok((count_simulated() == before).then_some(effect))
+        if count_simulated() != before {
+            return Ok(None);
+        }
+
+        let result = if answer == Value::Null { None } else { Some(answer) };
+        Ok(Some(StepEffect { result, ..StepEffect::default() }))
     }
 }
 
@@ -158,6 +162,7 @@ pub(crate) async fn stop_in_order(
     let owners = join_all(hosts.iter().map(|host| host.read_owner(ctx))).await;
     let (with_wal, without): (Vec<_>, Vec<_>) =
         hosts.iter().zip(owners).partition(|(_, owner)| matches!(owner, Ok(DataOwner::Member { .. })));
+
     for group in [without, with_wal] {
         run_on_all(group, async |(host, _)| stop(host).await).await?;
     }
@@ -174,20 +179,23 @@ pub async fn observe_member_hosts(
     if closures.has_closure() {
         return Ok(HostAccess::Closure);
     }
-    let members = view.members.iter().map(|m| &m.member.name).filter(|name| !name.is_empty());
+
+    let members = view.members.iter().map(|listed| &listed.member.name).filter(|name| !name.is_empty());
     let mut all: Vec<String> = members.chain(names).cloned().collect();
     all.sort();
     all.dedup();
+
     // ssh would hang on a host that is powered off, so such a host is contacted only if its member is named or needed
     // for a quorum.
-    let is_named = |m: &MemberView| {
-        names
-            .iter()
-            .any(|name| view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == m.member.id))
+    let is_named = |listed: &MemberView| {
+        names.iter().any(|name| {
+            view.select_member(&MemberRef(name.clone())).is_ok_and(|named| named.member.id == listed.member.id)
+        })
     };
-    let unresponsive =
-        view.members.iter().filter(|m| view.has_quorum() && view.is_host_unresponsive(m) && !is_named(m));
-    let unresponsive: Vec<&str> = unresponsive.map(|m| m.member.name.as_str()).collect();
+    let is_left_out =
+        |member: &&MemberView| view.has_quorum() && view.is_host_unresponsive(member) && !is_named(member);
+    let unresponsive: Vec<&str> =
+        view.members.iter().filter(is_left_out).map(|listed| listed.member.name.as_str()).collect();
     ctx.run_cancellable(observe_hosts_except(ctx, &all, &unresponsive)).await
 }
 
@@ -204,6 +212,7 @@ pub async fn check_hosts_ready(
     if view.hosting == HostAccess::Closure {
         return Ok(());
     }
+
     crate::planned_stops::announce_stops(ctx, view, plan, allow);
     plan.refusals.extend(crate::own_procedure::refuse_replacement(ctx, plan));
 
@@ -213,13 +222,18 @@ pub async fn check_hosts_ready(
         Some(replay) => crate::replay::check_host(replay, view, action, allow),
         None => action.check_host(ctx, view, allow).await,
     };
+
     // Each check runs to its end, and so removes its scratch files.
     for checked in join_all(actions.map(check)).await {
         let Err(error) = checked else { continue };
         // A check that has failed in spite of its override cannot be overridden.
         let is_final = |code| [RefusalCode::OwnHost, RefusalCode::HostShared].contains(&code) && allow.contains(&code);
-        let refusal = to_refusal(&error).filter(|found| HOST_REFUSALS.contains(&found.code) && !is_final(found.code));
-        plan.refusals.push(refusal.ok_or_else(|| error.mark_not_sent())?);
+        match to_refusal(&error) {
+            Some(refusal) if HOST_REFUSALS.contains(&refusal.code) && !is_final(refusal.code) => {
+                plan.refusals.push(refusal)
+            }
+            _ => return Err(error.mark_not_sent()),
+        }
     }
     Ok(())
 }
@@ -235,6 +249,7 @@ pub(crate) async fn check_still_running(ctx: &CallContext<'_>, host: &MemberDriv
     if !host.inspect_member(ctx).await.is_ok_and(|view| view.process == HostProcessState::Stopped) {
         return Ok(());
     }
+
     let log = host.last_log(ctx).await.unwrap_or_default();
     Err(MemberExited { member: host.member_name().to_owned(), host: host.describe_driver(), log }.into())
 }
@@ -247,46 +262,63 @@ pub(crate) fn check_host_identity(view: &ClusterView, id: MemberId, name: &str, 
         refusals.push(foreign);
         return;
     }
-    let message = match (&host.data, &host.configured_name) {
-        (DataOwner::Member { member, .. }, _) => {
-            let Some(found) = view.get(*member) else { return };
-            // The expected id may be unknown, and is then zero. No real id is zero.
-            let other = *member != id && id != MemberId(0);
-            if !other && (found.member.name == name || !found.member.has_started()) {
-                return;
-            }
-            format!(
-                "the host of {name} runs the member {}, not {}",
-                view.member_label(*member),
-                if other { id.to_string() } else { name.to_owned() }
-            )
-        }
-        _ if host.process != HostProcessState::Running => return,
-        (_, Some(called)) if called == name => return,
-        (_, Some(called)) => {
-            format!("etcd on the host of {name} runs with the member name {}", escape_word(called))
-        }
-        (data, None) => {
-            let why = match data {
-                DataOwner::Unknown(why) => why,
-                _ => "the data directory in the profile contains no etcd data",
-            };
-            format!("cannot identify the process on the host of {name}: {why}")
-        }
+
+    let mismatch = match &host.data {
+        DataOwner::Member { member, .. } => describe_wrong_owner(view, *member, id, name),
+        _ => describe_wrong_process(host, name),
     };
+    let Some(message) = mismatch else { return };
+
     // The code differs from that of a stale plan: a user who allows a stale plan does not mean to stop another member.
     let remedy = "correct the host and directories in the profile; if the member was replaced in the meantime, run \
          the command again";
     refusals.push(refusal(RefusalCode::DataInUse, message, remedy));
 }
 
+/// Returns the problem if the data on the host of `name` belong to another current member.
+fn describe_wrong_owner(view: &ClusterView, owner: MemberId, expected_id: MemberId, name: &str) -> Option<String> {
+    let found = &view.get(owner)?.member;
+    // The expected id may be unknown, and is then zero. No real id is zero.
+    let expected = if expected_id != MemberId(0) && owner != expected_id {
+        expected_id.to_string()
+    } else if found.has_started() && found.name != name {
+        name.to_owned()
+    } else {
+        return None;
+    };
+    Some(format!("the host of {name} runs the member {}, not {expected}", view.member_label(owner)))
+}
+
+/// Returns the problem if a process runs that is not shown to have this name.
+fn describe_wrong_process(host: &HostView, name: &str) -> Option<String> {
+    if host.process != HostProcessState::Running {
+        return None;
+    }
+
+    match &host.configured_name {
+        Some(called) if called == name => None,
+        Some(called) => Some(format!("etcd on the host of {name} runs with the member name {}", escape_word(called))),
+        None => {
+            let why = match &host.data {
+                DataOwner::Unknown(why) => why,
+                _ => "the data directory in the profile contains no etcd data",
+            };
+            Some(format!("cannot identify the process on the host of {name}: {why}"))
+        }
+    }
+}
+
 /// Returns a refusal if the host has data of another cluster.
 pub(crate) fn find_foreign_data(view: &ClusterView, host: &HostView) -> Option<StepRefusal> {
     let DataOwner::Member { cluster, .. } = &host.data else { return None };
+    if *cluster == view.cluster_id {
+        return None;
+    }
+
     let message = format!("the data directory of {} belongs to another cluster, {cluster}", host.name);
     let remedy = "check the host, the data directory and the endpoints in the profile. If they are correct, the \
          member has bootstrapped a separate cluster: replacing it with `--allow data_in_use` archives that data";
-    (*cluster != view.cluster_id).then(|| refusal(RefusalCode::DataInUse, message, remedy))
+    Some(refusal(RefusalCode::DataInUse, message, remedy))
 }
 
 /// Checks that a started member still has its data. Without it the member cannot rejoin (etcd issues 10254, 20269 and 21178): its log is
@@ -297,8 +329,8 @@ pub(crate) fn check_data_present(
     name: &str,
     refusals: &mut Vec<StepRefusal>,
 ) {
-    let Some(member) = member.filter(|m| m.member.has_started() && !m.is_serving()) else { return };
-    if view.host_data(name) == Some(&DataOwner::None) {
+    let Some(member) = member else { return };
+    if member.member.has_started() && !member.is_serving() && view.host_data(name) == Some(&DataOwner::None) {
         let label = member.member.display_name();
         let message =
             format!("{label} has started before, but its data directory contains no etcd data, so it cannot rejoin");

@@ -210,7 +210,7 @@ impl ChangePlan {
         ChangePlan {
             operation,
             cluster_id: view.cluster_id,
-            members: view.members.iter().map(|m| m.member.id).collect(),
+            members: view.members.iter().map(|listed| listed.member.id).collect(),
             steps: Vec::new(),
             resume_args: Record::new(),
             by_closure: false,
@@ -309,7 +309,8 @@ impl<A: Args> Args for ChangeArgs<A> {
     }
 
     fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
-        ChangeOptions::fits(name, value.clone()).and_then(|()| A::fits(name, value))
+        ChangeOptions::fits(name, value.clone())?;
+        A::fits(name, value)
     }
 }
 
@@ -331,8 +332,10 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
         };
         let ctx = extended.as_ref().unwrap_or(ctx);
 
-        let for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair).then(|| ctx.for_keys());
+        let is_for_keys = matches!(C::SPEC.capability, Capability::Write | Capability::Repair);
+        let for_keys = if is_for_keys { Some(ctx.for_keys()) } else { None };
         let ctx = for_keys.as_ref().unwrap_or(ctx);
+
         let is_dry_run = args.options.dry_run;
         match run_change::<C>(ctx, args).await {
             Err(error) if is_dry_run && may_follow_from_dry_run(ctx, &error) => {
@@ -381,11 +384,13 @@ async fn run_change<C: ClusterChange>(
         Ok(view) => view,
         Err(error) => return C::run_unreachable(ctx, ChangeArgs { args, given, options }, error).await,
     };
+
     if C::AWAITS_NEW_MEMBER {
         assume_started(ctx, &mut view, |added| !added.member.has_started());
     }
     let requirements = C::host_requirements(&args);
     complete_view(ctx, &mut view, requirements.as_ref()).await?;
+
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
     let password = C::password_request(&args);
     let planned = plan_change::<C>(&view, args, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs());
@@ -395,6 +400,7 @@ async fn run_change<C: ClusterChange>(
         }
         plan => plan?,
     };
+
     carry_out(ctx, plan, view, options, requirements.unwrap_or_default().closures, password).await
 }
 
@@ -413,18 +419,22 @@ async fn complete_view(
     view: &mut ClusterView,
     requirements: Option<&HostRequirements>,
 ) -> Result<()> {
-    if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != view.cluster_id) {
+    if let Some(other) = ctx.resume_state()
+        && other.cluster_id != view.cluster_id
+    {
         return Err(ClusterChanged { planned: other.cluster_id, found: view.cluster_id }.into());
     }
     if let Some(cluster) = &ctx.cluster {
         check_not_replaced(cluster, view)?;
     }
     etcdsh_observe::revision_samples::record_revision(ctx.caller_dirs(), view);
+
     if let Some(HostRequirements { closures, extra_members: names }) = requirements {
         view.hosting = observe_member_hosts(ctx, view, *closures, names).await?;
     }
     wait_until_members_healthy(ctx, view, requirements).await?;
     add_resume_inputs(view, ctx.resume_state());
+
     let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, view).await) }).await;
     // Without a majority, no member is known to be worse than another.
     view.inputs.comparison =
@@ -446,28 +456,11 @@ async fn carry_out(
     hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     plan.repeats_checks = true;
     if options.dry_run {
-        let rejections = ctx.run_cancellable(rejected_writes::predict_rejections(ctx, &view, &plan)).await?;
-        plan.refusals.extend(rejections);
-        Box::pin(preview::add_preview(ctx, &view, &mut plan)).await;
-        // The dry run of a script has not written its files.
-        if let Some(request @ PasswordRequest { file: Some(_), .. }) = password
-            && !ctx.predicts_result
-            && ctx.replay().is_none()
-            && !plan.steps.is_empty()
-        {
-            request.read(ctx)?;
-        }
-        let predict_start = |action: &ChangeAction| match action {
-            ChangeAction::AddMember(add) if ctx.predicts_result => add.predict_start(&predict_view(&plan, &view)),
-            _ => None,
-        };
-        let start = plan.actions().find_map(predict_start);
-        let report = report_dry_run(plan.clone(), &view, &options.allow);
-        let member_id = if report.ok { predicted_steps::record_plan(ctx, &plan, &view)? } else { None };
-        return Ok(ChangeReport { start, member_id, diff: view.inputs.diff.clone(), ..report });
+        return complete_dry_run(ctx, plan, &view, &options.allow, password).await;
     }
+
     // Without a quorum the lock cannot be acquired.
-    let needs_lock = view.confirmed && plan.has_step(|it| it.needs_lock);
+    let needs_lock = view.confirmed && plan.has_step(|traits| traits.needs_lock);
     let approved = match guard::approve_after_catch_up(plan, &view, &options.allow) {
         // Another change may have taken the member down, so its progress matters more than the refusal.
         Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
@@ -475,15 +468,47 @@ async fn carry_out(
         }
         result => result?,
     };
-    let password = password.filter(|_| ctx.replay().is_none());
-    if let Some(request) =
-        password.filter(|_| approved.plan().actions().any(|action| find_reason_to_skip(&view, action).is_none()))
+
+    if let Some(request) = password
+        && ctx.replay().is_none()
+        && approved.plan().actions().any(|action| find_reason_to_skip(&view, action).is_none())
     {
         // Nothing else sets it, so it is empty here.
         let _ = ctx.new_password.set(request.read(ctx)?);
     }
-    engine::execute_plan(ctx, approved, &view, options.wait.to_duration().max(Duration::from_secs(1)), closures, None)
-        .await
+
+    let timeout = options.wait.to_duration().max(Duration::from_secs(1));
+    engine::execute_plan(ctx, approved, &view, timeout, closures, None).await
+}
+
+/// Adds the checks and the predictions that only a dry run needs, and reports it.
+async fn complete_dry_run(
+    ctx: &CallContext<'_>,
+    mut plan: ChangePlan,
+    view: &ClusterView,
+    allow: &[RefusalCode],
+    password: Option<PasswordRequest>,
+) -> Result<ChangeReport> {
+    let rejections = ctx.run_cancellable(rejected_writes::predict_rejections(ctx, view, &plan)).await?;
+    plan.refusals.extend(rejections);
+    Box::pin(preview::add_preview(ctx, view, &mut plan)).await;
+
+    // The dry run of a script has not written its files.
+    if let Some(request @ PasswordRequest { file: Some(_), .. }) = password
+        && !ctx.predicts_result
+        && ctx.replay().is_none()
+        && !plan.steps.is_empty()
+    {
+        request.read(ctx)?;
+    }
+
+    let start = plan.actions().find_map(|action| match action {
+        ChangeAction::AddMember(add) if ctx.predicts_result => add.predict_start(&predict_view(&plan, view)),
+        _ => None,
+    });
+    let report = report_dry_run(plan.clone(), view, allow);
+    let member_id = if report.ok { predicted_steps::record_plan(ctx, &plan, view)? } else { None };
+    Ok(ChangeReport { start, member_id, diff: view.inputs.diff.clone(), ..report })
 }
 
 /// Reports the dry run of a change that lacks a host driver: the plan that it would have with one, and the refusal.
@@ -497,6 +522,7 @@ async fn report_without_hosts<C: ClusterChange>(
     view.hosting = HostAccess::Closure;
     let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, C::Args::read(given.clone())?)).await?;
     let plan = plan_change::<C>(&view, args, given, options, ctx.resume_state(), ctx.caller_dirs())?;
+
     let mut report = report_dry_run(plan, &view, &options.allow);
     let message = lack.to_string();
     let remedy = lack.help().unwrap_or_default();
@@ -524,6 +550,7 @@ async fn wait_until_members_healthy(
         if starting.is_empty() || ctx.replay().is_some() || start.elapsed() >= STARTUP_TIMEOUT {
             return Ok(WaitStatus::Ready(()));
         }
+
         let mut observed = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
         if let Some(HostRequirements { closures, extra_members: names }) = requirements {
             observed.hosting = observe_member_hosts(ctx, &observed, *closures, names).await?;
@@ -561,10 +588,14 @@ pub fn plan_change<C: ClusterChange>(
     dirs: &CallerDirs,
 ) -> Result<ChangePlan> {
     let completed = resumed.and_then(|state| resume::find_completed_plan(state, C::SPEC.name, view));
-    let mut plan = completed.map_or_else(|| C::plan(view, args), Ok)?;
+    let mut plan = match completed {
+        Some(plan) => plan,
+        None => C::plan(view, args)?,
+    };
     if let Some(resumed) = resumed {
         plan.skip_needless_transfers(resumed);
     }
+
     complete_plan(&mut plan, view, given, options);
     plan.choose_snapshot_files(C::Args::PARAMS.iter().any(|param| param.name == "snapshot"), resumed, dirs)?;
     Ok(plan)
@@ -573,15 +604,17 @@ pub fn plan_change<C: ClusterChange>(
 /// Removes the steps that the user waives, and stores the arguments for a resumed run.
 pub fn complete_plan(plan: &mut ChangePlan, view: &ClusterView, given: Record, options: &ChangeOptions) {
     plan.steps.retain(|step| !step.action.is_waived(view, &options.allow));
+
     // A number without a unit would be read as seconds.
     plan.resume_args.insert("wait", format!("{}ns", options.wait.0));
     for (name, value) in given {
+        let is_set_by_plan = plan.resume_args.get(&name).is_some();
         // A closure cannot be stored, and a default needs no storing.
         match value {
             Value::Closure(_) if HOOK_PARAMS.contains(&&*name) => plan.resume_args.insert(name, true),
             Value::Closure(_) => plan.by_closure = true,
             Value::Null => {}
-            _ if plan.resume_args.get(&name).is_some() => {}
+            _ if is_set_by_plan => {}
             Value::Elapsed(span) => plan.resume_args.insert(name, format!("{span}ns")),
             value => plan.resume_args.insert(name, value),
         }

@@ -72,16 +72,18 @@ pub async fn observe_keys(ctx: &CallContext<'_>, keys: &KeySelection) -> Result<
         }
     };
     check_not_locked(cluster, &node, keys).await?;
+
     let first: Vec<_> = page.items.iter().take(NAMED_KEYS).map(|item| KeyBytes(item.key.clone())).collect();
     let by_name = search.find_use(keys, &page).await?;
     let is_key = matches!(keys, KeySelection::Key(_));
     let items =
         if is_key { page.items } else { read_listed_keys(cluster, &node, &first, page.revision, false).await? };
+
     let observed = ObservedKeys {
         revision: page.revision,
         count: page.count,
         first,
-        mod_revision: items.first().filter(|_| is_key).map(|item| item.mod_revision),
+        mod_revision: if is_key { items.first().map(|item| item.mod_revision) } else { None },
         kubernetes: by_name.max(items.iter().find_map(|item| find_use_by_value(&item.value))),
     };
     let observed = predict_keys(ctx, &node, keys, observed).await?;
@@ -104,6 +106,7 @@ pub async fn observe_list(
         [] => Revision(0),
         _ => node.read_range(&keys.to_probe(Revision(0)), cluster.call_deadline()).await?.revision,
     };
+
     let mut existing = BTreeMap::new();
     let mut kubernetes = None;
     for part in listed.chunks(PARALLEL_READS) {
@@ -113,10 +116,12 @@ pub async fn observe_list(
             existing.insert(KeyBytes(key), mod_revision);
         }
     }
+
     let search = KubernetesSearch { cluster, node: &node };
     if !search.find_prefixes_of(existing.keys().map(|key| &key.0[..]), 1).await?.is_empty() {
         kubernetes = Some(KubernetesUse::Object);
     }
+
     let count = i64::try_from(existing.len()).unwrap_or(i64::MAX);
     let first = existing.keys().take(NAMED_KEYS).cloned().collect();
     Ok((ObservedKeys { revision, count, first, mod_revision: None, kubernetes }, existing))
@@ -134,10 +139,14 @@ pub fn is_kubernetes_value(value: &[u8]) -> bool {
 
 /// Returns the use by Kubernetes that a value shows.
 pub fn find_use_by_value(value: &[u8]) -> Option<KubernetesUse> {
-    is_kubernetes_value(value).then(|| match StoredValue::parse(value) {
-        StoredValue::Encrypted { .. } => KubernetesUse::Encrypted,
-        _ => KubernetesUse::Object,
-    })
+    if !is_kubernetes_value(value) {
+        return None;
+    }
+
+    match StoredValue::parse(value) {
+        StoredValue::Encrypted { .. } => Some(KubernetesUse::Encrypted),
+        _ => Some(KubernetesUse::Object),
+    }
 }
 
 /// Refines how Kubernetes uses a key, based on its older value.
@@ -150,8 +159,12 @@ pub async fn add_older_use(
     source: &ValueSource,
     known: Option<KubernetesUse>,
 ) -> Result<Option<KubernetesUse>> {
-    let (KeySelection::Key(_), Some(_)) = (keys, known) else { return Ok(known) };
-    Ok(known.max(read_stored_key(ctx, keys, source).await?.and_then(|old| find_use_by_value(&old.value))))
+    if known.is_none() || !matches!(keys, KeySelection::Key(_)) {
+        return Ok(known);
+    }
+
+    let Some(old) = read_stored_key(ctx, keys, source).await? else { return Ok(known) };
+    Ok(known.max(find_use_by_value(&old.value)))
 }
 
 /// Returns the storage prefixes of the API servers that use a cluster.
@@ -163,6 +176,7 @@ pub async fn find_storage_prefixes(cluster: &Arc<Cluster>) -> Result<BTreeSet<Ve
     let search = KubernetesSearch { cluster, node: &node };
     let Some(page) = search.read_first_keys(b"/").await? else { return Ok(BTreeSet::new()) };
     let mut found = search.find_prefixes_below(b"/", &page).await?;
+
     for prefix in KNOWN_PREFIXES {
         // An etcd for single resources has no namespaces, and other applications have a registry too.
         let directory = format!("{prefix}/").into_bytes();
@@ -185,6 +199,7 @@ pub async fn mark_events(ctx: &CallContext<'_>, keys: &KeySelection, observed: &
     if observed.kubernetes.is_none() || matches!(keys, KeySelection::Key(_)) {
         return Ok(());
     }
+
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let found = KubernetesSearch { cluster, node: &node }.find_prefixes_of([keys.first_key()], 1).await?;
@@ -214,9 +229,11 @@ impl KubernetesSearch<'_> {
         if known.is_some() || !start.starts_with(b"/") {
             return Ok(known);
         }
+
         if let Some(storage_prefix) = self.find_prefixes_of([start], 1).await?.first() {
             return Ok(find_use_below(storage_prefix, start));
         }
+
         let KeySelection::Prefix(_) = keys else { return Ok(None) };
         let below = KNOWN_PREFIXES.iter().map(|known| format!("{known}/").into_bytes());
         for longer in below.filter(|longer| longer.starts_with(start)) {
@@ -224,7 +241,9 @@ impl KubernetesSearch<'_> {
                 return Ok(Some(KubernetesUse::Object));
             }
         }
-        Ok(self.find_prefixes_below(start, first).await?.first().map(|_| KubernetesUse::Object))
+
+        let prefixes = self.find_prefixes_below(start, first).await?;
+        Ok(if prefixes.is_empty() { None } else { Some(KubernetesUse::Object) })
     }
 
     async fn read_first_keys(&self, prefix: &[u8]) -> Result<Option<RangePage>> {
@@ -237,18 +256,23 @@ impl KubernetesSearch<'_> {
         let mut query = build_first_query(&KeySelection::Prefix(KeyBytes(prefix.to_vec())));
         let mut items = first.items.clone();
         let mut directories = BTreeSet::new();
-        while let Some(last) = items.last().map(|item| item.key.clone()).filter(|_| first.more) {
+        while first.more
+            && let Some(last) = items.last().map(|item| item.key.clone())
+        {
             directories.extend(items.iter().map(|item| find_directory(prefix, &item.key).to_vec()));
             if directories.len() >= MAX_DIRECTORIES {
                 break;
             }
+
             let directory = find_directory(prefix, &last);
             let known = items.len();
             query.key = if directory.len() < last.len() { prefix_end(directory) } else { [directory, &[0]].concat() };
+
             // Before 3.7 a server counts the whole range of each read. So the next directory is looked for nearby
             // first: where the last byte of its name is one higher, then the first one.
-            let near = [directory.len() - 1, prefix.len() + 1].into_iter().filter_map(|length| directory.get(..length));
-            let near = near.map(|start| prefix_end(&prefix_end(start))).filter(|end| end.starts_with(prefix));
+            let starts =
+                [directory.len() - 1, prefix.len() + 1].into_iter().filter_map(|length| directory.get(..length));
+            let near = starts.map(|start| prefix_end(&prefix_end(start))).filter(|end| end.starts_with(prefix));
             for end in near.chain([prefix_end(prefix)]) {
                 if items.len() == known && end > query.key {
                     query.end = end;
@@ -259,6 +283,7 @@ impl KubernetesSearch<'_> {
                 break;
             }
         }
+
         self.find_prefixes_of(items.iter().map(|item| &item.key[..]), prefix.len()).await
     }
 
@@ -273,11 +298,15 @@ impl KubernetesSearch<'_> {
             let slashes = key.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/').take(MAX_PREFIX_PARTS);
             beginnings.extend(slashes.filter(|(end, _)| *end >= shortest).filter_map(|(end, _)| key.get(..end)));
         }
-        let check = async |prefix: &&[u8]| {
+
+        let check = async |prefix: &&[u8]| -> Result<Option<Vec<u8>>> {
             let landmark = KeySelection::Key(KeyBytes([prefix, KUBE_SYSTEM_KEY.as_bytes()].concat()));
-            let page = self.node.read_if_permitted(&landmark.to_probe(Revision(0)), self.cluster.call_deadline()).await;
-            page.map(|page| page.filter(|page| page.count > 0).map(|_| prefix.to_vec()))
+            let page =
+                self.node.read_if_permitted(&landmark.to_probe(Revision(0)), self.cluster.call_deadline()).await?;
+            let exists = page.is_some_and(|page| page.count > 0);
+            Ok(if exists { Some(prefix.to_vec()) } else { None })
         };
+
         let mut found = BTreeSet::new();
         for part in Vec::from_iter(beginnings).chunks(PARALLEL_READS) {
             found.extend(try_join_all(part.iter().map(&check)).await?.into_iter().flatten());
@@ -297,6 +326,7 @@ async fn check_not_locked(cluster: &Arc<Cluster>, node: &Node, keys: &KeySelecti
     if !keys.contains(LOCK_KEY.as_bytes()) {
         return Ok(());
     }
+
     let lock = KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), true);
     if matches!(keys, KeySelection::Key(_)) || node.read_range(&lock, cluster.call_deadline()).await?.count > 0 {
         let argument = if matches!(keys, KeySelection::Prefix(_)) { "prefix" } else { "key" };
@@ -313,6 +343,7 @@ pub fn find_kubernetes_use(key: &[u8]) -> Option<KubernetesUse> {
     if key == COMPACTION_KEY || is_bootstrap {
         return Some(KubernetesUse::Internal);
     }
+
     let known = KNOWN_PREFIXES.iter().find_map(|prefix| find_use_below(prefix.as_bytes(), key));
     known.or_else(|| prefix_of_kube_system(key).map(|_| KubernetesUse::Object))
 }
@@ -335,11 +366,11 @@ const API_SERVER_HELP: &str = "change Kubernetes objects through the API server,
 /// Returns how to change an object through the API server or, with the arguments that select an older state, how to create it again.
 fn suggest_api_server(keys: &KeySelection, old_state: Option<&str>) -> String {
     let Some(old_state) = old_state else { return API_SERVER_HELP.to_owned() };
-    let object = match keys {
+    let parsed = match keys {
         KeySelection::Key(key) => KubernetesKey::parse(&key.0),
         _ => None,
     };
-    let object = match object {
+    let object = match parsed {
         Some(KubernetesKey::Object(ObjectKey { resource, namespace, name })) => {
             let namespace = namespace.map(|namespace| format!(" --namespace {}", quote_argument(namespace)));
             format!("{} {}{}", name_of_resource(resource), quote_argument(name), namespace.unwrap_or_default())
@@ -403,14 +434,10 @@ pub fn refuse_kubernetes_key(
 /// # Errors
 /// There are several keys, or the refusal is not overridden.
 pub(crate) fn refuse_kubernetes_value(keys: &KeySelection, old_state: String, allowed: &[RefusalCode]) -> Result<()> {
-    match keys {
-        KeySelection::Key(_) if allowed.contains(&RefusalCode::KubernetesKey) => Ok(()),
-        _ => {
-            let kind = KubernetesUse::Object;
-            let old_state = Some(old_state);
-            Err(KubernetesKeysRefused { keys: keys.clone(), kind, old_state }.into())
-        }
+    if matches!(keys, KeySelection::Key(_)) && allowed.contains(&RefusalCode::KubernetesKey) {
+        return Ok(());
     }
+    Err(KubernetesKeysRefused { keys: keys.clone(), kind: KubernetesUse::Object, old_state: Some(old_state) }.into())
 }
 
 /// Refuses to delete more than a few keys, unless the user passed their number.

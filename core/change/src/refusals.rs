@@ -36,29 +36,40 @@ pub async fn add_refusals(
 ) -> Result<()> {
     let mut refusals = Vec::new();
     let mut closed = Vec::new();
+
     let is_start =
         |action: &ChangeAction| action.as_restart().is_some() || matches!(action, ChangeAction::AddMember(_));
     // Without a quorum, the guards refuse everything except starting members.
     if view.accepts_writes() && list_actions(view, plan).any(is_start) {
         let facts = gather_ports(ctx, view).await?;
-        check_tls(&facts).into_iter().filter(|it| it.unchecked.is_some()).for_each(|it| ctx.warn(it.message));
+        for found in check_tls(&facts).into_iter().filter(|found| found.unchecked.is_some()) {
+            ctx.warn(found.message);
+        }
+
         refusals.extend(refuse_by_findings(&facts, plan));
-        refusals.extend(refuse_further_learner(&facts, plan).filter(|_| is_dry_run));
+        if is_dry_run {
+            refusals.extend(refuse_further_learner(&facts, plan));
+        }
         refusals.extend(refuse_expected_version(ctx, &facts, plan).await?);
+
         let is_closed = |found: &ClusterFinding| found.code == FindingCode::PEER_URL_UNREACHABLE;
         closed.extend(run_checks(&facts).into_iter().filter(is_closed).filter_map(|found| found.member_id));
     }
+
     if view.accepts_writes() && list_actions(view, plan).any(|action| find_lost_voter(view, action).is_some()) {
         refusals.extend(refuse_by_links(view, plan, BrokenLinks::read(ctx, view).await?, &closed));
     }
     refusals.extend(refuse_blind_removal(view, plan));
+
     for action in list_actions(view, plan) {
         if let ChangeAction::UpdatePeerUrls(UpdatePeerUrls { id, peer_urls }) = action
-            && let Some(member) = view.get(*id).filter(|_| ctx.replay().is_none())
+            && ctx.replay().is_none()
+            && let Some(member) = view.get(*id)
         {
             refusals.extend(try_new_urls(ctx, member, peer_urls).await?);
         }
     }
+
     plan.refusals.extend(refusals);
     Ok(())
 }
@@ -76,10 +87,13 @@ async fn refuse_expected_version(
 ) -> Result<Vec<StepRefusal>> {
     let expected = plan.resume_args.get(EXPECTED_VERSION).and_then(Value::as_text);
     let Some(to) = expected.and_then(|text| VersionSpec::parse(text).ok()) else { return Ok(Vec::new()) };
+
     let is_changed = |member: &MemberView| {
-        member.etcd_version().is_some_and(|from| to.version != if to.exact { from } else { from.first_of_minor() })
-            && plan.actions().any(|action| action.host_name() == Some(&member.member.name))
+        let Some(from) = member.etcd_version() else { return false };
+        let compared = if to.exact { from } else { from.first_of_minor() };
+        compared != to.version && plan.actions().any(|action| action.host_name() == Some(&member.member.name))
     };
+
     let mut changed = facts.view.clone();
     changed.members.retain(is_changed);
     if changed.members.is_empty() {
@@ -90,23 +104,32 @@ async fn refuse_expected_version(
 
 /// Returns the findings that a plan would turn into an outage.
 pub(crate) fn refuse_by_findings(facts: &ClusterFacts, plan: &ChangePlan) -> Vec<StepRefusal> {
-    let to_refusal = |found: ClusterFinding| {
-        let ((code, plans), member) = (found.refusal?, facts.view.get(found.member_id?)?);
-        let message = format!("{}: {}", member.member.display_name(), found.message);
-        is_refused(&facts.view, plan, member, plans).then_some(StepRefusal { code, message, remedy: found.remedy })
-    };
-    run_checks(facts).into_iter().filter_map(to_refusal).collect()
+    let mut refusals = Vec::new();
+    for found in run_checks(facts) {
+        if let Some((code, plans)) = found.refusal
+            && let Some(member) = found.member_id.and_then(|id| facts.view.get(id))
+            && is_refused(&facts.view, plan, member, plans)
+        {
+            let message = format!("{}: {}", member.member.display_name(), found.message);
+            refusals.push(StepRefusal { code, message, remedy: found.remedy });
+        }
+    }
+    refusals
 }
 
 /// Returns the faults in the certificates of some members as refusals.
 pub fn refuse_by_tls_files(facts: &ClusterFacts, is_affected: impl Fn(&Member) -> bool) -> Vec<StepRefusal> {
-    let to_refusal = |found: ClusterFinding| {
-        let (code, _) = found.refusal?;
-        let member = &facts.view.get(found.member_id?)?.member;
-        let message = format!("{}: {}", member.display_name(), found.message);
-        is_affected(member).then_some(StepRefusal { code, message, remedy: found.remedy })
-    };
-    check_tls(facts).into_iter().filter_map(to_refusal).collect()
+    let mut refusals = Vec::new();
+    for found in check_tls(facts) {
+        if let Some((code, _)) = found.refusal
+            && let Some(MemberView { member, .. }) = found.member_id.and_then(|id| facts.view.get(id))
+            && is_affected(member)
+        {
+            let message = format!("{}: {}", member.display_name(), found.message);
+            refusals.push(StepRefusal { code, message, remedy: found.remedy });
+        }
+    }
+    refusals
 }
 
 /// Returns the faults with which a member would run, but never serve. A file that etcd cannot load shows at once in a start.
@@ -166,7 +189,7 @@ fn is_restart_refused(view: &ClusterView, restart: &RestartMember, member: &Memb
 fn find_lost_voter(view: &ClusterView, action: &ChangeAction) -> Option<MemberId> {
     let is_lost = action.traits().downtime != MemberDowntime::None || matches!(action, ChangeAction::RemoveMember(_));
     let member = view.get(action.target_member()?)?;
-    (is_lost && member.is_serving() && !member.member.is_learner).then_some(member.member.id)
+    if is_lost && member.is_serving() && !member.member.is_learner { Some(member.member.id) } else { None }
 }
 
 /// Refuses a plan that takes down a voter on which the others depend, because they are not connected to each other. Members whose
@@ -184,8 +207,9 @@ fn refuse_by_links(
             let without = next.predict_without(id);
             // If too few voters remain, the guards refuse.
             if without.has_quorum() && broken.limit_tolerance(&without, 0) < 0 {
-                let name = |id| view.get(id).map_or_else(|| id.to_string(), |m| m.member.display_name());
-                let pairs: Vec<_> = broken.0.iter().map(|(a, b)| format!("{} and {}", name(*a), name(*b))).collect();
+                let name = |id| view.get(id).map_or_else(|| id.to_string(), |listed| listed.member.display_name());
+                let pairs: Vec<_> =
+                    broken.0.iter().map(|(first, second)| format!("{} and {}", name(*first), name(*second))).collect();
                 let message = format!(
                     "the cluster would have no quorum without {}, because there would be no peer connection between {}",
                     name(id),
@@ -195,8 +219,14 @@ fn refuse_by_links(
                     "first make sure that the members can reach each other's peer URLs; `doctor` shows the cause";
                 return Some(StepRefusal { code: RefusalCode::PeerLinkDown, message, remedy: remedy.to_owned() });
             }
+
             if action.traits().stops_process && closed.contains(&id) {
-                broken.0.extend(closed.iter().map(|other| (id.min(*other), id.max(*other))).filter(|(a, b)| a != b));
+                broken.0.extend(
+                    closed
+                        .iter()
+                        .map(|other| (id.min(*other), id.max(*other)))
+                        .filter(|(first, second)| first != second),
+                );
                 broken.0.sort();
                 broken.0.dedup();
             }
@@ -209,18 +239,27 @@ fn refuse_by_links(
 /// Refuses to remove a member that may be healthy. If too few voters are reachable for a quorum, the guards refuse
 /// instead.
 fn refuse_blind_removal(view: &ClusterView, plan: &ChangePlan) -> Option<StepRefusal> {
-    let is_blind = |action: &ChangeAction| matches!(action, ChangeAction::RemoveMember(RemoveMember { id }) if view.get(*id).is_some_and(|m| view.is_not_reached(m)));
-    (view.has_quorum() && list_actions(view, plan).any(is_blind)).then(|| refuse_not_reached(view))
+    let is_blind = |action: &ChangeAction| {
+        let ChangeAction::RemoveMember(removal) = action else { return false };
+        view.get(removal.id).is_some_and(|member| view.is_not_reached(member))
+    };
+    if view.has_quorum() && list_actions(view, plan).any(is_blind) { Some(refuse_not_reached(view)) } else { None }
 }
 
 /// Predicts whether the server would reject another learner. The guards cannot tell, because --max-learners may come
 /// from a variable or a file.
 fn refuse_further_learner(facts: &ClusterFacts, plan: &ChangePlan) -> Option<StepRefusal> {
-    let (view, [only]) = (&facts.view, plan.steps.as_slice()) else { return None };
+    let view = &facts.view;
+    let [only] = plan.steps.as_slice() else { return None };
     let answer = only.action.check_accepted(view).err()?;
+
     let limit = facts.members.iter().filter_map(|known| known.setting(&["max-learners"])?.parse().ok()).min();
     let is_full = view.learners().count() >= limit.unwrap_or(MAX_LEARNERS);
-    (is_full && depends_on_settings(&answer, view)).then(|| refuse_as_server(&only.action, view, &answer))
+    if is_full && depends_on_settings(&answer, view) {
+        Some(refuse_as_server(&only.action, view, &answer))
+    } else {
+        None
+    }
 }
 
 /// Connects to the new peer URLs of a member. A missing response is only a warning, because a member may be updated

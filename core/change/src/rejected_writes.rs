@@ -45,6 +45,7 @@ impl PlannedWrites<'_> {
                 _ => {}
             }
         }
+
         if let Some(difference) = &plan.difference {
             let mut edits = difference.edits.read_edits()?;
             while let Some(edit) = edits.read_edit()? {
@@ -57,6 +58,7 @@ impl PlannedWrites<'_> {
     fn add_key(&mut self, key: KeyBytes, value: Option<&[u8]>) {
         let key = KeySelection::Key(key);
         self.check_permission(&key);
+
         let Some(value) = value else { return };
         self.needs_space = true;
         // The condition has the key too.
@@ -67,7 +69,11 @@ impl PlannedWrites<'_> {
     }
 
     fn check_permission(&mut self, keys: &KeySelection) {
-        let (Some(permissions), None) = (&self.permissions, &self.denied) else { return };
+        let Some(permissions) = &self.permissions else { return };
+        if self.denied.is_some() {
+            return;
+        }
+
         let mut ranges = keys.list_ranges().into_iter();
         if let Some((key, end)) = ranges.find(|(key, end)| !covers_range(permissions, KeyAccess::Write, key, end)) {
             self.denied = Some(if end.is_empty() { KeySelection::Key(KeyBytes(key)).label() } else { keys.label() });
@@ -85,17 +91,20 @@ pub(crate) async fn predict_rejections(
     if !view.confirmed || !plan.actions().any(is_write) {
         return Ok(Vec::new());
     }
+
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let permissions = node.read_own_permissions(cluster.call_deadline()).await;
     let mut writes = PlannedWrites { permissions: permissions.as_ref().map(Vec::from_iter), ..Default::default() };
     writes.add_plan(plan)?;
+
     let mut refusals = Vec::new();
     if let Some(keys) = writes.denied {
         let message = format!("etcd would reject the request: the user may not write {keys}");
         let remedy = "give one of the user's roles that permission with `role grant`";
         refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
+
     if let Some((size, key)) = writes.largest
         && size > SMALL_REQUEST
         && node.is_too_large(size, cluster.call_deadline()).await
@@ -105,6 +114,7 @@ pub(crate) async fn predict_rejections(
         let remedy = "store a smaller value, or split it over several keys";
         refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, remedy));
     }
+
     if writes.needs_space && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
         let message = "etcd would reject the request: the cluster has a NOSPACE alarm";
         refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, "run `space recover` first"));

@@ -46,6 +46,7 @@ pub async fn find_complete_base(
     let snapshot = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok());
     let wal = files.wal.clone();
     let directory = scratch.to_owned();
+
     run_on_files(ctx, files.database.as_deref().unwrap_or(scratch), move |control| {
         let mut survey = DiskSurvey::read(database.as_deref(), snapshot, wal.as_deref(), &control)?;
         let Some(base) = survey.find_complete_base(None, &directory)? else { return Ok(None) };
@@ -94,6 +95,7 @@ pub async fn save_with_later_entries(
     let SnapshotParts { base, is_temporary, later, mut identity } = parts;
     // With the same name in each run, the next one removes what a killed one has left.
     let staging = StagingDir::create_beside(&file.with_file_name("rebuilt"))?;
+
     let directory = staging.path().to_owned();
     let entries = later.as_ref().map(|later| (later.wal.to_owned(), later.indexes.clone()));
     let prepare = move |image: &BoltFile| {
@@ -110,16 +112,19 @@ pub async fn save_with_later_entries(
         Ok((replay, identity, Duration::from_secs(seconds)))
     };
     let (replay, identity, more_time) = create_from_file(ctx, "source", base, prepare).await?;
+
     if let Some(later) = later {
         let mut applied = Err(Error::internal("there is no etcd to apply the WAL"));
         for program in &later.programs {
-            if applied.is_err() {
-                applied = program.apply_log(ctx, staging.path(), later.timeout + more_time).await;
+            applied = program.apply_log(ctx, staging.path(), later.timeout + more_time).await;
+            if applied.is_ok() {
+                break;
             }
         }
         applied?;
         replay.confirm_applied()?;
     }
+
     let to = file.to_owned();
     run_on_files(ctx, &replay.database(), move |control| replay.save_snapshot(identity.as_ref(), &to, control)).await
 }

@@ -52,13 +52,20 @@ fn drop_leader_without_quorum(view: &mut ClusterView) {
 
 /// Lets a member respond while there is no leader, and elects one if enough voters run.
 fn start_without_leader(view: &mut ClusterView, id: MemberId, former: Option<&StatusResponse>) {
-    let Some(status) = view.statuses().next().or(former).cloned().filter(|_| !view.confirmed) else { return };
-    if let Some(m) = view.get_mut(id) {
-        m.status = Some(Ok(StatusResponse { member_id: id, is_learner: m.member.is_learner, ..status }));
-        m.serializable = Some(Ok(()));
+    if view.confirmed {
+        return;
     }
-    let running: Vec<_> = view.voters().filter(|m| m.known_status().is_some()).map(|m| m.member.id).collect();
-    set_leader(view, running.first().copied().filter(|_| running.len() >= view.quorum_size()));
+
+    let Some(status) = view.statuses().next().or(former).cloned() else { return };
+    if let Some(started) = view.get_mut(id) {
+        started.status = Some(Ok(StatusResponse { member_id: id, is_learner: started.member.is_learner, ..status }));
+        started.serializable = Some(Ok(()));
+    }
+
+    let running: Vec<_> =
+        view.voters().filter(|voter| voter.known_status().is_some()).map(|voter| voter.member.id).collect();
+    let leader = if running.len() >= view.quorum_size() { running.first().copied() } else { None };
+    set_leader(view, leader);
 }
 
 /// Replaces the cluster, and fits the facts of its members to it.
@@ -66,42 +73,57 @@ pub(crate) fn replace_view(recording: &mut Recording, mut view: ClusterView) {
     if view.confirmed && view.working_voters() < view.quorum_size() {
         set_leader(&mut view, None);
     }
-    let runs = |view: &ClusterView, id| view.get(id).is_some_and(|m| m.known_status().is_some());
-    let has_ended =
-        |m: &MemberView| view.get(m.member.id).is_none() || (m.known_status().is_some() && !runs(&view, m.member.id));
+
+    let runs = |view: &ClusterView, id| view.get(id).is_some_and(|member| member.known_status().is_some());
+    let has_ended = |listed: &MemberView| {
+        view.get(listed.member.id).is_none() || (listed.known_status().is_some() && !runs(&view, listed.member.id))
+    };
     let ended = recording.facts.each_member().filter(|(member, _)| has_ended(member));
     recording.former.extend(ended.map(|(member, known)| (member.clone(), known.clone())));
-    view.members.sort_by(|a, b| a.member.compare_by_name(&b.member));
-    let ids: Vec<_> = view.members.iter().map(|m| m.member.id).collect();
+
+    view.members.sort_by(|one, other| one.member.compare_by_name(&other.member));
+    let ids: Vec<_> = view.members.iter().map(|listed| listed.member.id).collect();
     let started: Vec<_> = ids.iter().filter(|id| runs(&view, **id) && !runs(&recording.facts.view, **id)).collect();
     let mut members: Vec<_> = view.members.iter_mut().map(|member| derive_facts(recording, member)).collect();
     for known in &mut members {
         let is_new = started.contains(&&known.id);
-        let linked = ids.iter().filter(|id| is_new || started.contains(id));
-        linked.for_each(|id| known.metrics.iter_mut().flatten().for_each(|metrics| metrics.add_link(*id)));
+        for id in ids.iter().filter(|id| is_new || started.contains(id)) {
+            for metrics in known.metrics.iter_mut().flatten() {
+                metrics.add_link(*id);
+            }
+        }
     }
-    (recording.hosts, recording.facts.members) = (view.hosting.clone(), members);
-    (recording.facts.later, recording.facts.view) = (Some(view.clone()), view);
+
+    recording.hosts = view.hosting.clone();
+    recording.facts.members = members;
+    recording.facts.later = Some(view.clone());
+    recording.facts.view = view;
 }
 
 /// Returns the facts of a member after a change. One that starts has the host and the addresses of the last one
 /// with its name.
 fn derive_facts(recording: &Recording, member: &mut MemberView) -> MemberFacts {
     let unknown = MemberFacts::unknown(member.member.id, "the member does not respond");
-    let before = recording.facts.each_member().find(|(m, _)| m.member.id == member.member.id);
+    let before = recording.facts.each_member().find(|(recorded, _)| recorded.member.id == member.member.id);
     let Some((before, known)) = before else { return unknown };
+
     match (before.known_status(), member.known_status()) {
         (Some(_), None) => {
             member.latency = None;
             MemberFacts { metrics: unknown.metrics, lists: unknown.lists, ..known.clone() }
         }
         (None, Some(_)) => {
-            let is_namesake =
-                |(m, _): &&(MemberView, _)| !before.member.has_started() && m.member.name == member.member.name;
-            let (origin, known) =
-                recording.former.iter().rfind(is_namesake).map_or((before, known), |(m, known)| (m, known));
+            let is_namesake = |(former, _): &&(MemberView, _)| {
+                !before.member.has_started() && former.member.name == member.member.name
+            };
+            let (origin, known) = match recording.former.iter().rfind(is_namesake) {
+                Some((namesake, facts)) => (namesake, facts),
+                None => (before, known),
+            };
             member.member.client_urls.clone_from(&origin.member.client_urls);
-            (member.endpoint, member.evidence) = (origin.endpoint.clone(), PeerEvidence::None);
+            member.endpoint.clone_from(&origin.endpoint);
+            member.evidence = PeerEvidence::None;
+
             let all = recording.facts.members.iter().chain(recording.former.iter().map(|(_, known)| known));
             let metrics =
                 all.into_iter().find(|other| other.both_metrics().is_some()).map(|other| other.metrics.clone());
@@ -123,11 +145,18 @@ fn derive_facts(recording: &Recording, member: &mut MemberView) -> MemberFacts {
 /// Sets what the running members report with this leader, or without a quorum.
 fn set_leader(view: &mut ClusterView, leader: Option<MemberId>) {
     view.confirmed = leader.is_some();
-    view.statuses_mut().for_each(|status| status.leader = leader);
-    let read =
-        leader.map(drop).ok_or_else(|| MemberFailure::without_request(codes::NO_LEADER, "the member has no leader"));
-    let voters = view.members.iter_mut().filter(|m| m.known_status().is_some() && !m.member.is_learner);
-    voters.for_each(|voter| voter.linearizable = Some(read.clone()));
+    for status in view.statuses_mut() {
+        status.leader = leader;
+    }
+
+    let read = match leader {
+        Some(_) => Ok(()),
+        None => Err(MemberFailure::without_request(codes::NO_LEADER, "the member has no leader")),
+    };
+    let voters = view.members.iter_mut().filter(|listed| listed.known_status().is_some() && !listed.member.is_learner);
+    for voter in voters {
+        voter.linearizable = Some(read.clone());
+    }
 }
 
 /// Returns the name under which the host check of a step is recorded, if the step has a member.
@@ -163,6 +192,7 @@ pub(crate) fn apply_plan(
 ) -> Result<ChangeReport> {
     let mut report = ChangeReport::new(plan, before, None);
     replay.lock().facts.view.inputs.access.clone_from(&before.inputs.access);
+
     let mut skipped = None;
     for step in &plan.steps {
         if skipped.is_some() && step.action.rolled_member() == skipped {
@@ -176,40 +206,51 @@ pub(crate) fn apply_plan(
             Some(reason) => (StepOutcome::Already, reason),
             None => (StepOutcome::Done, "predicted".to_owned()),
         };
+
         if ctx.simulated_runs.is_some() && outcome == StepOutcome::Done {
             if closures.hooks.call(ctx, &step.action, &view)? {
                 skipped = step.action.target_member();
             }
-            let called = step.action.find_closure(closures, &view).map(|closure| closure.call(ctx)).transpose()?;
-            if called.flatten().is_some() {
+            if let Some(closure) = step.action.find_closure(closures, &view)
+                && closure.call(ctx)?.is_some()
+            {
                 ctx.warn(format!(
                     "the closure has run no program for {}; the replay assumes that it has done its task",
                     step.action.word()
                 ));
             }
         }
+
         let mut recording = replay.lock();
         if let ChangeAction::AddMember(AddMember { name, peer_urls, .. }) = &step.action
-            && !plan.has_step(|it| it.starts_process)
+            && !plan.has_step(|traits| traits.starts_process)
         {
             recording.added.push((name.clone(), peer_urls.clone()));
         }
         apply_step(&mut recording, &step.action);
+
         let view = &recording.facts.view;
-        if let (ChangeAction::AddMember(added), Some(id)) = (&step.action, step.action.find_added_member(view)) {
+        if let ChangeAction::AddMember(added) = &step.action
+            && let Some(id) = step.action.find_added_member(view)
+        {
             let start = build_start_config(&added.name, id, view);
-            (report.member_id, report.start) = (Some(id), start.map(|start| Value::Record(start.to_record())));
+            report.member_id = Some(id);
+            report.start = start.map(|start| Value::Record(start.to_record()));
         }
         report.add_step(
             StepReport { detail, ..StepReport::new(step, before, outcome, Duration::ZERO) },
             step.action.traits(),
         );
     }
+
     let mut recording = replay.lock();
     if let Some(access) = recording.facts.view.inputs.access.take() {
         recording.store(crate::access::USERS_AND_ROLES, Ok(access));
     }
-    (report.executed, report.ok, report.after) = (true, true, QuorumReport::from_view(&recording.facts.view));
+
+    report.executed = true;
+    report.ok = true;
+    report.after = QuorumReport::from_view(&recording.facts.view);
     report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
     let voters = report.describe_voters();
     Ok(ChangeReport { summary: format!("replay of {}: {voters}; nothing was sent", plan.operation), ..report })

@@ -17,7 +17,9 @@ fn select_member(replay: &Replay, member: &str) -> Result<Member> {
 }
 
 pub fn stop_member(replay: &Replay, member: &str) -> Result<()> {
-    let (Member { id, name, .. }, mut recording) = (select_member(replay, member)?, replay.lock());
+    let Member { id, name, .. } = select_member(replay, member)?;
+
+    let mut recording = replay.lock();
     let mut view = recording.to_view();
     StopMember { id, name }.predict(&mut view);
     replace_view(&mut recording, view);
@@ -38,7 +40,9 @@ pub fn start_member(replay: &Replay, member: &str) -> Result<()> {
     if start_added(replay, member) {
         return Ok(());
     }
-    let (Member { id, name, .. }, mut recording) = (select_member(replay, member)?, replay.lock());
+
+    let Member { id, name, .. } = select_member(replay, member)?;
+    let mut recording = replay.lock();
     if name.is_empty() || (recording.facts.view.statuses().next().is_none() && recording.former.is_empty()) {
         return Err(NotRecorded(format!(
             "{} is never running in the recording, so its start cannot be simulated",
@@ -46,6 +50,7 @@ pub fn start_member(replay: &Replay, member: &str) -> Result<()> {
         ))
         .into());
     }
+
     if !recording.facts.view.get(id).is_some_and(MemberView::is_serving) {
         apply_step(&mut recording, &RestartMember { id, name, defragment: false }.into());
     }
@@ -55,21 +60,30 @@ pub fn start_member(replay: &Replay, member: &str) -> Result<()> {
 /// Stops the last voters, so that the cluster is one short of a quorum.
 pub fn break_quorum(replay: &Replay) -> Result<()> {
     let view = replay.lock().facts.view.clone();
-    let working = view.voters().filter(|m| m.known_status().is_some() || view.is_not_reached(m));
-    working.skip(view.quorum_size() - 1).try_for_each(|m| stop_member(replay, &m.member.id.to_string()))
+    let working = view.voters().filter(|voter| voter.known_status().is_some() || view.is_not_reached(voter));
+    for voter in working.skip(view.quorum_size() - 1) {
+        stop_member(replay, &voter.member.id.to_string())?;
+    }
+    Ok(())
 }
 
 pub fn raise_alarm(replay: &Replay, member: &str, kind: AlarmKind) -> Result<()> {
-    let (Member { id: member_id, .. }, mut recording) = (select_member(replay, member)?, replay.lock());
+    let member_id = select_member(replay, member)?.id;
+
+    let mut recording = replay.lock();
     let mut view = recording.to_view();
-    view.alarms.extend((!view.has_alarm(member_id, kind)).then_some(Alarm { member_id, kind }));
+    if !view.has_alarm(member_id, kind) {
+        view.alarms.push(Alarm { member_id, kind });
+    }
     replace_view(&mut recording, view);
     Ok(())
 }
 
 /// Leaves no free space on the disks of a member. Only its host shows them.
 pub fn fill_disk(replay: &Replay, member: &str) -> Result<()> {
-    let (Member { id, name, .. }, mut recording) = (select_member(replay, member)?, replay.lock());
+    let Member { id, name, .. } = select_member(replay, member)?;
+
+    let mut recording = replay.lock();
     let machine =
         recording.facts.members.iter_mut().find(|known| known.id == id).and_then(|known| known.machine.as_mut());
     let Some(Ok(machine)) = machine else {
@@ -80,7 +94,10 @@ pub fn fill_disk(replay: &Replay, member: &str) -> Result<()> {
         ))
         .into());
     };
-    machine.disks.iter_mut().for_each(|disk| disk.available = 0);
+    for disk in &mut machine.disks {
+        disk.available = 0;
+    }
+
     let message = format!("not enough space for the new data of {}: {} free", escape_word(&name), ByteSize(0));
     let failure = MemberFailure::without_request(RefusalCode::DiskFull.word(), &message);
     let failure = MemberFailure { help: Some("free disk space on the member's host".to_owned()), ..failure };

@@ -78,21 +78,14 @@ record! {
 impl QuorumReport {
     /// Calculates the quorum of an observed cluster.
     pub fn from_view(view: &ClusterView) -> Self {
-        let has_failed = |m: &&MemberView| {
-            !matches!(view.assess_member(m), MemberVerdict::Healthy | MemberVerdict::NotReached)
-                || view.has_different_data(m.member.id)
-                || view.member_state(m) == MemberState::Diverged
-                || !view.list_member_alarms(m).is_empty()
-        };
-        let (waiting, down): (Vec<_>, Vec<_>) =
-            view.members.iter().filter(has_failed).partition(|m| view.is_waiting_for_quorum(m));
-        let list_names = |members: &[&MemberView]| members.iter().map(|m| m.member.display_name()).collect();
+        let failed = view.members.iter().filter(|member| has_failed(view, member));
+        let (waiting, down): (Vec<_>, Vec<_>) = failed.partition(|member| view.is_waiting_for_quorum(member));
         let healthy_voters = to_i64(view.working_voters());
         let quorum = to_i64(view.quorum_size());
-        let wrong = view
-            .members
-            .iter()
-            .find_map(|m| Some(format!("{}: {}", m.member.display_name(), describe_wrong_cluster(view, m)?)));
+        let wrong = view.members.iter().find_map(|listed| {
+            Some(format!("{}: {}", listed.member.display_name(), describe_wrong_cluster(view, listed)?))
+        });
+
         let verdict = if healthy_voters < quorum {
             QuorumVerdict::NoQuorum
         } else if down.is_empty() && wrong.is_none() && view.orphaned_alarms().next().is_none() {
@@ -100,10 +93,11 @@ impl QuorumReport {
         } else {
             QuorumVerdict::Degraded
         };
-        let is_harmless = |m: &&MemberView| {
-            m.member.is_learner
-                && !m.has_failed_with(&[codes::CLUSTER_MISMATCH])
-                && !view.has_different_data(m.member.id)
+
+        let is_harmless = |listed: &&MemberView| {
+            listed.member.is_learner
+                && !listed.has_failed_with(&[codes::CLUSTER_MISMATCH])
+                && !view.has_different_data(listed.member.id)
         };
         let severity = match verdict {
             QuorumVerdict::Healthy => None,
@@ -112,24 +106,11 @@ impl QuorumReport {
             }
             _ => Some(ReleaseSeverity::Error),
         };
-        let voting_waiters = to_i64(waiting.iter().filter(|m| !m.member.is_learner).count());
-        let (alarmed, failed): (Vec<_>, Vec<_>) =
-            down.iter().partition(|m| m.is_serving() && !view.list_member_alarms(m).is_empty());
-        let (alarmed, failed): (Vec<String>, Vec<String>) = (list_names(&alarmed), list_names(&failed));
-        let (down, waiting): (Vec<String>, Vec<String>) = (list_names(&down), list_names(&waiting));
-        let not_reached = view.list_not_reached();
-        let groups =
-            [("down", &failed), ("with an alarm", &alarmed), ("waiting", &waiting), ("not reached", &not_reached)];
-        let named = groups
-            .iter()
-            .filter(|(_, names)| !names.is_empty())
-            .map(|(state, names)| format!("{state}: {}", names.join(", ")));
-        let states = view.members.iter().map(|m| (m.member.display_name(), view.member_state(m), m));
-        let states = states
-            .filter(|(_, state, m)| *state != MemberState::Healthy && (view.diagnosis.is_some() || has_failed(m)));
+
+        let voting_waiters = to_i64(waiting.iter().filter(|listed| !listed.member.is_learner).count());
         QuorumReport {
-            states: Value::Record(states.map(|(name, state, _)| (name, Value::from(state.word()))).collect()),
-            reason: named.chain(wrong).reduce(|all, next| format!("{all}; {next}")),
+            states: list_states(view),
+            reason: describe_unhealthy(view, &down, &waiting, wrong),
             cluster_id: view.cluster_id,
             healthy: verdict == QuorumVerdict::Healthy,
             verdict,
@@ -139,13 +120,63 @@ impl QuorumReport {
             severity,
             tolerance: healthy_voters + voting_waiters - quorum,
             learners: to_i64(view.learners().count()),
-            leader: view.find_leader().map(|m| m.member.display_name()),
+            leader: view.find_leader().map(|leader| leader.member.display_name()),
             revision: view.newest_revision(),
-            down,
-            waiting,
-            not_reached,
+            down: list_names(&down),
+            waiting: list_names(&waiting),
+            not_reached: view.list_not_reached(),
         }
     }
+}
+
+fn has_failed(view: &ClusterView, member: &MemberView) -> bool {
+    !matches!(view.assess_member(member), MemberVerdict::Healthy | MemberVerdict::NotReached)
+        || view.has_different_data(member.member.id)
+        || view.member_state(member) == MemberState::Diverged
+        || !view.list_member_alarms(member).is_empty()
+}
+
+fn list_names(members: &[&MemberView]) -> Vec<String> {
+    members.iter().map(|listed| listed.member.display_name()).collect()
+}
+
+/// Returns the state of each member that is not healthy, by its name.
+fn list_states(view: &ClusterView) -> Value {
+    let mut states = Vec::new();
+    for member in &view.members {
+        let state = view.member_state(member);
+        if state != MemberState::Healthy && (view.diagnosis.is_some() || has_failed(view, member)) {
+            states.push((member.member.display_name(), Value::from(state.word())));
+        }
+    }
+    Value::Record(states.into_iter().collect())
+}
+
+/// Names the members that are not healthy, grouped by their problem.
+fn describe_unhealthy(
+    view: &ClusterView,
+    down: &[&MemberView],
+    waiting: &[&MemberView],
+    wrong_cluster: Option<String>,
+) -> Option<String> {
+    let (alarmed, failed): (Vec<_>, Vec<_>) =
+        down.iter().copied().partition(|member| member.is_serving() && !view.list_member_alarms(member).is_empty());
+    let groups = [
+        ("down", list_names(&failed)),
+        ("with an alarm", list_names(&alarmed)),
+        ("waiting", list_names(waiting)),
+        ("not reached", view.list_not_reached()),
+    ];
+
+    let mut parts = Vec::new();
+    for (state, names) in groups {
+        if !names.is_empty() {
+            parts.push(format!("{state}: {}", names.join(", ")));
+        }
+    }
+    parts.extend(wrong_cluster);
+
+    if parts.is_empty() { None } else { Some(parts.join("; ")) }
 }
 
 record! {
@@ -186,8 +217,14 @@ record! {
 
 impl StepReport {
     pub(crate) fn new(step: &PlanStep, view: &ClusterView, outcome: StepOutcome, took: Duration) -> Self {
-        let (step, target) = (step.action.word().to_owned(), step.action.target_label(view));
-        StepReport { step, target, outcome, took: took.into(), detail: String::new(), result: None }
+        StepReport {
+            step: step.action.word().to_owned(),
+            target: step.action.target_label(view),
+            outcome,
+            took: took.into(),
+            detail: String::new(),
+            result: None,
+        }
     }
 }
 
@@ -273,18 +310,21 @@ impl ChangeReport {
             member_id: None,
             start: None,
             diff: None,
-            lease_id: plan
-                .actions()
-                .find_map(|it| if let crate::ChangeAction::GrantLease(grant) = it { Some(grant.id) } else { None }),
+            lease_id: plan.actions().find_map(|action| match action {
+                crate::ChangeAction::GrantLease(grant) => Some(grant.id),
+                _ => None,
+            }),
         }
     }
 
     /// Adds a step that has ended.
     pub(crate) fn add_step(&mut self, step: StepReport, traits: ActionTraits) {
         self.changed |= !traits.is_read_only && !matches!(step.outcome, StepOutcome::Already | StepOutcome::Skipped);
-        if traits.writes_keys {
-            let written = step.find_number("last_revision").or(step.find_number("revision"));
-            self.revision = written.filter(|revision| *revision > 0).map(Revision).or(self.revision);
+        if traits.writes_keys
+            && let Some(written) = step.find_number("last_revision").or(step.find_number("revision"))
+            && written > 0
+        {
+            self.revision = Some(Revision(written));
         }
         self.steps.push(step);
     }
@@ -347,18 +387,20 @@ impl ChangeStopped {
         }
 
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
-        let full = self.source.code() == RefusalCode::SpaceNotFree.word();
-        let run = self.run_id().filter(|_| {
-            (self.of > 1 || help.is_none()) && !full && !matches!(&*self.operation, "import" | "txn" | "member exec")
-        });
+        let is_full = self.source.code() == RefusalCode::SpaceNotFree.word();
+        let is_resumable = !is_full && !matches!(&*self.operation, "import" | "txn" | "member exec");
+        if !is_resumable || (self.of <= 1 && help.is_some()) {
+            return help;
+        }
+        let Some(run) = self.run_id() else { return help };
+
         let closure = if self.by_closure { SAME_CLOSURE } else { "" };
-        let profile = self.profile.as_ref().map(|name| format!(" --profile {}", quote_argument(name)));
-        let profile = profile.unwrap_or_default();
-        let resume = run.map(|run| format!("`change resume {run}{profile}`{closure}"));
-        match (help, resume) {
-            (Some(help), Some(resume)) => Some(format!("{help}. To resume the change, run {resume}")),
-            (None, Some(resume)) => Some(format!("to resume the change, run {resume}")),
-            (help, None) => help,
+        let profile =
+            self.profile.as_ref().map(|name| format!(" --profile {}", quote_argument(name))).unwrap_or_default();
+        let resume = format!("`change resume {run}{profile}`{closure}");
+        match help {
+            Some(help) => Some(format!("{help}. To resume the change, run {resume}")),
+            None => Some(format!("to resume the change, run {resume}")),
         }
     }
 }
@@ -382,25 +424,16 @@ pub fn interrupted_after_end(operation: &'static str, report: Value) -> Error {
 /// as its scalar fields.
 fn describe_report(report: &Value) -> Option<String> {
     let Value::Record(report) = report else { return None };
-    let read_text =
-        |record: &Record, name: &str| record.get(name).and_then(Value::as_text).unwrap_or_default().to_owned();
-    let steps = match report.get("steps") {
-        Some(Value::List(steps)) => steps.as_slice(),
-        _ => &[],
-    };
-    let describe_step = |step: &Value| match step {
-        Value::Record(step) => {
-            let [what, target, outcome, detail] =
-                ["step", "target", "outcome", "detail"].map(|name| read_text(step, name));
-            let detail = if detail.is_empty() { detail } else { format!(" ({detail})") };
-            let space = if target.is_empty() { "" } else { " " };
-            Some(format!("{what}{space}{target}: {outcome}{detail}"))
-        }
-        _ => None,
-    };
-    let journal = Some(read_text(report, "journal")).filter(|path| !path.is_empty());
-    let mut lines: Vec<_> =
-        steps.iter().filter_map(describe_step).chain(journal.map(|path| format!("journal: {path}"))).collect();
+
+    let mut lines = Vec::new();
+    if let Some(Value::List(steps)) = report.get("steps") {
+        lines.extend(steps.iter().filter_map(describe_step_row));
+    }
+    let path = text_field(report, "journal");
+    if !path.is_empty() {
+        lines.push(format!("journal: {path}"));
+    }
+
     if lines.is_empty() {
         let describe_field = |(name, value): (&str, &Value)| match value {
             Value::Bool(fact) => Some(format!("{name}: {fact}")),
@@ -410,7 +443,25 @@ fn describe_report(report: &Value) -> Option<String> {
         };
         lines = report.iter().filter_map(describe_field).collect();
     }
-    (!lines.is_empty()).then(|| lines.join("\n"))
+    if lines.is_empty() { None } else { Some(lines.join("\n")) }
+}
+
+fn describe_step_row(step: &Value) -> Option<String> {
+    let Value::Record(step) = step else { return None };
+    let what = text_field(step, "step");
+    let target = text_field(step, "target");
+    let outcome = text_field(step, "outcome");
+    let detail = match text_field(step, "detail") {
+        "" => String::new(),
+        detail => format!(" ({detail})"),
+    };
+
+    let space = if target.is_empty() { "" } else { " " };
+    Some(format!("{what}{space}{target}: {outcome}{detail}"))
+}
+
+fn text_field<'r>(record: &'r Record, name: &str) -> &'r str {
+    record.get(name).and_then(Value::as_text).unwrap_or_default()
 }
 
 #[cfg(test)]

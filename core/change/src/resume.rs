@@ -26,10 +26,15 @@ pub(crate) fn find_completed_plan(
         return None;
     }
 
-    let all = planned.iter().all(|action| find_reason_to_skip(view, action).is_some());
-    let reason = || format!("the step was planned by run {}", resumed.run);
-    let add_step = |plan: ChangePlan, action: ChangeAction| plan.with_step(action, reason());
-    all.then(|| planned.into_iter().fold(ChangePlan::new(operation, view), add_step))
+    if planned.iter().any(|action| find_reason_to_skip(view, action).is_none()) {
+        return None;
+    }
+
+    let mut plan = ChangePlan::new(operation, view);
+    for action in planned {
+        plan = plan.with_step(action, format!("the step was planned by run {}", resumed.run));
+    }
+    Some(plan)
 }
 
 /// Returns the actions that were begun, with their outcomes, newest first.
@@ -39,16 +44,21 @@ pub fn list_begun(resumed: &ResumeState) -> impl Iterator<Item = (ChangeAction, 
 
 /// Returns the member of the last restart if it does not serve, because the interrupted run took it down.
 pub(crate) fn find_stopped_member(resumed: &ResumeState, view: &ClusterView) -> Option<MemberId> {
-    let id = list_begun(resumed).find(|(action, _)| action.traits().is_restart())?.0.target_member()?;
-    view.get(id).filter(|member| !member.is_serving()).map(|_| id)
+    let (restart, _) = list_begun(resumed).find(|(action, _)| action.traits().is_restart())?;
+    let id = restart.target_member()?;
+    if view.get(id)?.is_serving() { None } else { Some(id) }
 }
 
 /// Returns the reason to skip an action that an earlier run completed, if the cluster cannot show it.
 pub fn find_completion(resumed: &ResumeState, action: &ChangeAction) -> Option<String> {
     let is_done =
         action.was_done_by(resumed).unwrap_or_else(|| action.traits().leaves_no_trace && has_done(resumed, action));
+    if !is_done {
+        return None;
+    }
+
     let file = action.saved_snapshot().map(|file| format!(": {}", file.display())).unwrap_or_default();
-    is_done.then(|| format!("run {} already completed this step{file}", resumed.run))
+    Some(format!("run {} already completed this step{file}", resumed.run))
 }
 
 /// Returns whether an earlier run finished an action.

@@ -36,28 +36,38 @@ impl StepReport {
 impl ChangeReport {
     /// Adds the summary of a run that finished, with what its actions advise.
     pub(crate) fn with_result(self, cluster: &str, took: Duration, advice: Option<String>) -> Self {
-        let answer = match self.describe_effects() {
-            _ if let Some(sentence) = self.describe_transaction(cluster) => sentence,
-            Some(_) if let Some(sentence) = self.describe_write(cluster) => sentence,
-            Some(mut effects) => {
-                effects.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
-                let is_long = self.plan.len() > 1 || took.as_secs() > 0;
-                let time = if is_long { format!(" in {}", ElapsedTime::from(took).to_words()) } else { String::new() };
-                end_sentence(format!("{effects} on {cluster}{time}"), &self.list_figures())
-            }
-            None if !self.list_omissions().is_empty() => {
-                end_sentence(format!("Restarted no member of {cluster}"), &self.list_figures())
-            }
-            None if self.list_done().next().is_some() => {
-                format!("Finished {} on {cluster}: {}.", self.operation, self.describe_voters())
-            }
-            None => {
-                let reason = self.steps.last().map(|step| step.detail.clone());
-                end_sentence(format!("On {cluster}, there is nothing to do"), reason.as_slice())
-            }
-        };
+        let answer = self.describe_result(cluster, took);
         let lines: Vec<_> = [answer].into_iter().chain(self.list_kept_files()).chain(advice).collect();
         ChangeReport { summary: lines.join("\n"), ..self }
+    }
+
+    fn describe_result(&self, cluster: &str, took: Duration) -> String {
+        if let Some(sentence) = self.describe_transaction(cluster) {
+            return sentence;
+        }
+        let Some(mut effects) = self.describe_effects() else { return self.describe_without_effects(cluster) };
+        if let Some(sentence) = self.describe_write(cluster) {
+            return sentence;
+        }
+
+        if let Some(initial) = effects.get_mut(..1) {
+            initial.make_ascii_uppercase();
+        }
+        let is_long = self.plan.len() > 1 || took.as_secs() > 0;
+        let time = if is_long { format!(" in {}", ElapsedTime::from(took).to_words()) } else { String::new() };
+        end_sentence(format!("{effects} on {cluster}{time}"), &self.list_figures())
+    }
+
+    fn describe_without_effects(&self, cluster: &str) -> String {
+        if !self.list_omissions().is_empty() {
+            return end_sentence(format!("Restarted no member of {cluster}"), &self.list_figures());
+        }
+        if self.list_done().next().is_some() {
+            return format!("Finished {} on {cluster}: {}.", self.operation, self.describe_voters());
+        }
+
+        let reason = self.steps.last().map(|step| step.detail.clone());
+        end_sentence(format!("On {cluster}, there is nothing to do"), reason.as_slice())
     }
 
     fn list_done(&self) -> impl Iterator<Item = &StepReport> {
@@ -79,35 +89,53 @@ impl ChangeReport {
 
     /// Says what the steps have done, as in "removed infra1 and replaced infra2".
     pub fn describe_effects(&self) -> Option<String> {
-        let has_step = |word: &str, target: &str| {
-            self.steps.iter().any(|it| it.step == word && shorten_target(&it.target) == target)
-        };
         let mut effects: Vec<(&str, Vec<String>)> = Vec::new();
         let certificates = self.list_done().filter(|step| step.step == ReplaceCertificate::WORD).count();
         if certificates > 0 {
             let words = if self.operation == "change undo" { "restored {}" } else { "renewed {}" };
             effects.push((words, vec![format_count(certificates, "certificate")]));
         }
+
         for step in self.list_done() {
             let target = shorten_target(&step.target);
-            let has_joined = has_step(AddMember::WORD, target) && has_step(StartMember::WORD, target);
-            let words = match find_words(&step.step) {
-                _ if step.step == MoveLeader::WORD && self.steps.len() > 1 => continue,
-                _ if step.step == ArchiveData::WORD && self.steps.len() == 1 => "archived the data of {}",
-                _ if has_step(DisableAtBoot::WORD, target) => "retired {}",
-                None | Some((_, "")) => continue,
-                _ if has_joined && has_step(RemoveMember::WORD, target) => "replaced {}",
-                _ if has_joined => "added and started {}",
-                Some((_, done)) => done,
-            };
+            let Some(words) = self.find_effect_words(&step.step, target) else { continue };
             match effects.iter_mut().find(|(known, _)| *known == words) {
                 Some((_, targets)) if targets.iter().any(|known| known == target) => {}
                 Some((_, targets)) => targets.push(target.to_owned()),
                 None => effects.push((words, vec![target.to_owned()])),
             }
         }
-        let effects: Vec<_> = effects.iter().map(|(words, targets)| words.replace("{}", &targets.join(", "))).collect();
-        (!effects.is_empty()).then(|| join_with_and(&effects))
+
+        let phrases: Vec<_> = effects.iter().map(|(words, targets)| words.replace("{}", &targets.join(", "))).collect();
+        if phrases.is_empty() { None } else { Some(join_with_and(&phrases)) }
+    }
+
+    /// Returns the words for a finished step, if the summary names it. The steps of one replacement share their words.
+    fn find_effect_words(&self, action: &str, target: &str) -> Option<&'static str> {
+        let has_step =
+            |word: &str| self.steps.iter().any(|step| step.step == word && shorten_target(&step.target) == target);
+
+        if action == MoveLeader::WORD && self.steps.len() > 1 {
+            return None;
+        }
+        if action == ArchiveData::WORD && self.steps.len() == 1 {
+            return Some("archived the data of {}");
+        }
+        if has_step(DisableAtBoot::WORD) {
+            return Some("retired {}");
+        }
+
+        let (_, done) = find_words(action)?;
+        let has_joined = has_step(AddMember::WORD) && has_step(StartMember::WORD);
+        if done.is_empty() {
+            None
+        } else if has_joined && has_step(RemoveMember::WORD) {
+            Some("replaced {}")
+        } else if has_joined {
+            Some("added and started {}")
+        } else {
+            Some(done)
+        }
     }
 
     /// Describes the one write or deletion of a change.
@@ -117,6 +145,7 @@ impl ChangeReport {
         let count = step.find_number("keys")?;
         let revision = step.find_number("revision")?;
         let lease = self.lease_id.map(|id| format!(", lease {id}")).unwrap_or_default();
+
         let describe = |keys: &str| format!("{verb} {keys} on {cluster} at revision {revision}{lease}.");
         let named = describe(&step.target);
         let is_named = count == 1 && !step.target.ends_with(['*', '…']) && named.chars().count() <= LINE_WIDTH;
@@ -132,12 +161,16 @@ impl ChangeReport {
                 figures.push(step.detail.clone());
             }
         }
+
         // Only the plan says which role, which keys or how long.
         let is_grant =
             |word: &str| word == GrantLease::WORD || word.ends_with("_permission") || word.ends_with("_user_role");
         figures.extend(self.plan.iter().filter(|step| is_grant(&step.step)).map(|step| step.reason.clone()));
+
         let sum = |name| self.steps.iter().filter_map(|step| step.find_number(name)).reduce(i64::saturating_add);
-        if let Some((before, after)) = sum("db_size_before").zip(sum("db_size_after")) {
+        if let Some(before) = sum("db_size_before")
+            && let Some(after) = sum("db_size_after")
+        {
             figures.push(format!(
                 "{} → {} ({} freed)",
                 ByteSize(before),
@@ -145,6 +178,7 @@ impl ChangeReport {
                 ByteSize((before - after).max(0))
             ));
         }
+
         if self.after.voters != self.before.voters
             || self.steps.iter().any(|step| step.step.ends_with(StartMember::WORD) || step.step == StopMember::WORD)
             || self.steps.iter().any(|step| HostMaintenance::WORDS.contains(&step.step.as_str()))
@@ -181,32 +215,46 @@ impl ChangeReport {
     /// Adds the summary of any run that has not finished, which needs all other fields.
     #[must_use]
     pub fn with_summary(self, cluster: &str) -> Self {
+        if self.executed && self.ok {
+            return self;
+        }
+
         let change = format!("{} on {cluster}", self.operation);
         let steps = format_count(self.plan.len(), "step");
-        let answer = match (self.executed, self.ok) {
-            (true, true) => return self,
-            (true, false) => format!("{change} stopped after {} of {steps}.", self.count_done()),
-            (false, true) if self.plan.is_empty() => format!("Dry run: there is nothing to do on {cluster}."),
-            (false, true) => format!("Dry run: {change} would take {steps}{}.", self.describe_new_quorum()),
-            (false, false) => format!("Dry run: {change} would be refused."),
+        let answer = if self.executed {
+            format!("{change} stopped after {} of {steps}.", self.count_done())
+        } else if !self.ok {
+            format!("Dry run: {change} would be refused.")
+        } else if self.plan.is_empty() {
+            format!("Dry run: there is nothing to do on {cluster}.")
+        } else {
+            format!("Dry run: {change} would take {steps}{}.", self.describe_new_quorum())
         };
         ChangeReport { summary: [vec![answer], self.abridge_tables()].concat().join("\n"), ..self }
     }
 
     /// Returns the first refusal and the plan of a dry run as lines of the summary, for those who see no nested tables.
     fn abridge_tables(&self) -> Vec<String> {
-        let steps: Vec<_> =
-            self.plan.iter().map(|it| format!("{}. {}", it.number, describe_step(&it.step, &it.target))).collect();
-        let plan = (!self.executed && !steps.is_empty()).then(|| format!("Plan: {}", steps.join("; ")));
-        let refusal = self.refusals.first().map(|refusal| format!("Cause: {}", refusal.message.replace('\n', " ")));
-        refusal.into_iter().chain(plan).collect()
+        let mut lines = Vec::new();
+        if let Some(refusal) = self.refusals.first() {
+            lines.push(format!("Cause: {}", refusal.message.replace('\n', " ")));
+        }
+        if !self.executed && !self.plan.is_empty() {
+            let mut steps =
+                self.plan.iter().map(|step| format!("{}. {}", step.number, describe_step(&step.step, &step.target)));
+            lines.push(format!("Plan: {}", steps.join("; ")));
+        }
+        lines
     }
 
     /// Describes the predicted quorum, if the number of voters changes.
     fn describe_new_quorum(&self) -> String {
+        if self.after.voters == self.before.voters {
+            return String::new();
+        }
+
         let voters = format_count(self.after.voters, "voter");
         match self.after.tolerance {
-            _ if self.after.voters == self.before.voters => String::new(),
             ..0 => format!("; the cluster would have {voters} and no quorum"),
             0 => format!("; the cluster would have {voters} and tolerate no failures"),
             tolerance => {
@@ -222,6 +270,7 @@ impl ChangeReport {
         let mut screen = ResultScreen::from_summary(&self.summary);
         let abridged = self.abridge_tables();
         screen.parts.retain(|part| !matches!(part, ScreenPart::Line(line) if abridged.contains(line)));
+
         screen = screen.with_problems(list_refusals(&self.refusals));
         if !self.executed {
             screen = screen.with_items(self.list_planned());
@@ -263,7 +312,10 @@ impl ChangeReport {
 
 /// Lists refusals as the problems of a screen.
 pub fn list_refusals(refusals: &[StepRefusal]) -> Vec<(ScreenItem, String)> {
-    refusals.iter().map(|it| (ScreenItem::new(&[it.code.word()], &it.message), it.remedy.clone())).collect()
+    refusals
+        .iter()
+        .map(|refusal| (ScreenItem::new(&[refusal.code.word()], &refusal.message), refusal.remedy.clone()))
+        .collect()
 }
 
 fn end_sentence(start: String, details: &[String]) -> String {
