@@ -83,6 +83,7 @@ pub fn parse_call(
         spans.add_positional(name, value.span());
         positional.push(reader.read_value(value.clone()).map_err(|error| with_argument_name(name, error))?);
     }
+
     let mut own = Record::new();
     let mut flags = Record::new();
     for (flag, value) in &call.named {
@@ -92,11 +93,13 @@ pub fn parse_call(
             Some(value) => reader.read_value(value.clone()).map_err(|error| with_argument_name(&name, error))?,
             None => Value::Bool(true),
         };
+
         match list_script_params(entry).all_params().find(|param| !param.positional && param.name == name) {
             Some(param) => own.insert(name, split_at_commas(param.kind, value)),
             None => flags.insert(name, value),
         }
     }
+
     Ok(ParsedCall { args: entry.merge_args(positional, own)?, flags, closures: reader.closures })
 }
 

@@ -70,12 +70,15 @@ pub fn arrange_result(value: &mut Value, columns: &'static [Column], styles: &[T
     match value {
         Value::List { vals, .. } => {
             let order = ColumnOrder::choose(vals, columns, styles);
-            vals.to_mut().iter_mut().for_each(|row| order.apply(row));
+            for row in vals.to_mut() {
+                order.apply(row);
+            }
         }
         Value::Record { val, .. } => {
             let record = val.to_mut();
             let name_width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
             let nested: Vec<_> = styles.iter().map(|style| style.nest(name_width)).collect();
+
             for column in columns {
                 if let (Kind::Record(inner) | Kind::List(&Kind::Record(inner)), Some(field)) =
                     (column.kind, record.get_mut(column.name))
@@ -83,6 +86,7 @@ pub fn arrange_result(value: &mut Value, columns: &'static [Column], styles: &[T
                     arrange_result(field, inner, &nested);
                 }
             }
+
             ColumnOrder::for_record(record, columns).apply(value);
         }
         _ => {}
@@ -99,6 +103,7 @@ impl ColumnOrder {
         if records.is_empty() {
             return ColumnOrder(Vec::new());
         }
+
         let measured = measure_columns(&records, columns);
         let index_width = (rows.len() - 1).to_string().len();
         let rate = |order: &[&MeasuredColumn]| rate_order(order, index_width, styles);
@@ -108,6 +113,7 @@ impl ColumnOrder {
             }
             order
         };
+
         let mut order = improve(measured.iter().collect());
         // From the natural order, the search can miss that several columns have to make room for the problem.
         if rate(&order) >= HIDDEN_PROBLEM {
@@ -115,6 +121,7 @@ impl ColumnOrder {
             by_need.sort_by_key(|column| (column.hidden_cost < HIDDEN_CAUSE, column.index));
             order = std::cmp::min_by_key(order, improve(by_need), |order| rate(order));
         }
+
         ColumnOrder(order.iter().map(|column| column.name).collect())
     }
 
@@ -122,21 +129,14 @@ impl ColumnOrder {
     /// and tables last. The important tables end the record, because the last lines stay on the screen.
     fn for_record(record: &Record, columns: &'static [Column]) -> Self {
         let mut follows_empty = true;
-        let rank = |column: &Column| {
+        let mut ranked = Vec::new();
+        for column in columns {
             let is_empty = record.get(column.name).is_none_or(is_empty);
             let is_detail = column.role == ColumnRole::Detail || column.role == ColumnRole::Fallback && !follows_empty;
             follows_empty = is_empty;
-            let is_table = matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)));
-            match (is_empty, is_table, is_detail) {
-                (_, false, _) if column.role == ColumnRole::Verdict => 0,
-                _ if is_answer(column) => 1,
-                (false, false, _) => 2,
-                (true, ..) => 3,
-                (false, true, true) => 4,
-                (false, true, false) => 5,
-            }
-        };
-        let mut ranked: Vec<_> = columns.iter().map(rank).zip(columns).collect();
+            ranked.push((FieldRank::of(column, is_empty, is_detail), column));
+        }
+
         ranked.sort_by_key(|(rank, _)| *rank);
         ColumnOrder(ranked.iter().map(|(_, column)| column.name).collect())
     }
@@ -147,9 +147,41 @@ impl ColumnOrder {
         if self.0.is_empty() || val.columns().map(String::as_str).eq(self.0.iter().copied()) {
             return;
         }
+
         let mut fields: Vec<_> = std::mem::take(val.to_mut()).into_iter().collect();
         fields.sort_by_cached_key(|(name, _)| self.0.iter().position(|known| known == name));
         *val.to_mut() = fields.into_iter().collect();
+    }
+}
+
+/// Groups of the fields of a record, in the order in which they are shown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum FieldRank {
+    Verdict,
+    Answer,
+    Plain,
+    Empty,
+    DetailTable,
+    Table,
+}
+
+impl FieldRank {
+    fn of(column: &Column, is_empty: bool, is_detail: bool) -> Self {
+        let is_table = matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)));
+
+        if column.role == ColumnRole::Verdict && !is_table {
+            FieldRank::Verdict
+        } else if is_answer(column) {
+            FieldRank::Answer
+        } else if is_empty {
+            FieldRank::Empty
+        } else if !is_table {
+            FieldRank::Plain
+        } else if is_detail {
+            FieldRank::DetailTable
+        } else {
+            FieldRank::Table
+        }
     }
 }
 
@@ -207,48 +239,82 @@ fn is_empty(value: &Value) -> bool {
 /// Measures the columns, and returns them in their natural order.
 fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<MeasuredColumn> {
     let config = Config::default();
-    let mut has_problem = false;
     let has_remedy =
-        is_findings_table(columns) && rows.iter().any(|row| row.get("remedy").is_some_and(|it| !is_empty(it)));
-    let measure = |(position, column): (usize, &Column)| {
+        is_findings_table(columns) && rows.iter().any(|row| row.get("remedy").is_some_and(|remedy| !is_empty(remedy)));
+
+    let mut has_problem = false;
+    let mut measured = Vec::new();
+    for (position, column) in columns.iter().enumerate() {
         let cells = || rows.iter().filter_map(|row| row.get(column.name));
         let [folded, expanded] = [false, true].map(|expands| {
             cells().map(|cell| measure_cell(cell, expands, &config)).fold(CellSize::default(), CellSize::cover)
         });
-        let group = match column.role {
-            _ if cells().all(is_empty) => ColumnGroup::Empty,
-            _ if expanded.width >= LONG_TEXT || expanded.lines > 1 => ColumnGroup::Long,
-            ColumnRole::Detail => ColumnGroup::Detail,
-            _ => ColumnGroup::Short,
+        let group = if cells().all(is_empty) {
+            ColumnGroup::Empty
+        } else if expanded.width >= LONG_TEXT || expanded.lines > 1 {
+            ColumnGroup::Long
+        } else if column.role == ColumnRole::Detail {
+            ColumnGroup::Detail
+        } else {
+            ColumnGroup::Short
         };
-        let is_bad =
-            |cell: &Value| cell.as_str().is_ok_and(|word| ResultLevel::of_word(word) > Some(ResultLevel::Good));
+
         let is_problem = column.kind == Kind::Message
             && group != ColumnGroup::Empty
             && !(column.name == "message" && has_remedy)
-            && !std::mem::replace(&mut has_problem, true);
-        let hidden_cost = match (column.name, column.kind) {
-            _ if group == ColumnGroup::Empty => 0,
-            ("code" | "remedy", _) if has_remedy => HIDDEN_SUBJECT,
-            ("message", _) if has_remedy => HIDDEN_PROBLEM,
-            ("code", _) => HIDDEN_CAUSE,
-            // A finding is useless without its message.
-            ("name" | "member" | "target" | "key" | "message", _) => HIDDEN_SUBJECT,
-            _ if position == 0 || column.role == ColumnRole::Verdict => HIDDEN_SUBJECT,
-            ("error", _) if is_problem => HIDDEN_SUBJECT,
-            _ if is_problem => HIDDEN_PROBLEM,
-            ("reachable", _) if cells().any(|cell| cell.is_false()) => HIDDEN_CAUSE,
-            _ if column.role == ColumnRole::Detail => 1,
-            (_, Kind::Choice(_)) if cells().any(is_bad) => HIDDEN_CAUSE,
-            _ => HIDDEN_FIRST_VALUE.saturating_sub(2 * position).max(2),
-        };
+            && !has_problem;
+        has_problem |= is_problem;
+
+        let hidden_cost =
+            if group == ColumnGroup::Empty { 0 } else { rate_hiding(column, position, rows, is_problem, has_remedy) };
         let is_bulk = group == ColumnGroup::Long && hidden_cost < HIDDEN_CAUSE && column.kind != Kind::Message;
-        MeasuredColumn { name: column.name, group, index: position, folded, expanded, is_problem, is_bulk, hidden_cost }
-    };
-    let mut measured: Vec<_> = columns.iter().enumerate().map(measure).collect();
+        measured.push(MeasuredColumn {
+            name: column.name,
+            group,
+            index: position,
+            folded,
+            expanded,
+            is_problem,
+            is_bulk,
+            hidden_cost,
+        });
+    }
+
     measured.sort_by_key(|column| column.group);
-    measured.iter_mut().enumerate().for_each(|(index, column)| column.index = index);
+    for (index, column) in measured.iter_mut().enumerate() {
+        column.index = index;
+    }
     measured
+}
+
+/// Returns the cost of hiding a column that is not empty.
+fn rate_hiding(column: &Column, position: usize, rows: &[&Record], is_problem: bool, has_remedy: bool) -> usize {
+    match column.name {
+        "code" | "remedy" if has_remedy => return HIDDEN_SUBJECT,
+        "message" if has_remedy => return HIDDEN_PROBLEM,
+        "code" => return HIDDEN_CAUSE,
+        // A finding is useless without its message.
+        "name" | "member" | "target" | "key" | "message" => return HIDDEN_SUBJECT,
+        "error" if is_problem => return HIDDEN_SUBJECT,
+        _ => {}
+    }
+
+    let cells = || rows.iter().filter_map(|row| row.get(column.name));
+    let is_bad = |cell: &Value| cell.as_str().is_ok_and(|word| ResultLevel::of_word(word) > Some(ResultLevel::Good));
+
+    if position == 0 || column.role == ColumnRole::Verdict {
+        HIDDEN_SUBJECT
+    } else if is_problem {
+        HIDDEN_PROBLEM
+    } else if column.name == "reachable" && cells().any(|cell| cell.is_false()) {
+        HIDDEN_CAUSE
+    } else if column.role == ColumnRole::Detail {
+        1
+    } else if matches!(column.kind, Kind::Choice(_)) && cells().any(is_bad) {
+        HIDDEN_CAUSE
+    } else {
+        HIDDEN_FIRST_VALUE.saturating_sub(2 * position).max(2)
+    }
 }
 
 fn measure_cell(value: &Value, expands: bool, config: &Config) -> CellSize {
@@ -263,6 +329,7 @@ fn measure_cell(value: &Value, expands: bool, config: &Config) -> CellSize {
             CellSize { width: size.width.max(name_width + width + 2 * FRAME + 1), lines: size.lines + lines }
         })
     };
+
     match value {
         Value::String { val, .. } => measure_text(val),
         Value::Binary { val, .. } if val.len() > MAX_MEASURED => CellSize { width: MAX_MEASURED, lines: 1 },
@@ -286,21 +353,28 @@ fn find_better_order<'c>(
         let rated = list_similar_orders(start).map(|other| (rate(&other), other));
         rated.filter(|(lower, _)| *lower < cost).min_by_key(|(lower, _)| *lower)
     };
+
+    if let Some((_, better)) = find_best(order) {
+        return Some(better);
+    }
+    if cost < FURTHER_LINE_OF_HEADER {
+        return None;
+    }
+
     let short = order.iter().rposition(|column| column.group < ColumnGroup::Long).map_or(0, |last| last + 1);
     let demote_column = |index: usize| {
         let mut start = order.to_vec();
         start.get_mut(index..short)?.rotate_left(1);
         Some(start)
     };
-    let find_further = || {
-        let starts: Vec<_> = match order.len() {
-            _ if cost < FURTHER_LINE_OF_HEADER => Vec::new(),
-            ..=FEW_COLUMNS => list_similar_orders(order).collect(),
-            _ => (1..short).filter_map(demote_column).collect(),
-        };
-        starts.iter().filter_map(|start| find_best(start)).min_by_key(|(lower, _)| *lower)
+    let starts: Vec<_> = if order.len() <= FEW_COLUMNS {
+        list_similar_orders(order).collect()
+    } else {
+        (1..short).filter_map(demote_column).collect()
     };
-    find_best(order).or_else(find_further).map(|(_, better)| better)
+
+    let (_, better) = starts.iter().filter_map(|start| find_best(start)).min_by_key(|(lower, _)| *lower)?;
+    Some(better)
 }
 
 /// Returns the orders in which one column has moved or two are swapped. Empty and bulk columns never come before a
@@ -315,38 +389,49 @@ fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item =
         swapped.swap(from, to);
         [moved, swapped]
     });
+
     orders.filter(|order| {
-        order.iter().skip_while(|column| column.group != ColumnGroup::Empty).all(|c| c.group >= ColumnGroup::Long)
-            && order.iter().skip_while(|column| !column.is_bulk).all(|c| c.group != ColumnGroup::Short)
+        order
+            .iter()
+            .skip_while(|column| column.group != ColumnGroup::Empty)
+            .all(|later| later.group >= ColumnGroup::Long)
+            && order.iter().skip_while(|column| !column.is_bulk).all(|later| later.group != ColumnGroup::Short)
     })
 }
 
 fn rate_order(order: &[&MeasuredColumn], index_width: usize, styles: &[TableStyle]) -> usize {
     let distance: usize = order.iter().enumerate().map(|(index, column)| index.abs_diff(column.index)).sum();
     // The first column identifies the row.
-    let moved_first = order.first().filter(|first| first.index != 0).map_or(0, |_| HIDDEN_FIRST_VALUE);
-    let rate_style = |style: &TableStyle| {
-        let (widths, expands) = match *style {
-            TableStyle::Folded(width) => (fit_folded(order, width.saturating_sub(1 + index_width + FRAME)), false),
-            TableStyle::Expanded(width) => (fit_expanded(order, width.saturating_sub(1 + index_width + FRAME)), true),
-        };
-        let mut wrapped = 0;
-        let mut other = 0;
-        for (column, width) in order.iter().zip(&widths) {
-            let size = if expands { column.expanded } else { column.folded };
-            let count_lines = |natural: usize| natural.div_ceil((*width).max(1)).max(1);
-            let line = if column.is_problem { FURTHER_LINE_OF_PROBLEM } else { FURTHER_LINE };
-            wrapped += (size.lines * count_lines(size.width)).saturating_sub(1) * line;
-            other += (count_lines(column.name.len()) - 1) * FURTHER_LINE_OF_HEADER;
-            other += usize::from(column.group == ColumnGroup::Empty) * SHOWN_EMPTY;
-        }
-        // Rows that take several lines anyway have no reason to hide the problem.
-        let rate_hidden = |column: &&MeasuredColumn| {
-            if column.is_problem && wrapped > 0 { HIDDEN_SUBJECT } else { column.hidden_cost }
-        };
-        wrapped + other + order.iter().skip(widths.len()).map(rate_hidden).sum::<usize>()
+    let moved_first = if order.first().is_some_and(|first| first.index != 0) { HIDDEN_FIRST_VALUE } else { 0 };
+    let layout_cost: usize = styles.iter().map(|style| rate_layout(order, index_width, *style)).sum();
+
+    distance / 2 + moved_first + layout_cost
+}
+
+/// Returns the cost of the lines that one style wraps, and of the columns that it hides.
+fn rate_layout(order: &[&MeasuredColumn], index_width: usize, style: TableStyle) -> usize {
+    let (widths, expands) = match style {
+        TableStyle::Folded(width) => (fit_folded(order, width.saturating_sub(1 + index_width + FRAME)), false),
+        TableStyle::Expanded(width) => (fit_expanded(order, width.saturating_sub(1 + index_width + FRAME)), true),
     };
-    distance / 2 + moved_first + styles.iter().map(rate_style).sum::<usize>()
+
+    let mut wrapped = 0;
+    let mut other = 0;
+    for (column, width) in order.iter().zip(&widths) {
+        let size = if expands { column.expanded } else { column.folded };
+        let count_lines = |natural: usize| natural.div_ceil((*width).max(1)).max(1);
+        let line = if column.is_problem { FURTHER_LINE_OF_PROBLEM } else { FURTHER_LINE };
+
+        wrapped += (size.lines * count_lines(size.width)).saturating_sub(1) * line;
+        other += (count_lines(column.name.len()) - 1) * FURTHER_LINE_OF_HEADER;
+        other += usize::from(column.group == ColumnGroup::Empty) * SHOWN_EMPTY;
+    }
+
+    // Rows that take several lines anyway have no reason to hide the problem.
+    let rate_hidden = |column: &&MeasuredColumn| {
+        if column.is_problem && wrapped > 0 { HIDDEN_SUBJECT } else { column.hidden_cost }
+    };
+    wrapped + other + order.iter().skip(widths.len()).map(rate_hidden).sum::<usize>()
 }
 
 /// Predicts the widths of the columns that `table` shows in this width.
@@ -357,18 +442,25 @@ fn fit_folded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
         room -= width + FRAME;
         widths.push(width);
     }
+
     match natural.collect::<Vec<_>>()[..] {
         [] => {}
         [_] if room >= MIN_WRAPPED => widths.push(room - FRAME),
         [_, last] if room >= MIN_WRAPPED + last + FRAME => widths.extend([room - last - 2 * FRAME, last]),
         [_, _, ..] if room >= MIN_WRAPPED + ELLIPSIS => widths.push(room - ELLIPSIS - FRAME),
-        _ if room >= ELLIPSIS => {}
         // The last column is narrowed to fit the ellipsis, or dropped if it would become too narrow.
         _ => {
-            let narrowed = widths.pop().map(|last| (last + room).saturating_sub(ELLIPSIS));
-            widths.extend(narrowed.filter(|width| width + FRAME >= MIN_WRAPPED));
+            if room < ELLIPSIS
+                && let Some(last) = widths.pop()
+            {
+                let narrowed = (last + room).saturating_sub(ELLIPSIS);
+                if narrowed + FRAME >= MIN_WRAPPED {
+                    widths.push(narrowed);
+                }
+            }
         }
     }
+
     widths
 }
 
@@ -384,6 +476,7 @@ fn fit_expanded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
             }
             break;
         }
+
         let reserved = match order.len() - index {
             1 => 0,
             2 => FRAME + 1,
@@ -391,9 +484,11 @@ fn fit_expanded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
         };
         let most = if room - FRAME > reserved { room - FRAME - reserved } else { room - FRAME };
         let width = column.expanded.width.max(column.name.len()).min(most);
+
         room -= width + FRAME;
         widths.push(width);
     }
+
     widths
 }
 

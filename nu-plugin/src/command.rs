@@ -20,6 +20,7 @@ use etcdsh_core::frontend::fail_on::VerdictDemand;
 use etcdsh_core::frontend::piped_input::PipedCall;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::multi_cluster::choose_shape;
 use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::value::{Record, Value};
@@ -44,7 +45,6 @@ use crate::settings::{CallerShell, wrap_shell_error};
 use crate::terminal::run_on_terminal;
 use crate::value::{NuValueReader, to_nu};
 use crate::{EtcdPlugin, complete, pipeline, signature, syntax};
-use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// The Nushell command of one operation.
 pub struct OperationCommand {
@@ -59,6 +59,7 @@ impl OperationCommand {
     pub fn new(entry: &'static CatalogueEntry) -> Self {
         let format_example = |example| syntax::format_command(&TextCommand::from_example(entry, example));
         let examples = entry.spec.examples.iter().map(|example| (format_example(example), example.about));
+
         OperationCommand {
             entry,
             name: format!("etcd {}", entry.spec.name),
@@ -70,7 +71,9 @@ impl OperationCommand {
 
     fn open_source(&self, plugin: &EtcdPlugin, shell: &CallerShell<'_>, settings: Record) -> Result<DataSource> {
         let source = shell.resolve_source(settings)?;
-        if let (DataSource::Cluster(profile), true) = (&source, self.entry.spec.target.connects()) {
+        if let DataSource::Cluster(profile) = &source
+            && self.entry.spec.target.connects()
+        {
             plugin.driver()?.get_or_connect(profile.clone())?;
         }
         Ok(source)
@@ -87,9 +90,11 @@ impl OperationCommand {
     ) -> Result<PipelineData> {
         let cancel = plugin.orphaned.child_token();
         let interrupts = cancel_on_interrupt(engine, &cancel)?;
+
         let ParsedCall { mut args, flags, closures } = parse_call(self.entry, call, spans)?;
         let options = ClusterOptions::from_settings(&flags);
         spans.cluster_options = options.clone();
+
         let shell = CallerShell::new(engine)?;
         let is_multi_cluster = selects_multiple_clusters(&flags);
         let demand = VerdictDemand::take_from(&mut args, self.entry, is_multi_cluster)?;
@@ -98,24 +103,31 @@ impl OperationCommand {
         if cancel.is_cancelled() {
             return Err(CallInterrupted.into());
         }
-        let needs_source = self.entry.spec.needs_source(&piped.args, is_multi_cluster);
-        let source = needs_source.then(|| self.open_source(plugin, &shell, std::mem::take(&mut piped.settings)));
-        let source = source.transpose().inspect_err(|_| spans.remove_positional())?;
+
+        let source = if self.entry.spec.needs_source(&piped.args, is_multi_cluster) {
+            let settings = std::mem::take(&mut piped.settings);
+            Some(self.open_source(plugin, &shell, settings).inspect_err(|_| spans.remove_positional())?)
+        } else {
+            None
+        };
         let assumed = matches!(&source, Some(DataSource::Cluster(profile)) if profile.assumed);
         piped.select_member(plugin.driver()?, source.as_ref(), &shell.dirs, &cancel)?;
+
         let notices = ProgressOutput::new();
         let warn = |message| notices.show_event(&OperationEvent::Warning { message });
         let is_change =
             self.entry.spec.effect != OperationEffect::Reads && piped.args.get(DRY_RUN) != Some(&Value::Bool(true));
-        if let Some(message) = is_change.then(|| plugin.take_version_warning()).flatten() {
+        if is_change && let Some(message) = plugin.take_version_warning() {
             warn(message);
         }
+
         let has_command = self.entry.all_params().any(|param| param.name == COMMAND_PARAM);
         let on_signal = has_command.then(|| cancel.clone());
         let closures: Vec<ClosureFn<'_>> =
             closures.iter().map(|closure| closure_callback(engine, closure, &notices, on_signal.as_ref())).collect();
         let read_input =
             |limit| piped.read_bytes(limit).unwrap_or_else(|| Err(std::io::Error::other("the pipeline has no text")));
+
         let display = ResultDisplay::new(engine, self.entry, is_multi_cluster, is_change && !is_at_prompt);
         let run = |args| {
             run_on_terminal(
@@ -125,7 +137,7 @@ impl OperationCommand {
                 OperationCall {
                     source: source.clone(),
                     closures: &closures,
-                    stop_closure: has_command.then(|| prepare_stop(cancel.clone())).flatten(),
+                    stop_closure: if has_command { prepare_stop(cancel.clone()) } else { None },
                     events: &|event| {
                         let event = event.map_messages(|text| piped.streams.hide_copy(text));
                         display.show_event(&notices, &options.add_to_event(event));
@@ -141,14 +153,17 @@ impl OperationCommand {
                 },
             )
         };
+
         let answer = piped.run_operation(run, warn);
         notices.clear_line();
         let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
+
         let screen = display.take_screen(&answer);
         demand.check_output(&answer, screen.as_ref())?;
         display.log_change(&notices, screen.as_ref());
+
         let text = display.format_output(&answer, screen.as_ref(), &piped.streams);
         let shape = choose_shape(self.entry, is_multi_cluster);
         let result = pipeline::to_pipeline(answer, shape, engine, spans, (interrupts, piped.streams))?;
@@ -172,6 +187,7 @@ fn cancel_on_interrupt(engine: &EngineInterface, cancel: &CancelToken) -> Result
         }
     };
     let guard = engine.register_signal_handler(Box::new(handler)).map_err(wrap_shell_error)?;
+
     // Checked after registration, so that no Ctrl-C is lost in between.
     if engine.signals().interrupted() {
         cancel.cancel();
@@ -185,6 +201,7 @@ fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
     let programs = Arc::new(ProcessTree::watch(shell));
     let tracked = Arc::downgrade(&programs);
     let mut terminate = Some(Signal::TERM);
+
     // Ctrl-C may end a program and not its children, which could not be found afterwards.
     std::thread::spawn(move || {
         let mut interrupted = None;
@@ -192,17 +209,20 @@ fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
             // The programs may have got the Ctrl-C too, and SIGTERM would end their cleanup.
             let is_due =
                 cancel.is_cancelled() && interrupted.get_or_insert_with(Instant::now).elapsed() > TERMINATION_GRACE;
-            programs.signal_running(terminate.take_if(|_| is_due));
+            programs.signal_running(if is_due { terminate.take() } else { None });
+
             drop(programs);
             std::thread::park_timeout(std::time::Duration::from_millis(200));
         }
     });
+
     Some(Arc::new(move |how| {
         if how == ClosureStop::Interrupt {
             // Nushell would show only that it was interrupted.
             let _ = writeln!(std::io::stderr(), "error: the lock is lost, so the closure is interrupted");
             let _ = kill_process(shell, Signal::INT);
         }
+
         programs.signal_running(Some(if how == ClosureStop::Kill { Signal::KILL } else { Signal::TERM }));
     }))
 }
@@ -217,6 +237,7 @@ fn closure_callback<'a>(
     Box::new(move |value| {
         // The closure may print.
         notices.clear_line();
+
         let value = to_nu(value, closure.span);
         let answer = call_sharing_lock(engine, closure, value).map_err(|error| {
             // On a terminal, Ctrl-C reaches only the program that the closure runs.
@@ -225,9 +246,11 @@ fn closure_callback<'a>(
             {
                 cancel.cancel();
             }
+
             let error = explain_missing_parameter(error, closure);
             Error::from_closure(error.to_string(), error)
         })?;
+
         NuValueReader::default().read_result(answer)
     })
 }
@@ -270,10 +293,12 @@ fn call_closure(engine: &EngineInterface, closure: &Spanned<Closure>, value: NuV
     let Some(run) = engine.find_decl("do")? else {
         return engine.eval_closure(closure, vec![value.clone()], Some(value));
     };
+
     let call = EvaluatedCall::new(span)
         .with_positional(NuValue::closure(closure.item.clone(), span))
         .with_positional(value.clone())
         .with_flag("capture-errors".into_spanned(span));
+
     let answer = engine.call_decl(run, call, PipelineData::value(mark_closure_input(value), None), true, false)?;
     match answer.into_value(span)? {
         NuValue::Error { error, .. } => Err(*error),
@@ -288,6 +313,7 @@ fn explain_missing_parameter(error: ShellError, closure: &Spanned<Closure>) -> S
     if labeled.code.as_deref() != Some("nu::shell::missing_parameter") {
         return error;
     }
+
     LabeledError::new("the closure has too many parameters")
         .with_code(qualify_code(codes::CLOSURE_FAILED))
         .with_label("this closure", closure.span)

@@ -1,7 +1,7 @@
 //! Completion of arguments. Nushell blocks all other calls of the plugin meanwhile and cannot show an error, so
 //! completion is fast and never fails.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::{Args, Kind, Param};
@@ -22,6 +22,7 @@ use nu_plugin::{DynamicCompletionCall, EngineInterface};
 use nu_protocol::DynamicSuggestion;
 use nu_protocol::ast::{Argument, Call, Expr, Expression, ListItem};
 use nu_protocol::engine::ArgType;
+use parking_lot::Mutex;
 
 use crate::EtcdPlugin;
 use crate::settings::CallerShell;
@@ -51,7 +52,7 @@ impl MemberCache {
         cluster: Arc<Cluster>,
         ask: impl FnOnce(&Cluster) -> Option<Vec<Member>>,
     ) -> Arc<Vec<Member>> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let known = last.take().filter(|cached| Arc::ptr_eq(&cached.cluster, &cluster));
         let cached = match known {
             Some(cached) if cached.when.elapsed() < MEMBER_LIST_LIFETIME => cached,
@@ -61,6 +62,7 @@ impl MemberCache {
                 CachedMembers { cluster, when: Instant::now(), members }
             }
         };
+
         let members = Arc::clone(&cached.members);
         *last = Some(cached);
         members
@@ -89,17 +91,17 @@ pub fn suggest_values(
     let mut suggestions = list_values(plugin, engine, (entry, param), &request.call, &word.item)?;
     // Nushell keeps the suggestions that begin with the whole argument.
     suggestions.retain(|suggestion| !word.earlier.contains(&suggestion.value));
+
     let to_argument = |suggestion: &DynamicSuggestion, start: &String| DynamicSuggestion {
         value: format!("{start}{}", suggestion.value),
         append_whitespace: suggestion.append_whitespace && start.is_empty(),
         ..suggestion.clone()
     };
-    Some(
-        word.starts
-            .iter()
-            .flat_map(|start| suggestions.iter().map(|suggestion| to_argument(suggestion, start)))
-            .collect(),
-    )
+    let mut arguments = Vec::new();
+    for start in &word.starts {
+        arguments.extend(suggestions.iter().map(|suggestion| to_argument(suggestion, start)));
+    }
+    Some(arguments)
 }
 
 /// The argument at the cursor.
@@ -117,22 +119,32 @@ impl TypedWord {
         let argument = request.call.arguments.iter().filter_map(Argument::expr).find(is_at_cursor);
         // Older releases add a letter at the cursor.
         let to_text = |value: Option<&Expression>| {
-            let mut text =
-                value.and_then(literal_value).and_then(|it| it.as_text().map(str::to_owned)).unwrap_or_default();
-            request.strip.then(|| text.pop());
+            let mut text = value
+                .and_then(literal_value)
+                .and_then(|literal| literal.as_text().map(str::to_owned))
+                .unwrap_or_default();
+            if request.strip {
+                text.pop();
+            }
             text
         };
+
         let Some(Expr::List(items)) = argument.map(|value| &value.expr) else {
             // A list without its closing bracket is parsed as a string.
             let text = to_text(argument);
-            let end = text.rfind(['[', ' ', ',']).filter(|_| text.starts_with('[')).map_or(0, |last| last + 1);
+            let end = match text.rfind(['[', ' ', ',']) {
+                Some(separator) if text.starts_with('[') => separator + 1,
+                _ => 0,
+            };
             let (start, item) = text.split_at(end);
             let earlier = start.split(['[', ' ', ',']).map(str::to_owned).collect();
             return TypedWord { starts: vec![start.to_owned()], earlier, item: item.to_owned() };
         };
+
         let before =
             items.iter().map(ListItem::expr).filter(|item| item.span.end < request.pos).filter_map(literal_value);
         let earlier: Vec<_> = before.filter_map(|item| Some(quote_word(item.as_text()?).into_owned())).collect();
+
         let spell = |separator: &str| {
             format!("[{}", earlier.iter().map(|item| [item.as_str(), separator].concat()).collect::<String>())
         };
@@ -153,24 +165,31 @@ fn list_values(
     let has_caller = plugin.nushell.answers_during_completion();
     let open_shell = || if has_caller { CallerShell::new(engine).ok() } else { Some(CallerShell::from_process()) };
     let find_profile = || {
+        let flags = typed_settings(call)?;
         // The environment of the process may select another cluster than that of the caller.
-        let flags =
-            typed_settings(call).filter(|it| has_caller || it.get("profile").or(it.get("endpoints")).is_some())?;
+        if !has_caller && flags.get("profile").is_none() && flags.get("endpoints").is_none() {
+            return None;
+        }
+
         match open_shell()?.resolve_source(flags).ok()?.without_discovery() {
             DataSource::Cluster(profile) => Some(profile),
             _ => None,
         }
     };
+
     if let Some((_, operation)) = entry.spec.listed_by.iter().find(|(name, _)| *name == param.name) {
         let source = DataSource::Cluster(find_profile()?.with_timeout(LOOKUP_TIMEOUT));
         let dirs = open_shell()?.dirs;
         let call =
             OperationCall { source: Some(source), ..OperationCall::new(find_entry(operation)?, Record::new(), &dirs) };
+
         let Ok(OperationOutput::Value(Value::List(rows))) = plugin.driver().ok()?.run_call(call) else { return None };
         let names = rows.iter().filter_map(|row| row.as_record()?.iter().next()?.1.as_text());
         return Some(names.map(|name| new_suggestion(name, None)).collect());
     }
-    match if let Kind::List(item) = param.kind { *item } else { param.kind } {
+
+    let item_kind = if let Kind::List(item) = param.kind { *item } else { param.kind };
+    match item_kind {
         Kind::Choice(words) => {
             let offered = words.iter().filter(|word| is_word_offered(entry.spec.name, param.name, word));
             Some(offered.map(|word| new_suggestion(word, None)).collect())
@@ -196,12 +215,14 @@ fn list_values(
                 let found = driver.block_on(cluster.list_members(ReadConsistency::Serializable, deadline));
                 found.ok().map(|list| list.members)
             };
+
             Some(suggest_members(&plugin.member_cache().get_or_fetch(cluster, ask)))
         }
         Kind::KeyBytes if param.name != "value" && !call.named_iter().any(|(flag, ..)| flag.item == "db") => {
             let driver = plugin.driver().ok()?;
             let cluster = driver.get_or_connect(find_profile()?).ok()?;
             let (keys, _) = driver.block_on(list_next_level(&cluster, begun.as_bytes(), deadline, deadline));
+
             let suggest = |key: String| DynamicSuggestion {
                 append_whitespace: !key.ends_with('/'),
                 ..new_suggestion(&key, None)
@@ -229,11 +250,16 @@ fn sandbox_name(entry: &CatalogueEntry, call: &Call) -> Option<String> {
 /// Suggests each member by ID, and by name if the name is unique.
 fn suggest_members(members: &[Member]) -> Vec<DynamicSuggestion> {
     let known_by_name = |member: &&Member| members.iter().filter(|other| other.name == member.name).count() == 1;
-    let role = |member: &Member| match (member.has_started(), member.is_learner) {
-        (false, _) => ", unstarted",
-        (true, true) => ", learner",
-        (true, false) => "",
+    let role = |member: &Member| {
+        if !member.has_started() {
+            ", unstarted"
+        } else if member.is_learner {
+            ", learner"
+        } else {
+            ""
+        }
     };
+
     let by_name = members
         .iter()
         .filter(|member| member.has_started())
@@ -323,7 +349,7 @@ mod tests {
             ["infra1"]
         );
         assert_eq!(names(cache.get_or_fetch(Arc::clone(&first), |_| panic!("asked too soon"))), ["infra1"]);
-        cache.0.lock().unwrap().as_mut().unwrap().when -= MEMBER_LIST_LIFETIME;
+        cache.0.lock().as_mut().unwrap().when -= MEMBER_LIST_LIFETIME;
         assert_eq!(names(cache.get_or_fetch(Arc::clone(&first), |_| None)), ["infra1"]);
         assert_eq!(names(cache.get_or_fetch(first, |_| panic!("asked again at once"))), ["infra1"]);
         // Members of another cluster are never suggested.

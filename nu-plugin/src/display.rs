@@ -93,18 +93,24 @@ impl ResultDisplay {
         screen: Option<&ResultScreen>,
         streams: &StandardStreams,
     ) -> Option<ResultText> {
-        let (OperationOutput::Value(value), true) = (output, self.has_hook) else { return None };
+        let OperationOutput::Value(value) = output else { return None };
+        if !self.has_hook {
+            return None;
+        }
+
         let style = choose_style();
-        let text = match (self.entry.shape, value, screen) {
-            _ if self.is_multi_cluster => {
-                let (overview, columns) = build_overview(self.entry, value);
-                style.format_value(&overview, columns)
+        let text = if self.is_multi_cluster {
+            let (overview, columns) = build_overview(self.entry, value);
+            style.format_value(&overview, columns)
+        } else {
+            match (self.entry.shape, value, screen) {
+                (ReportShape::Record(columns), Value::Record(_), Some(screen))
+                | (ReportShape::Table(columns), _, Some(screen)) => style.format_screen(screen, value, columns),
+                (ReportShape::Record(columns), Value::Record(_), None) => style.format_value(value, columns),
+                _ => return None,
             }
-            (ReportShape::Record(columns), Value::Record(_), Some(screen))
-            | (ReportShape::Table(columns), _, Some(screen)) => style.format_screen(screen, value, columns),
-            (ReportShape::Record(columns), Value::Record(_), None) => style.format_value(value, columns),
-            _ => return None,
         };
+
         let answer = screen.map(|screen| escape_text(&streams.hide_copy(&translate_text(&screen.answer))));
         Some(ResultText { whole: streams.hide_copy(&text), answer })
     }
@@ -141,8 +147,12 @@ impl RecentResults {
 
 /// Prints the messages of findings on a terminal without the hook. Nushell draws only one column of long text, which is the remedy.
 fn print_findings(result: &NuValue, shape: ReportShape) {
-    let rows = result.as_list().ok().filter(|_| is_findings_table(shape.columns()) && std::io::stderr().is_terminal());
-    for row in rows.into_iter().flatten() {
+    let Ok(rows) = result.as_list() else { return };
+    if !is_findings_table(shape.columns()) || !std::io::stderr().is_terminal() {
+        return;
+    }
+
+    for row in rows {
         let text = |name| row.as_record().ok()?.get(name)?.as_str().ok();
         if let (Some(severity), Some(message)) = (text("severity"), text("message")) {
             let subject: String =
@@ -187,6 +197,7 @@ impl SimplePluginCommand for DisplayCommand {
         } else {
             kept.pop_front().filter(|(value, _)| value == input).map(|(_, text)| text.whole)
         };
+
         Ok(NuValue::string(text.unwrap_or_default(), call.head))
     }
 }

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use etcdsh_core::error::Error;
 use etcdsh_core::value::Value;
+use itertools::Itertools;
 use nu_protocol::{LabeledError, ShellError};
 
 use crate::call::ArgumentSpans;
-use crate::progress_output::find_terminal_width;
+use crate::progress_output::read_terminal_width;
 use crate::syntax::translate_text;
 
 /// The columns that Nushell uses beside the text of a help.
@@ -31,7 +32,7 @@ pub fn to_prompt_error(error: Error, spans: &ArgumentSpans) -> LabeledError {
         None => label_core_error(&error, spans),
     };
 
-    if let Some(width) = find_terminal_width() {
+    if let Some(width) = read_terminal_width() {
         let room = width.saturating_sub(HELP_MARGIN);
         labeled.help = labeled.help.map(|help| keep_commands_copyable(&help, room));
     }
@@ -88,14 +89,24 @@ fn list_change_data(error: &Error) -> Vec<LabeledError> {
         let labeled = LabeledError::new(translate_text(&text(refusal, "message")?));
         Some(labeled.with_code(qualify_code(&text(refusal, "code")?)))
     };
+
     let Some(report) = error.partial_report() else { return Vec::new() };
-    let journal = text(&report, "journal").map(PathBuf::from);
-    let id = journal.and_then(|path| Some(LabeledError::new(path.file_stem()?.to_str()?).with_code("etcd::change_id")));
-    let refusals = match report.as_record().map_or(Some(&report), |report| report.get("refusals")) {
+    let refusals = match report.as_record() {
+        Some(fields) => fields.get("refusals"),
+        None => Some(&report),
+    };
+    let refusals = match refusals {
         Some(Value::List(refusals)) => refusals.as_slice(),
         _ => &[],
     };
-    refusals.iter().filter_map(to_refusal).chain(id).collect()
+    let mut data: Vec<_> = refusals.iter().filter_map(to_refusal).collect();
+
+    if let Some(journal) = text(&report, "journal").map(PathBuf::from)
+        && let Some(id) = journal.file_stem().and_then(|stem| stem.to_str())
+    {
+        data.push(LabeledError::new(id).with_code("etcd::change_id"));
+    }
+    data
 }
 
 fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
@@ -105,14 +116,17 @@ fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
     };
     let message = translate_text(&error.to_string());
     let mut labeled = LabeledError::new(&message).with_code(qualify_code(error.code())).with_label(label, span);
-    let help = error.help().into_iter().chain(error_details(error, &message)).collect::<Vec<_>>().join("\n");
+
+    let help = error.help().into_iter().chain(error_details(error, &message)).join("\n");
     let help = translate_text(&spans.cluster_options.add_to_text(&help));
+
     // Transport errors often repeat their cause, and so do the steps of a change.
     let is_repeated = |cause: &String| message.contains(cause) || help.contains(cause);
     let causes = error.cause_messages().into_iter().map(|cause| translate_text(&cause));
     for cause in causes.filter(|cause| !is_repeated(cause)) {
         labeled = labeled.with_inner(LabeledError::new(cause));
     }
+
     if help.is_empty() { labeled } else { labeled.with_help(help) }
 }
 
@@ -124,6 +138,7 @@ fn error_details(error: &Error, message: &str) -> Vec<String> {
             details.push(format!("{what}: {value}"));
         }
     };
+
     add_detail("member", error.member());
     add_detail("endpoint", error.endpoint());
     details.extend(error.outcome_text());

@@ -3,6 +3,7 @@
 use etcdsh_core::catalogue::suggest_operation;
 use etcdsh_core::codes;
 use etcdsh_core::error::find_similar_name;
+use itertools::Itertools;
 use nu_plugin::{DynamicCompletionCall, EngineInterface, EvaluatedCall, PluginCommand};
 use nu_protocol::engine::ArgType;
 use nu_protocol::{DynamicSuggestion, LabeledError, PipelineData, Signature, SyntaxShape, Type, Value as NuValue};
@@ -36,6 +37,7 @@ impl GroupCommand {
         let mut next: Vec<String> = next.map(str::to_owned).collect();
         next.sort();
         next.dedup();
+
         let help = "You must use one of the following subcommands. Using this command as-is will only produce this help message.";
         let extra = if name.contains(' ') { help.to_owned() } else { format!("{GETTING_STARTED}\n\n{help}") };
         GroupCommand { description: format!("List the `{name}` commands."), name, extra, subcommands: next }
@@ -47,7 +49,8 @@ impl GroupCommand {
         let span = word.span();
         let word = word.coerce_str().unwrap_or_default();
         let next: Vec<&str> = self.subcommands.iter().map(String::as_str).collect();
-        let words = name.split(' ').skip(1).chain([word.as_ref()]).collect::<Vec<_>>().join(" ");
+        let words = name.split(' ').skip(1).chain([word.as_ref()]).join(" ");
+
         // The next word is part of the command, as in `endpoint status`, or its first argument.
         let longer = more.first().and_then(|next| next.as_str().ok()).map(|next| format!("{words} {next}"));
         let spec = longer.and_then(|longer| suggest_operation(&longer)).or_else(|| suggest_operation(&words));
@@ -56,6 +59,7 @@ impl GroupCommand {
             (None, Some(near)) => format!("did you mean `{name} {near}`?"),
             (None, None) => format!("run `{name} --help` to list the commands"),
         };
+
         LabeledError::new(format!("there is no command `{name} {word}`"))
             .with_code(qualify_code(codes::UNKNOWN_COMMAND))
             .with_label("not a command", span)

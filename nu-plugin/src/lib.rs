@@ -53,16 +53,19 @@ pub fn run_plugin(catalogue: &'static [CatalogueEntry]) -> ExitCode {
         println!("nu_plugin_etcd {}", env!("VERSION_WITH_COMMIT"));
         return ExitCode::SUCCESS;
     }
+
     log::start_logging();
     let served = wire::serve_nushell(|nushell| {
         let plugin = EtcdPlugin::new(catalogue, nushell);
         cancel_when_shell_exits(&plugin.orphaned);
         plugin
     });
-    if let Err(error) = &served {
+
+    if let Err(error) = served {
         eprintln!("nu_plugin_etcd: {error}");
+        return ExitCode::FAILURE;
     }
-    served.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    ExitCode::SUCCESS
 }
 
 /// Interval for checking whether Nushell still runs.
@@ -96,14 +99,11 @@ pub struct EtcdPlugin {
 
 impl EtcdPlugin {
     fn new(catalogue: &'static [CatalogueEntry], nushell: NushellVersion) -> Self {
-        let driver = OnceLock::new();
-        let members = MemberCache::default();
-        let orphaned = CancelToken::new();
         EtcdPlugin {
             catalogue,
-            driver,
-            members,
-            orphaned,
+            driver: OnceLock::new(),
+            members: MemberCache::default(),
+            orphaned: CancelToken::new(),
             nushell,
             has_warned: AtomicBool::new(false),
             recent_results: RecentResults::default(),
@@ -112,18 +112,21 @@ impl EtcdPlugin {
 
     /// Returns the warning about an untested Nushell, but only once.
     pub(crate) fn take_version_warning(&self) -> Option<String> {
-        (self.nushell.is_untested() && !self.has_warned.swap(true, Ordering::Relaxed)).then(|| {
-            format!(
-                "nu_plugin_etcd was not tested with Nushell {}; preview changes with `--dry-run`",
-                self.nushell.as_str()
-            )
-        })
+        if !self.nushell.is_untested() || self.has_warned.swap(true, Ordering::Relaxed) {
+            return None;
+        }
+
+        Some(format!(
+            "nu_plugin_etcd was not tested with Nushell {}; preview changes with `--dry-run`",
+            self.nushell.as_str()
+        ))
     }
 
     pub(crate) fn driver(&self) -> Result<&OperationRunner> {
         if let Some(driver) = self.driver.get() {
             return Ok(driver);
         }
+
         let driver = OperationRunner::new()?;
         Ok(self.driver.get_or_init(|| driver))
     }
@@ -143,6 +146,7 @@ impl Plugin for EtcdPlugin {
         let names: Vec<String> = self.catalogue.iter().map(|entry| format!("etcd {}", entry.spec.name)).collect();
         let parent = |name| Box::new(GroupCommand::new(name, names.iter().map(String::as_str))) as Box<_>;
         let parents = parents.into_iter().map(parent);
+
         let operations = self.catalogue.iter().map(|entry| Box::new(OperationCommand::new(entry)) as Box<_>);
         parents.chain(operations).chain([Box::new(DisplayCommand) as Box<_>, Box::new(HookCommand) as Box<_>]).collect()
     }

@@ -26,6 +26,7 @@ fn is_computed(engine: &EngineInterface, null: Span) -> bool {
         let after = engine.get_span_contents(Span::new(null.end, null.end + length));
         after.is_ok_and(|source| source.trim_ascii_start().starts_with(b"|"))
     };
+
     match engine.get_span_contents(null).as_deref() {
         Ok(b"null") => ![2, 8, 16, 64].into_iter().any(is_piped),
         Ok(source) => !source.is_empty() && !source.starts_with(b"job spawn"),

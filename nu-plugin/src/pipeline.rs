@@ -13,7 +13,7 @@ use nu_protocol::{HandlerGuard, ListStream, PipelineData, PipelineMetadata, Span
 use crate::call::ArgumentSpans;
 use crate::column_order::{ColumnOrder, TableStyle, arrange_result};
 use crate::error::to_labeled_error;
-use crate::progress_output::find_terminal_width;
+use crate::progress_output::read_terminal_width;
 use crate::value::to_nu;
 
 /// Limits for buffering the first rows of a stream, to see whether it ends soon.
@@ -35,22 +35,24 @@ pub fn to_pipeline(
     held: (HandlerGuard, StandardStreams),
 ) -> Result<PipelineData> {
     let metadata = table_metadata(shape, spans.head_span());
-    let styles = TableStyle::list_for_terminal(find_terminal_width());
+    let styles = TableStyle::list_for_terminal(read_terminal_width());
     let to_complete = |mut value| {
         arrange_result(&mut value, shape.columns(), &styles);
         Ok(PipelineData::value(value, metadata.clone()))
     };
+
     let mut stream = match result {
         OperationOutput::Value(value) => return to_complete(to_nu(value, spans.head_span())),
         OperationOutput::Stream(stream) => stream,
     };
+
     // The first row of a live stream may take arbitrarily long.
-    let buffered =
-        if stream.is_live() { Ok(BufferedRows::default()) } else { buffer_rows(&mut stream, spans.head_span()) };
-    let BufferedRows { rows, ended } = buffered?;
+    let BufferedRows { rows, ended } =
+        if stream.is_live() { BufferedRows::default() } else { buffer_rows(&mut stream, spans.head_span())? };
     if ended {
         return to_complete(NuValue::list(rows, spans.head_span()));
     }
+
     let order = ColumnOrder::choose(&rows, shape.columns(), &styles);
     let rest = RemainingRows { stream, spans: spans.clone(), _held: held };
     let rows = rows.into_iter().chain(rest).map(move |mut row| {
@@ -66,10 +68,15 @@ fn table_metadata(shape: ReportShape, span: Span) -> Option<PipelineMetadata> {
     if matches!(shape, ReportShape::Record(_)) {
         return None;
     }
+
     let has_priority =
         |column: &&Column| matches!(column.name, "cluster" | "name") || matches!(column.kind, Kind::Choice(_));
     let columns: Vec<_> = shape.columns().iter().filter(has_priority).map(|column| column.name).collect();
-    (!columns.is_empty()).then(|| PipelineMetadata::default().with_table_width_priority_columns(span, columns))
+    if columns.is_empty() {
+        return None;
+    }
+
+    Some(PipelineMetadata::default().with_table_width_priority_columns(span, columns))
 }
 
 #[derive(Default)]
@@ -87,6 +94,7 @@ fn buffer_rows(stream: &mut ValueStream, span: Span) -> Result<BufferedRows> {
             None => return Ok(BufferedRows { rows, ended: true }),
         }
     }
+
     Ok(BufferedRows { rows, ended: false })
 }
 

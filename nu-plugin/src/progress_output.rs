@@ -2,10 +2,10 @@
 //! terminal, only warnings and the log of changes are written.
 
 use std::io::{IsTerminal, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::progress::ProgressDisplay;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::log::read_env;
 use crate::syntax::translate_text;
@@ -27,7 +27,7 @@ impl ProgressOutput {
         let event = event.map_messages(translate_text);
         match self.lock_progress() {
             Some(mut progress) => {
-                write_stderr(&progress.render_event(&event, find_terminal_width().unwrap_or(DEFAULT_WIDTH)))
+                write_stderr(&progress.render_event(&event, read_terminal_width().unwrap_or(DEFAULT_WIDTH)))
             }
             None if matches!(event, OperationEvent::Warning { .. } | OperationEvent::Notice { .. }) => {
                 write_stderr(&format!("{}\n", event.to_line()))
@@ -53,7 +53,7 @@ impl ProgressOutput {
     }
 
     fn lock_progress(&self) -> Option<MutexGuard<'_, ProgressDisplay>> {
-        self.0.as_ref().map(|progress| progress.lock().unwrap_or_else(PoisonError::into_inner))
+        self.0.as_ref().map(|progress| progress.lock())
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn write_stderr(text: &str) {
     let _ = std::io::stderr().write_all(text.as_bytes());
 }
 
-pub(crate) fn find_terminal_width() -> Option<usize> {
+pub(crate) fn read_terminal_width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(std::io::stderr());
     size.map(|size| usize::from(size.ws_col)).ok().filter(|width| *width > 0)
 }

@@ -35,6 +35,7 @@ pub fn read_secret(engine: &EngineInterface, input: &PipedCall, what: &str, span
         let secret = bytes.and_then(|bytes| decode_secret(&bytes));
         return secret.map(SecretText::new).map_err(|_| SecretInputError::NotText.into());
     }
+
     let secret = enter_secret(engine, &format!("{what}: "), span)?;
     let again = enter_secret(engine, "Enter it again: ", span)?;
     if again == secret { Ok(secret) } else { Err(SecretInputError::Different.into()) }
@@ -45,11 +46,12 @@ fn enter_secret(engine: &EngineInterface, prompt: &str, span: Span) -> Result<Se
     let call = EvaluatedCall::new(span)
         .with_positional(NuValue::string(prompt, span))
         .with_flag("suppress-output".into_spanned(span));
+
     // Without a terminal, the command fails.
     let entered = engine.call_decl(input, call, PipelineData::empty(), true, false);
-    match entered {
-        Ok(PipelineData::Value(NuValue::String { val, .. }, _)) => Ok(SecretText::new(val)),
-        _ if engine.signals().interrupted() => Err(Error::from(CallInterrupted)),
-        _ => refuse_secret(prompt),
+    if let Ok(PipelineData::Value(NuValue::String { val, .. }, _)) = entered {
+        return Ok(SecretText::new(val));
     }
+
+    if engine.signals().interrupted() { Err(Error::from(CallInterrupted)) } else { refuse_secret(prompt) }
 }

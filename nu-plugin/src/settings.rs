@@ -36,6 +36,7 @@ impl<'a> CallerShell<'a> {
         let variables = CallerVariables::new(move |name| read_env_var(&later, name));
         let dirs = CallerDirs::from_env(PathBuf::from(cwd), |name| variables.read_exactly(name));
         variables.check_reads()?;
+
         Ok(CallerShell { engine: Some(engine), dirs: CallerDirs { variables, ..dirs } })
     }
 
@@ -54,6 +55,7 @@ impl<'a> CallerShell<'a> {
         let source =
             DataSource::from_layers(SettingLayers { flags, env: &env, shell: self.plugin_config()? }, &self.dirs);
         self.dirs.variables.check_reads()?;
+
         source.map_err(
             |error| if error.argument_name() == Some("profile") { self.with_config_help(error) } else { error },
         )
@@ -71,6 +73,7 @@ impl<'a> CallerShell<'a> {
     pub fn plugin_config(&self) -> Result<Option<Record>> {
         let Some(engine) = self.engine else { return Ok(None) };
         let Some(value) = engine.get_plugin_config().map_err(wrap_shell_error)? else { return Ok(None) };
+
         match NuValueReader::default().read_value(value)? {
             Value::Record(record) => Ok(Some(record)),
             Value::Null => Ok(None),

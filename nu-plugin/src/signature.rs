@@ -3,6 +3,7 @@
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::multi_cluster::choose_shape;
 use etcdsh_core::report::{Column, ReportShape};
 use etcdsh_core::spec::{OperationTarget, PipedInput};
 use nu_protocol::{Category, Completion, Flag, PositionalArg, Signature, Span, SyntaxShape, Type};
@@ -19,7 +20,6 @@ of a stream. To make the pipeline fail if rows are missing, end it with `collect
 const NESTED_TABLE_HELP: &str = "\
 Nushell abbreviates tables and records inside a record. To show all of them, use `table --expand`. To show one, \
 use Nushell's get command with the name of the field.";
-use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// Help for commands that return a table.
 const COLUMN_ORDER_HELP: &str = "\
@@ -42,6 +42,7 @@ pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
         Some(_) => Type::one_of([output_type(entry.shape), output_type(choose_shape(entry, true))]),
         None => output_type(entry.shape),
     };
+
     let to_types = |input| match input {
         Type::List(_) | Type::Table(_) if entry.runs_for_each_backup() => {
             (input, Type::Table(column_types(entry.shape.columns())))
@@ -50,14 +51,16 @@ pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
         _ => (input, output.clone()),
     };
     let types = list_input_types(entry).into_iter().map(to_types).collect();
-    let start = Signature::build(name).category(command_category()).input_output_types(types);
-    command_params(entry).fold(start, |signature, param| {
-        if param.positional {
+
+    let mut signature = Signature::build(name).category(command_category()).input_output_types(types);
+    for param in command_params(entry) {
+        signature = if param.positional {
             signature.param(build_positional(entry, param))
         } else {
             signature.param(build_flag(entry, param))
-        }
-    })
+        };
+    }
+    signature
 }
 
 /// Returns the types of input. Nushell refuses all others, unless `nothing` is the only one. So `any` lets a loop pass its item.
@@ -85,6 +88,7 @@ fn build_positional(entry: &CatalogueEntry, param: &Param) -> nu_protocol::Param
     if param.required && !entry.accepts_piped(param) {
         return argument.required();
     }
+
     argument.default_value = param.default_value().map(|value| to_nu(value, Span::unknown()));
     argument.optional()
 }
@@ -94,11 +98,13 @@ fn build_flag(entry: &CatalogueEntry, param: &Param) -> Flag {
     if param.kind == Kind::Profile {
         flag.desc.push_str(" Nushell also reads profiles from $env.config.plugins.etcd.profiles.");
     }
+
     flag.required = param.required && !entry.accepts_piped(param);
     flag.short = param.short_flag();
     if param.kind == Kind::Bool {
         return flag;
     }
+
     flag.completion = fixed_completion(param.kind);
     flag.default_value = param.default_value().map(|value| to_nu(value, Span::unknown()));
     flag.arg(choose_syntax(param))
@@ -112,9 +118,10 @@ fn fixed_completion(kind: Kind) -> Option<Completion> {
 }
 
 fn choose_syntax(param: &Param) -> SyntaxShape {
-    match param.kind {
-        _ if param.takes_seconds() => SyntaxShape::OneOf(vec![SyntaxShape::Duration, SyntaxShape::Int]),
-        kind => syntax_shape(kind),
+    if param.takes_seconds() {
+        SyntaxShape::OneOf(vec![SyntaxShape::Duration, SyntaxShape::Int])
+    } else {
+        syntax_shape(param.kind)
     }
 }
 
@@ -203,16 +210,18 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
     if !entry.spec.details.is_empty() {
         parts.push(translate_text(entry.spec.details.trim()));
     }
-    let file =
-        (entry.spec.target == OperationTarget::ClusterOrFile).then_some("the bytes of a snapshot, in place of `--db`");
-    parts.extend(
-        entry
-            .spec
-            .input
-            .map(PipedInput::describe)
-            .or(file)
-            .map(|input| translate_text(&format!("The input can be {input}."))),
-    );
+
+    let input = match entry.spec.input {
+        Some(input) => Some(input.describe()),
+        None if entry.spec.target == OperationTarget::ClusterOrFile => {
+            Some("the bytes of a snapshot, in place of `--db`")
+        }
+        None => None,
+    };
+    if let Some(input) = input {
+        parts.push(translate_text(&format!("The input can be {input}.")));
+    }
+
     if let ReportShape::Stream(_) = entry.shape {
         parts.push(STREAM_HELP.to_owned());
     }
@@ -223,6 +232,7 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
     if matches!(entry.shape, ReportShape::Record(columns) if columns.iter().any(folds)) {
         parts.push(NESTED_TABLE_HELP.to_owned());
     }
+
     let title = match entry.shape {
         ReportShape::Record(_) | ReportShape::Maybe(_) => "The record has these fields:",
         ReportShape::Table(_) | ReportShape::Stream(_) => "The table has these columns:",
@@ -230,13 +240,15 @@ pub fn extra_description(entry: &CatalogueEntry) -> String {
     let columns = entry.shape.columns();
     if !columns.is_empty() {
         let width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
-        let line = |column: &Column| {
+        let mut text = title.to_owned();
+        for column in columns {
             let null = if column.optional { " or nothing" } else { "" };
             let doc = translate_text(column.doc.trim());
-            format!("\n  {:width$}  {}{null}. {doc}", column.name, type_name(column.kind))
-        };
-        parts.push(std::iter::once(title.to_owned()).chain(columns.iter().map(line)).collect());
+            text += &format!("\n  {:width$}  {}{null}. {doc}", column.name, type_name(column.kind));
+        }
+        parts.push(text);
     }
+
     parts.join("\n\n")
 }
 
@@ -264,6 +276,7 @@ pub fn group_names<'a>(names: impl Iterator<Item = &'a str> + Clone) -> Vec<Stri
             }
         }
     }
+
     parents
 }
 

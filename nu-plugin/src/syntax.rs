@@ -20,6 +20,7 @@ pub fn quote_word(text: &str) -> Cow<'_, str> {
     if text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/') && text.chars().all(plain) {
         return Cow::Borrowed(text);
     }
+
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
     for character in text.chars() {
@@ -42,7 +43,10 @@ pub fn translate_text(text: &str) -> String {
 /// Formats a command as a Nushell command line.
 pub fn format_command(command: &TextCommand<'_>) -> String {
     let mut words = Vec::new();
-    words.extend(command.entry.map(|entry| format!("etcd {}", entry.spec.name)));
+    if let Some(entry) = command.entry {
+        words.push(format!("etcd {}", entry.spec.name));
+    }
+
     for CommandArgument { param, value, .. } in &command.arguments {
         if !param.positional {
             words.push(format!("--{}", to_flag_name(param.name)));
@@ -52,6 +56,7 @@ pub fn format_command(command: &TextCommand<'_>) -> String {
             words.push(format_value(param.kind, value));
         }
     }
+
     words.join(" ")
 }
 
@@ -89,9 +94,11 @@ fn format_duration(nanoseconds: i64) -> String {
         (1_000_000, "ms"),
         (1_000, "us"),
     ];
+
     if nanoseconds == 0 {
         return "0sec".to_owned();
     }
+
     let fits = UNITS.iter().find(|(size, _)| nanoseconds % size == 0);
     let (size, unit) = fits.copied().unwrap_or((1, "ns"));
     format!("{}{unit}", nanoseconds / size)

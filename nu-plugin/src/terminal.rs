@@ -18,9 +18,10 @@ use crate::syntax::translate_text;
 
 /// Returns the style of screens.
 pub fn choose_style() -> ScreenStyle<'static> {
-    let is_plain =
-        read_env("NO_COLOR").is_some_and(|it| !it.is_empty()) || read_env("TERM").is_some_and(|it| it == "dumb");
+    let is_plain = read_env("NO_COLOR").is_some_and(|value| !value.is_empty())
+        || read_env("TERM").is_some_and(|value| value == "dumb");
     let colour = !is_plain && std::io::stderr().is_terminal();
+
     ScreenStyle {
         layout: TextLayout { width: Some(measure_terminal().0), colour, ..TextLayout::PLAIN },
         translate: &translate_text,
@@ -54,6 +55,7 @@ fn measure_terminal() -> (u16, u16) {
 fn ask_line(engine: &EngineInterface, question: &str, span: Span) -> Result<String> {
     let Some(input) = engine.find_decl("input").map_err(wrap_shell_error)? else { return Ok(String::new()) };
     let call = EvaluatedCall::new(span).with_positional(NuValue::string(format!("{question} "), span));
+
     match engine.call_decl(input, call, PipelineData::empty(), true, false) {
         Ok(PipelineData::Value(NuValue::String { val, .. }, _)) => Ok(val),
         _ => Err(CallInterrupted.into()),

@@ -8,7 +8,7 @@ mod version;
 use std::collections::HashSet;
 use std::error::Error;
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use nu_plugin::Plugin;
 use nu_plugin_core::{ClientCommunicationIo, CommunicationMode, PluginRead, PluginWrite};
@@ -18,6 +18,7 @@ use nu_plugin_protocol::{
 };
 use nu_protocol::shell_error::io::IoError;
 use nu_protocol::{ShellError, Span, Type, Value};
+use parking_lot::Mutex;
 use rmpv::Value as Tree;
 
 use self::msgpack::{EncodingName, encode_message};
@@ -45,20 +46,25 @@ pub fn serve_nushell<P: Plugin>(make_plugin: impl FnOnce(NushellVersion) -> P) -
             return Ok(());
         }
     };
+
     let (input, output, is_stdout): (Input, Output, _) = match mode.connect_as_client()? {
         ClientCommunicationIo::Stdio(input, output) => (Box::new(input), Box::new(output), true),
         ClientCommunicationIo::LocalSocket { read_in, write_out } => (Box::new(read_in), Box::new(write_out), false),
     };
     let mut input = BufReader::with_capacity(BUFFER_SIZE, input);
     let mut output = BufWriter::with_capacity(BUFFER_SIZE, output);
-    output.write_all(ENCODING).and_then(|()| output.flush()).map_err(to_shell_error)?;
+    output.write_all(ENCODING).map_err(to_shell_error)?;
+    output.flush().map_err(to_shell_error)?;
+
     // Nushell closes the first connection if the plugin supports a local socket.
     let Ok(hello) = rmpv::decode::read_value(&mut input) else { return Ok(()) };
     let version = NushellVersion::new(find(&hello, "Hello.version").and_then(Tree::as_str).unwrap_or("unknown"));
     let plugin = make_plugin(version.clone());
+
     let writer = MessageWriter { output: Arc::new(Mutex::new(output)), version, is_stdout };
     let hello = Some(PluginInput::Hello(ProtocolInfo::default()));
     let reader = MessageReader { input, hello, streams: HashSet::new(), writer: writer.clone() };
+
     let is_closed = |cause: &(dyn Error + 'static)| matches!(cause.downcast_ref(), Some(ShellError::Io(_)));
     match nu_plugin::serve_plugin_io(&plugin, "etcd", move || reader, move || writer) {
         Err(error) if !error.source().is_some_and(is_closed) => Err(error.into()),
@@ -83,22 +89,28 @@ impl PluginRead<PluginInput> for MessageReader {
         if let Some(hello) = self.hello.take() {
             return Ok(Some(hello));
         }
+
         while let Ok(mut tree) = rmpv::decode::read_value(&mut self.input) {
             let version = &self.writer.version;
-            let decoded = match find(&tree, "Call").and_then(|_| version.refuse_old()) {
-                Some(error) => Err(error),
-                None => decode_input(&mut tree).map_err(|cause| version.refuse_message(&cause)),
+            let decoded = if find(&tree, "Call").is_some()
+                && let Some(error) = version.refuse_old()
+            {
+                Err(error)
+            } else {
+                decode_input(&mut tree).map_err(|cause| version.refuse_message(&cause))
             };
             let message = match decoded {
                 Ok(message) => Some(message),
                 Err(error) => self.fail_message(&tree, error)?,
             };
+
             if let Some(message) = message
                 && self.track_streams(&message)?
             {
                 return Ok(Some(message));
             }
         }
+
         Ok(None)
     }
 }
@@ -108,22 +120,26 @@ impl MessageReader {
     /// Fails the call that a message belongs to. Returns the message that takes its place, if any.
     fn fail_message(&self, tree: &Tree, error: ShellError) -> Result<Option<PluginInput>, ShellError> {
         let find_id = |path| usize::try_from(find(tree, path)?.as_u64()?).ok();
-        Ok(match (find_id("Call.0"), find_id("EngineCallResponse.0"), find_id("Data.0")) {
-            (Some(id), ..) => {
-                self.writer.send_now(&PluginOutput::CallResponse(id, PluginCallResponse::Error(error)))?;
-                None
-            }
-            (_, Some(id), _) => Some(PluginInput::EngineCallResponse(id, EngineCallResponse::Error(error))),
-            (.., Some(id)) if find(tree, "Data.1.Raw").is_some() => {
-                Some(PluginInput::Data(id, StreamData::Raw(Err(error.into()))))
-            }
-            (.., Some(id)) => Some(PluginInput::Data(id, StreamData::List(Value::error(error, Span::unknown())))),
-            // It belongs to no call, and running changes must go on.
-            _ => {
-                let _ = writeln!(io::stderr(), "error: {error}");
-                None
-            }
-        })
+
+        if let Some(id) = find_id("Call.0") {
+            self.writer.send_now(&PluginOutput::CallResponse(id, PluginCallResponse::Error(error)))?;
+            return Ok(None);
+        }
+        if let Some(id) = find_id("EngineCallResponse.0") {
+            return Ok(Some(PluginInput::EngineCallResponse(id, EngineCallResponse::Error(error))));
+        }
+        if let Some(id) = find_id("Data.0") {
+            let data = if find(tree, "Data.1.Raw").is_some() {
+                StreamData::Raw(Err(error.into()))
+            } else {
+                StreamData::List(Value::error(error, Span::unknown()))
+            };
+            return Ok(Some(PluginInput::Data(id, data)));
+        }
+
+        // It belongs to no call, and running changes must go on.
+        let _ = writeln!(io::stderr(), "error: {error}");
+        Ok(None)
     }
 
     /// Notes the streams that begin and end. Returns false for a message about the stream of a failed call.
@@ -136,10 +152,12 @@ impl MessageReader {
             PluginInput::End(id) if self.streams.remove(id) => {}
             PluginInput::Data(id, _) if self.streams.contains(id) => {}
             PluginInput::Data(id, _) | PluginInput::End(id) => {
-                return self.writer.send_now(&PluginOutput::Drop(*id)).map(|()| false);
+                self.writer.send_now(&PluginOutput::Drop(*id))?;
+                return Ok(false);
             }
             _ => {}
         }
+
         Ok(true)
     }
 }
@@ -152,13 +170,10 @@ struct MessageWriter {
 }
 
 impl MessageWriter {
-    fn lock_output(&self) -> MutexGuard<'_, BufWriter<Output>> {
-        self.output.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     #[expect(clippy::result_large_err, reason = "Nushell's traits have this error type")]
     fn send_now(&self, message: &PluginOutput) -> Result<(), ShellError> {
-        self.write(message).and_then(|()| self.flush())
+        self.write(message)?;
+        self.flush()
     }
 
     /// Returns the message in the form that this Nushell needs, if that differs.
@@ -177,12 +192,15 @@ impl MessageWriter {
             }
             _ => return None,
         };
+
         match &mut response {
             PluginCallResponse::Signature(commands) if !self.version.has_union_types() => {
                 let types = commands.iter_mut().flat_map(|command| &mut command.sig.input_output_types);
-                types
-                    .filter(|(_, output)| matches!(output, Type::OneOf(_)))
-                    .for_each(|(_, output)| *output = Type::Any);
+                for (_, output) in types {
+                    if matches!(output, Type::OneOf(_)) {
+                        *output = Type::Any;
+                    }
+                }
             }
             // The form of metadata has changed often, so it is sent only with the content type that the user's hook needs.
             PluginCallResponse::PipelineData(PipelineDataHeader::Value(_, metadata)) => {
@@ -193,6 +211,7 @@ impl MessageWriter {
             PluginCallResponse::PipelineData(PipelineDataHeader::ListStream(stream)) => stream.metadata = None,
             _ => {}
         }
+
         Some(PluginOutput::CallResponse(id, response))
     }
 }
@@ -205,17 +224,18 @@ impl PluginWrite<PluginOutput> for MessageWriter {
         } = message
         {
             let bytes = unseal_closures(message).map_err(|msg| ShellError::PluginFailedToEncode { msg })?;
-            return self.lock_output().write_all(&bytes).map_err(to_shell_error);
+            return self.output.lock().write_all(&bytes).map_err(to_shell_error);
         }
+
         let adapted = self.adapt_message(message);
-        encode_message(adapted.as_ref().unwrap_or(message), &mut *self.lock_output()).map_err(|error| match error {
+        encode_message(adapted.as_ref().unwrap_or(message), &mut *self.output.lock()).map_err(|error| match error {
             rmp_serde::encode::Error::InvalidValueWrite(_) => to_shell_error(io::Error::other(error)),
             _ => ShellError::PluginFailedToEncode { msg: error.to_string() },
         })
     }
 
     fn flush(&self) -> Result<(), ShellError> {
-        self.lock_output().flush().map_err(to_shell_error)
+        self.output.lock().flush().map_err(to_shell_error)
     }
 
     fn is_stdout(&self) -> bool {

@@ -31,9 +31,15 @@ pub(super) fn decode_input(message: &mut Tree) -> Result<PluginInput> {
         let id = from_tree(find(message, "Call.0").ok_or("the call has no ID")?)?;
         return Ok(PluginInput::Call(id, PluginCall::GetCompletion(read_completion(request)?)));
     }
-    VALUES.iter().try_for_each(|path| change_at(message, path, &mut simplify_value))?;
-    PIPELINES.iter().try_for_each(|path| change_at(message, path, &mut simplify_pipeline))?;
+
+    for path in VALUES {
+        change_at(message, path, &mut simplify_value)?;
+    }
+    for path in PIPELINES {
+        change_at(message, path, &mut simplify_pipeline)?;
+    }
     change_at(message, "Data.1.Raw.Ok", &mut compact_bytes)?;
+
     let decoded = from_tree(message)?;
     match find_lost_field(message, &to_tree(&decoded)?) {
         Some(name) => Err(format!("unknown field {name}")),
@@ -48,10 +54,12 @@ pub(super) fn decode_input(message: &mut Tree) -> Result<PluginInput> {
 pub(super) fn unseal_closures(message: &impl Serialize) -> Result<Vec<u8>> {
     fn unseal(tree: &mut Tree) -> Result<()> {
         match find(tree, "captures.0.1.Binary.val").and_then(Tree::as_slice) {
-            Some(sealed) => parse_tree(sealed).map(|closure| *tree = closure),
-            None => change_at(tree, "*", &mut unseal),
+            Some(sealed) => *tree = parse_tree(sealed)?,
+            None => change_at(tree, "*", &mut unseal)?,
         }
+        Ok(())
     }
+
     let mut tree = to_tree(message)?;
     unseal(&mut tree)?;
     write_tree(&tree)
@@ -64,6 +72,7 @@ fn simplify_pipeline(header: &mut Tree) -> Result<()> {
             Ok(())
         })?;
     }
+
     change_at(header, "Value.0", &mut simplify_value)
 }
 
@@ -71,6 +80,7 @@ fn simplify_pipeline(header: &mut Tree) -> Result<()> {
 fn simplify_value(value: &mut Tree) -> Result<()> {
     let Tree::Map(variant) = value else { return Ok(()) };
     let [(kind, content)] = variant.as_mut_slice() else { return Ok(()) };
+
     match kind.as_str() {
         Some("List") => change_at(content, "vals.*", &mut simplify_value),
         Some("Record") => change_at(content, "val.*", &mut simplify_value),
@@ -86,7 +96,10 @@ fn simplify_value(value: &mut Tree) -> Result<()> {
 }
 
 fn replace_content(content: &mut Tree, replace: impl Fn(&Tree) -> Result<Tree>) -> Result<()> {
-    change_at(content, "val", &mut |old| replace(old).map(|new| *old = new))
+    change_at(content, "val", &mut |value| {
+        *value = replace(value)?;
+        Ok(())
+    })
 }
 
 /// Nushell sends bytes as an array of numbers, which each further pass would have to read.
@@ -101,6 +114,7 @@ fn compact_bytes(bytes: &mut Tree) -> Result<()> {
 /// Reads a request for completions, with only the names of flags and the literal strings and lists.
 fn read_completion(request: &Tree) -> Result<GetCompletionInfo> {
     let field = |path| find(request, path).ok_or_else(|| format!("missing field {path}"));
+
     let mut call = Call::new(Span::unknown());
     for argument in field("call.call.arguments")?.as_array().into_iter().flatten() {
         call.arguments.push(match find(argument, "Named.0.item").and_then(Tree::as_str) {
@@ -111,6 +125,7 @@ fn read_completion(request: &Tree) -> Result<GetCompletionInfo> {
             None => Argument::Positional(read_literal(find(argument, "Positional").unwrap_or(argument))),
         });
     }
+
     let call =
         DynamicCompletionCall { call, strip: from_tree(field("call.strip")?)?, pos: from_tree(field("call.pos")?)? };
     Ok(GetCompletionInfo { name: from_tree(field("name")?)?, arg_type: from_tree(field("arg_type")?)?, call })
@@ -118,11 +133,12 @@ fn read_completion(request: &Tree) -> Result<GetCompletionInfo> {
 
 fn read_literal(expression: &Tree) -> Expression {
     let list_at = |path| find(expression, path).and_then(Tree::as_array);
-    if let (Some(head), Some([])) =
-        (find(expression, "expr.FullCellPath.head"), list_at("expr.FullCellPath.tail").map(Vec::as_slice))
+    if let Some(head) = find(expression, "expr.FullCellPath.head")
+        && list_at("expr.FullCellPath.tail").is_some_and(Vec::is_empty)
     {
         return read_literal(head);
     }
+
     let text =
         ["expr.String", "expr.RawString", "expr.Filepath.0"].iter().find_map(|path| find(expression, path)?.as_str());
     let read_item = |item| ListItem::Item(read_literal(find(item, "Item").unwrap_or(item)));
@@ -131,6 +147,7 @@ fn read_literal(expression: &Tree) -> Expression {
         (None, Some(items)) => Expr::List(items.iter().map(read_item).collect()),
         (None, None) => Expr::Garbage,
     };
+
     let span = find(expression, "span").and_then(|span| from_tree(span).ok());
     Expression::new_unknown(literal, span.unwrap_or(Span::unknown()), Type::Any)
 }
@@ -167,16 +184,26 @@ fn change_at(tree: &mut Tree, path: &str, change: &mut dyn FnMut(&mut Tree) -> R
     if path.is_empty() {
         return change(tree);
     }
+
     let (step, rest) = path.split_once('.').unwrap_or((path, ""));
     match tree {
-        Tree::Map(fields) => (fields.iter_mut())
-            .filter(|(name, _)| step == "*" || name.as_str() == Some(step))
-            .try_for_each(|(_, field)| change_at(field, rest, change)),
-        Tree::Array(items) => (items.iter_mut().enumerate())
-            .filter(|(index, _)| step == "*" || step.parse() == Ok(*index))
-            .try_for_each(|(_, item)| change_at(item, rest, change)),
-        _ => Ok(()),
+        Tree::Map(fields) => {
+            for (name, field) in fields {
+                if step == "*" || name.as_str() == Some(step) {
+                    change_at(field, rest, change)?;
+                }
+            }
+        }
+        Tree::Array(items) => {
+            for (index, item) in items.iter_mut().enumerate() {
+                if step == "*" || step.parse() == Ok(index) {
+                    change_at(item, rest, change)?;
+                }
+            }
+        }
+        _ => {}
     }
+    Ok(())
 }
 
 fn to_cause(error: impl std::fmt::Display) -> String {
@@ -189,7 +216,8 @@ fn parse_tree(mut bytes: &[u8]) -> Result<Tree> {
 
 fn write_tree(tree: &Tree) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    rmpv::encode::write_value(&mut bytes, tree).map(|()| bytes).map_err(to_cause)
+    rmpv::encode::write_value(&mut bytes, tree).map_err(to_cause)?;
+    Ok(bytes)
 }
 
 fn to_tree(item: &impl Serialize) -> Result<Tree> {

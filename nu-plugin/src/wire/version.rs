@@ -54,7 +54,11 @@ impl NushellVersion {
 
     /// Returns the error of every call, if the release is too old.
     pub fn refuse_old(&self) -> Option<ShellError> {
-        let oldest = list_tested().min().filter(|oldest| self.is_before(*oldest))?;
+        let oldest = list_tested().min()?;
+        if !self.is_before(oldest) {
+            return None;
+        }
+
         let help = "upgrade Nushell, or run `etcdsh COMMAND -o json | from json`";
         Some(build_error(format!("nu_plugin_etcd needs Nushell 0.{oldest} or later, not {}", self.text), help))
     }
