@@ -67,11 +67,13 @@ pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<S
         findings: Vec::new(),
     };
     loader.load_script(source, text);
+
     let mut findings = loader.findings;
     findings.extend(flow::find_mistakes(interpreter, &loader.scripts));
     findings
         .sort_by_key(|found| (found.source != source, found.source.clone(), found.pos.line(), found.pos.position()));
     findings.dedup();
+
     // A warning on a line with an error is usually a consequence of it.
     let place = |finding: &ScriptFinding| (finding.source.clone(), finding.pos.line());
     let failed: Vec<_> = findings.iter().filter(|finding| !finding.is_warning()).map(place).collect();
@@ -96,6 +98,7 @@ impl ScriptLoader<'_> {
     fn load_script(&mut self, source: &str, text: &str) -> Option<usize> {
         let text = strip_shebang(text);
         self.interpreter.sources.store_text(source, text);
+
         let (ast, tokens) = match parse_script(&self.interpreter.engine, text) {
             Ok(parsed) => parsed,
             Err(error) => {
@@ -104,10 +107,12 @@ impl ScriptLoader<'_> {
                 return None;
             }
         };
+
         for (name, pos, method) in tokens.list_locked_receivers() {
             let problem = format!("the closure uses {name} while {method} is changing it");
             self.add_finding(source, ErrorCode::LOCKED_VARIABLE, problem, Some(suggest_copy(name)), pos);
         }
+
         let mut script = ParsedScript::from_ast(source, &ast);
         for at in 0..script.imports.len() {
             let module = script.imports.get(at).and_then(|import| self.load_import(source, import));
@@ -115,6 +120,7 @@ impl ScriptLoader<'_> {
                 import.module = module;
             }
         }
+
         self.scripts.push(script);
         Some(self.scripts.len() - 1)
     }
@@ -132,6 +138,7 @@ impl ScriptLoader<'_> {
                 return None;
             }
         };
+
         if let Some(known) = self.modules.get(&file) {
             return *known;
         }
@@ -143,6 +150,7 @@ impl ScriptLoader<'_> {
             }
             return None;
         }
+
         self.loading.push(file.clone());
         let module = self.load_script_file(source, import, &file, &name);
         self.loading.pop();

@@ -38,6 +38,7 @@ impl<'a> FlowChecker<'a> {
         let args = site.args.get(1..).unwrap_or_default();
         let given = self.inspect_arguments(entry.spec.name, list_script_params(entry), args, site.pos);
         self.note_verdict(entry, site);
+
         let is_multi_cluster = site.args.first().is_some_and(|handle| handle.value == ScriptType::Clusters);
         if is_multi_cluster
             && entry.spec.multi_cluster.is_none()
@@ -45,11 +46,15 @@ impl<'a> FlowChecker<'a> {
         {
             self.report_error(refuse_multiple_clusters(&entry.spec), site.pos);
         }
-        given
-            .iter()
-            .filter(|it| it.name == "mod_revision")
-            .filter_map(|it| it.expr)
-            .for_each(|it| self.inspect_mod_revision(it));
+
+        for argument in &given {
+            if argument.name == "mod_revision"
+                && let Some(expr) = argument.expr
+            {
+                self.inspect_mod_revision(expr);
+            }
+        }
+
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
                 let record = ScriptType::from_kind(Kind::Record(columns), site.name);
@@ -57,6 +62,7 @@ impl<'a> FlowChecker<'a> {
                 self.call_closure(&closure.value, &[&record], None);
             }
         }
+
         if !(entry.has_dry_run() && is_dry_run(&given)) {
             self.inspect_capability(entry.spec.capability, site);
         }
@@ -66,21 +72,28 @@ impl<'a> FlowChecker<'a> {
     pub(super) fn inspect_own_arguments(&mut self, site: &CallSite<'a>) {
         let literals: Option<Vec<_>> = site.args.iter().map(|arg| arg.expr.get_literal_value(None)).collect();
         let first_pos = site.args.first().map_or(site.pos, |first| first.expr.start_position());
+
         match (site.name, literals.as_deref(), site.args.as_slice()) {
             ("exit", Some([code]), _) => {
-                parse_exit_code(code)
-                    .err()
-                    .into_iter()
-                    .for_each(|problem| self.report(ErrorCode::INVALID_ARGUMENT, problem, None, first_pos));
+                if let Err(problem) = parse_exit_code(code) {
+                    self.report(ErrorCode::INVALID_ARGUMENT, problem, None, first_pos);
+                }
             }
             ("exit", _, [code]) => self.expect_type(&code.value, &INTEGER, "the exit code", first_pos),
             ("options", Some(declaration), _) => {
-                check_declaration(declaration).err().into_iter().for_each(|bad| self.report_error(bad, site.pos))
+                if let Err(bad) = check_declaration(declaration) {
+                    self.report_error(bad, site.pos);
+                }
             }
             ("connect", _, [which]) if !matches!(which.value, ScriptType::Map(_)) => {
+                // The type is wrong only if all of its samples are refused.
                 let refusals: Option<Vec<_>> =
                     list_samples(&which.value).into_iter().map(|which| connect_settings(which).err()).collect();
-                refusals.and_then(|mut all| all.pop()).into_iter().for_each(|bad| self.report_error(bad, first_pos));
+                if let Some(mut refusals) = refusals
+                    && let Some(bad) = refusals.pop()
+                {
+                    self.report_error(bad, first_pos);
+                }
             }
             ("to_int" | "to_float" | "parse_int" | "parse_size" | "parse_duration", Some([text]), _)
                 if text.is_string() =>
@@ -88,29 +101,35 @@ impl<'a> FlowChecker<'a> {
                 self.inspect_conversion(site.name, text, first_pos);
             }
             (name, _, [_, pattern, ..]) if name.starts_with("regex_") => {
-                let bad = pattern.value.as_literal().and_then(|pattern| compile_pattern(pattern).err());
-                bad.into_iter().for_each(|bad| self.report_error(bad, pattern.expr.start_position()));
-            }
-            _ => {
-                let Some((function, params)) = find_parameters(site.name) else { return };
-                let given = self.inspect_arguments(function, params, &site.args, site.pos);
-                if let Some(condition) = given.iter().find(|argument| matches!(argument.value, ScriptType::Closure(_)))
+                if let Some(text) = pattern.value.as_literal()
+                    && let Err(bad) = compile_pattern(text)
                 {
-                    self.inspect_closure(&condition.value, 0..=0, site);
-                    let result = self.call_closure(&condition.value, &[], None).0;
-                    let result = self.use_value(result, site.pos);
-                    self.expect_type(
-                        &result,
-                        &BOOLEAN,
-                        &format!("the result of the closure passed to {function}"),
-                        site.pos,
-                    );
+                    self.report_error(bad, pattern.expr.start_position());
                 }
-                match find_io_function(function).filter(|_| !is_dry_run(&given)) {
-                    Some(_) if function == WEBHOOK => self.inspect_webhook(site),
-                    Some(io_function) => self.inspect_capability(io_function.capability, site),
-                    None => {}
-                }
+            }
+            _ => self.inspect_declared_function(site),
+        }
+    }
+
+    /// Checks a call of a function that declares its parameters as an operation does.
+    fn inspect_declared_function(&mut self, site: &CallSite<'a>) {
+        let Some((function, params)) = find_parameters(site.name) else { return };
+        let given = self.inspect_arguments(function, params, &site.args, site.pos);
+
+        if let Some(condition) = given.iter().find(|argument| matches!(argument.value, ScriptType::Closure(_))) {
+            self.inspect_closure(&condition.value, 0..=0, site);
+            let result = self.call_closure(&condition.value, &[], None).0;
+            let result = self.use_value(result, site.pos);
+            self.expect_type(&result, &BOOLEAN, &format!("the result of the closure passed to {function}"), site.pos);
+        }
+
+        if let Some(io_function) = find_io_function(function)
+            && !is_dry_run(&given)
+        {
+            if function == WEBHOOK {
+                self.inspect_webhook(site);
+            } else {
+                self.inspect_capability(io_function.capability, site);
             }
         }
     }
@@ -126,11 +145,19 @@ impl<'a> FlowChecker<'a> {
     fn inspect_webhook(&mut self, site: &CallSite<'a>) {
         let capabilities = &self.interpreter.session.setup.capabilities;
         let url = site.args.first().and_then(|url| url.value.as_literal()).filter(|url| !url.is_empty());
-        match url.map(WebhookUrl::parse) {
-            Some(Err(bad)) => self.report_error(bad, site.pos),
-            _ if !self.is_running => {}
-            Some(Ok(url)) => {
-                capabilities.check_webhook(&url).err().into_iter().for_each(|error| self.report_error(error, site.pos))
+        let url = match url.map(WebhookUrl::parse).transpose() {
+            Ok(url) => url,
+            Err(bad) => return self.report_error(bad, site.pos),
+        };
+        if !self.is_running {
+            return;
+        }
+
+        match url {
+            Some(url) => {
+                if let Err(error) = capabilities.check_webhook(&url) {
+                    self.report_error(error, site.pos);
+                }
             }
             None if capabilities.has_webhooks() => {}
             None => {
@@ -160,8 +187,10 @@ impl<'a> FlowChecker<'a> {
             declared.get(at).is_some_and(|param| param.kind == Kind::Member)
                 && matches!(value, ScriptType::Map(row) if row.fields.contains_key(MemberRef::ID_COLUMN))
         };
+
         let mut positional: Vec<_> = args.iter().collect();
         let mut named = Vec::new();
+        // The names that the map of named arguments may have; `None` if they are not all known.
         let mut may_have = Some(Vec::new());
         // The map may come before or after a closure.
         let map_at = args
@@ -180,7 +209,10 @@ impl<'a> FlowChecker<'a> {
                 return named;
             }
             named = self.list_named_arguments(map, expr, pos);
-            may_have = map.others.is_none().then(|| map.fields.keys().map(String::as_str).collect());
+            may_have = match map.others {
+                None => Some(map.fields.keys().map(String::as_str).collect()),
+                Some(_) => None,
+            };
         } else if let Some(at) =
             args.iter().enumerate().rposition(|(at, arg)| arg.value.name().is_none() && !takes_map(at))
         {
@@ -190,12 +222,14 @@ impl<'a> FlowChecker<'a> {
             }
             may_have = None;
         }
+
         // Only the number and the names of the arguments are checked here.
         let names: Record = named.iter().map(|argument| (argument.name.clone(), Value::Null)).collect();
         if let Err(bad) = params.merge_args(function, vec![Value::Null; positional.len()], names) {
             self.report_error(bad, pos);
             return named;
         }
+
         let by_position = declared.iter().zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
             name: param.name.to_owned(),
             value: value.clone(),
@@ -203,19 +237,25 @@ impl<'a> FlowChecker<'a> {
             name_pos: expr.start_position(),
         });
         let given: Vec<_> = by_position.chain(named).collect();
+
         let problems: Vec<_> = given
             .iter()
             .filter_map(|argument| Some((self.check_with_items(params, argument).err()?, argument)))
             .collect();
         let has_unknown = problems.iter().any(|(bad, _)| matches!(bad, BadArgument::Unknown { .. }));
         for (bad, argument) in problems {
-            let value_pos =
-                argument.expr.filter(|_| !matches!(bad, BadArgument::Unknown { .. })).map(Expr::start_position);
-            self.report_error(bad, value_pos.unwrap_or(argument.name_pos));
+            let problem_pos = match argument.expr {
+                Some(expr) if !matches!(bad, BadArgument::Unknown { .. }) => expr.start_position(),
+                _ => argument.name_pos,
+            };
+            self.report_error(bad, problem_pos);
         }
-        if let Some(mut names) = may_have.filter(|_| !has_unknown) {
+
+        if !has_unknown && let Some(mut names) = may_have {
             names.extend(given.iter().map(|argument| argument.name.as_str()));
-            params.find_missing(&names).into_iter().for_each(|missing| self.report_error(missing, pos));
+            if let Some(missing) = params.find_missing(&names) {
+                self.report_error(missing, pos);
+            }
         }
         given
     }
@@ -224,26 +264,35 @@ impl<'a> FlowChecker<'a> {
     fn check_with_items(&mut self, params: ParamList, argument: &NamedArgument<'a>) -> Result<(), BadArgument> {
         check_argument(params, argument)?;
         let Some(Expr::Array(items, _)) = argument.expr else { return Ok(()) };
-        items.iter().try_for_each(|item| {
+
+        for item in items {
             let value = ScriptType::list_of(self.walk_expression(item));
-            check_argument(params, &NamedArgument { name: argument.name.clone(), value, expr: None, ..*argument })
-        })
+            check_argument(params, &NamedArgument { name: argument.name.clone(), value, expr: None, ..*argument })?;
+        }
+        Ok(())
     }
 
     /// Returns the fields that a map is sure to have at a call.
     fn list_named_arguments(&self, map: &MapType, expr: &'a Expr, call: Position) -> Vec<NamedArgument<'a>> {
         let written = if let Expr::Map(fields, _) = expr { fields.0.as_slice() } else { &[] };
-        let named = map.fields.iter().filter_map(|(name, field)| {
-            let origin = field.origin?;
+
+        let mut named = Vec::new();
+        for (name, field) in &map.fields {
+            let Some(origin) = field.origin else { continue };
             let is_here = origin.script == self.script_index;
-            (!origin.is_added || (is_here && origin.pos < call)).then(|| NamedArgument {
+            let is_before_call = is_here && origin.pos < call;
+            if origin.is_added && !is_before_call {
+                continue;
+            }
+
+            named.push(NamedArgument {
                 name: name.clone(),
                 value: field.value.clone(),
                 expr: written.iter().find(|(known, _)| known.name == name.as_str()).map(|(_, value)| value),
                 name_pos: if is_here { origin.pos } else { call },
-            })
-        });
-        named.collect()
+            });
+        }
+        named
     }
 }
 
@@ -255,9 +304,11 @@ fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(),
     let name = argument.name.as_str();
     let check = |value: Value| params.check_arg(name, Some(value));
     params.check_arg(name, None)?;
+
     if let Some(written) = argument.expr.and_then(|expr| expr.get_literal_value(None)) {
         return ArgumentClosures::default().read_argument(name, written).map_or(Ok(()), check);
     }
+
     let kind = params.all_params().find(|param| param.name == name).map(|param| param.kind);
     let found = match (&argument.value, kind) {
         (ScriptType::Int(_, Some(NumberUnit::Bytes)), Some(Kind::Elapsed)) => Some(("a duration", "a size")),
@@ -277,6 +328,7 @@ fn check_argument(params: ParamList, argument: &NamedArgument<'_>) -> Result<(),
             found: found.to_owned(),
         });
     }
+
     match &argument.value {
         // An empty string is a placeholder for a value that is set later.
         ScriptType::Text(TextType::Literals(texts)) if !texts.contains("") => {
@@ -307,8 +359,11 @@ fn describe_type(value: &ScriptType) -> String {
 
 /// Returns values that represent a type; none if the type is not certain.
 fn list_samples(value: &ScriptType) -> Vec<Value> {
+    if value.name().is_none() {
+        return Vec::new();
+    }
+
     match value {
-        _ if value.name().is_none() => Vec::new(),
         ScriptType::Bool(_) => vec![Value::Bool(true)],
         ScriptType::Int(_, Some(NumberUnit::Bytes)) => vec![Value::Int(1)],
         ScriptType::Int(Some(_), None) => vec![Value::Int(1)],

@@ -6,6 +6,8 @@ use std::rc::Rc;
 use etcdsh_core::args::{Args, DRY_RUN, Kind};
 use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::data_source::SelectionArgs;
+use etcdsh_core::output::multi_cluster::choose_shape;
+use itertools::Itertools;
 use rhai::{Expr, FnCallExpr, Ident, Position};
 
 use super::chains::StepResult;
@@ -15,7 +17,6 @@ use super::types::{BOOLEAN, ClosureType, FieldType, INTEGER, MapType, ScriptType
 use crate::script::docs::{self, find_operation};
 use crate::script::quantities::NumberUnit;
 use crate::script::script_io::find_io_function;
-use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// A call with the types of its arguments.
 pub(super) struct CallSite<'a> {
@@ -45,13 +46,19 @@ fn describe_count(name: &str, count: usize) -> String {
 impl<'a> FlowChecker<'a> {
     /// Walks a call that is not written as a method.
     pub(super) fn walk_call(&mut self, call: &'a FnCallExpr, pos: Position) -> ScriptType {
-        let is_own = self.script.find_functions(&call.name).any(|function| function.params.len() == call.args.len());
-        match (call.namespace.path.as_slice(), call.args.first()) {
-            // `!in` is a call of `contains` that has kept its token.
-            _ if call.op_token.is_some() && call.name != "contains" => return self.walk_operator(call, pos),
-            ([], Some(first)) if !is_own => return self.walk_chain_to_call(first, Some((call, pos)), None),
-            _ => {}
+        // `!in` is a call of `contains` that has kept its token.
+        if call.op_token.is_some() && call.name != "contains" {
+            return self.walk_operator(call, pos);
         }
+
+        let is_own = self.script.find_functions(&call.name).any(|function| function.params.len() == call.args.len());
+        if !is_own
+            && call.namespace.path.is_empty()
+            && let Some(first) = call.args.first()
+        {
+            return self.walk_chain_to_call(first, Some((call, pos)), None);
+        }
+
         let args = call.args.iter().map(|expr| TypedExpr { expr, value: self.read_value(expr) }).collect();
         let site = CallSite { name: &call.name, args, is_method: false, pos };
         match call.namespace.path.as_slice() {
@@ -62,12 +69,13 @@ impl<'a> FlowChecker<'a> {
     }
 
     pub(super) fn call_function(&mut self, site: &CallSite<'a>) -> StepResult {
-        let receiver = site.args.first().filter(|_| site.is_method).map(|receiver| &receiver.value);
+        let receiver = if site.is_method { site.args.first().map(|receiver| &receiver.value) } else { None };
         if let Some(ScriptType::Map(map)) = receiver
             && let Some(field) = map.fields.get(site.name).filter(|field| matches!(field.value, ScriptType::Closure(_)))
         {
             return self.call_closure(&field.value, site.types().split_first().map_or(&[], |(_, args)| args), receiver);
         }
+
         let script = self.script;
         let mut own = script.find_functions(site.name).filter(|function| function.params.len() == site.count());
         match own.next() {
@@ -92,8 +100,13 @@ impl<'a> FlowChecker<'a> {
     }
 
     fn call_own_function(&mut self, function: &ScriptFunction, site: &CallSite<'a>) -> StepResult {
-        self.called.extend(self.is_running.then(|| address_of(function)));
-        self.traps.unguarded.extend((!self.traps.is_guarded).then(|| address_of(function)));
+        if self.is_running {
+            self.called.insert(address_of(function));
+        }
+        if !self.traps.is_guarded {
+            self.traps.unguarded.insert(address_of(function));
+        }
+
         let closure =
             ScriptType::Closure(ClosureType { function: address_of(function), params: function.params.len() });
         let types = site.types();
@@ -114,10 +127,14 @@ impl<'a> FlowChecker<'a> {
         let ScriptType::Closure(ClosureType { function, params }) = *closure else {
             return (closure.derive_unknown(), None);
         };
+
         for (index, value) in args.iter().take(params).enumerate() {
             self.store(ValueSlot::Parameter(function, index), value);
         }
-        this.into_iter().for_each(|this| self.store(ValueSlot::This(function), this));
+        if let Some(this) = this {
+            self.store(ValueSlot::This(function), this);
+        }
+
         (self.load(ValueSlot::Result(function)), this.map(|_| self.load(ValueSlot::This(function))))
     }
 
@@ -160,6 +177,7 @@ impl<'a> FlowChecker<'a> {
                 let known = module.exports.iter().map(|(shown, _)| shown.as_str()).collect();
                 (own, known, format!("{} exports no variable named {name}", module.source))
             };
+
         if declaration.is_none() && !known.contains(&name) {
             self.report(ErrorCode::UNKNOWN_VARIABLE, problem, suggest_name(name, &known), alias.pos);
         }
@@ -173,6 +191,7 @@ impl<'a> FlowChecker<'a> {
         if let Some(function) = named().find(|function| function.params.len() == site.count()) {
             return self.call_own_function(function, site).0;
         }
+
         if let Some(function) = named().next() {
             let problem = describe_count(&format!("{}::{}", alias.name, site.name), site.count());
             self.report(ErrorCode::WRONG_NUMBER_OF_ARGUMENTS, problem, Some(describe_definition(function)), alias.pos);
@@ -183,6 +202,28 @@ impl<'a> FlowChecker<'a> {
         }
         ScriptType::Never
     }
+}
+
+/// Returns the type of `sum`, `min`, `max` or `group_by` over a column of rows.
+fn describe_aggregate(function: &str, row: &ScriptType, column: &ScriptType) -> ScriptType {
+    if function == "group_by" {
+        return ScriptType::open_map(ScriptType::list_of(row.clone()));
+    }
+
+    if let ScriptType::Map(fields) = row
+        && let Some(name) = column.as_literal()
+        && let Some(cell @ ScriptType::Int(..)) = fields.find_field(name)
+    {
+        return cell.without_value();
+    }
+    ScriptType::Any
+}
+
+/// Reports whether a name resembles a field of a result, without being a part or an extension of it.
+fn is_misspelt_field(map: &MapType, name: &str) -> bool {
+    let fields = map.fields.keys().map(String::as_str);
+    let known: Vec<_> = fields.filter(|known| !known.contains(name) && !name.contains(known)).collect();
+    map.function.is_some() && suggest_name(name, &known).is_some()
 }
 
 fn is_selection(setting: &str) -> bool {
@@ -223,6 +264,7 @@ impl<'a> FlowChecker<'a> {
                         site.pos,
                     );
                 }
+
                 match self.call_closure(closure, args, None).0 {
                     ScriptType::Nothing(_) => ScriptType::Nothing(Some("the closure".into())),
                     result => result,
@@ -242,18 +284,21 @@ impl<'a> FlowChecker<'a> {
         let Some(result) = self.functions.find_result(site.name, &types) else {
             return (self.report_wrong_call(site), None);
         };
+
         let first = types.first().copied().unwrap_or(&ScriptType::Any);
         let operation = find_operation(site.name);
-        if let Some(entry) = operation.filter(|_| {
-            matches!(first, ScriptType::Cluster | ScriptType::Clusters)
-                || self.functions.takes_only_cluster(site.name, types.len())
-        }) {
+        let is_on_cluster = matches!(first, ScriptType::Cluster | ScriptType::Clusters);
+        if let Some(entry) = operation
+            && (is_on_cluster || self.functions.takes_only_cluster(site.name, types.len()))
+        {
             self.inspect_operation(entry, site);
             return (ScriptType::from_shape(choose_shape(entry, *first == ScriptType::Clusters), site.name), None);
         }
+
         if operation.is_none() {
             self.inspect_own_arguments(site);
         }
+
         if let Some(function) = find_io_function(site.name) {
             if site.name == "run" {
                 self.inspect_run(site);
@@ -265,9 +310,13 @@ impl<'a> FlowChecker<'a> {
             };
             return (result, None);
         }
-        let refined = self.refine_result(site, &result);
+
+        if let Some(refined) = self.refine_result(site, &result) {
+            return refined;
+        }
+
         let is_changed = matches!(result, ScriptType::Nothing(_)) && self.functions.changes_in_place(site.name);
-        refined.unwrap_or_else(|| (result, (is_changed || site.name == "pop").then(|| first.without_value())))
+        if is_changed || site.name == "pop" { (result, Some(first.without_value())) } else { (result, None) }
     }
 
     /// Returns a more exact result than the declared one, for the functions whose result depends on their arguments.
@@ -290,20 +339,7 @@ impl<'a> FlowChecker<'a> {
                 [rows @ (ScriptType::List(item) | ScriptType::Rows(item)), column @ ScriptType::Text(_)],
             ) => {
                 self.choose_columns(site, rows, column);
-                let cell = column
-                    .as_literal()
-                    .and_then(|name| if let ScriptType::Map(row) = &**item { row.find_field(name) } else { None });
-                let sum = cell
-                    .filter(|cell| matches!(cell, ScriptType::Int(..)))
-                    .map_or(ScriptType::Any, |it| it.without_value());
-                Some((
-                    if site.name == "group_by" {
-                        ScriptType::open_map(ScriptType::list_of((**item).clone()))
-                    } else {
-                        sum
-                    },
-                    None,
-                ))
+                Some((describe_aggregate(site.name, item, column), None))
             }
             ("options", _) => Some((self.describe_options(site), None)),
             ("split" | "split_rev", [ScriptType::Text(text), ..]) if *text != TextType::KeyBytes => {
@@ -337,6 +373,7 @@ impl<'a> FlowChecker<'a> {
         let is_stream = matches!(site.args.first()?.value, ScriptType::Rows(_));
         let collect =
             |item: ScriptType| if is_stream { ScriptType::Rows(Rc::new(item)) } else { ScriptType::list_of(item) };
+
         let mut answer = ScriptType::Any;
         let mut changed = None;
         if let Some(closure) = args.first().filter(|first| first.name().is_none_or(|name| name == "closure")) {
@@ -347,15 +384,17 @@ impl<'a> FlowChecker<'a> {
                 "reduce" | "reduce_rev" => (vec![&sum, item, &INTEGER], None),
                 "sort" | "sort_by" | "order" | "order_by" | "dedup" => (vec![item, item], None),
                 "map" | "filter" | "find" | "find_map" | "some" | "all" | "retain" | "drain" | "index_of" => {
-                    (vec![item, &INTEGER], (!has_params).then_some(item))
+                    (vec![item, &INTEGER], if has_params { None } else { Some(item) })
                 }
                 "sum" | "min" | "max" | "group_by" => (vec![item], None),
                 _ => (Vec::new(), None),
             };
+
             if !passed.is_empty() {
                 self.inspect_closure(closure, 0..=passed.len(), site);
             }
             (answer, changed) = self.call_closure(closure, &passed, this);
+
             match site.name {
                 "reduce" | "reduce_rev" => return Some((sum, None)),
                 "map" => answer = self.use_value(answer, site.pos),
@@ -373,6 +412,7 @@ impl<'a> FlowChecker<'a> {
                 _ => {}
             }
         }
+
         let result = match (site.name, args) {
             ("map", _) => collect(answer),
             ("filter", _) => collect(item.clone()),
@@ -403,21 +443,21 @@ impl<'a> FlowChecker<'a> {
             ("values", []) => (ScriptType::list_of(map.values().cloned().collect()), None),
             ("get" | "remove", [key]) => {
                 let name = key.as_literal();
-                let field = name.map_or_else(|| Some(map.values().cloned().collect()), |name| map.find_field(name));
-                // A script may ask for a field that only other results have, so only a misspelling is certain.
-                let is_misspelt = |name: &&str| {
-                    let known: Vec<_> = map
-                        .fields
-                        .keys()
-                        .map(String::as_str)
-                        .filter(|known| !known.contains(name) && !name.contains(known))
-                        .collect();
-                    field.is_none() && map.function.is_some() && suggest_name(name, &known).is_some()
+                let field: Option<ScriptType> = match name {
+                    Some(name) => map.find_field(name),
+                    None => Some(map.values().cloned().collect()),
                 };
-                if let Some(name) = name.filter(is_misspelt) {
+
+                // A script may ask for a field that only other results have, so only a misspelling is certain.
+                if field.is_none()
+                    && let Some(name) = name
+                    && is_misspelt_field(map, name)
+                {
                     self.report_unknown_field(map, name, site.pos);
                 }
-                (field.unwrap_or(ScriptType::Unit), (site.name == "remove").then(|| map.without_field(name).into()))
+
+                let changed = if site.name == "remove" { Some(map.without_field(name).into()) } else { None };
+                (field.unwrap_or(ScriptType::Unit), changed)
             }
             ("set", [ScriptType::Never, _]) => (nothing, None),
             ("set", [key, value]) => {
@@ -442,6 +482,7 @@ impl<'a> FlowChecker<'a> {
                 chosen.fields.insert(name.to_owned(), FieldType { value, origin: None });
             }
         }
+
         let chosen = if chosen.fields.is_empty() { row.clone() } else { chosen.into() };
         match (site.name, rows) {
             ("table", _) => None,
@@ -462,6 +503,7 @@ impl<'a> FlowChecker<'a> {
         let Some((ScriptType::Map(defaults), words)) = types.split_last() else {
             return types.last().map_or(ScriptType::Any, |defaults| defaults.derive_unknown());
         };
+
         self.traps.has_dry_run |= defaults.fields.contains_key(DRY_RUN);
         let mut options = MapType { function: Some("options".into()), ..(**defaults).clone() };
         for field in options.fields.values_mut() {
@@ -472,16 +514,17 @@ impl<'a> FlowChecker<'a> {
                 other => other.clone(),
             };
         }
+
         let origin = self.added_at(site.pos);
         match words {
             [] => {}
             [ScriptType::List(names)] if **names == ScriptType::Never => {}
             [ScriptType::List(names)] if let ScriptType::Text(TextType::Literals(names)) = &**names => {
                 for name in names.iter() {
-                    let (name, value) = name
-                        .strip_suffix("...")
-                        .map_or((name.as_str(), TEXT), |name| (name, ScriptType::list_of(TEXT)));
-                    options = options.with_field(Some(name), &value, origin);
+                    options = match name.strip_suffix("...") {
+                        Some(list_name) => options.with_field(Some(list_name), &ScriptType::list_of(TEXT), origin),
+                        None => options.with_field(Some(name.as_str()), &TEXT, origin),
+                    };
                 }
             }
             [other] => return other.derive_unknown(),
@@ -511,15 +554,20 @@ impl FlowChecker<'_> {
         if own.is_none() && arities.is_empty() {
             return self.report_unknown_function(site);
         }
+
         let is_on_cluster = receiver.iter().all(|value| value.name().is_none_or(|name| name == "Cluster"));
         let ours = docs::function_docs(&self.interpreter.engine, name, false);
-        let help = match (own, find_operation(name)) {
-            (Some(function), _) => describe_definition(function),
-            (_, Some(entry)) if is_on_cluster => docs::call_usage(entry),
-            _ if site.is_method || ours.is_empty() => self.functions.describe_signatures(name, receiver),
+        let help = if let Some(function) = own {
+            describe_definition(function)
+        } else if is_on_cluster && let Some(entry) = find_operation(name) {
+            docs::call_usage(entry)
+        } else if site.is_method || ours.is_empty() {
+            self.functions.describe_signatures(name, receiver)
+        } else {
             // The signatures of etcdsh's own functions include parameter names.
-            _ => ours.into_iter().map(|(form, _)| form).collect::<Vec<_>>().join(", or "),
+            ours.into_iter().map(|(form, _)| form).join(", or ")
         };
+
         if arities.contains(&types.len()) {
             let names: Vec<_> = types.iter().skip(receiver.len()).map(|value| value.name().unwrap_or("?")).collect();
             self.report(
@@ -538,11 +586,13 @@ impl FlowChecker<'_> {
         let name = site.name;
         let types = site.types();
         let receiver = types.get(..usize::from(site.is_method)).unwrap_or_default();
+
         let own = self.script.functions.iter().filter(|function| !function.is_closure());
         let mut known = self.functions.list_names(receiver);
         known.extend(own.map(|function| function.name.as_str()));
         let near = suggest_name(name, &known);
         let as_array = !self.functions.list_arities(name, &[&ScriptType::list_of(ScriptType::Any)]).is_empty();
+
         let (problem, help) = match (receiver, receiver.first().and_then(|value| value.name())) {
             ([ScriptType::Cluster | ScriptType::Clusters], _) => {
                 let operation = docs::find_similar_operation(name).map(|near| format!("did you mean {near}?"));
@@ -559,6 +609,7 @@ impl FlowChecker<'_> {
             (_, Some(kind)) if self.functions.has_name(name) => (format!("{kind} has no function named {name}"), near),
             _ => (format!("there is no function named {name}"), near),
         };
+
         self.report(ErrorCode::UNKNOWN_FUNCTION, problem, help, site.pos);
         ScriptType::Never
     }

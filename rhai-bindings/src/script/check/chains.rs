@@ -37,6 +37,7 @@ pub(super) type StepResult = (ScriptType, Option<ScriptType>);
 fn split_chain<'a>(expr: &'a Expr, links: &mut Vec<ChainLink<'a>>) -> &'a Expr {
     let (Expr::Dot(pair, ..) | Expr::Index(pair, ..)) = expr else { return expr };
     let root = split_chain(&pair.lhs, links);
+
     let mut outer = expr;
     while let Expr::Dot(pair, flags, _) | Expr::Index(pair, flags, _) = outer {
         let is_index = matches!(outer, Expr::Index(..));
@@ -51,6 +52,7 @@ fn split_chain<'a>(expr: &'a Expr, links: &mut Vec<ChainLink<'a>>) -> &'a Expr {
             Expr::MethodCall(call, pos) if !is_index => ChainLink::Method(call, *pos),
             index => ChainLink::Index(index),
         });
+
         if is_last {
             break;
         }
@@ -101,18 +103,28 @@ impl<'a> FlowChecker<'a> {
     ) -> ScriptType {
         let mut links = Vec::new();
         let root = split_chain(expr, &mut links);
-        links.extend(call.map(|(call, pos)| ChainLink::Method(call, pos)));
+        if let Some((call, pos)) = call {
+            links.push(ChainLink::Method(call, pos));
+        }
+
         let slot = self.find_slot(root).filter(|slot| !matches!(slot, ValueSlot::This(_)));
         let was_read = slot.is_some_and(|slot| self.traps.read.contains(&slot));
+
         let had_own_escapes = self.traps.has_own_escapes;
         self.traps.has_own_escapes |= call.is_some_and(|(call, _)| has_own_escapes(call));
         let receiver = TypedExpr { expr, value: self.read_value(root) };
         self.traps.has_own_escapes = had_own_escapes;
+
         let is_stream = matches!(receiver.value, ScriptType::Rows(_));
         let (result, changed) = self.follow_links(receiver, &links, call.is_some(), assignment);
-        if let Some((slot, changed)) = self.find_slot(root).zip(changed) {
+        if let Some(slot) = self.find_slot(root)
+            && let Some(changed) = changed
+        {
             self.store(slot, &changed);
         }
+
+        // Note what the chain has done to its variable, for the warnings about later uses.
+        let Some(slot) = slot else { return result };
         let names = links.iter().map(|link| match link {
             ChainLink::Method(call, _) => call.name.as_str(),
             ChainLink::Field("len", _) => "len",
@@ -123,12 +135,12 @@ impl<'a> FlowChecker<'a> {
             None => assignment.is_some() && !links.is_empty(),
         };
         let first = names.into_iter().find(|name| !matches!(*name, "map" | "filter" | "select"));
-        match slot {
-            Some(slot) if is_stream => {
-                self.traps.taken.extend(first.filter(|it| TAKING_METHODS.contains(it)).map(|_| slot))
+        if is_stream {
+            if first.is_some_and(|method| TAKING_METHODS.contains(&method)) {
+                self.traps.taken.push(slot);
             }
-            Some(slot) if is_changed => self.note_change(slot, was_read, root.position()),
-            _ => {}
+        } else if is_changed {
+            self.note_change(slot, was_read, root.position());
         }
         result
     }
@@ -147,6 +159,7 @@ impl<'a> FlowChecker<'a> {
             });
             return (receiver.value, stored);
         };
+
         let is_replaced = rest.is_empty() && assignment.is_some_and(|assignment| assignment.operator.is_none());
         let expr = receiver.expr;
         let value = receiver.value.clone();
@@ -154,16 +167,19 @@ impl<'a> FlowChecker<'a> {
             ChainLink::Method(call, pos) => {
                 let is_method = !(ends_with_function && rest.is_empty());
                 let args = call.args.iter().skip(usize::from(!is_method));
-                let outer = (self.traps.is_guarded, self.traps.has_own_escapes);
+                let was_guarded = self.traps.is_guarded;
+                let had_own_escapes = self.traps.has_own_escapes;
                 // A dry run calls no closure of a change.
                 self.traps.is_guarded |= find_operation(&call.name).is_some();
                 self.traps.has_own_escapes |= has_own_escapes(call);
+
                 let args = args.map(|expr| TypedExpr { expr, value: self.read_value(expr) });
                 let site =
                     CallSite { name: &call.name, args: [receiver].into_iter().chain(args).collect(), is_method, pos };
-                self.traps.is_guarded = outer.0;
+                self.traps.is_guarded = was_guarded;
                 let (result, changed) = self.call_function(&site);
-                self.traps.has_own_escapes = outer.1;
+                self.traps.has_own_escapes = had_own_escapes;
+
                 let value = if rest.is_empty() { result } else { self.use_value(result, pos) };
                 return (self.follow_links(TypedExpr { expr, value }, rest, ends_with_function, assignment).0, changed);
             }
@@ -183,6 +199,7 @@ impl<'a> FlowChecker<'a> {
                 (key.as_literal().map(str::to_owned), part, pos)
             }
         };
+
         let (result, changed) =
             self.follow_links(TypedExpr { expr, value: part }, rest, ends_with_function, assignment);
         let changed = changed.map(|part| match &value {
@@ -240,23 +257,28 @@ impl<'a> FlowChecker<'a> {
         if let ScriptType::Map(map) = value {
             return map.find_field(name).unwrap_or_else(|| self.report_unknown_field(map, name, pos));
         }
+
         let Some(kind) = value.name() else { return value.derive_unknown() };
         if let Some(result) = self.functions.find_result(&format!("get${name}"), &[value]) {
             return result;
         }
-        let help = match (value, find_operation(name)) {
-            (ScriptType::Cluster | ScriptType::Clusters, Some(entry)) => {
-                Some(format!("{name} is a function: {}", call_usage(entry)))
-            }
-            _ if self.functions.find_result(name, &[value]).is_some() => {
-                Some(format!("{name} is a function: {name}()"))
-            }
-            _ if name.starts_with("len") || name == "count" => Some("did you mean len?".to_owned()),
-            (ScriptType::List(item) | ScriptType::Rows(item), _) if matches!(**item, ScriptType::Map(_)) => {
-                Some(format!("use a loop, and read .{name} of each item"))
-            }
-            _ => None,
+
+        let help = if matches!(value, ScriptType::Cluster | ScriptType::Clusters)
+            && let Some(entry) = find_operation(name)
+        {
+            Some(format!("{name} is a function: {}", call_usage(entry)))
+        } else if self.functions.find_result(name, &[value]).is_some() {
+            Some(format!("{name} is a function: {name}()"))
+        } else if name.starts_with("len") || name == "count" {
+            Some("did you mean len?".to_owned())
+        } else if let ScriptType::List(item) | ScriptType::Rows(item) = value
+            && matches!(**item, ScriptType::Map(_))
+        {
+            Some(format!("use a loop, and read .{name} of each item"))
+        } else {
+            None
         };
+
         self.report(ErrorCode::UNKNOWN_FIELD, format!("{kind} has no field named {name}"), help, pos);
         ScriptType::Never
     }
@@ -267,17 +289,26 @@ impl<'a> FlowChecker<'a> {
         if is_of_text || self.script.tested_names.contains(name) {
             return ScriptType::Never;
         }
+
         let known: Vec<_> = map.fields.keys().map(String::as_str).collect();
-        let help = suggest_name(name, &known).or_else(|| match known.is_empty() {
-            _ if name == "len" => Some("len is a function: len()".to_owned()),
-            true => None,
-            false => Some(format!("available fields: {}", known.join(", "))),
-        });
-        let owner = match &map.function {
-            _ if map.is_caught => "an error".to_owned(),
-            Some(function) => format!("the record from {function}"),
-            None => "the map".to_owned(),
+        let help = if let Some(suggestion) = suggest_name(name, &known) {
+            Some(suggestion)
+        } else if name == "len" {
+            Some("len is a function: len()".to_owned())
+        } else if known.is_empty() {
+            None
+        } else {
+            Some(format!("available fields: {}", known.join(", ")))
         };
+
+        let owner = if map.is_caught {
+            "an error".to_owned()
+        } else if let Some(function) = &map.function {
+            format!("the record from {function}")
+        } else {
+            "the map".to_owned()
+        };
+
         self.report(ErrorCode::UNKNOWN_FIELD, format!("{owner} has no field named {name}"), help, pos);
         ScriptType::Never
     }

@@ -91,12 +91,14 @@ pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript])
         findings: Vec::new(),
     };
     checker.walk_until_stable();
+
     // A function without a known call may get anything.
     for (slot, value) in &mut checker.slots {
         if matches!(slot, ValueSlot::Parameter(..) | ValueSlot::This(_)) && *value == ScriptType::Never {
             *value = ScriptType::Any;
         }
     }
+
     checker.walk_until_stable();
     checker.findings
 }
@@ -122,7 +124,9 @@ impl FlowChecker<'_> {
 
     /// Reports a value whose type is certain, and not the expected one.
     pub(super) fn expect_type(&mut self, value: &ScriptType, expected: &ScriptType, what: &str, pos: Position) {
-        if let Some((found, expected)) = value.name().zip(expected.name()).filter(|(found, expected)| found != expected)
+        if let Some(found) = value.name()
+            && let Some(expected) = expected.name()
+            && found != expected
         {
             let help = (expected == "bool").then(|| "use a comparison, such as != () or > 0".to_owned());
             self.report(
@@ -172,12 +176,20 @@ impl<'a> FlowChecker<'a> {
         self.walks = 0;
         loop {
             let called = self.called.len() + self.traps.unguarded.len();
-            (self.has_grown, self.walks, self.findings) = (false, self.walks + 1, Vec::new());
+            self.has_grown = false;
+            self.walks += 1;
+            self.findings.clear();
+
             for (index, script) in self.scripts.iter().enumerate().rev() {
-                (self.script, self.script_index, self.is_running) = (script, index, true);
+                self.script = script;
+                self.script_index = index;
+                self.is_running = true;
                 self.traps.is_guarded = false;
                 self.walk_block(&script.statements);
-                script.statements.last().into_iter().for_each(|last| self.inspect_last_statement(last));
+                if let Some(last) = script.statements.last() {
+                    self.inspect_last_statement(last);
+                }
+
                 let is_library = index + 1 < self.scripts.len();
                 for function in script.functions.iter().filter(|function| !function.is_closure()) {
                     self.is_running =
@@ -186,6 +198,7 @@ impl<'a> FlowChecker<'a> {
                     self.walk_function(function, 0);
                 }
             }
+
             if !self.has_grown && called == self.called.len() + self.traps.unguarded.len() {
                 return;
             }
@@ -233,35 +246,46 @@ impl<'a> FlowChecker<'a> {
             "args" => ScriptType::list_of(TEXT),
             "opts" => ScriptType::open_map(TEXT),
             "script_path" => TEXT,
-            _ if self.script.find_functions(name).next().is_some() => self.point_to_function(name),
-            _ if self.script.tested_names.contains(name) || (self.script.shares_scope && self.function.is_some()) => {
-                ScriptType::Any
-            }
-            _ => {
-                let visible =
-                    PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).chain(self.scope.iter().map(|(name, _)| *name));
-                let mut known: Vec<_> = visible.collect();
-                known.sort_unstable();
-                known.dedup();
-                let help = match self.script.find_global(name) {
-                    Some(Stmt::Var(_, flags, _)) if flags.intersects(ASTFlags::CONSTANT) && self.function.is_some() => {
-                        Some(format!("a function sees only its parameters; write global::{name}"))
-                    }
-                    _ if self.script.variables.contains(name) => Some(
-                        "the variable is defined outside this scope; a function sees only its parameters".to_owned(),
-                    ),
-                    _ => suggest_name(name, &known),
-                };
-                self.report(ErrorCode::UNKNOWN_VARIABLE, format!("there is no variable named {name}"), help, pos);
-                ScriptType::Never
-            }
+            _ => self.read_undefined(name, pos),
         }
+    }
+
+    /// Reads a name that is neither in scope nor predefined, and reports it unless it may exist at run time.
+    fn read_undefined(&mut self, name: &str, pos: Position) -> ScriptType {
+        if self.script.find_functions(name).next().is_some() {
+            return self.point_to_function(name);
+        }
+        if self.script.tested_names.contains(name) || (self.script.shares_scope && self.function.is_some()) {
+            return ScriptType::Any;
+        }
+
+        let visible =
+            PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).chain(self.scope.iter().map(|(name, _)| *name));
+        let mut known: Vec<_> = visible.collect();
+        known.sort_unstable();
+        known.dedup();
+
+        let help = if let Some(Stmt::Var(_, flags, _)) = self.script.find_global(name)
+            && flags.intersects(ASTFlags::CONSTANT)
+            && self.function.is_some()
+        {
+            Some(format!("a function sees only its parameters; write global::{name}"))
+        } else if self.script.variables.contains(name) {
+            Some("the variable is defined outside this scope; a function sees only its parameters".to_owned())
+        } else {
+            suggest_name(name, &known)
+        };
+        self.report(ErrorCode::UNKNOWN_VARIABLE, format!("there is no variable named {name}"), help, pos);
+        ScriptType::Never
     }
 
     /// Returns the type of a pointer to a function of the script.
     pub(super) fn point_to_function(&mut self, name: &str) -> ScriptType {
         let functions: Vec<_> = self.script.find_functions(name).collect();
-        self.called.extend(functions.iter().filter(|_| self.is_running).map(|function| address_of(*function)));
+        if self.is_running {
+            self.called.extend(functions.iter().map(|function| address_of(*function)));
+        }
+
         match functions.as_slice() {
             [only] => ScriptType::Closure(ClosureType { function: address_of(*only), params: only.params.len() }),
             _ => ScriptType::Any,
@@ -279,10 +303,14 @@ impl<'a> FlowChecker<'a> {
             self.scope.push((name, ValueSlot::Parameter(id, index)));
         }
         self.slots.entry(ValueSlot::This(id)).or_default();
+
         let outer = self.function.replace(id);
         let result = self.walk_block(&function.body);
         self.store(ValueSlot::Result(id), &result);
-        params.iter().enumerate().for_each(|(index, name)| self.inspect_copy(name, ValueSlot::Parameter(id, index)));
+        for (index, name) in params.iter().enumerate() {
+            self.inspect_copy(name, ValueSlot::Parameter(id, index));
+        }
+
         self.function = outer;
         self.scope.truncate(variables);
         ScriptType::Closure(ClosureType { function: id, params: params.len() })
@@ -310,20 +338,23 @@ impl<'a> FlowChecker<'a> {
         {
             return closure;
         }
+
         let variables = self.scope.len();
         let mut result = ScriptType::Nothing(None);
         let was_guarded = self.traps.is_guarded;
         let taken = self.traps.taken.len();
+
         for (index, statement) in statements.iter().enumerate() {
             result = self.walk_statement(statement);
             self.traps.is_guarded |= is_dry_run_exit(statement);
-            if index + 1 < statements.len() {
-                self.inspect_unused(statement, 0);
+
+            // The value of the last statement is that of the block.
+            if index + 1 == statements.len() {
+                break;
             }
-            if matches!(result, ScriptType::Rows(_))
-                && index + 1 < statements.len()
-                && super::chains::ends_with_map(statement)
-            {
+
+            self.inspect_unused(statement, 0);
+            if matches!(result, ScriptType::Rows(_)) && super::chains::ends_with_map(statement) {
                 let help = "use a for loop, or read the result with .to_array()".to_owned();
                 self.report(
                     ErrorCode::UNUSED_RESULT,
@@ -333,9 +364,11 @@ impl<'a> FlowChecker<'a> {
                 );
             }
         }
-        statements
-            .iter()
-            .for_each(|statement| self.inspect_unread(statement, ValueSlot::Variable(address_of(statement))));
+
+        for statement in statements {
+            self.inspect_unread(statement, ValueSlot::Variable(address_of(statement)));
+        }
+
         self.traps.is_guarded = was_guarded;
         self.traps.taken.truncate(taken);
         self.scope.truncate(variables);
@@ -368,6 +401,7 @@ impl<'a> FlowChecker<'a> {
                 self.traps.is_guarded |= matches!(var.1, Expr::Stmt(_) | Expr::DynamicConstant(..));
                 let value = self.read_value(&var.1);
                 self.traps.is_guarded = was_guarded;
+
                 self.note_assignment(ValueSlot::Variable(address_of(statement)), &var.1);
                 // Elsewhere `exit` may stand for a value, as in `found ?? exit(1)`.
                 if matches!(&var.1, Expr::FnCall(call, _) if call.name == "exit" && value == ScriptType::Never) {
@@ -377,7 +411,9 @@ impl<'a> FlowChecker<'a> {
             }
             Stmt::Assignment(parts) => {
                 let value = TypedExpr { expr: &parts.1.rhs, value: self.read_value(&parts.1.rhs) };
-                self.find_slot(&parts.1.lhs).into_iter().for_each(|slot| self.note_assignment(slot, &parts.1.rhs));
+                if let Some(slot) = self.find_slot(&parts.1.lhs) {
+                    self.note_assignment(slot, &parts.1.rhs);
+                }
                 self.walk_assignment(&parts.1.lhs, parts.0.get_op_assignment_info().map(|info| info.5), value);
             }
             Stmt::BreakLoop(value, ..) => {
@@ -387,10 +423,13 @@ impl<'a> FlowChecker<'a> {
             }
             Stmt::Return(value, flags, _) => {
                 let value = value.as_ref().map_or(ScriptType::Nothing(None), |value| self.walk_expression(value));
-                match (flags.intersects(ASTFlags::BREAK), self.function, &value) {
-                    (true, _, ScriptType::Map(map)) if !map.is_caught => self.store(ValueSlot::Thrown, &value),
-                    (false, Some(function), _) => self.store(ValueSlot::Result(function), &value),
-                    _ => {}
+                let is_throw = flags.intersects(ASTFlags::BREAK);
+                if is_throw {
+                    if matches!(&value, ScriptType::Map(map) if !map.is_caught) {
+                        self.store(ValueSlot::Thrown, &value);
+                    }
+                } else if let Some(function) = self.function {
+                    self.store(ValueSlot::Result(function), &value);
                 }
                 return ScriptType::Never;
             }
@@ -404,7 +443,10 @@ impl<'a> FlowChecker<'a> {
         let outer = std::mem::replace(&mut self.loop_result, ScriptType::Nothing(None));
         self.traps.loops += 1;
         self.walk_block(flow.body.statements());
-        flow.body.statements().last().into_iter().for_each(|last| self.inspect_unused(last, 0));
+        if let Some(last) = flow.body.statements().last() {
+            self.inspect_unused(last, 0);
+        }
+
         self.traps.loops -= 1;
         std::mem::replace(&mut self.loop_result, outer)
     }
@@ -431,12 +473,20 @@ impl<'a> FlowChecker<'a> {
                 other.derive_unknown()
             }
         };
-        let stream = self.find_slot(&flow.expr).filter(|slot| matches!(self.load(*slot), ScriptType::Rows(_)));
-        self.traps.taken.extend(stream);
+
+        if let Some(slot) = self.find_slot(&flow.expr)
+            && matches!(self.load(slot), ScriptType::Rows(_))
+        {
+            self.traps.taken.push(slot);
+        }
+
         let variables = self.scope.len();
         self.declare(&variable.name, address_of(variable), &item);
-        counter.into_iter().for_each(|counter| self.declare(&counter.name, address_of(counter), &INTEGER));
+        if let Some(counter) = counter {
+            self.declare(&counter.name, address_of(counter), &INTEGER);
+        }
         let result = self.walk_loop(flow);
+
         self.inspect_copy(&variable.name, ValueSlot::Variable(address_of(variable)));
         self.scope.truncate(variables);
         result
@@ -448,6 +498,7 @@ impl<'a> FlowChecker<'a> {
         if let Expr::Variable(variable, ..) = &flow.expr {
             self.declare(&variable.1, address_of(&flow.expr), &self.describe_caught());
         }
+
         let result = tried.join(&self.walk_block(flow.branch.statements()));
         self.scope.truncate(variables);
         result
@@ -459,9 +510,10 @@ impl<'a> FlowChecker<'a> {
             ScriptType::Map(thrown) => thrown.without_field(None),
             _ => MapType::default(),
         };
-        let of_core = describe_error(&CallInterrupted.into(), &str::to_owned);
+
+        let sample_error = describe_error(&CallInterrupted.into(), &str::to_owned);
         let of_core =
-            of_core.iter().map(|(name, sample)| (name.as_str(), ScriptType::from_value(sample).without_value()));
+            sample_error.iter().map(|(name, sample)| (name.as_str(), ScriptType::from_value(sample).without_value()));
         for (name, value) in of_core.chain(MORE_ERROR_FIELDS.split(' ').map(|name| (name, ScriptType::Any))) {
             let field = caught.fields.entry(name.to_owned()).or_default();
             field.value = match (name, value) {
@@ -472,6 +524,7 @@ impl<'a> FlowChecker<'a> {
                 (_, value) => field.value.join(&value),
             };
         }
+
         MapType { is_caught: true, ..caught }.into()
     }
 
@@ -526,7 +579,9 @@ impl<'a> FlowChecker<'a> {
                 TEXT
             }
             Expr::And(conditions, _) | Expr::Or(conditions, _) => {
-                conditions.iter().for_each(|condition| self.walk_condition(condition));
+                for condition in conditions.iter() {
+                    self.walk_condition(condition);
+                }
                 BOOLEAN
             }
             Expr::Coalesce(values, _) => values.iter().map(|value| self.walk_expression(value)).collect(),

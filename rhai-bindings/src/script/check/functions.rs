@@ -4,6 +4,7 @@ use std::any::TypeId;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::{Range, RangeInclusive};
 
+use itertools::Itertools;
 use rhai::{Array, Blob, Dynamic, Engine, FLOAT, FnPtr, INT, ImmutableString, Map};
 
 use super::types::{BOOLEAN, ClosureType, INTEGER, ScriptType, TEXT, TextType};
@@ -29,31 +30,36 @@ fn may_take(param: TypeId, value: &ScriptType) -> bool {
     fn is<T: 'static>(param: TypeId) -> bool {
         param == TypeId::of::<T>()
     }
-    is::<Dynamic>(param)
-        || match value {
-            _ if value.name().is_none() => true,
-            ScriptType::Bool(_) => is::<bool>(param),
-            ScriptType::Int(..) => is::<INT>(param),
-            ScriptType::Float(_) => is::<FLOAT>(param),
-            ScriptType::Text(text) => {
-                is::<ImmutableString>(param) || (*text == TextType::KeyBytes && is::<Blob>(param))
-            }
-            ScriptType::Char => is::<char>(param),
-            ScriptType::Blob => is::<Blob>(param),
-            ScriptType::Range => is::<Range<INT>>(param) || is::<RangeInclusive<INT>>(param),
-            ScriptType::Cluster | ScriptType::Clusters => is::<Cluster>(param),
-            ScriptType::List(_) => is::<Array>(param),
-            ScriptType::Rows(_) => is::<Rows>(param),
-            ScriptType::Map(_) => is::<Map>(param),
-            _ => is::<FnPtr>(param),
-        }
+
+    if is::<Dynamic>(param) || value.name().is_none() {
+        return true;
+    }
+
+    match value {
+        ScriptType::Bool(_) => is::<bool>(param),
+        ScriptType::Int(..) => is::<INT>(param),
+        ScriptType::Float(_) => is::<FLOAT>(param),
+        ScriptType::Text(text) => is::<ImmutableString>(param) || (*text == TextType::KeyBytes && is::<Blob>(param)),
+        ScriptType::Char => is::<char>(param),
+        ScriptType::Blob => is::<Blob>(param),
+        ScriptType::Range => is::<Range<INT>>(param) || is::<RangeInclusive<INT>>(param),
+        ScriptType::Cluster | ScriptType::Clusters => is::<Cluster>(param),
+        ScriptType::List(_) => is::<Array>(param),
+        ScriptType::Rows(_) => is::<Rows>(param),
+        ScriptType::Map(_) => is::<Map>(param),
+        _ => is::<FnPtr>(param),
+    }
 }
 
 /// Reads a return type as Rhai or etcdsh have written it.
 fn parse_result(written: &str, function: &str) -> ScriptType {
-    let inner =
-        written.split_once('<').filter(|(outer, _)| outer.contains("Result")).map_or(written, |(_, inner)| inner);
-    match inner.split([',', '>']).next().unwrap_or_default().rsplit("::").next().unwrap_or_default().trim() {
+    let inner = match written.split_once('<') {
+        Some((outer, inner)) if outer.contains("Result") => inner,
+        _ => written,
+    };
+    let path = inner.split([',', '>']).next().unwrap_or_default();
+
+    match path.rsplit("::").next().unwrap_or_default().trim() {
         "()" => ScriptType::Nothing(Some(function.into())),
         "bool" => BOOLEAN,
         "INT" | "i64" | "int" => INTEGER,
@@ -77,10 +83,15 @@ impl EngineFunctions {
                 params: function.param_types.to_vec(),
                 result: parse_result(written, &function.name),
             };
+
             // Only values that were caught have such a property.
             let is_of_error = function.name.starts_with("get$") && signature.params == [TypeId::of::<Dynamic>()];
-            (!is_of_error || function.name == "get$tag").then(|| (function.name.to_string(), signature))
+            if is_of_error && function.name != "get$tag" {
+                return None;
+            }
+            Some((function.name.to_string(), signature))
         };
+
         let mut functions: HashMap<_, Vec<_>> = HashMap::new();
         for (name, signature) in engine.collect_fn_metadata(None, read, true) {
             functions.entry(name).or_default().push(signature);
@@ -113,15 +124,19 @@ impl EngineFunctions {
         let others =
             [ScriptType::Float(None), ScriptType::Char, ScriptType::Blob, ScriptType::Range, ScriptType::Cluster];
         let types = [&[TEXT, INTEGER, BOOLEAN, list, rows, map, closure][..], &others].concat();
-        let describe = |param: &TypeId| match *param == TypeId::of::<Dynamic>() {
-            true => Some("any"),
-            false => types.iter().find(|value| may_take(*param, value))?.name(),
+
+        let describe = |param: &TypeId| {
+            if *param == TypeId::of::<Dynamic>() {
+                return Some("any");
+            }
+            types.iter().find(|value| may_take(*param, value))?.name()
         };
+
         let forms = self.signatures(name).filter(|form| form.begins_with(args));
         let forms =
             forms.filter_map(|form| form.params.iter().skip(args.len()).map(describe).collect::<Option<Vec<_>>>());
         let forms: BTreeSet<_> = forms.map(|params| format!("{name}({})", params.join(", "))).collect();
-        forms.into_iter().collect::<Vec<_>>().join(", or ")
+        forms.into_iter().join(", or ")
     }
 
     /// Reports whether only a cluster has this function, for this number of parameters.

@@ -21,8 +21,12 @@ type SampleFailure = (String, Option<String>);
 /// Returns values that represent a type; none if the type is not certain.
 fn list_samples(value: &ScriptType) -> Vec<Dynamic> {
     const NUMBER: INT = 1_000_000_000;
+
+    if value.name().is_none() {
+        return Vec::new();
+    }
+
     match value {
-        _ if value.name().is_none() => Vec::new(),
         ScriptType::Bool(_) => vec![true.into()],
         ScriptType::Int(number, Some(unit)) => vec![unit.to_number(number.unwrap_or(NUMBER))],
         ScriptType::Int(Some(number), None) => vec![(*number).into()],
@@ -64,6 +68,7 @@ impl<'a> FlowChecker<'a> {
         if let [left, right] = args.as_slice() {
             self.inspect_numbers(&call.name, left, right, pos);
         }
+
         match (call.name.as_str(), args.as_slice()) {
             ("!", [condition]) => {
                 self.expect_type(&condition.value, &BOOLEAN, "a condition", condition.expr.start_position());
@@ -74,7 +79,9 @@ impl<'a> FlowChecker<'a> {
                 _ => ScriptType::Float(None),
             },
             (".." | "..=", [from, to]) => {
-                [from, to].into_iter().for_each(|end| self.expect_type(&end.value, &INTEGER, "a range bound", pos));
+                for end in [from, to] {
+                    self.expect_type(&end.value, &INTEGER, "a range bound", pos);
+                }
                 ScriptType::Range
             }
             ("==" | "!=", [left, right]) => {
@@ -116,22 +123,26 @@ impl<'a> FlowChecker<'a> {
         right: &TypedExpr<'a>,
         pos: Position,
     ) -> ScriptType {
-        let a = &left.value;
-        let b = &right.value;
-        let lefts = list_samples(a);
-        let rights = list_samples(b);
-        match (operator, a, b) {
-            ("+", ScriptType::List(_), ScriptType::List(_)) => return a.join(b),
-            ("+", ScriptType::Map(map), ScriptType::Map(_)) => return merge_maps(map, b),
+        let left = &left.value;
+        let right = &right.value;
+        match (operator, left, right) {
+            ("+", ScriptType::List(_), ScriptType::List(_)) => return left.join(right),
+            ("+", ScriptType::Map(map), ScriptType::Map(_)) => return merge_maps(map, right),
             (_, ScriptType::Never, _) | (_, _, ScriptType::Never) => return ScriptType::Never,
             ("+", ScriptType::Text(TextType::Name | TextType::Choice(_)), _) => return TEXT,
             ("+", ScriptType::Text(TextType::KeyBytes), _) | ("+", _, ScriptType::Text(TextType::KeyBytes)) => {
                 return ScriptType::Any;
             }
-            _ if lefts.is_empty() || rights.is_empty() => return ScriptType::Any,
             _ => {}
         }
-        let is_exact = a.is_literal() && b.is_literal() && lefts.len() * rights.len() == 1;
+
+        let lefts = list_samples(left);
+        let rights = list_samples(right);
+        if lefts.is_empty() || rights.is_empty() {
+            return ScriptType::Any;
+        }
+
+        let is_exact = left.is_literal() && right.is_literal() && lefts.len() * rights.len() == 1;
         let expression = format!("a {operator} b");
         let mut result = ScriptType::Never;
         let mut failure = None;
@@ -146,26 +157,9 @@ impl<'a> FlowChecker<'a> {
                 Err(problem) => failure = failure.or(Some(problem)),
             }
         }
-        if let Some((problem, help)) = failure.filter(|_| !has_worked) {
-            let names = (a.name().unwrap_or_default(), b.name().unwrap_or_default());
-            let text = [a, b]
-                .into_iter()
-                .find(|value| matches!(value, ScriptType::Text(text) if !matches!(text, TextType::Literals(_))));
-            let problem = match text {
-                _ if problem.is_empty() => {
-                    format!("the operator {operator} does not accept the types ({}, {})", names.0, names.1)
-                }
-                // The message would quote the sample.
-                Some(ScriptType::Text(TextType::Time)) if problem.contains(TIME.split_at(10).0) => {
-                    "cannot compare or combine a time with this number; use another time, or a duration such as \"90s\""
-                        .to_owned()
-                }
-                Some(_) if problem.contains("\"a\"") => {
-                    "cannot compare or combine a number with a string that is not a size, duration or time".to_owned()
-                }
-                _ => problem,
-            };
-            self.report(ErrorCode::TYPE_MISMATCH, problem, help, pos);
+
+        if !has_worked && let Some((problem, help)) = failure {
+            self.report(ErrorCode::TYPE_MISMATCH, reword_problem(problem, operator, left, right), help, pos);
         }
         result
     }
@@ -175,6 +169,7 @@ impl<'a> FlowChecker<'a> {
     fn evaluate_sample(&self, expression: &str, a: &Dynamic, b: &Dynamic) -> Result<Option<Dynamic>, SampleFailure> {
         let mut scope = Scope::new();
         scope.push_dynamic("a", a.clone()).push_dynamic("b", b.clone());
+
         match self.interpreter.engine.eval_expression_with_scope(&mut scope, expression).map_err(|error| *error) {
             Ok(value) => Ok(Some(value)),
             Err(EvalAltResult::ErrorFunctionNotFound(..)) => Err((String::new(), None)),
@@ -197,10 +192,14 @@ impl<'a> FlowChecker<'a> {
     fn inspect_equality(&mut self, left: &TypedExpr<'a>, right: &TypedExpr<'a>, pos: Position) {
         self.inspect_word(&left.value, &right.value, right.expr.start_position());
         self.inspect_word(&right.value, &left.value, left.expr.start_position());
+
         // A variable or parameter with a written value may be meant for several types.
         let is_written = |side: &TypedExpr<'_>| side.value.is_literal() && !matches!(side.expr, Expr::Dot(..));
-        let differ = find_group(&left.value).zip(find_group(&right.value)).is_some_and(|(left, right)| left != right);
-        if differ && !(is_written(left) && is_written(right)) {
+        if let Some(left_group) = find_group(&left.value)
+            && let Some(right_group) = find_group(&right.value)
+            && left_group != right_group
+            && !(is_written(left) && is_written(right))
+        {
             self.report_never_equal(left, right, "is never equal to", pos);
         }
     }
@@ -209,14 +208,21 @@ impl<'a> FlowChecker<'a> {
         let left = left.value.name().unwrap_or_default();
         let right = right.value.name().unwrap_or_default();
         let has = |names: &[&str]| names.contains(&left) || names.contains(&right);
-        let help = match (has(&["int", "float"]), has(&["string"])) {
-            (true, true) => Some(
+        let has_number = has(&["int", "float"]);
+        let has_string = has(&["string"]);
+
+        let help = if has_number && has_string {
+            Some(
                 "== does not convert types: use < or >, or convert the string with to_int, parse_size or parse_duration",
-            ),
-            (true, false) if has(&["array", "Rows"]) => Some("compare the number of items with .len()"),
-            (false, true) if has(&["bool"]) => Some("write true or false without quotes"),
-            _ => None,
+            )
+        } else if has_number && has(&["array", "Rows"]) {
+            Some("compare the number of items with .len()")
+        } else if has_string && has(&["bool"]) {
+            Some("write true or false without quotes")
+        } else {
+            None
         };
+
         self.report(
             ErrorCode::TYPE_MISMATCH,
             format!("a value of type {left} {verb} a value of type {right}"),
@@ -228,6 +234,7 @@ impl<'a> FlowChecker<'a> {
     /// Checks `value in list`.
     pub(super) fn inspect_membership(&mut self, value: &TypedExpr<'a>, list: &TypedExpr<'a>, item: &ScriptType) {
         self.inspect_word(item, &value.value, value.expr.start_position());
+
         let ScriptType::Text(TextType::Literals(words)) = item else { return };
         let items = list_written_items(list.expr);
         for word in words.iter() {
@@ -248,31 +255,35 @@ impl<'a> FlowChecker<'a> {
             ScriptType::Map(thrown) => thrown.find_field("code").unwrap_or_default(),
             _ => ScriptType::Never,
         };
+
         let mut known = match subject {
             ScriptType::Text(TextType::Choice(words)) => words.to_vec(),
             ScriptType::Text(TextType::ErrorCode) => ErrorCode::all().map(|code| code.word).collect(),
             _ => return,
         };
         let is_code = *subject == ScriptType::Text(TextType::ErrorCode);
-        match &own_codes {
-            ScriptType::Text(TextType::Literals(codes)) if is_code => known.extend(codes.iter().map(String::as_str)),
-            ScriptType::Text(TextType::ErrorCode | TextType::Choice(_)) | ScriptType::Never => {}
-            // The script throws codes that it computes.
-            _ if is_code => return,
-            _ => {}
+        if is_code {
+            match &own_codes {
+                ScriptType::Text(TextType::Literals(codes)) => known.extend(codes.iter().map(String::as_str)),
+                ScriptType::Text(TextType::ErrorCode | TextType::Choice(_)) | ScriptType::Never => {}
+                // The script throws codes that it computes.
+                _ => return,
+            }
         }
+
         if known.contains(&word) {
             return;
         }
+
         let help = suggest_name(word, &known).unwrap_or_else(|| match known.len() {
             ..=MAX_LISTED_WORDS => format!("possible values: {}", known.join(", ")),
             _ => "see docs/reference/errors.md for all codes".to_owned(),
         });
-        let (code, problem) = match is_code {
-            true => (ErrorCode::UNKNOWN_CODE, format!("there is no error code {word:?}")),
-            false => (ErrorCode::UNKNOWN_WORD, format!("this value can never be {word:?}")),
-        };
-        self.report(code, problem, Some(help), pos);
+        if is_code {
+            self.report(ErrorCode::UNKNOWN_CODE, format!("there is no error code {word:?}"), Some(help), pos);
+        } else {
+            self.report(ErrorCode::UNKNOWN_WORD, format!("this value can never be {word:?}"), Some(help), pos);
+        }
     }
 
     pub(super) fn walk_switch(
@@ -290,6 +301,7 @@ impl<'a> FlowChecker<'a> {
                 self.expect_type(&word, &value, "this case", at);
             }
         }
+
         let mut result = if cases.def_case.is_some() { ScriptType::Never } else { ScriptType::Nothing(None) };
         for case in &cases.expressions {
             self.walk_condition(&case.lhs);
@@ -306,9 +318,12 @@ impl<'a> FlowChecker<'a> {
             matches!(sample.as_ref().map(|sample| sample.statements()), Ok([Stmt::Switch(sample, _)])
                 if sample.1.cases.keys().all(|hash| cases.cases.contains_key(hash)))
         };
+
         let last_line = cases.expressions.iter().filter_map(|case| case.rhs.start_position().line()).max();
+        let (Some(first_line), Some(last_line)) = (switch.line(), last_line) else { return Vec::new() };
+
         let mut words: Vec<(String, Position)> = Vec::new();
-        for number in switch.line().zip(last_line).into_iter().flat_map(|(first, last)| first..=last) {
+        for number in first_line..=last_line {
             let line = self.interpreter.sources.find_line(&self.script.source, number).unwrap_or_default();
             for (start, _) in line.match_indices('"') {
                 let (before, after) = line.split_at(start);
@@ -322,6 +337,32 @@ impl<'a> FlowChecker<'a> {
             }
         }
         words
+    }
+}
+
+/// Turns the problem of an operator with samples into one about the types of its operands.
+fn reword_problem(problem: String, operator: &str, left: &ScriptType, right: &ScriptType) -> String {
+    if problem.is_empty() {
+        return format!(
+            "the operator {operator} does not accept the types ({}, {})",
+            left.name().unwrap_or_default(),
+            right.name().unwrap_or_default()
+        );
+    }
+
+    // The message would quote the sample of a string that is not written in the script.
+    let sampled_text = [left, right]
+        .into_iter()
+        .find(|value| matches!(value, ScriptType::Text(text) if !matches!(text, TextType::Literals(_))));
+    match sampled_text {
+        Some(ScriptType::Text(TextType::Time)) if problem.contains(TIME.split_at(10).0) => {
+            "cannot compare or combine a time with this number; use another time, or a duration such as \"90s\""
+                .to_owned()
+        }
+        Some(_) if problem.contains("\"a\"") => {
+            "cannot compare or combine a number with a string that is not a size, duration or time".to_owned()
+        }
+        _ => problem,
     }
 }
 

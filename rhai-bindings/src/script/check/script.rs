@@ -72,9 +72,13 @@ impl ParsedScript {
                 is_typed: function.this_type.is_some(),
                 body: script.read_statements(&AST::new([], module), false),
             };
-            script.variables.extend(function.params.iter().filter(|_| !function.is_closure()).cloned());
+
+            if !function.is_closure() {
+                script.variables.extend(function.params.iter().cloned());
+            }
             script.functions.push(function);
         }
+
         script.statements = script.read_statements(&ast.clone_statements_only(), true);
         script
     }
@@ -107,7 +111,9 @@ impl ParsedScript {
                 self.closure_fields.extend(callable.map(|(name, _)| name.name.to_string()));
             }
             // The string may be used as a field name later.
-            Expr::StringConstant(text, _) => drop(self.closure_fields.insert(text.to_string())),
+            Expr::StringConstant(text, _) => {
+                self.closure_fields.insert(text.to_string());
+            }
             Expr::FnCall(call, _) | Expr::MethodCall(call, _) => self.record_call(call),
             _ => {}
         }
@@ -126,10 +132,14 @@ impl ParsedScript {
         match stmt {
             Stmt::Var(var, flags, _) => {
                 let name = var.0.name.to_string();
-                self.exports.extend(flags.intersects(ASTFlags::EXPORTED).then(|| (name.clone(), name.clone())));
+                if flags.intersects(ASTFlags::EXPORTED) {
+                    self.exports.push((name.clone(), name.clone()));
+                }
                 self.variables.insert(name);
             }
-            Stmt::For(parts, _) => drop(self.variables.insert(parts.0.name.to_string())),
+            Stmt::For(parts, _) => {
+                self.variables.insert(parts.0.name.to_string());
+            }
             Stmt::Assignment(parts) => self.record_field(&parts.1.lhs),
             Stmt::FnCall(call, _) => self.record_call(call),
             Stmt::Export(names, _) => {
@@ -152,7 +162,9 @@ impl ParsedScript {
     fn record_field(&mut self, lhs: &Expr) {
         match lhs {
             Expr::Dot(pair, ..) | Expr::Index(pair, ..) => self.record_field(&pair.rhs),
-            Expr::Property(property, _) => drop(self.closure_fields.insert(property.2.to_string())),
+            Expr::Property(property, _) => {
+                self.closure_fields.insert(property.2.to_string());
+            }
             _ => {}
         }
     }

@@ -85,9 +85,14 @@ fn find_wrong_literal(
 ) -> Option<(ErrorCode, &'static str, &'static str)> {
     let name = find_last_name(result.expr)?;
     let is_order = matches!(operator, "<" | "<=" | ">" | ">=");
-    let is_share =
-        || CATALOGUE.iter().flat_map(|entry| entry.shape.columns()).any(|it| it.name == name && it.kind == Kind::Share);
+    let is_share = || {
+        CATALOGUE
+            .iter()
+            .flat_map(|entry| entry.shape.columns())
+            .any(|column| column.name == name && column.kind == Kind::Share)
+    };
     let is_above_one = matches!(literal, ScriptType::Int(Some(2..), None) | ScriptType::Float(Some(2.0..)));
+
     match (&result.value, literal) {
         (ScriptType::Float(None), _) if is_order && is_above_one && is_share() => {
             Some((ErrorCode::WRONG_SCALE, "this column is a fraction from 0 to 1", "write 0.8 for 80 %"))
@@ -154,18 +159,19 @@ impl<'a> FlowChecker<'a> {
         } else if operator == "/" {
             self.traps.quotients.remove(&pos);
         }
+
         for (one, other) in [(left, right), (right, left)] {
             if let Some((code, problem, help)) = find_wrong_literal(operator, one, &other.value) {
                 self.report(code, problem.to_owned(), Some(help.to_owned()), pos);
             }
+
             let is_fraction =
-                matches!(other.value, ScriptType::Float(number) if number.is_none_or(|it| it.fract() != 0.0));
+                matches!(other.value, ScriptType::Float(number) if number.is_none_or(|number| number.fract() != 0.0));
             // Rounding down to a multiple divides by a number that is written too.
             let is_percentage = matches!(other.value, ScriptType::Int(Some(100), _) | ScriptType::Float(Some(100.0)))
                 && !matches!(one.expr, Expr::FnCall(call, _) if call.args.last().is_some_and(Expr::is_constant));
-            if self.is_quotient(one.expr)
-                && (is_fraction && (is_order || operator == "==") || is_percentage && operator == "*")
-            {
+            let needs_fraction = (is_fraction && (is_order || operator == "==")) || (is_percentage && operator == "*");
+            if needs_fraction && self.is_quotient(one.expr) {
                 let help = "convert one operand of the division with .to_float()".to_owned();
                 self.report(
                     ErrorCode::INTEGER_DIVISION,
@@ -174,6 +180,7 @@ impl<'a> FlowChecker<'a> {
                     pos,
                 );
             }
+
             let is_number = matches!(other.value, ScriptType::Int(_, None) | ScriptType::Float(_));
             if is_order && is_number && one.value == ScriptType::Text(TextType::KeyBytes) {
                 let help = "convert it first with .to_int() or .to_float()".to_owned();
@@ -202,10 +209,16 @@ impl<'a> FlowChecker<'a> {
     /// Records a new value of a variable.
     pub(super) fn note_assignment(&mut self, slot: ValueSlot, value: &Expr) {
         self.traps.taken.retain(|taken| *taken != slot);
-        match self.is_quotient(value) {
-            true => self.traps.quotient_slots.insert(slot),
-            false => self.traps.quotient_slots.remove(&slot),
-        };
+        if self.is_quotient(value) {
+            self.traps.quotient_slots.insert(slot);
+        } else {
+            self.traps.quotient_slots.remove(&slot);
+        }
+    }
+
+    fn find_character(&self, pos: Position) -> Option<char> {
+        let line = self.interpreter.sources.find_line(&self.script.source, pos.line()?)?;
+        line.chars().nth(pos.position()?.checked_sub(1)?)
     }
 
     /// Checks a string, or a part of one between its `${}`.
@@ -213,14 +226,15 @@ impl<'a> FlowChecker<'a> {
         if !text.contains(['$', '\\']) {
             return;
         }
-        let line = start.line().and_then(|line| self.interpreter.sources.find_line(&self.script.source, line));
-        let quote = line.zip(start.position()).and_then(|(line, column)| line.chars().nth(column.checked_sub(1)?));
+
+        let quote = self.find_character(start);
         let names_variable = |after: &str| {
             let name = after.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
             let rest = after.get(name.len()..).unwrap_or_default();
             rest.contains('}')
                 && (self.has_variable(name) || name == "etcd" || rest.starts_with('(') && !name.is_empty())
         };
+
         let (problem, help) = match quote {
             Some('"') if text.split("${").skip(1).any(names_variable) => {
                 ("${…} stays as it is between double quotes", "write the string between backticks")
@@ -256,12 +270,15 @@ impl<'a> FlowChecker<'a> {
                 self.script.find_functions(&call.name).filter_map(|function| function.body.last()).collect()
             }
             (Stmt::If(flow, _) | Stmt::TryCatch(flow, _), _) => {
-                [&flow.body, &flow.branch].into_iter().filter_map(|it| it.statements().last()).collect()
+                [&flow.body, &flow.branch].into_iter().filter_map(|block| block.statements().last()).collect()
             }
             (Stmt::Block(block), _) => block.statements().last().into_iter().collect(),
             _ => return,
         };
-        last.into_iter().for_each(|last| self.inspect_unused(last, depth + usize::from(call.is_some())));
+
+        for inner in last {
+            self.inspect_unused(inner, depth + usize::from(call.is_some()));
+        }
     }
 
     /// Checks the declarations of a block at its end.
@@ -312,6 +329,7 @@ impl<'a> FlowChecker<'a> {
     pub(super) fn note_read(&mut self, slot: ValueSlot, pos: Position) {
         self.traps.read.insert(slot);
         self.traps.changed.remove(&slot);
+
         if self.traps.taken.contains(&slot) {
             let help = "a stream can be read only once; keep its rows with .to_array()".to_owned();
             self.report(

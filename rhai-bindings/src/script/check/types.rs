@@ -168,8 +168,12 @@ impl ScriptType {
     /// Returns a type that covers both.
     pub(super) fn join(&self, other: &ScriptType) -> ScriptType {
         use ScriptType::{Any, Bool, Float, Int, List, Map, Never, Nothing, Rows, Text, Unit};
+
+        if self == other {
+            return self.clone();
+        }
+
         match (self, other) {
-            _ if self == other => self.clone(),
             (Never, known) | (known, Never) => known.clone(),
             (Nothing(_), Nothing(_)) => Nothing(None),
             (Nothing(_), known) | (known, Nothing(_)) => known.clone(),
@@ -177,7 +181,8 @@ impl ScriptType {
             (Bool(_), Bool(_)) => BOOLEAN,
             // A sum begins with 0.
             (Int(Some(0), None), Int(_, unit)) | (Int(_, unit), Int(Some(0), None)) => Int(None, *unit),
-            (Int(_, unit), Int(_, other)) => Int(None, unit.filter(|_| unit == other)),
+            (Int(_, unit), Int(_, other)) if unit == other => Int(None, *unit),
+            (Int(..), Int(..)) => INTEGER,
             (Float(_), Float(_)) => Float(None),
             (Text(TextType::Literals(texts)), Text(TextType::Literals(more)))
                 if texts.union(more).count() <= MAX_LITERALS =>
@@ -248,8 +253,11 @@ impl ScriptType {
     }
 
     fn count_parts(&self, depth: usize) -> usize {
+        if depth > MAX_DEPTH {
+            return MAX_PARTS;
+        }
+
         match self {
-            _ if depth > MAX_DEPTH => MAX_PARTS,
             ScriptType::List(item) | ScriptType::Rows(item) => 1 + item.count_parts(depth + 1),
             ScriptType::Map(map) => 1 + map.values().map(|value| value.count_parts(depth + 1)).sum::<usize>(),
             _ => 1,
@@ -290,6 +298,7 @@ impl MapType {
             }
             None => map.others.get_or_insert_default(),
         };
+
         *stored = stored.join(value);
         map
     }
@@ -298,26 +307,30 @@ impl MapType {
     pub(super) fn without_field(&self, name: Option<&str>) -> MapType {
         let mut map = self.clone();
         let removed = map.fields.iter_mut().filter(|(known, _)| name.is_none_or(|name| name == *known));
-        removed.for_each(|(_, field)| field.origin = None);
+        for (_, field) in removed {
+            field.origin = None;
+        }
         map
     }
 
     pub(super) fn join(&self, other: &MapType) -> MapType {
-        let covers = |a: &MapType, b: &MapType| b.fields.keys().all(|name| a.fields.contains_key(name));
+        let covers = |whole: &MapType, part: &MapType| part.fields.keys().all(|name| whole.fields.contains_key(name));
         // Maps with different fields may be meant for different calls.
         let is_same_form = covers(self, other) || covers(other, self);
+
         let mut fields = BTreeMap::new();
         for (name, field) in self.fields.iter().chain(&other.fields) {
             let joined = match (self.fields.get(name), other.fields.get(name)) {
                 (Some(a), Some(b)) => FieldType { value: a.value.join(&b.value), origin: b.origin.and(a.origin) },
-                _ => FieldType { value: field.value.clone(), origin: field.origin.filter(|_| is_same_form) },
+                _ => FieldType { value: field.value.clone(), origin: if is_same_form { field.origin } else { None } },
             };
             fields.insert(name.clone(), joined);
         }
+
         MapType {
             fields,
             others: self.others.iter().chain(&other.others).cloned().reduce(|a, b| a.join(&b)),
-            function: self.function.clone().filter(|_| self.function == other.function),
+            function: if self.function == other.function { self.function.clone() } else { None },
             is_caught: self.is_caught || other.is_caught,
         }
     }
