@@ -84,12 +84,13 @@ pub fn run(exit_process: ExitFn) -> i32 {
         Ok(true) => return 0,
         Err(error) => return exit_with_syntax_error(&error),
     }
+
     let no_colour = read_env("NO_COLOR").is_some_and(|value| !value.is_empty());
     let dumb = read_env("TERM").is_some_and(|term| term == "dumb");
     let command = match parse_command(&words) {
         Ok(command) => command,
         Err(CommandLineError::Syntax(error)) => {
-            let nagios = error.use_stderr().then(|| report_misuse(&words, &error.to_string())).flatten();
+            let nagios = if error.use_stderr() { report_misuse(&words, &error.to_string()) } else { None };
             let code = exit_with_syntax_error(&error);
             return nagios.unwrap_or(code);
         }
@@ -100,11 +101,13 @@ pub fn run(exit_process: ExitFn) -> i32 {
             return code;
         }
     };
+
     let json_events = match &command {
         ParsedCommand::Operation(call) => call.json_events,
         ParsedCommand::Program(cli) => cli.command.as_ref().is_some_and(CliCommand::has_json_events),
     };
     let output = OutputStreams::new(no_colour, dumb, json_events);
+
     // Only scripts need a deep stack.
     let done = run_on_deep_stack(move || {
         run_command(command, dumb, &output, exit_process).unwrap_or_else(|problem| {
@@ -128,6 +131,7 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
             .map(|cli| ParsedCommand::Program(Box::new(cli)))
             .map_err(CommandLineError::Syntax);
     };
+
     check_dry_run(words).map_err(CommandLineError::Argument)?;
     if !AllowFlag::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?.is_empty() {
         let help = format!("put the option after the command: etcdsh {} --allow CODE", call.entry.spec.name);
@@ -138,8 +142,9 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
         );
         return Err(CommandLineError::Argument(error));
     }
-    let before = ConnectionFlags::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?;
-    call.connection = merge_settings(before.0, call.connection);
+
+    let before_command = ConnectionFlags::from_arg_matches(&matches).map_err(CommandLineError::Syntax)?;
+    call.connection = merge_settings(before_command.0, call.connection);
     if let Some(at) = matches.get_one::<String>("db-at") {
         if call.args.get("at").is_some() {
             return Err(CommandLineError::Argument(BadArgument::invalid(
@@ -150,6 +155,7 @@ fn parse_command(words: &[OsString]) -> Result<ParsedCommand, CommandLineError> 
         }
         call.args.insert("at", at.clone());
     }
+
     call.is_multi_cluster = selects_multiple_clusters(&call.connection);
     Ok(ParsedCommand::Operation(Box::new(call)))
 }
@@ -179,12 +185,15 @@ fn run_command(
     exit_process: ExitFn,
 ) -> Result<i32, String> {
     etcdsh_core::frontend::logging::start_logging(read_env)?;
+
     // The line editor needs a terminal that can move its cursor.
     let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
     let shell = terminal && matches!(&command, ParsedCommand::Program(cli) if cli.command.is_none());
+
     let interrupt = Arc::new(InterruptState::default());
     let received = signals::handle_signals(Arc::clone(&interrupt), shell, exit_process);
     let received = received.map_err(|error| format!("cannot install the signal handlers: {error}"))?;
+
     let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell, recording: None };
     match command {
         ParsedCommand::Operation(call) => {
@@ -196,39 +205,46 @@ fn run_command(
 
 impl CommandRunner {
     fn run_program(&self, mut cli: CliArgs, shell: bool) -> Result<i32, String> {
-        if !cli.allow.is_empty()
-            && !matches!(
-                cli.command,
-                None | Some(CliCommand::Run { .. } | CliCommand::Check { .. } | CliCommand::Test { .. })
-            )
-        {
+        let runs_scripts = matches!(
+            cli.command,
+            None | Some(CliCommand::Run { .. } | CliCommand::Check { .. } | CliCommand::Test { .. })
+        );
+        if !cli.allow.is_empty() && !runs_scripts {
             return Err(
                 "--allow applies only to scripts: use it with `etcdsh run`, or with a script on standard input"
                     .to_owned(),
             );
         }
-        let after = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
-        let mut connection = merge_settings(cli.connection.0, after);
-        cli.at.into_iter().for_each(|at| connection.insert("at", at));
+
+        let after_command = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
+        let mut connection = merge_settings(cli.connection.0, after_command);
+        if let Some(at) = cli.at {
+            connection.insert("at", at);
+        }
         etcdsh_core::data_source::move_time_into_db(&mut connection).map_err(|bad| bad.to_string())?;
         if connection.get("skip_hash_check").is_some() && connection.get("db").is_none() {
             return Err("--skip-hash-check requires --db, because it applies only to a database file".to_owned());
         }
+
         self.with_recording(&connection.clone(), |app| app.run_subcommand(cli.command, cli.allow, connection, shell))
     }
 
     /// Runs `work`, on the recording of `--replay` if that flag is set.
     fn with_recording(&self, flags: &Record, work: impl FnOnce(&Self) -> Result<i32, String>) -> Result<i32, String> {
+        let Some(given) = flags.get("replay") else { return work(self) };
         // A command in the shell of a replay stays in that replay.
-        let Some(given) = flags.get("replay").filter(|_| self.recording.is_none()) else { return work(self) };
+        if self.recording.is_some() {
+            return work(self);
+        }
+
         let layers = SettingLayers { flags: flags.clone(), env: &|_| None, shell: None };
-        let loaded =
-            DataSource::from_layers(layers, &CallerDirs::from_env(current_directory(), read_env)).and_then(|source| {
-                match source {
-                    DataSource::Recording(path) => Replay::load(&path),
-                    _ => Err(etcdsh_core::Error::internal("--replay did not select a recording")),
-                }
-            });
+        let dirs = CallerDirs::from_env(current_directory(), read_env);
+        let loaded = match DataSource::from_layers(layers, &dirs) {
+            Ok(DataSource::Recording(path)) => Replay::load(&path),
+            Ok(_) => Err(etcdsh_core::Error::internal("--replay did not select a recording")),
+            Err(error) => Err(error),
+        };
+
         match loaded {
             Ok(replay) => {
                 let recording =
@@ -257,8 +273,9 @@ impl CommandRunner {
             Some(CliCommand::Check { files, allow, output, .. }) => {
                 self.check_files(&files, &connection, &granted.merge_with(allow), output)
             }
-            Some(CliCommand::Completion { shell }) => Ok(complete::write_script(shell.name(), &mut io::stdout())
-                .map_or_else(|error| self.report_write_error(&error), |()| 0)),
+            Some(CliCommand::Completion { shell }) => {
+                Ok(self.finish_output(complete::write_script(shell.name(), &mut io::stdout())))
+            }
             Some(CliCommand::Man { directory }) => write_manual(&directory),
             Some(CliCommand::Eval { output, expr, .. }) => {
                 let mut job = ScriptJob::new("eval", expr, GrantedCapabilities::all());
@@ -273,12 +290,16 @@ impl CommandRunner {
                         "`etcdsh run` has no option {file}; put the options of a script after its file name"
                     ));
                 }
+
                 let (source, text) = read_script(&file)?;
                 let mut job = ScriptJob::new(&source, text, granted.merge_with(allow).to_capabilities());
-                (job.args, job.opts, job.is_quiet) = (words.collect(), set, quiet);
+                job.args = words.collect();
+                job.opts = set;
+                job.is_quiet = quiet;
                 job.has_confirmed = yes;
                 job.script_path = Some(file).filter(|file| file != "-");
                 job.show = print_result.then_some(OutputFormat::Table);
+
                 Ok(self.run_script(connection, job))
             }
             None if shell => {
@@ -288,6 +309,7 @@ impl CommandRunner {
                     cli.connection.0 = if selects_source(&own) { own } else { merge_settings(settings, own) };
                     self.run_program(cli, false)
                 };
+
                 let ended =
                     repl::run(Interpreter::new(session), Arc::clone(&self.output), &self.received, &run_program);
                 ended.map_err(|error| format!("cannot use the terminal: {error}"))
@@ -306,6 +328,7 @@ impl CommandRunner {
         let setup = self.session_setup(call.connection.clone(), GrantedCapabilities::all());
         let session = self.open_session(setup);
         let runner = CliRunner { session: &session, output: &self.output, has_input: true };
+
         let running = self.interrupt.begin_evaluation();
         let source = |call: &CliCall| session.resolve_with_environment(call.connection.clone());
         let done = match runner.resolve_streams(&mut call).and_then(|()| runner.run(&call, || source(&call))) {
@@ -321,6 +344,7 @@ impl CommandRunner {
             },
         };
         drop(running);
+
         let code = match done {
             Ok(0) if call.entry.spec.runs_until_stopped => 0,
             // Ctrl-C is the normal way to end a live stream, not an error.
@@ -340,19 +364,21 @@ impl CommandRunner {
                 EXIT_USAGE
             }
             Err(CliFailure::Operation(error)) => {
-                let code = match error.code() {
-                    _ if self.interrupt.is_cancelled() => {
-                        self.output.mark_echoed_keys();
-                        self.received.exit_code()
-                    }
-                    codes::INVALID_ARGUMENT if !has_done_step(&error) => EXIT_USAGE,
-                    _ => EXIT_FAILURE,
+                let code = if self.interrupt.is_cancelled() {
+                    self.output.mark_echoed_keys();
+                    self.received.exit_code()
+                } else if error.code() == codes::INVALID_ARGUMENT && !has_done_step(&error) {
+                    EXIT_USAGE
+                } else {
+                    EXIT_FAILURE
                 };
+
                 let code = runner.write_monitored_failure(&call, &error).unwrap_or(code);
                 runner.report_error(&call, &error);
                 code
             }
         };
+
         // The process ends now. Dropping the runtime would take longer than many operations.
         std::mem::forget(session);
         code
@@ -378,6 +404,7 @@ fn write_manual(directory: &Path) -> Result<i32, String> {
     if directory == Path::new("-") {
         return Err("cannot write the manual pages to standard output; pass a directory instead of -".to_owned());
     }
+
     let grammar = build_grammar(&GrammarOptions { documented: true, values: None });
     let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(grammar, directory));
     written.map(|()| 0).map_err(|error| format!("cannot write the manual pages to {}: {error}", directory.display()))
@@ -405,10 +432,19 @@ impl CommandRunner {
         let Some((cluster, directory)) = &self.recording else {
             return ScriptSession::new(setup, Arc::clone(&self.interrupt));
         };
+
         setup.dirs.state = directory.path().to_owned();
         let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
         session.begin_simulation(Simulation::new(cluster.clone(), false, self.output.debug_function()), false);
         session
+    }
+
+    /// Returns the exit code of a command whose last step was to write its output.
+    fn finish_output(&self, written: io::Result<()>) -> i32 {
+        match written {
+            Ok(()) => 0,
+            Err(error) => self.report_write_error(&error),
+        }
     }
 
     /// Reports a write error and returns the exit code. A closed pipe is not reported.
@@ -416,6 +452,7 @@ impl CommandRunner {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return EXIT_BROKEN_PIPE;
         }
+
         self.output.write_problem(&format!("cannot write the output: {error}"));
         EXIT_FAILURE
     }

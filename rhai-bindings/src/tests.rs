@@ -11,13 +11,15 @@ mod quantities;
 mod settings;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
 use etcdsh_core::spec::Capability;
 use etcdsh_core::value::Record;
+use itertools::Itertools;
+use parking_lot::Mutex;
 use rhai::{Dynamic, Map};
 use rstest::rstest;
 
@@ -53,7 +55,7 @@ fn setup(capabilities: GrantedCapabilities, printed: Arc<Mutex<Vec<String>>>) ->
         // Other tests of this process use memory too.
         memory: Some(u64::MAX),
         print: Box::new(move |text| {
-            printed.lock().unwrap().push(text.to_owned());
+            printed.lock().push(text.to_owned());
             Ok(())
         }),
         debug: Box::new(|_| Ok(())),
@@ -263,14 +265,14 @@ fn ctrl_c_stops_everything_at_once(#[case] endless: &str) {
     let script = std::thread::Builder::new()
         .stack_size(crate::script::engine::SCRIPT_STACK_SIZE)
         .spawn(move || interpreter.run("test", &script).map(|_| ()));
-    while seen.lock().unwrap().is_empty() {
+    while seen.lock().is_empty() {
         std::thread::yield_now();
     }
     interrupt.record_interrupt();
     // No script ends by itself within a day. `signals_end_a_script_within_a_second_by_the_clock` measures the time.
     let done = script.unwrap().join().unwrap();
     assert!(matches!(done, Err(ScriptFailure::Stopped(StopReason::Interrupted(_), _))), "{done:?}");
-    assert_eq!(printed.lock().unwrap().len(), 1);
+    assert_eq!(printed.lock().len(), 1);
 }
 
 #[test]
@@ -360,7 +362,7 @@ fn script_errors_have_position_code_and_help() {
         _ => line.to_owned(),
     };
     let reports = scripts.map(error_report).join("\n");
-    insta::assert_snapshot!(reports.lines().map(without_text).collect::<Vec<_>>().join("\n"), @r#"
+    insta::assert_snapshot!(reports.lines().map(without_text).join("\n"), @r#"
     error: …
      --> test:1:1
       |

@@ -43,7 +43,7 @@ etcdsh_core::record! {
 impl FindingRow {
     fn new(finding: ScriptFinding, is_warning: bool) -> Self {
         let ScriptFinding { source, code, problem, help, pos } = finding;
-        let [line, position] = [pos.line(), pos.position()].map(|it| it.and_then(|it| it.try_into().ok()));
+        let [line, position] = [pos.line(), pos.position()].map(|number| i64::try_from(number?).ok());
         let severity = if is_warning { "warning" } else { "error" }.to_owned();
         FindingRow { severity, source, line, position, code: code.to_owned(), message: problem, hint: help }
     }
@@ -59,15 +59,16 @@ impl CommandRunner {
         format: Option<OutputFormat>,
     ) -> Result<i32, String> {
         let mut files = Vec::new();
-        let mut seen = Vec::new();
-        let mut rows = Vec::new();
-        let mut worst = 0;
         for path in paths {
             list_scripts(path, &mut files).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         }
         if files.is_empty() {
             return Err("no scripts found; their names end in .rhai".to_owned());
         }
+
+        let mut seen = Vec::new();
+        let mut rows = Vec::new();
+        let mut worst = 0;
         for file in &files {
             let (source, text) = match read_script(&file.to_string_lossy()) {
                 Ok(found) => found,
@@ -78,33 +79,36 @@ impl CommandRunner {
                     continue;
                 }
             };
+
             let granted = if allow.is_empty() { AllowFlag::from_shebang(&text) } else { Some(allow.clone()) };
             let capabilities = granted.map_or_else(GrantedCapabilities::all, |granted| granted.to_capabilities());
             let session =
                 ScriptSession::new(self.session_setup(connection.clone(), capabilities), Arc::clone(&self.interrupt));
             let interpreter = Interpreter::with_setup(session, check::keep_all_code);
+
             for finding in check::lint_script(&interpreter, &source, &text) {
                 let is_of_shebang = allow.is_empty() && finding.code == codes::NOT_ALLOWED;
-                let row = FindingRow::new(finding.clone(), is_of_shebang || finding.is_warning());
-                if !(is_of_shebang || finding.is_warning()) {
+                let is_warning = is_of_shebang || finding.is_warning();
+                let row = FindingRow::new(finding.clone(), is_warning);
+                if !is_warning {
                     worst = worst.max(if finding.code == codes::SYNTAX { EXIT_USAGE } else { EXIT_FAILURE });
                 }
+
                 // A module is also checked with each script that imports it.
                 if seen.contains(&finding) {
                     continue;
                 }
                 seen.push(finding.clone());
-                let text = match is_of_shebang {
-                    true => {
-                        let line = row.line.unwrap_or_default();
-                        let help = row.hint.as_deref().unwrap_or_default();
-                        escape_text(&format!(
-                            "warning: {}:{line}: according to the #! line, {}; {help}",
-                            row.source, row.message
-                        ))
-                    }
-                    false => interpreter
-                        .format_report(&interpreter.describe_finding(finding), self.output.has_coloured_errors()),
+
+                let text = if is_of_shebang {
+                    let line = row.line.unwrap_or_default();
+                    let help = row.hint.as_deref().unwrap_or_default();
+                    escape_text(&format!(
+                        "warning: {}:{line}: according to the #! line, {}; {help}",
+                        row.source, row.message
+                    ))
+                } else {
+                    interpreter.format_report(&interpreter.describe_finding(finding), self.output.has_coloured_errors())
                 };
                 if format.is_none() {
                     let _ = self.output.write_message(&text);
@@ -112,17 +116,19 @@ impl CommandRunner {
                 rows.push(row);
             }
         }
+
         if format.is_none() && worst == 0 && rows.is_empty() {
             let scripts = if files.len() == 1 { "1 script".to_owned() } else { format!("{} scripts", files.len()) };
             let _ = self.output.write_message(&format!("No mistakes found in {scripts}"));
         }
+
         let Some(format) = format else { return Ok(worst) };
         let layout = self.output.text_layout(usize::MAX);
         let columns = Some(FindingRow::COLUMNS);
         let data = ResultData::<()>::Value(to_value(&rows).map_err(|error| error.to_string())?);
-        match (ResultWriter { format, layout, columns, language: CommandLanguage::Rhai })
-            .write(&mut io::stdout().lock(), data)
-        {
+        let writer = ResultWriter { format, layout, columns, language: CommandLanguage::Rhai };
+
+        match writer.write(&mut io::stdout().lock(), data) {
             Err(WriteResultError::Io(error)) => Ok(self.report_write_error(&error)),
             Err(WriteResultError::Unsuitable(problem)) => Err(problem.to_owned()),
             Ok(()) | Err(WriteResultError::Failed(())) => Ok(worst),

@@ -18,7 +18,6 @@ use crate::repl::help::find_help;
 use crate::script::docs;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::options::find_script_help;
-use crate::script::report::FailureReport;
 use crate::script::screens::ScriptAudience;
 use crate::script::session::{GrantedCapabilities, ScriptSession};
 use crate::script::stop_reason::StopReason;
@@ -43,15 +42,12 @@ pub(super) struct ScriptJob {
 
 impl ScriptJob {
     pub(super) fn new(source: &str, text: String, capabilities: GrantedCapabilities) -> Self {
-        let source = source.to_owned();
-        let args = Vec::new();
-        let opts = Vec::new();
         ScriptJob {
-            source,
+            source: source.to_owned(),
             text,
             capabilities,
-            args,
-            opts,
+            args: Vec::new(),
+            opts: Vec::new(),
             script_path: None,
             show: None,
             is_piped: false,
@@ -64,7 +60,9 @@ impl ScriptJob {
 impl CommandRunner {
     pub(super) fn run_script(&self, connection: etcdsh_core::value::Record, job: ScriptJob) -> i32 {
         let mut setup = self.session_setup(connection, job.capabilities);
-        (setup.args, setup.opts, setup.script_path) = (job.args, job.opts, job.script_path);
+        setup.args = job.args;
+        setup.opts = job.opts;
+        setup.script_path = job.script_path;
         if job.is_quiet {
             let show = setup.events;
             setup.events = Box::new(move |event| {
@@ -73,6 +71,7 @@ impl CommandRunner {
                 }
             });
         }
+
         let interpreter = Interpreter::new(self.open_session(setup));
         let is_for_people = !self.output.has_json_events();
         interpreter.session.audience.get_or_init(|| ScriptAudience {
@@ -80,21 +79,26 @@ impl CommandRunner {
             reports_changes: is_for_people && job.show.is_none(),
             has_confirmed: job.has_confirmed,
         });
+
         let done = interpreter.compile(&job.source, &job.text).and_then(|script| {
             if let Some(help) = find_script_help(&interpreter.session.setup, &script, &job.text) {
                 return Ok((help.into(), Some(OutputFormat::Table)));
             }
+
             let value = interpreter.evaluate(&mut Scope::new(), &script)?;
             let is_question = job.is_piped && !job.text.trim_end().ends_with(';') && is_expression(&script);
             let is_shown = is_question && !interpreter.session.has_printed();
-            Ok((value, job.show.or(is_shown.then_some(OutputFormat::Table))))
+            let format = if job.show.is_none() && is_shown { Some(OutputFormat::Table) } else { job.show };
+            Ok((value, format))
         });
+
         self.output.erase_progress();
         let code = match done {
             Ok((value, Some(format))) => self.write_result(&interpreter, &job.source, value, format),
             Ok((_, None)) => 0,
             Err(failure) => self.report_failure(&interpreter, failure, explain_language(&job.text)),
         };
+
         // The process ends now. Dropping the engine and the runtime would take longer than many scripts.
         if !self.has_shell {
             std::mem::forget(interpreter);
@@ -106,8 +110,9 @@ impl CommandRunner {
         if format == OutputFormat::Table
             && let Some(text) = interpreter.session.last_screen.format_once(&value, self.output.text_layout(usize::MAX))
         {
-            return writeln!(io::stdout(), "{text}").map_or_else(|error| self.report_write_error(&error), |()| 0);
+            return self.finish_output(writeln!(io::stdout(), "{text}"));
         }
+
         // Rows may still arrive, so Ctrl-C must work here too.
         let running = interpreter.session.interrupt.resume_evaluation();
         let data = match value.clone().try_cast::<Rows>() {
@@ -115,17 +120,20 @@ impl CommandRunner {
             Some(rows) => ResultData::Rows(Box::new(rows.into_values())),
             None => ResultData::Value(from_dynamic(&value)),
         };
+
         let layout = self.output.text_layout(usize::MAX);
         let language = CommandLanguage::Rhai;
         let mut out = io::BufWriter::new(io::stdout().lock());
         let has_effect = interpreter.session.has_effect.load(Ordering::Relaxed);
         let writer = ResultWriter { format, layout, columns: None, language };
         let writer = if has_effect { self.output.fall_back_to_json(writer, &data) } else { writer };
+
         let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.
         let done = out.flush().map_err(WriteResultError::from).and(done);
         drop(running);
         drop(out.into_parts());
+
         match done {
             Ok(()) => 0,
             Err(WriteResultError::Failed(error)) => {
@@ -157,11 +165,13 @@ impl CommandRunner {
             ScriptFailure::Stopped(StopReason::OutputClosed, _) => EXIT_BROKEN_PIPE,
             ScriptFailure::Stopped(StopReason::OutputFailed(_) | StopReason::MemoryExceeded, _) => EXIT_FAILURE,
         };
-        if let Some(report) = interpreter.describe_failure(failure) {
-            let report = help.into_iter().fold(report, FailureReport::with_help);
-            let _ = self
-                .output
-                .write_failure(&report, &interpreter.format_report(&report, self.output.has_coloured_errors()));
+
+        if let Some(mut report) = interpreter.describe_failure(failure) {
+            if let Some(help) = help {
+                report = report.with_help(help);
+            }
+            let text = interpreter.format_report(&report, self.output.has_coloured_errors());
+            let _ = self.output.write_failure(&report, &text);
         }
         code
     }
@@ -172,12 +182,16 @@ impl CommandRunner {
             Arc::clone(&self.interrupt),
         );
         let engine = Interpreter::with_documentation(session).engine;
-        let text = match format {
-            _ if !name.is_empty() => find_help(&engine, name, self.output.text_layout(usize::MAX))?,
-            ReferenceFormat::Markdown => docs::reference_page(&engine),
-            ReferenceFormat::Json => engine.gen_fn_metadata_to_json(true).map_err(|error| error.to_string())?,
+
+        let text = if name.is_empty() {
+            match format {
+                ReferenceFormat::Markdown => docs::reference_page(&engine),
+                ReferenceFormat::Json => engine.gen_fn_metadata_to_json(true).map_err(|error| error.to_string())?,
+            }
+        } else {
+            find_help(&engine, name, self.output.text_layout(usize::MAX))?
         };
-        Ok(writeln!(io::stdout(), "{text}").map_or_else(|error| self.report_write_error(&error), |()| 0))
+        Ok(self.finish_output(writeln!(io::stdout(), "{text}")))
     }
 }
 
@@ -202,6 +216,7 @@ pub(super) fn read_script(file: &str) -> Result<(String, String), String> {
     } else {
         read_text(file.as_ref())
     };
+
     let name = if file == "-" { "stdin" } else { file };
     text.map(|text| (name.to_owned(), text)).map_err(|error| format!("cannot read {name}: {error}"))
 }
@@ -212,6 +227,7 @@ pub(super) fn list_scripts(path: &Path, files: &mut Vec<PathBuf>) -> io::Result<
         files.push(path.to_owned());
         return Ok(());
     }
+
     let mut entries = std::fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(std::fs::DirEntry::file_name);
     for entry in entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use etcdsh_core::context::CancelToken;
@@ -11,6 +11,7 @@ use etcdsh_core::spec::Capability;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Record;
 use nu_ansi_term::Color;
+use parking_lot::Mutex;
 use rhai::{AST, ASTFlags, EvalAltResult, Scope, Stmt};
 
 use super::scripts::{list_scripts, read_script};
@@ -51,29 +52,34 @@ impl CommandRunner {
                 "--{flag} cannot be used with tests, because they never connect to a real cluster; pass --replay FILE or --sandbox"
             ));
         }
-        let cluster = match (self.recording.clone(), options.sandbox) {
-            (Some(_), true) => return Err("--replay and --sandbox cannot be used together".to_owned()),
-            (Some((recording, _)), false) => recording,
-            (None, true) => {
+
+        let cluster = match self.recording.clone() {
+            Some(_) if options.sandbox => return Err("--replay and --sandbox cannot be used together".to_owned()),
+            Some((recording, _)) => recording,
+            None if options.sandbox => {
                 SimulatedCluster::Sandbox(options.etcd.iter().map(|etcd| ("etcd", etcd.as_str().into())).collect())
             }
-            (None, false) => SimulatedCluster::None,
+            None => SimulatedCluster::None,
         };
+
         // Without a recording, these would write and delete real files.
         let is_withheld =
             |capability: &Capability| self.recording.is_none() && !allow.to_capabilities().contains(*capability);
         let withheld: Vec<_> = [Capability::Snapshot, Capability::Restore].into_iter().filter(is_withheld).collect();
         let setting = TestSetting { options, cluster, capabilities: GrantedCapabilities::all().without(&withheld) };
+
         let Some(all) = self.find_tests(&options.files)? else { return Ok(EXIT_USAGE) };
         let filter = options.filter.as_deref().unwrap_or_default();
         let (tests, filtered_out): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| test.name.contains(filter));
-        match (tests.len(), filtered_out.len()) {
-            (0, 0) => Err("no tests found; a test is a function without parameters: fn test_name() { … }".to_owned()),
-            (0, all) => Err(format!("none of the {all} tests has {filter:?} in its name")),
-            (_, filtered_out) => Ok(self
-                .report_tests(&setting, &tests, filtered_out)
-                .unwrap_or_else(|error| self.report_write_error(&error))),
+        if tests.is_empty() {
+            return Err(match filtered_out.len() {
+                0 => "no tests found; a test is a function without parameters: fn test_name() { … }".to_owned(),
+                all => format!("none of the {all} tests has {filter:?} in its name"),
+            });
         }
+
+        let reported = self.report_tests(&setting, &tests, filtered_out.len());
+        Ok(reported.unwrap_or_else(|error| self.report_write_error(&error)))
     }
 
     /// Lists the tests in the order of their files. Returns `None` after a syntax error, which is reported.
@@ -82,6 +88,7 @@ impl CommandRunner {
         for path in paths {
             list_scripts(path, &mut files).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         }
+
         let interpreter =
             Interpreter::new(self.open_session(self.session_setup(Record::new(), GrantedCapabilities::all())));
         let mut tests = Vec::new();
@@ -94,6 +101,7 @@ impl CommandRunner {
                     return Ok(None);
                 }
             };
+
             let mut functions: Vec<_> =
                 script.iter_fn_def().filter(|function| function.name.starts_with("test_")).collect();
             if let Some(function) = functions.iter().find(|function| !function.params.is_empty()) {
@@ -103,12 +111,14 @@ impl CommandRunner {
                     "{source}:{line}: the test {name} has parameters; remove them, or rename the function"
                 ));
             }
+
             functions.sort_by_key(|function| function.body.start_position());
             let text = Arc::<str>::from(text);
             let to_test =
                 |name: &str| ScriptTest { source: source.clone(), text: Arc::clone(&text), name: name.to_owned() };
             tests.extend(functions.iter().map(|function| to_test(&function.name)));
         }
+
         Ok(Some(tests))
     }
 
@@ -123,24 +133,29 @@ impl CommandRunner {
             let (word, colour) = if is_ok { ("ok", Color::Green) } else { ("FAILED", Color::Red) };
             if is_coloured { colour.paint(word).to_string() } else { word.to_owned() }
         };
+
         writeln!(out, "running {} test{}", tests.len(), if tests.len() == 1 { "" } else { "s" })?;
         for test in tests {
             let title = escape_text(&format!("{}::{}", test.source, test.name));
             let printed = Arc::default();
-            write!(out, "test {title} ... ").and_then(|()| out.flush())?;
+            write!(out, "test {title} ... ")?;
+            out.flush()?;
+
             let failure = self.run_test(setting, test, &printed).err();
             if self.interrupt.is_cancelled() {
                 writeln!(out, "interrupted")?;
                 return Ok(self.received.exit_code());
             }
+
             writeln!(out, "{}", name_outcome(failure.is_none()))?;
             failed += usize::from(failure.is_some());
-            let printed = printed.lock().unwrap_or_else(PoisonError::into_inner);
+            let printed = printed.lock();
             if failure.is_some() || (setting.options.show_output && !printed.is_empty()) {
                 shown +=
                     &format!("\n---- {title} ----\n{printed}{}", failure.map(|text| text + "\n").unwrap_or_default());
             }
         }
+
         let outcome = name_outcome(failed == 0);
         let passed = tests.len() - failed;
         let took = start.elapsed().as_secs_f64();
@@ -160,16 +175,20 @@ impl CommandRunner {
     ) -> Result<(), String> {
         let directory = super::create_private_temp_dir()?;
         let mut setup = self.session_setup(Record::new(), setting.capabilities.clone());
-        (setup.dirs.state, setup.dirs.config) = (directory.path().join("state"), directory.path().join("config"));
+        setup.dirs.state = directory.path().join("state");
+        setup.dirs.config = directory.path().join("config");
         setup.env = Box::new(|_| None);
         setup.script_path = Some(test.source.clone());
-        (setup.print, setup.debug) = (collect_lines(printed), collect_lines(printed));
+        setup.print = collect_lines(printed);
+        setup.debug = collect_lines(printed);
+
         let write_line = collect_lines(printed);
         setup.events = Box::new(move |event: &OperationEvent| {
             if let OperationEvent::Warning { message } = event {
                 let _ = write_line(&escape_text(&format!("warning: {message}")));
             }
         });
+
         let cluster = match &setting.cluster {
             SimulatedCluster::Recording(replay, path) => SimulatedCluster::Recording(replay.fork(), path.clone()),
             other => other.clone(),
@@ -179,6 +198,7 @@ impl CommandRunner {
         let simulation = Simulation::new(cluster, true, collect_lines(printed));
         session.begin_simulation(Arc::clone(&simulation), true);
         let interpreter = Interpreter::new(Arc::clone(&session));
+
         let format = |report: &FailureReport| interpreter.format_report(report, false);
         let on_sandbox = |operation: &str, args: Record, cancel: CancelToken| {
             // Ctrl-C would otherwise end the process at once, and leave the members running.
@@ -186,7 +206,8 @@ impl CommandRunner {
             let done = if setting.options.sandbox { run_on_sandbox(&session, operation, args, cancel) } else { Ok(()) };
             done.map_err(|error| format(&FailureReport::from_core_error(&error, &translate_text)))
         };
-        let ended = on_sandbox("sandbox start", start, self.interrupt.stop_token()).and_then(|()| {
+
+        let mut outcome = on_sandbox("sandbox start", start, self.interrupt.stop_token()).and_then(|()| {
             call_test(&interpreter, test).map_err(|failure| {
                 let exited = FailureReport::from_message("the test called exit before it finished").with_help(
                     "to test a script that calls exit, use run_script(path) and check the exit_code of the result",
@@ -194,11 +215,14 @@ impl CommandRunner {
                 format(&interpreter.describe_failure(failure).unwrap_or(exited))
             })
         });
+
+        // All sandboxes are stopped, also after a failure. The first error is reported.
         let others = simulation.list_others().into_iter().map(|name| [("name", name.into())].into_iter().collect());
-        others
-            .chain([Record::new()])
-            .map(|args| on_sandbox("sandbox stop", args, CancelToken::new()))
-            .fold(ended, Result::and)
+        for args in others.chain([Record::new()]) {
+            let stopped = on_sandbox("sandbox stop", args, CancelToken::new());
+            outcome = outcome.and(stopped);
+        }
+        outcome
     }
 }
 
@@ -207,14 +231,17 @@ fn call_test(interpreter: &Interpreter, test: &ScriptTest) -> Result<(), ScriptF
     if interpreter.session.interrupt.is_cancelled() {
         return Err(ScriptFailure::Stopped(StopReason::Interrupted(None), None));
     }
+
     let script = interpreter.compile(&test.source, &test.text)?;
     let call = interpreter.compile("etcdsh test", &format!("{}()", test.name))?;
+
     let is_declaration = |statement: &&Stmt| match statement {
         Stmt::Var(_, flags, _) => flags.contains(ASTFlags::CONSTANT),
         other => matches!(other, Stmt::Import(..)),
     };
     let statements = script.statements().iter().filter(is_declaration).chain(call.statements()).cloned();
     let script = AST::new_with_source(statements, script.shared_lib().clone(), test.source.as_str());
+
     interpreter.evaluate(&mut Scope::new(), &script).map(drop).map_err(|failure| match failure {
         // The generated call of the test has no source file, so its frame is dropped.
         ScriptFailure::Thrown { source, error, maps } => match *error {

@@ -1,11 +1,12 @@
 //! The functions of a test: assertions, and `run_script`.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::error::{Error, ErrorInfo};
 use etcdsh_core::text_file::read_text;
+use parking_lot::Mutex;
 use rhai::{Array, Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, NativeCallContext};
 
 use crate::render::json_value::SerializedValue;
@@ -36,38 +37,48 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
             .with_comments([format!("/// {about}")])
             .with_volatility(true)
     };
+
     let shared = Arc::clone(session);
     let check = move |ctx: &NativeCallContext<'_>, problem: Option<String>| -> EngineResult<()> {
-        problem.map_or(Ok(()), |problem| Err(to_engine_error(TestError::Assertion(problem).into(), &shared, Some(ctx))))
+        let Some(problem) = problem else { return Ok(()) };
+        Err(to_engine_error(TestError::Assertion(problem).into(), &shared, Some(ctx)))
     };
+
     let about = "Fails with `assertion_failed` unless the condition is true.";
-    let short = check.clone();
-    let long = check.clone();
-    describe("assert", &["condition: bool", "()"], about)
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, holds: bool| {
-            short(&ctx, (!holds).then(String::new))
-        });
+    let check_plain = check.clone();
+    let check_with_message = check.clone();
+    describe("assert", &["condition: bool", "()"], about).register_into_engine(
+        engine,
+        move |ctx: NativeCallContext<'_>, holds: bool| {
+            if holds { Ok(()) } else { check_plain(&ctx, Some(String::new())) }
+        },
+    );
     describe("assert", &["condition: bool", "message: any", "()"], about).register_into_engine(
         engine,
         move |ctx: NativeCallContext<'_>, holds: bool, message: Dynamic| {
-            long(&ctx, (!holds).then(|| message.to_string()))
+            if holds { Ok(()) } else { check_with_message(&ctx, Some(message.to_string())) }
         },
     );
+
     let about = "Fails with `assertion_failed`, and shows both values, unless they are equal.";
-    let short = check.clone();
-    let long = check.clone();
+    let check_plain = check.clone();
+    let check_with_message = check.clone();
     describe("assert_eq", &["actual: any", "expected: any", "()"], about).register_into_engine(
         engine,
         move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic| {
-            short(&ctx, find_difference(&ctx, actual, expected)?)
+            check_plain(&ctx, find_difference(&ctx, actual, expected)?)
         },
     );
     describe("assert_eq", &["actual: any", "expected: any", "message: any", "()"], about).register_into_engine(
         engine,
         move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic, message: Dynamic| {
-            long(&ctx, find_difference(&ctx, actual, expected)?.map(|difference| format!("{message}: {difference}")))
+            check_with_message(
+                &ctx,
+                find_difference(&ctx, actual, expected)?.map(|difference| format!("{message}: {difference}")),
+            )
         },
     );
+
     let about = "Calls a closure, and returns what it throws. Fails unless it throws an error with this code, or a string that contains the code.";
     describe("assert_throws", &["code: string", "body: closure", "any"], about).register_into_engine(
         engine,
@@ -82,27 +93,33 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
             }
         },
     );
+
     let about = "In a test, runs a whole script on the test's cluster. The path is relative to the test file. Returns a map with \
                  `exit_code`, `output` (what the script printed) and `error` (the error report, or `()`).";
-    let short = Arc::clone(session);
-    let long = Arc::clone(session);
+    let plain_session = Arc::clone(session);
+    let args_session = Arc::clone(session);
     describe("run_script", &["path: string", "map"], about)
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, path: &str| {
-            run_script(&ctx, &short, path, &[])
+            run_script(&ctx, &plain_session, path, &[])
         });
     describe("run_script", &["path: string", "args: array", "map"], about)
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, path: &str, args: Array| {
-            run_script(&ctx, &long, path, &args)
+            run_script(&ctx, &args_session, path, &args)
         });
 }
 
 fn find_difference(ctx: &NativeCallContext<'_>, actual: Dynamic, expected: Dynamic) -> EngineResult<Option<String>> {
     let show = |value: &Dynamic| {
         let json = serde_json::to_string(&SerializedValue(&from_dynamic(value), CommandLanguage::Rhai));
-        json.ok().filter(|_| !value.is_unit()).unwrap_or_else(|| "()".to_owned())
+        match json {
+            Ok(text) if !value.is_unit() => text,
+            _ => "()".to_owned(),
+        }
     };
+
     let difference = format!("expected {}, found {}", show(&expected), show(&actual));
-    Ok((!ctx.call_fn::<bool>("==", (actual, expected))?).then_some(difference))
+    let is_equal = ctx.call_fn::<bool>("==", (actual, expected))?;
+    Ok(if is_equal { None } else { Some(difference) })
 }
 
 fn has_code(thrown: &Dynamic, code: &str) -> bool {
@@ -116,7 +133,7 @@ fn has_code(thrown: &Dynamic, code: &str) -> bool {
 pub(crate) fn collect_lines(text: &Arc<Mutex<String>>) -> PrintFn {
     let text = Arc::clone(text);
     Box::new(move |line| {
-        text.lock().unwrap_or_else(PoisonError::into_inner).extend([line, "\n"]);
+        text.lock().extend([line, "\n"]);
         Ok(())
     })
 }
@@ -129,13 +146,18 @@ fn run_script(
 ) -> EngineResult<Map> {
     let fail = |error: Error| to_engine_error(error, test, Some(ctx));
     // The script shares the simulation but is not marked as a test, so that it cannot run itself recursively.
-    let simulation = test.simulation().filter(|_| test.is_test()).ok_or_else(|| fail(TestError::NoTest.into()))?;
+    let simulation = match test.simulation() {
+        Some(simulation) if test.is_test() => simulation,
+        _ => return Err(fail(TestError::NoTest.into())),
+    };
+
     let directory = test.setup.script_path.as_deref().map(Path::new).and_then(Path::parent).unwrap_or(Path::new(""));
     let source = directory.join(path).to_string_lossy().into_owned();
     let text = read_text(&test.setup.dirs.cwd.join(&source)).map_err(|error| {
         let help = "pass the path of a script, relative to the directory of the test file";
         fail(BadArgument::invalid("path", format!("cannot be read as {source}: {error}"), help).into())
     })?;
+
     let output = Arc::<Mutex<String>>::default();
     let printed = Arc::clone(test);
     let debugged = Arc::clone(test);
@@ -153,12 +175,14 @@ fn run_script(
         debug: Box::new(move |line| (debugged.setup.debug)(line)),
         events: Box::new(|_| {}),
     };
+
     let session = ScriptSession::new(setup, Arc::clone(&test.interrupt));
     session.begin_simulation(Arc::clone(simulation), false);
     let interpreter = Interpreter::new(session);
     let ended = interpreter.run(&source, &text).err();
     // The test continues, and Ctrl-C must still stop it cleanly.
     std::mem::forget(test.interrupt.resume_evaluation());
+
     let exit_code = match &ended {
         None => 0,
         Some(ScriptFailure::Stopped(StopReason::Exit(code), _)) => i64::from(*code),
@@ -166,9 +190,14 @@ fn run_script(
         Some(ScriptFailure::Thrown { .. }) => 1,
         Some(ScriptFailure::Syntax { .. }) => 2,
     };
+
     let report = ended.and_then(|failure| interpreter.describe_failure(failure));
-    let error = report.map(|report| interpreter.format_report(&report, false)).inspect(|error| test.debug(error));
-    let output = output.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let error = report.map(|report| interpreter.format_report(&report, false));
+    if let Some(error) = &error {
+        test.debug(error);
+    }
+
+    let output = output.lock().clone();
     let fields = [
         ("exit_code", exit_code.into()),
         ("output", output.into()),

@@ -1,9 +1,10 @@
 //! Gives whatever a script catches the fields of an error. A string stays a string, so that it can still be compared.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use etcdsh_core::error::{Error, ErrorInfo};
+use parking_lot::Mutex;
 use rhai::{Dynamic, Engine, EvalAltResult, Map, NativeCallContext};
 
 use crate::script::error::{EngineResult, describe_error};
@@ -45,8 +46,9 @@ impl CaughtValues {
             }
             return;
         }
+
         let text = format!("{:?}", value.flatten_clone());
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         if !kept.contains(&text) {
             kept.truncate(KEPT_VALUES - 1);
             kept.push_front(text);
@@ -61,9 +63,10 @@ impl CaughtValues {
             engine.register_fn(
                 getter,
                 move |ctx: NativeCallContext<'_>, value: &mut Dynamic| -> EngineResult<Dynamic> {
-                    if caught.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&format!("{value:?}")) {
+                    if caught.0.lock().contains(&format!("{value:?}")) {
                         return Ok(list_fields(ThrownValue(value.to_string())).remove(&name).unwrap_or_default());
                     }
+
                     let kind = ctx.engine().map_type_name(value.type_name());
                     let problem = format!("Unknown property '{name}' - a getter is not registered for type '{kind}'");
                     Err(EvalAltResult::ErrorDotExpr(problem, ctx.call_position()).into())

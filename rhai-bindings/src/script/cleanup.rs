@@ -1,7 +1,8 @@
 //! The function `defer`, whose closures run when the script has ended, however it has.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rhai::{Dynamic, Engine, FnPtr, FuncRegistration, NativeCallContext};
 
 use crate::script::error::EngineResult;
@@ -17,6 +18,7 @@ impl DeferredCalls {
     pub(super) fn register(self: &Arc<Self>, engine: &mut Engine, finished: &FinishedEngine) {
         let calls = Arc::clone(self);
         let finished = Arc::clone(finished);
+
         FuncRegistration::new("defer")
             .with_params_info(["cleanup: closure", "()"])
             .with_comments([
@@ -27,12 +29,12 @@ impl DeferredCalls {
             .with_volatility(true)
             .register_into_engine(engine, move |ctx: NativeCallContext<'_>, cleanup: FnPtr| {
                 let call = keep_closure(&finished, &ctx, cleanup);
-                calls.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move || call(Vec::new())));
+                calls.0.lock().push(Box::new(move || call(Vec::new())));
             });
     }
 
     /// Takes the closure that was deferred last.
     pub(super) fn pop(&self) -> Option<DeferredCall> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()
+        self.0.lock().pop()
     }
 }

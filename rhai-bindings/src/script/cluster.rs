@@ -2,14 +2,15 @@
 //! `connect` and `open_db`. It is cheap to clone; the driver holds the connections.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_core::Result;
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::profile::{Profile, StoredProfile};
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Record;
+use parking_lot::Mutex;
 
 use crate::render::rhai_syntax::translate_text;
 use crate::script::session::ScriptSession;
@@ -64,7 +65,7 @@ impl Cluster {
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
     pub fn resolve_source(&self) -> Result<DataSource> {
-        let mut source = self.0.source.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut source = self.0.source.lock();
         if let Some(DataSource::Cluster(profile)) = &mut *source {
             self.refresh_members(profile)?;
         }
@@ -116,6 +117,7 @@ impl Cluster {
     pub fn resolve_with_options(&self, options: Record) -> Result<DataSource> {
         let ClusterHandleState { session, settings, .. } = &*self.0;
         let is_file = || matches!(self.resolve_source(), Ok(DataSource::File(_)));
+
         if options.is_empty() {
             self.resolve_source()
         } else if selects_source(&options) || (options.get("endpoints").is_some() && is_file()) {

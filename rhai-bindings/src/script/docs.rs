@@ -30,6 +30,7 @@ fn rename_types(signature: &str) -> String {
         Some(start) => start.replacen("Result<", "", 1),
         None => plain,
     };
+
     let names = [
         ("ImmutableString", "string"),
         ("String", "string"),
@@ -57,6 +58,7 @@ pub fn function_signature(entry: &CatalogueEntry, arguments: usize) -> Vec<Strin
     if arguments > entry.positional_params().count() {
         params.push("options: map".to_owned());
     }
+
     params.push(return_type(entry).to_owned());
     params
 }
@@ -82,6 +84,7 @@ pub fn call_usage(entry: &CatalogueEntry) -> String {
     if !named.is_empty() {
         words.push(format!("#{{ {} }}", named.join(", ")));
     }
+
     format!("etcd.{}({}) -> {}", entry.spec.to_identifier(), words.join(", "), return_type(entry))
 }
 
@@ -108,7 +111,7 @@ pub fn parameter_type(kind: Kind) -> String {
         Kind::Elapsed => "duration".to_owned(),
         Kind::Time => "time".to_owned(),
         Kind::Closure => "closure".to_owned(),
-        Kind::Choice(words) => words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(" | "),
+        Kind::Choice(words) => words.iter().map(|word| format!("{word:?}")).join(" | "),
         Kind::List(item) => format!("array of {}", self::parameter_type(*item)),
         Kind::Record(_) | Kind::Map => "map".to_owned(),
     }
@@ -136,6 +139,7 @@ pub fn reference_page(engine: &Engine) -> String {
         let page = found.first().map_or("", |(_, page)| page);
         pages.push(format!("## {}\n\n{page}\n", signatures.join(" · ")));
     }
+
     // Headings inside a page belong below the heading of the function.
     pages.join("\n").replace("\n# ", "\n### ")
 }
@@ -147,19 +151,22 @@ pub fn function_docs(engine: &Engine, name: &str, with_rhais_own: bool) -> Vec<(
         None,
         |info| {
             let found = info.metadata;
-            (found.name == name).then(|| {
-                let page =
-                    found.comments.iter().map(|comment| strip_comment_marks(comment)).collect::<Vec<_>>().join("\n");
-                (rename_types(&found.gen_signature(|kind| kind.into())), page.trim().to_owned())
-            })
+            if found.name != name {
+                return None;
+            }
+
+            let page = found.comments.iter().map(|comment| strip_comment_marks(comment)).join("\n");
+            Some((rename_types(&found.gen_signature(|kind| kind.into())), page.trim().to_owned()))
         },
         with_rhais_own,
     );
+
     if with_rhais_own {
         // Ours replaces the one with the same signature.
         let ours = function_docs(engine, name, false);
         found.retain(|form| ours.contains(form) || ours.iter().all(|(signature, _)| *signature != form.0));
     }
+
     found.sort();
     found.dedup();
     found
@@ -170,7 +177,7 @@ fn strip_comment_marks(comment: &str) -> String {
         let line = line.trim_start().trim_start_matches("///");
         line.strip_prefix(' ').unwrap_or(line).to_owned()
     };
-    comment.lines().map(line).collect::<Vec<_>>().join("\n")
+    comment.lines().map(line).join("\n")
 }
 
 /// Returns the documentation of an operation as Markdown.
@@ -179,6 +186,7 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
     if !entry.spec.details.is_empty() {
         let _ = write!(page, "\n\n{}", translate_text(entry.spec.details.trim()));
     }
+
     write_section(&mut page, "Arguments", entry.positional_params().map(|param| param_line(entry.spec.name, param)));
     write_section(
         &mut page,
@@ -192,13 +200,17 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
     write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
     if entry.spec.multi_cluster.is_some() {
         page.push_str("\n\nWith multiple clusters (`connect` with `profiles` or `label`), the result is one array with these additional columns:\n");
-        ClusterColumns::COLUMNS.iter().for_each(|column| page.extend(["\n", &column_line(column)]));
+        for column in ClusterColumns::COLUMNS {
+            page.extend(["\n", &column_line(column)]);
+        }
     }
+
     let _ = write!(page, "\n\n# Example\n```rhai");
     for (about, code) in example_calls(entry) {
         let _ = write!(page, "\n// {about}\n{code}");
     }
     page.push_str("\n```");
+
     if entry.spec.capability != etcdsh_core::spec::Capability::Read {
         let dry_run = if entry.has_dry_run() { "; a dry run does not" } else { "" };
         let _ = write!(page, "\n\nA script needs `--allow {}`{dry_run}.", entry.spec.capability);
@@ -219,6 +231,7 @@ pub fn io_signature(function: &IoFunction, arguments: usize) -> Vec<String> {
         Kind::List(_) => format!("{}: array", param.name),
         kind => format!("{}: {}", param.name, parameter_type(kind).replace(" or ", "|")),
     };
+
     let mut params: Vec<_> = function.params.positional_params().map(describe).collect();
     params.resize(arguments, "options: map".to_owned());
     params.push(function.result.map_or_else(|| "()".to_owned(), parameter_type));
@@ -241,6 +254,7 @@ pub fn io_comment(function: &IoFunction) -> String {
     if let Some(Kind::Record(columns)) = function.result {
         write_section(&mut page, "Columns", columns.iter().map(column_line));
     }
+
     let _ = write!(page, "\n\n# Example\n```rhai\n{}\n```", function.example);
     if function.capability != etcdsh_core::spec::Capability::Read {
         let _ = write!(page, "\n\nA script needs `--allow {}`.", function.capability);
@@ -249,7 +263,7 @@ pub fn io_comment(function: &IoFunction) -> String {
 }
 
 fn to_comment(page: &str) -> String {
-    page.lines().map(|line| format!("/// {line}").trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+    page.lines().map(|line| format!("/// {line}").trim_end().to_owned()).join("\n")
 }
 
 fn write_section(page: &mut String, title: &str, lines: impl Iterator<Item = String>) {
@@ -268,10 +282,10 @@ fn offered_type(command: &str, param: &Param) -> String {
 }
 
 fn param_line(command: &str, param: &Param) -> String {
-    let more = match (param.default, param.required) {
-        (Some(default), _) => format!(" (default {default})"),
-        (None, true) => " (required)".to_owned(),
-        (None, false) => String::new(),
+    let more = match param.default {
+        Some(default) => format!(" (default {default})"),
+        None if param.required => " (required)".to_owned(),
+        None => String::new(),
     };
     let doc = translate_text(param.trimmed_doc());
     format!("- `{}`: {}. {doc}{more}", param.name, offered_type(command, param))
@@ -290,6 +304,7 @@ pub fn example_calls(entry: &CatalogueEntry) -> Vec<(&'static str, String)> {
     } else {
         entry.spec.examples
     };
+
     let calls = samples.iter().map(|example| {
         let command = TextCommand::from_example(entry, example);
         (example.about, format_call(entry, &command.arguments))

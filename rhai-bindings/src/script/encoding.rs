@@ -17,11 +17,13 @@ pub(crate) fn register_base64(engine: &mut Engine, session: &Arc<ScriptSession>)
         let comment = format!("/// {help}\n///\n/// # Example\n/// ```rhai\n/// {name}({input:?})\n/// ```");
         FuncRegistration::new(name).with_comments([comment])
     };
+
     let describe_encoder = |param: &str| {
         describe("base64_encode", "Returns a string or a blob in base64.", "/app/a").with_params_info([param, "string"])
     };
     describe_encoder("text: string").register_into_engine(engine, |text: &str| STANDARD.encode(text));
     describe_encoder("bytes: blob").register_into_engine(engine, |bytes: Blob| STANDARD.encode(bytes));
+
     let session = Arc::clone(session);
     let help =
         "Decodes base64. Like the value of a key, the result is a string if it is printable text, or else a blob.";
@@ -38,6 +40,7 @@ fn decode_base64(text: &str) -> Result<Dynamic, BadArgument> {
     let bytes = STANDARD.decode(text.replace(['\r', '\n'], ""));
     let help = "pass base64 with the standard alphabet and its padding";
     let bytes = bytes.map_err(|_| BadArgument::invalid("text", "is not base64", help))?;
+
     Ok(match decode_value(&bytes) {
         Some(text) => text.into(),
         None => Dynamic::from_blob(bytes),

@@ -98,8 +98,10 @@ impl Interpreter {
         let finished = Arc::new(OnceLock::new());
         let sources = Arc::new(SourceTexts::default());
         let predefined = Arc::new(PredefinedVariables::new(&session));
+
         set_limits(&mut engine);
         watch_tokens(&mut engine);
+
         engine.register_type_with_name::<Cluster>("Cluster");
         operations::register_operations(&mut engine, CATALOGUE, documented);
         stream::register_rows(&mut engine, &finished);
@@ -116,15 +118,18 @@ impl Interpreter {
         aggregates::register_aggregates(&mut engine, &session);
         crate::script::time_format::register_format_time(&mut engine, &session);
         patterns::register_patterns(&mut engine, &session);
+
         let deferred = Arc::<DeferredCalls>::default();
         let caught = Arc::<CaughtValues>::default();
         deferred.register(&mut engine, &finished);
         caught.register_fields(&mut engine);
+
         engine.set_module_resolver(ScriptModuleResolver::new(&session.setup, Arc::clone(&sources)));
         connect_output(&mut engine, &session);
         watch_interrupt(&mut engine, &session);
         resolve_variables(&mut engine, &predefined, caught);
         set_up(&mut engine);
+
         let engine = Arc::new(engine);
         finished.get_or_init(|| Arc::downgrade(&engine));
         Interpreter { engine, session, sources, predefined, deferred }
@@ -137,6 +142,7 @@ impl Interpreter {
     pub fn compile(&self, source: &str, text: &str) -> Result<AST, ScriptFailure> {
         let text = strip_shebang(text);
         self.sources.store_text(source, text);
+
         let mut ast = compile_script(&self.engine, text)
             .map_err(|error| ScriptFailure::Syntax { source: source.to_owned(), error })?;
         ast.set_source(source);
@@ -160,15 +166,20 @@ impl Interpreter {
         self.predefined.begin_evaluation(scope, ast);
         let source = ast.source().unwrap_or_default();
         let _running = self.session.interrupt.begin_evaluation();
+
         let mut result = self.run_guarded(source, || self.engine.eval_ast_with_scope::<Dynamic>(scope, ast));
         if let Err(ScriptFailure::Thrown { error, maps, .. }) = &mut result
             && matches!(error.unwrap_inner(), EvalAltResult::ErrorPropertyNotFound(..))
         {
             *maps = map_fields(scope);
         }
+
         let value = self.run_deferred(source, result)?;
         // The engine checks for lost output before each operation, but not after the last one.
-        self.session.lost_output_reason().map_or(Ok(value), |lost| Err(ScriptFailure::Stopped(lost, None)))
+        match self.session.lost_output_reason() {
+            Some(lost) => Err(ScriptFailure::Stopped(lost, None)),
+            None => Ok(value),
+        }
     }
 
     /// Runs code within the memory limit. A panic of Rhai becomes an error.
@@ -190,12 +201,16 @@ impl Interpreter {
             } else if let Err(failure) = self.run_guarded(source, call) {
                 match result {
                     Ok(_) | Err(ScriptFailure::Stopped(StopReason::Exit(0), _)) => result = Err(failure),
-                    Err(_) => self.describe_failure(failure).iter().for_each(|report| {
-                        self.session.debug(&format!("the cleanup failed too:\n{}", self.format_report(report, false)));
-                    }),
+                    Err(_) => {
+                        if let Some(report) = &self.describe_failure(failure) {
+                            self.session
+                                .debug(&format!("the cleanup failed too:\n{}", self.format_report(report, false)));
+                        }
+                    }
                 }
             }
         }
+
         if skipped > 0 {
             self.session
                 .debug(&format!("warning: the cleanup is incomplete; deferred closures that did not run: {skipped}"));
@@ -238,6 +253,7 @@ fn set_limits(engine: &mut Engine) {
 fn connect_output(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let out = Arc::clone(session);
     engine.on_print(move |text| out.print(text));
+
     let out = Arc::clone(session);
     engine.on_debug(move |text, source, position| {
         let place = match (source, position.line()) {
@@ -252,7 +268,7 @@ fn connect_output(engine: &mut Engine, session: &Arc<ScriptSession>) {
 /// Checks for Ctrl-C between the operations of a script.
 fn watch_interrupt(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let session = Arc::clone(session);
-    engine.on_progress(move |_| session.find_stop_reason().map(Dynamic::from));
+    engine.on_progress(move |_| session.stop_reason().map(Dynamic::from));
 }
 
 /// Runs a function on a thread with enough stack for scripts, and waits for it.

@@ -24,20 +24,19 @@ pub fn to_engine_error(
     ctx: Option<&NativeCallContext<'_>>,
 ) -> Box<EvalAltResult> {
     let (native, error) = error.split_native::<Box<EvalAltResult>>();
-    match native {
-        Some(own)
-            if (error.partial_report().is_none() && !error.has_situation())
-                || StopReason::find_in_error(&own).is_some() =>
-        {
+    if let Some(own) = native {
+        let has_state = error.partial_report().is_some() || error.has_situation();
+        if !has_state || StopReason::find_in_error(&own).is_some() {
             return own;
         }
-        Some(own) => return with_change_report(&own, &error, to_error_map(&error, ctx)),
-        None => {}
+        return with_change_report(&own, &error, to_error_map(&error, ctx));
     }
+
     if error.code() == codes::INTERRUPTED && session.interrupt.is_cancelled() {
         let has_report = error.partial_report().is_some() || error.outcome_text().is_some() || error.has_situation();
         return StopReason::Interrupted(has_report.then(|| to_error_map(&error, ctx))).into_error();
     }
+
     Box::new(EvalAltResult::ErrorRuntime(Dynamic::from_map(to_error_map(&error, ctx)), Position::NONE))
 }
 
@@ -47,6 +46,7 @@ fn with_change_report(own: &EvalAltResult, error: &Error, mut report: Map) -> Bo
         EvalAltResult::ErrorRuntime(thrown, _) => thrown.clone(),
         other => other.to_string().into(),
     };
+
     let map = match thrown.clone().try_cast::<Map>() {
         Some(mut map) => {
             if error.has_situation()
@@ -64,6 +64,7 @@ fn with_change_report(own: &EvalAltResult, error: &Error, mut report: Map) -> Bo
             report
         }
     };
+
     Box::new(EvalAltResult::ErrorRuntime(Dynamic::from_map(map), Position::NONE))
 }
 
@@ -80,13 +81,14 @@ pub fn fault_to_engine_error(
 /// engine.
 fn to_error_map(error: &Error, ctx: Option<&NativeCallContext<'_>>) -> Map {
     let mut map = describe_error(error, &|text| CommandLanguage::Rhai.translate(text));
-    if let Some((line, column)) = ctx.and_then(|ctx| {
-        let position = ctx.call_position();
-        Some((position.line()?, position.position()?))
-    }) {
+
+    if let Some(ctx) = ctx
+        && let Some(line) = ctx.call_position().line()
+        && let Some(column) = ctx.call_position().position()
+    {
         map.insert("line".into(), to_int(line));
         map.insert("position".into(), to_int(column));
-        if let Some(source) = ctx.and_then(|ctx| ctx.call_source()) {
+        if let Some(source) = ctx.call_source() {
             map.insert("source".into(), source.into());
         }
     }
@@ -97,6 +99,7 @@ fn to_error_map(error: &Error, ctx: Option<&NativeCallContext<'_>>) -> Map {
 pub fn describe_error(error: &Error, translate: &dyn Fn(&str) -> String) -> Map {
     let optional = |text: Option<String>| text.map_or(Dynamic::UNIT, Dynamic::from);
     let message = |text: String| translate(&text);
+
     let mut map = Map::new();
     let mut set = |name: &str, value: Dynamic| drop(map.insert(name.into(), value));
     set("error", ETCD_ERROR.into());

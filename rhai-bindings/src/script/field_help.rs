@@ -33,11 +33,13 @@ pub(crate) fn suggest_field(field: &str, before: &str, script: &str, variables: 
         },
         _ => script_columns(script),
     };
+
     // The record of another operation may have a field with exactly this name.
     let known: Vec<&str> = known.into_iter().filter(|known| *known != field).collect();
     match find_similar_name(field, &known) {
         Some(near) => Some(format!("did you mean {near}?")),
-        None => (is_sure && !known.is_empty()).then(|| format!("available fields: {}", known.join(", "))),
+        None if is_sure && !known.is_empty() => Some(format!("available fields: {}", known.join(", "))),
+        None => None,
     }
 }
 
@@ -47,9 +49,9 @@ fn column_names(columns: &'static [Column]) -> impl Iterator<Item = &'static str
 
 /// Returns the columns of an operation's result, or of one item of it.
 fn result_columns(function: &str, item: bool) -> Option<Vec<&'static str>> {
-    match (find_operation(function)?.shape, item) {
-        (ReportShape::Record(columns) | ReportShape::Maybe(columns), false) => Some(column_names(columns).collect()),
-        (ReportShape::Table(columns), true) => Some(column_names(columns).collect()),
+    match find_operation(function)?.shape {
+        ReportShape::Record(columns) | ReportShape::Maybe(columns) if !item => Some(column_names(columns).collect()),
+        ReportShape::Table(columns) if item => Some(column_names(columns).collect()),
         _ => None,
     }
 }
@@ -58,6 +60,7 @@ fn result_columns(function: &str, item: bool) -> Option<Vec<&'static str>> {
 fn script_columns(script: &str) -> (Vec<&'static str>, bool) {
     let words = tokenize(script).into_iter().filter(|piece| piece.kind == TokenKind::Word);
     let called = words.filter_map(|piece| find_operation(script.get(piece.range)?));
+
     let mut found: Vec<&'static [Column]> = called.flat_map(record_types).collect();
     found.sort_by_key(|columns| columns.as_ptr());
     found.dedup_by_key(|columns| columns.as_ptr());

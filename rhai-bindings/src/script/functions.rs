@@ -49,9 +49,10 @@ pub fn find_parameters(function: &str) -> Option<(&'static str, ParamList)> {
         "connect" => Some(("connect", ParamList::for_groups::<ConnectionSettings, SelectionArgs>())),
         "open_db" => Some(("open_db", ParamList::for_args::<OpenDbArgs>())),
         "sleep" => Some(("sleep", ParamList::for_args::<SleepArgs>())),
-        _ => find_io_function(function)
-            .map(|io_function| (io_function.name, io_function.params))
-            .or_else(|| docs::find_operation(function).map(|entry| (entry.spec.name, list_script_params(entry)))),
+        _ => match find_io_function(function) {
+            Some(io_function) => Some((io_function.name, io_function.params)),
+            None => docs::find_operation(function).map(|entry| (entry.spec.name, list_script_params(entry))),
+        },
     }
 }
 
@@ -62,6 +63,7 @@ pub fn register_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     register_sleep(engine, session);
     register_exit(engine);
     register_now(engine, session);
+
     let show = |cluster: &mut Cluster| cluster.to_string();
     engine.register_fn("to_string", show).register_fn("to_debug", show);
 }
@@ -93,13 +95,17 @@ fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
                              /// # Example\n/// ```rhai\n/// let db = open_db(\"backup.db\");\n/// print(db.member_list());\n/// ```"])
             .with_volatility(true)
     };
+
     let shared = Arc::clone(session);
     let call = move |ctx: &NativeCallContext<'_>, db: Dynamic, options: Map| -> EngineResult<Cluster> {
         open_file(&shared, db, options).map_err(|error| to_engine_error(error, &shared, Some(ctx)))
     };
-    let short = call.clone();
+
+    let call_without_options = call.clone();
     describe(&["db: string", "Cluster"])
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, db: Dynamic| short(&ctx, db, Map::new()));
+        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, db: Dynamic| {
+            call_without_options(&ctx, db, Map::new())
+        });
     describe(&["db: string", "options: map", "Cluster"])
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, db: Dynamic, options: Map| {
             call(&ctx, db, options)
@@ -111,6 +117,7 @@ fn open_file(session: &Arc<ScriptSession>, db: Dynamic, options: Map) -> Result<
     let db = closures.read_argument("db", db)?;
     let mut settings =
         ParamList::for_args::<OpenDbArgs>().merge_args("open_db", vec![db], closures.read_named_arguments(options)?)?;
+
     etcdsh_core::data_source::move_time_into_db(&mut settings)?;
     Cluster::from_script(session, settings)
 }
@@ -142,6 +149,7 @@ fn register_sleep(engine: &mut Engine, session: &Arc<ScriptSession>) {
             .with_params_info([format!("span: {kind}"), "()".to_owned()])
             .with_comments(["/// Waits for a duration: `\"250ms\"`, `\"30s\"`, `\"5min\"`, a number of seconds, or a duration from a result.\n/// Ctrl-C interrupts it."])
     };
+
     let mut module = Module::new();
     // Rhai has its own `sleep` for each number type. It would be used if there were no replacement for that type.
     for (kind, type_id) in
@@ -149,16 +157,22 @@ fn register_sleep(engine: &mut Engine, session: &Arc<ScriptSession>) {
     {
         let session = Arc::clone(session);
         let pause = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
-            let span = args.first().map(|span| span.flatten_clone()).unwrap_or_default();
-            let span = ArgumentClosures::default().read_argument("span", span);
-            let args = span.and_then(|span| Ok(from_record::<SleepArgs>([("span", span)].into_iter().collect())?));
-            let SleepArgs { span } = args.map_err(|error| to_engine_error(error, &session, ctx.as_ref()))?;
+            let argument = args.first().map(|span| span.flatten_clone()).unwrap_or_default();
+            let span = read_span(argument).map_err(|error| to_engine_error(error, &session, ctx.as_ref()))?;
             session.sleep_interruptibly(span.to_duration()).map(Dynamic::from)
         };
+
         let pause = RhaiFunc::Method { func: Arc::new(pause), has_context: true, is_pure: true, is_volatile: true };
         describe(kind).in_global_namespace().set_into_module_raw(&mut module, [type_id], pause);
     }
+
     engine.register_global_module(module.into());
+}
+
+fn read_span(argument: Dynamic) -> Result<ElapsedTime> {
+    let value = ArgumentClosures::default().read_argument("span", argument)?;
+    let SleepArgs { span } = from_record::<SleepArgs>([("span", value)].into_iter().collect())?;
+    Ok(span)
 }
 
 fn register_exit(engine: &mut Engine) {
@@ -168,6 +182,7 @@ fn register_exit(engine: &mut Engine) {
             .with_comments(["/// Ends the script with an exit code from 0 to 255. The default is 0."])
             .with_volatility(true)
     };
+
     describe(&["()"]).register_into_engine(engine, || -> EngineResult<()> { Err(StopReason::Exit(0).into_error()) });
     // This accepts any value, because Rhai's own `exit` would be used for all types that it does not accept.
     describe(&["code: int", "()"]).register_into_engine(engine, |code: Dynamic| -> EngineResult<()> {

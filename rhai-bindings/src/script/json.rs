@@ -31,6 +31,7 @@ fn format_json(value: Dynamic) -> EngineResult<String> {
 fn format_csv(value: Dynamic) -> EngineResult<String> {
     let layout = TextLayout::PLAIN;
     let writer = ResultWriter { format: OutputFormat::Csv, layout, columns: None, language: CommandLanguage::Rhai };
+
     let mut text = Vec::new();
     writer
         .write::<()>(&mut text, ResultData::Value(read_value(value)?))
@@ -45,10 +46,12 @@ pub fn register_conversions(engine: &mut Engine, session: &Arc<ScriptSession>) {
             "/// Returns a value or a stream as a string, like `-o {format}`.\n///\n/// # Example\n/// ```rhai\n/// etcd.health().{name}()\n/// ```"
         )])
     };
+
     describe("to_csv", "csv").register_into_engine(engine, format_csv);
     describe("to_json", "json").register_into_engine(engine, format_json);
     // Rhai has its own for maps, which writes some characters in a way that is not JSON.
     describe("to_json", "json").register_into_engine(engine, |map: Map| format_json(map.into()));
+
     let session = Arc::clone(session);
     FuncRegistration::new("parse_json")
         .with_params_info(["json: string", "any"])

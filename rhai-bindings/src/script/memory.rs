@@ -24,6 +24,7 @@ pub fn watch_memory(session: &Arc<ScriptSession>) -> Option<Sender<()>> {
     let (running, ended) = channel();
     let session = Arc::clone(session);
     let evaluation = session.new_evaluation();
+
     let observe = move || {
         // Read after the first interval, because most scripts have finished by then.
         let mut limit = None;
@@ -36,7 +37,9 @@ pub fn watch_memory(session: &Arc<ScriptSession>) -> Option<Sender<()>> {
             }
         }
     };
-    std::thread::Builder::new().name("memory".to_owned()).spawn(observe).ok().map(|_| running)
+
+    std::thread::Builder::new().name("memory".to_owned()).spawn(observe).ok()?;
+    Some(running)
 }
 
 pub(super) fn default_memory_limit() -> u64 {
@@ -48,6 +51,7 @@ pub(super) fn default_memory_limit() -> u64 {
     };
     let of_process =
         [("Max address space", "VmSize:"), ("Max data size", "VmData:")].into_iter().filter_map(find_unused);
+
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let free = of_process.chain(read_memory_field("/proc/meminfo", "MemAvailable:"));
     let free = free.chain(find_free_in_cgroups(&groups, Path::new("/sys/fs/cgroup"))).min();
@@ -56,22 +60,25 @@ pub(super) fn default_memory_limit() -> u64 {
 
 /// Returns the least memory that is left in the cgroups of the process and their parents. Their page cache counts as free.
 fn find_free_in_cgroups(groups: &str, root: &Path) -> Option<u64> {
-    let list = |line: &str| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let (root, limit, used) = match controllers {
-            "" => (root.to_owned(), "memory.max", "anon "),
-            "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),
-            _ => return None,
-        };
-        let find_free = |group: &Path| {
-            let read = |file: &str| std::fs::read_to_string(root.join(group).join(file)).ok();
-            let used =
-                read("memory.stat").and_then(|text| text.lines().find_map(|it| it.strip_prefix(used)?.parse().ok()));
-            Some(read(limit)?.trim().parse::<u64>().ok()?.saturating_sub(used.unwrap_or(0)))
-        };
-        Path::new(path.trim_start_matches('/')).ancestors().filter_map(find_free).min()
+    groups.lines().filter_map(|line| find_free_in_hierarchy(line, root)).min()
+}
+
+/// Does the same for one line of `/proc/self/cgroup`.
+fn find_free_in_hierarchy(line: &str, root: &Path) -> Option<u64> {
+    let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+    let (root, limit, used) = match controllers {
+        "" => (root.to_owned(), "memory.max", "anon "),
+        "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),
+        _ => return None,
     };
-    groups.lines().filter_map(list).min()
+
+    let find_free = |group: &Path| {
+        let read = |file: &str| std::fs::read_to_string(root.join(group).join(file)).ok();
+        let used =
+            read("memory.stat").and_then(|text| text.lines().find_map(|line| line.strip_prefix(used)?.parse().ok()));
+        Some(read(limit)?.trim().parse::<u64>().ok()?.saturating_sub(used.unwrap_or(0)))
+    };
+    Path::new(path.trim_start_matches('/')).ancestors().filter_map(find_free).min()
 }
 
 /// Reads a field of a file in `/proc`, converted from kilobytes to bytes.

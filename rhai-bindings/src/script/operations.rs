@@ -24,6 +24,7 @@ use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout};
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::spec::Capability;
 use etcdsh_core::value::{Record, Value};
+use itertools::Itertools;
 use rhai::{Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, Module, NativeCallContext, RhaiFunc};
 
 use crate::render::rhai_syntax::translate_text;
@@ -53,6 +54,7 @@ pub fn register_operations(engine: &mut Engine, entries: &'static [CatalogueEntr
             register_operation(&mut module, entry, arguments, documented);
         }
     }
+
     engine.register_global_module(module.into());
 }
 
@@ -61,21 +63,25 @@ fn register_operation(module: &mut Module, entry: &'static CatalogueEntry, argum
     if let Some(receiver) = types.first_mut() {
         *receiver = TypeId::of::<Cluster>();
     }
+
     let call = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
         let (Some(ctx), Some((receiver, rest))) = (ctx, args.split_first_mut()) else { return Ok(Dynamic::UNIT) };
         let Some(cluster) = receiver.read_lock::<Cluster>().map(|handle| handle.clone()) else {
             return Ok(Dynamic::UNIT);
         };
+
         let values = rest.iter_mut().map(|argument| std::mem::take(*argument)).collect();
         run_operation(&ctx, &cluster, entry, values)
             .map_err(|error| to_engine_error(error, cluster.session(), Some(&ctx)))
     };
+
     let mut function = FuncRegistration::new(entry.spec.to_identifier()).in_global_namespace();
     if documented {
         function = function
             .with_params_info(docs::function_signature(entry, arguments))
             .with_comments([docs::operation_comment(entry)]);
     }
+
     // "Pure" in Rhai means that the receiver is not changed. So a constant handle works too.
     let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
     function.set_into_module_raw(module, types, call);
@@ -96,12 +102,15 @@ fn run_operation(
     if SelectionArgs::PARAMS.iter().any(|param| is_foreign_argument(entry, &args, param.name)) {
         return Err(refuse_selection(entry).into());
     }
+
+    // In a dry run of the script, each change is a dry run, unless its call says otherwise.
     let function = entry.spec.to_identifier();
     let is_dry_run = session.is_dry_run() && !session.ignores_dry_run();
     let is_held_back = is_dry_run && entry.has_dry_run() && args.get(DRY_RUN).is_none_or(|given| *given == Value::Null);
     if is_held_back {
         args.insert(DRY_RUN, true);
     }
+
     let capability = entry.required_capability(&session.setup.dirs, &args);
     check_allowed(session, capability, &function)?;
     if is_dry_run && capability != Capability::Read && !entry.has_dry_run() {
@@ -112,22 +121,28 @@ fn run_operation(
         }
         session.debug(&format!("dry run: {function} runs anyway, because it changes only local files or sandboxes"));
     }
+
     let closures = closures.into_inner();
     // Without a closure there is nothing to stop.
     let (_scope, stop_closure) = (!closures.is_empty()).then(|| session.interrupt.begin_scope()).unzip();
     let closures: Vec<ClosureFn<'_>> =
         closures.iter().map(|callback| closure_callback(ctx, session, entry, callback)).collect();
-    let source = entry
-        .spec
-        .needs_source(&args, cluster.is_multi_cluster(&Record::new()))
-        .then(|| cluster.resolve_source())
-        .transpose()?;
+
+    let needs_source = entry.spec.needs_source(&args, cluster.is_multi_cluster(&Record::new()));
+    let source = if needs_source { Some(cluster.resolve_source()?) } else { None };
     let simulation = session.simulation();
-    simulation.filter(|_| capability != Capability::Sandbox).map(|it| it.start_added(session)).transpose()?;
-    let count_runs = || simulation.map_or(0, |simulation| simulation.count_runs());
-    let editor = |path: &Path| {
-        check_allowed(session, Capability::Exec, "an editor").and_then(|()| open_editor(&session.setup.dirs, path))
+    if let Some(simulation) = simulation
+        && capability != Capability::Sandbox
+    {
+        simulation.start_added(session)?;
+    }
+
+    let count_runs = || simulation.map_or(0, |simulation| simulation.run_count());
+    let editor = |path: &Path| -> Result<()> {
+        check_allowed(session, Capability::Exec, "an editor")?;
+        open_editor(&session.setup.dirs, path)
     };
+
     session.has_effect.fetch_or(capability != Capability::Read, Ordering::Relaxed);
     let sees_prediction = is_dry_run && (entry.spec.shows_prediction || entry.is_switched_on(&args, DRY_RUN));
     let prediction = PredictionUse { script: &session.prediction, is_step: is_held_back || passes_own_dry_run };
@@ -148,10 +163,17 @@ fn run_operation(
             ..OperationCall::new(entry, args, &session.setup.dirs)
         },
     )?;
+
     Ok(match answer {
         OperationOutput::Value(value) => {
-            simulation.zip(source).into_iter().for_each(|(simulation, source)| simulation.note_result(source, &value));
-            is_held_back.then(|| show_held_back(session, &function, &value));
+            if let Some(simulation) = simulation
+                && let Some(source) = source
+            {
+                simulation.note_result(source, &value);
+            }
+            if is_held_back {
+                show_held_back(session, &function, &value);
+            }
             to_dynamic(value)
         }
         OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.spec.name, stream)),
@@ -168,6 +190,7 @@ fn run_with_screen(
     if entry.has_param(YES) && session.audience().has_confirmed {
         call.args.insert(YES, true);
     }
+
     let is_reported =
         session.audience().reports_changes && entry.has_param(YES) && !entry.is_switched_on(&call.args, DRY_RUN);
     let kept = ScreenEvents::default();
@@ -177,6 +200,7 @@ fn run_with_screen(
         }
     };
     let style = ScreenStyle { layout: TextLayout::PLAIN, translate: &translate_text };
+
     let has_closures = !call.closures.is_empty();
     if has_closures {
         session.failed_run.clear();
@@ -189,7 +213,9 @@ fn run_with_screen(
     let screen = kept.take_screen();
     demand.check_output(&output, screen.as_ref())?;
 
-    if let (Some(screen), OperationOutput::Value(value)) = (screen, &output) {
+    if let Some(screen) = screen
+        && let OperationOutput::Value(value) = &output
+    {
         if is_reported {
             (session.setup.events)(&OperationEvent::Summary { message: screen.answer.clone() });
         }
@@ -202,14 +228,14 @@ fn run_with_screen(
 fn show_held_back(session: &ScriptSession, function: &str, report: &Value) {
     let list = |name: &str, columns: &[&str]| -> Vec<String> {
         let rows = report.as_record().and_then(|report| report.get(name)?.as_list()).unwrap_or_default().iter();
-        let cells = |row: &Value| {
-            columns.iter().filter_map(|column| row.as_record()?.get(column)?.as_text()).collect::<Vec<_>>().join(" ")
-        };
+        let cells = |row: &Value| columns.iter().filter_map(|column| row.as_record()?.get(column)?.as_text()).join(" ");
         rows.map(|row| translate_text(cells(row).trim())).collect()
     };
+
     let steps = list("plan", &["step", "target"]);
     let steps = if steps.is_empty() { String::new() } else { format!("; its plan: {}", steps.join(", ")) };
     session.debug(&format!("dry run: {function} changes nothing{steps}"));
+
     for refusal in list("refusals", &["message"]) {
         session.debug(&format!("warning: {function} would be refused: {refusal}"));
     }
@@ -241,17 +267,23 @@ pub(crate) fn read_arguments(
         declared.get(at).is_some_and(|param| param.kind == Kind::Member)
             && value.read_lock::<Map>().is_some_and(|row| row.contains_key(MemberRef::ID_COLUMN))
     };
-    let named = values
+
+    let map_at = values
         .iter()
         .enumerate()
         .rposition(|(at, value)| value.is_map() && !takes_map(at) && !is_member_row(at, value));
-    let named = named.map(|at| values.remove(at));
-    let named = closures.read_named_arguments(named.and_then(Dynamic::try_cast::<Map>).unwrap_or_default())?;
+    let map = match map_at {
+        Some(at) => values.remove(at).try_cast::<Map>().unwrap_or_default(),
+        None => Map::new(),
+    };
+    let named = closures.read_named_arguments(map)?;
+
     let positional = values.into_iter().enumerate().map(|(at, value)| {
         closures.read_argument(declared.get(at).map_or("after the last parameter", |param| param.name), value)
     });
     let positional = positional.collect::<Result<Vec<Value>>>()?;
     let mut args = params.merge_args(function, positional, named)?;
+
     // A parameter that is not a duration gets a duration as the integer that the script sees.
     for param in params.all_params().filter(|param| !matches!(param.kind, Kind::Elapsed | Kind::Time)) {
         if let Some(&Value::Elapsed(number)) = args.get(param.name) {
@@ -270,21 +302,27 @@ fn closure_callback<'a>(
     Box::new(move |record| {
         session.failed_run.clear();
 
-        let has_other_arity = |thrown: &EvalAltResult| matches!(thrown.unwrap_inner(), EvalAltResult::ErrorFunctionNotFound(name, _) if name.starts_with(callback.fn_name()));
+        let has_other_arity = |thrown: &EvalAltResult| match thrown.unwrap_inner() {
+            EvalAltResult::ErrorFunctionNotFound(name, _) => name.starts_with(callback.fn_name()),
+            _ => false,
+        };
         let result = match callback.call_within_context::<Dynamic>(ctx, (to_dynamic(record),)) {
             Err(thrown) if has_other_arity(&thrown) && entry.all_params().any(|param| param.name == COMMAND_PARAM) => {
                 callback.call_within_context(ctx, ())
             }
             result => result,
         };
-        let value = result.map_err(|thrown| match () {
-            () if has_other_arity(&thrown) => ClosureArityError(entry.spec.to_identifier()).into(),
+
+        let value = match result {
+            Ok(value) => value,
+            Err(thrown) if has_other_arity(&thrown) => return Err(ClosureArityError(entry.spec.to_identifier()).into()),
             // Report the state of the change, as for any other interruption.
-            () if matches!(StopReason::find_in_error(&thrown), Some(StopReason::Interrupted(_))) => {
-                CallInterrupted.into()
+            Err(thrown) if matches!(StopReason::find_in_error(&thrown), Some(StopReason::Interrupted(_))) => {
+                return Err(CallInterrupted.into());
             }
-            () => Error::from_closure(thrown.to_string(), thrown),
-        })?;
+            Err(thrown) => return Err(Error::from_closure(thrown.to_string(), thrown)),
+        };
+
         // A returned closure would outlive this call, so only data is accepted.
         ArgumentClosures::default().read_argument(CLOSURE_RESULT, value)
     })

@@ -45,11 +45,13 @@ pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
             ])
             .with_volatility(true)
     };
+
     let shared = Arc::clone(session);
     let call = move |ctx: &NativeCallContext<'_>, words: Array, defaults: Map| -> EngineResult<Map> {
         shared.mark_arguments_read();
         let parsed = parse_arguments(&shared.setup, words, defaults);
         let mut parsed = parsed.map_err(|error| to_engine_error(error, &shared, Some(ctx)))?;
+
         let is_on = |value: &Dynamic| !matches!(value.to_string().as_str(), "" | "false" | "0");
         shared.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
         for (name, value) in &mut parsed {
@@ -59,10 +61,11 @@ pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
         }
         Ok(parsed)
     };
-    let short = call.clone();
+
+    let call_without_words = call.clone();
     describe(&["defaults: map", "map"])
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, defaults: Map| {
-            short(&ctx, Array::new(), defaults)
+            call_without_words(&ctx, Array::new(), defaults)
         });
     describe(&["words: array", "defaults: map", "map"])
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, words: Array, defaults: Map| {
@@ -138,8 +141,10 @@ enum ScriptOptionError {
 /// # Errors
 /// A default has a type that no option can have, or a name is used twice.
 pub(crate) fn check_declaration(arguments: &[Dynamic]) -> Result<(), BadArgument> {
-    read_declaration(arguments)
-        .map_or(Ok(()), |(words, defaults)| DeclaredOptions::from_script(words, defaults).map(drop))
+    if let Some((words, defaults)) = read_declaration(arguments) {
+        DeclaredOptions::from_script(words, defaults)?;
+    }
+    Ok(())
 }
 
 fn read_declaration(arguments: &[Dynamic]) -> Option<(Array, Map)> {
@@ -160,6 +165,7 @@ fn find_declaration(script: &AST) -> Option<(Array, Map)> {
         });
         declared.unwrap_or(argument).get_literal_value(None)
     };
+
     let mut found = None;
     script.walk(&mut |path: &[ASTNode<'_>]| {
         if let Some(ASTNode::Expr(Expr::FnCall(call, _)) | ASTNode::Stmt(Stmt::FnCall(call, _))) = path.last()
@@ -178,6 +184,7 @@ fn find_declaration(script: &AST) -> Option<(Array, Map)> {
 pub fn find_script_help(setup: &SessionSetup, script: &AST, text: &str) -> Option<String> {
     let word =
         setup.args.iter().take_while(|word| *word != "--").find(|word| matches!(word.as_str(), "--help" | "-h"))?;
+
     let declaration = find_declaration(script);
     let is_scripts_word = match declaration.clone() {
         Some((words, defaults)) => defaults.contains_key("help") || parse_arguments(setup, words, defaults).is_ok(),
@@ -186,11 +193,13 @@ pub fn find_script_help(setup: &SessionSetup, script: &AST, text: &str) -> Optio
     if is_scripts_word {
         return None;
     }
+
     let lines = strip_shebang(text).lines().map(str::trim).skip_while(|line| line.is_empty());
     let head = lines.map_while(|line| {
         line.strip_prefix("//!").or_else(|| line.strip_prefix("//").filter(|rest| !rest.starts_with('/')))
     });
     let head: Vec<_> = head.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
+
     let name = script.source().unwrap_or_default();
     let usage = match declaration.and_then(|(words, defaults)| DeclaredOptions::from_script(words, defaults).ok()) {
         Some(declared) => declared.describe(name, text),
@@ -204,32 +213,35 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
     for (name, value) in &setup.opts {
         declared.find_option(name)?.set_value(value)?;
     }
+
     let mut positional: Vec<&str> = Vec::new();
     let mut words = setup.args.iter().map(String::as_str);
     let mut ended = false;
     while let Some(word) = words.next() {
+        if ended {
+            positional.push(word);
+            continue;
+        }
+
         let in_rest = declared.rest.is_some() && positional.len() > declared.words.len();
-        let name = match word.strip_prefix("--") {
-            _ if ended => None,
-            Some("") => {
-                ended = true;
-                // After the first word of a command, `--` belongs to the command.
-                positional.extend(in_rest.then_some(word));
-                continue;
+        if word == "--" {
+            ended = true;
+            // After the first word of a command, `--` belongs to the command.
+            if in_rest {
+                positional.push(word);
             }
-            name if is_dry_run_flag(word) => declared.resolve_dry_run(word, name, in_rest)?,
-            // After the first word of a command, options belong to the command.
-            _ if in_rest => None,
-            None if word.starts_with('-') && word != "-" => {
-                return Err(declared.unknown_option(word.to_owned()).into());
-            }
-            name => name,
-        };
-        let Some(name) = name else {
+            continue;
+        }
+
+        let Some(name) = declared.read_option_name(word, in_rest)? else {
             positional.push(word);
             continue;
         };
-        let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value)));
+
+        let (name, value) = match name.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (name, None),
+        };
         let option = declared.find_option(name)?;
         let value = match value {
             Some(value) => value,
@@ -242,6 +254,7 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
         };
         option.set_value(value)?;
     }
+
     declared.assign_arguments(&positional)
 }
 
@@ -249,6 +262,7 @@ impl DeclaredOptions {
     fn from_script(words: Array, defaults: Map) -> Result<Self, BadArgument> {
         let options = defaults.into_iter().map(|(name, default)| ScriptOption::from_default(&name, default));
         let options = options.collect::<Result<Vec<_>, _>>()?;
+
         let mut names = Vec::new();
         for word in words {
             let kind = word.type_name();
@@ -257,6 +271,7 @@ impl DeclaredOptions {
                 expected: "an array of strings".to_owned(),
                 found: format!("an array with a value of type {kind}"),
             })?;
+
             if names.iter().any(|known: &String| known.ends_with(REST_SUFFIX)) {
                 let help = format!("only the last name may end in {REST_SUFFIX}");
                 return Err(BadArgument::invalid(
@@ -274,11 +289,30 @@ impl DeclaredOptions {
                     help,
                 ));
             }
+
             names.push(name);
         }
+
         let rest =
             names.pop_if(|name| name.ends_with(REST_SUFFIX)).map(|name| name.trim_end_matches(REST_SUFFIX).to_owned());
         Ok(DeclaredOptions { options, words: names, rest })
+    }
+
+    /// Returns a word without its dashes if it is meant as an option of the script, and `None` if it is an argument.
+    fn read_option_name<'w>(&self, word: &'w str, in_rest: bool) -> Result<Option<&'w str>, ScriptOptionError> {
+        let name = word.strip_prefix("--");
+        if is_dry_run_flag(word) {
+            return self.resolve_dry_run(word, name, in_rest);
+        }
+
+        // After the first word of a command, options belong to the command.
+        if in_rest {
+            return Ok(None);
+        }
+        if name.is_none() && word.starts_with('-') && word != "-" {
+            return Err(self.unknown_option(word.to_owned()));
+        }
+        Ok(name)
     }
 
     /// Returns the option name if a `--dry-run` belongs to the script, and `None` if it belongs to a command. A
@@ -291,6 +325,7 @@ impl DeclaredOptions {
     ) -> Result<Option<&'w str>, ScriptOptionError> {
         let bare = |name: &str| name.split('=').next().unwrap_or_default().to_owned();
         let option = name.and_then(|name| self.options.iter().find(|option| option.has_name(&bare(name))));
+
         match option {
             // The script already does a dry run, so this one belongs to the command.
             Some(option) if in_rest && option.is_set && option.value.as_bool() == Ok(true) => Ok(None),
@@ -325,18 +360,34 @@ impl DeclaredOptions {
 
     /// Returns the usage line, and each option with its default and its trailing comment from the script.
     fn describe(&self, script: &str, text: &str) -> String {
-        let words = self.words.iter().map(|word| format!(" {}", placeholder_name(word)));
-        let words = words.chain((!self.options.is_empty()).then(|| " [OPTIONS]".to_owned()));
-        let words = words.chain(self.rest.iter().map(|rest| format!(" [{}{REST_SUFFIX}]", placeholder_name(rest))));
-        let mut lines = vec![format!("Usage: {script}{}", words.collect::<String>())];
+        let mut words: String = self.words.iter().map(|word| format!(" {}", placeholder_name(word))).collect();
+        if !self.options.is_empty() {
+            words += " [OPTIONS]";
+        }
+        if let Some(rest) = &self.rest {
+            words += &format!(" [{}{REST_SUFFIX}]", placeholder_name(rest));
+        }
+        let mut lines = vec![format!("Usage: {script}{words}")];
+
         let flags: Vec<_> = self.options.iter().map(ScriptOption::usage).collect();
         let width = flags.iter().map(String::len).max().unwrap_or_default();
-        lines.extend((!flags.is_empty()).then(|| "\nOptions:".to_owned()));
+        if !flags.is_empty() {
+            lines.push("\nOptions:".to_owned());
+        }
+
         for (option, flag) in self.options.iter().zip(flags) {
             let line = text.lines().find(|line| line.trim_start().starts_with(&format!("{}:", option.name)));
-            let comment = line.and_then(|line| line.rsplit_once(" // ")).map(|(_, comment)| comment.trim().to_owned());
-            let default = Some(option.value.to_string()).filter(|value| !matches!(value.as_str(), "" | "false"));
-            let notes: Vec<_> = comment.into_iter().chain(default.map(|value| format!("[default: {value}]"))).collect();
+            let mut notes = Vec::new();
+            if let Some(line) = line
+                && let Some((_, comment)) = line.rsplit_once(" // ")
+            {
+                notes.push(comment.trim().to_owned());
+            }
+
+            let value = option.value.to_string();
+            if !matches!(value.as_str(), "" | "false") {
+                notes.push(format!("[default: {value}]"));
+            }
             lines.push(format!("  {flag:width$}  {}", notes.join(" ")).trim_end().to_owned());
         }
         lines.join("\n")
@@ -347,10 +398,14 @@ impl DeclaredOptions {
         if let Some(word) = self.words.get(positional.len()) {
             return Err(ScriptOptionError::Missing { word: placeholder_name(word), usage: self.usage_line() }.into());
         }
+
         let (named, rest) = positional.split_at(self.words.len());
-        if let (None, Some(word)) = (&self.rest, rest.first()) {
+        if self.rest.is_none()
+            && let Some(word) = rest.first()
+        {
             return Err(ScriptOptionError::TooMany { word: (*word).to_owned(), usage: self.usage_line() }.into());
         }
+
         let named =
             self.words.iter().zip(named).map(|(name, word)| (name.as_str().into(), Dynamic::from((*word).to_owned())));
         let mut map: Map = named.collect();
@@ -375,12 +430,11 @@ impl ScriptOption {
         } else if value.is_string() || value.is_unit() {
             OptionType::Text
         } else {
-            let expected = "true, false, a number, a string or ()";
-            let found = value.type_name();
-            let expected = expected.to_owned();
-            let found = format!("a value of type {found}");
+            let expected = "true, false, a number, a string or ()".to_owned();
+            let found = format!("a value of type {}", value.type_name());
             return Err(BadArgument::Type { name: Some(name.to_owned()), expected, found });
         };
+
         Ok(ScriptOption { name: name.to_owned(), takes, value, is_set: false })
     }
 
@@ -403,11 +457,12 @@ impl ScriptOption {
         if std::mem::replace(&mut self.is_set, true) {
             return Err(ScriptOptionError::Twice { option });
         }
+
         let value = match self.takes {
             OptionType::Switch => text.parse::<bool>().map_err(|_| "true or false").map(Dynamic::from),
             OptionType::Int => text.parse::<i64>().map_err(|_| "an integer").map(Dynamic::from),
             OptionType::Float => {
-                text.parse::<f64>().ok().filter(|it| it.is_finite()).ok_or("a number").map(Dynamic::from)
+                text.parse::<f64>().ok().filter(|number| number.is_finite()).ok_or("a number").map(Dynamic::from)
             }
             OptionType::Text => Ok(Dynamic::from(text.to_owned())),
         };

@@ -35,6 +35,7 @@ pub(super) fn watch_tokens(engine: &mut Engine) {
             tokens.push((token.clone(), position));
             suffixes.get(&(tokens.len() - 1)).copied()
         });
+
         match (&token, suffix) {
             (Token::Identifier(name), Some(suffix)) => Token::Identifier(Box::new(format!("{name}{suffix}").into())),
             (Token::FloatConstant(number), _) if number.1.chars().all(|c| c.is_ascii_digit() || c == '-') => {
@@ -68,10 +69,12 @@ pub(super) fn parse_script(engine: &Engine, text: &str) -> Result<(AST, ScriptTo
 /// Compiles a script to run it.
 pub(super) fn compile_script(engine: &Engine, text: &str) -> Result<AST, ParseError> {
     let (ast, tokens) = parse_script(engine, text)?;
+
     let copies = tokens.list_captured_receivers(READING_METHODS).into_iter().map(|(at, _)| at);
     let copies = copies.chain(tokens.list_deferred_loop_variables()).map(|at| (at, COPY_SUFFIX));
     let suffixes: BTreeMap<_, _> =
         copies.chain(tokens.list_caught().into_iter().map(|at| (at, CAUGHT_SUFFIX))).collect();
+
     if suffixes.is_empty() { Ok(ast) } else { Ok(run_pass(engine, text, suffixes)?.0) }
 }
 
@@ -98,11 +101,14 @@ impl ScriptTokens {
                     open.push(at)
                 }
                 Token::RightParen | Token::RightBracket | Token::RightBrace => {
-                    ends.extend(open.pop().map(|start| (start, at)))
+                    if let Some(start) = open.pop() {
+                        ends.insert(start, at);
+                    }
                 }
                 _ => {}
             }
         }
+
         ScriptTokens { tokens, ends }
     }
 
@@ -122,7 +128,7 @@ impl ScriptTokens {
                     self.get(at + 1),
                     Token::Colon | Token::DoubleColon | Token::LeftParen | Token::Unit | Token::Bang
                 );
-        self.find_name(at).filter(|_| !is_other)
+        if is_other { None } else { self.find_name(at) }
     }
 
     /// Returns the tokens between an opening bracket and its end.
@@ -137,29 +143,33 @@ impl ScriptTokens {
     /// Finds the variables in whose chain of calls one of some methods gets a closure that uses the variable too, each with that
     /// method. Rhai locks the variable for the whole chain.
     fn list_captured_receivers(&self, methods: &str) -> Vec<(usize, &str)> {
-        let find_method = |root: usize| {
-            let name = self.find_variable(root)?;
-            let mut at = root + 1;
-            loop {
-                at = match self.get(at) {
-                    Token::Period | Token::Elvis => at + 2,
-                    Token::Unit => at + 1,
-                    Token::LeftParen | Token::LeftBracket | Token::QuestionBracket => {
-                        let inside = self.find_inside(at);
-                        let closure = inside.clone().find(|at| matches!(self.get(*at), Token::Pipe | Token::Or));
-                        let method = self.find_name(at - 1).filter(|it| methods.split(' ').any(|known| known == *it));
-                        if method.is_some()
-                            && closure.is_some_and(|start| !self.list_uses(name, start..inside.end).is_empty())
-                        {
-                            return method;
-                        }
-                        inside.end + 1
+        (0..self.tokens.len()).filter_map(|at| Some((at, self.find_capturing_method(at, methods)?))).collect()
+    }
+
+    /// Follows the chain that begins at the token `root`, up to such a method.
+    fn find_capturing_method(&self, root: usize, methods: &str) -> Option<&str> {
+        let name = self.find_variable(root)?;
+        let mut at = root + 1;
+
+        loop {
+            at = match self.get(at) {
+                Token::Period | Token::Elvis => at + 2,
+                Token::Unit => at + 1,
+                Token::LeftParen | Token::LeftBracket | Token::QuestionBracket => {
+                    let inside = self.find_inside(at);
+                    let closure = inside.clone().find(|at| matches!(self.get(*at), Token::Pipe | Token::Or));
+                    let method =
+                        self.find_name(at - 1).filter(|called| methods.split(' ').any(|known| known == *called));
+                    if method.is_some()
+                        && closure.is_some_and(|start| !self.list_uses(name, start..inside.end).is_empty())
+                    {
+                        return method;
                     }
-                    _ => return None,
-                };
-            }
-        };
-        (0..self.tokens.len()).filter_map(|at| Some((at, find_method(at)?))).collect()
+                    inside.end + 1
+                }
+                _ => return None,
+            };
+        }
     }
 
     /// Lists the variables that a method changes while its closure uses them, each with its position and that method.
@@ -171,11 +181,13 @@ impl ScriptTokens {
     /// Finds the variable that a method has locked for its closure, which Rhai's error does not name.
     pub(super) fn find_locked(&self, method: &str) -> Option<(&str, Position)> {
         let certain = self.list_locked_receivers().into_iter().find(|(.., known)| *known == method);
+        if let Some((name, position, _)) = certain {
+            return Some((name, position));
+        }
+
+        // Otherwise, guess the first variable on which the method is called.
         let calls = |at: &usize| *self.get(at + 1) == Token::Period && self.find_name(at + 2) == Some(method);
-        let any = || {
-            (0..self.tokens.len()).filter(calls).find_map(|at| Some((self.find_variable(at)?, self.tokens.get(at)?.1)))
-        };
-        certain.map(|(name, position, _)| (name, position)).or_else(any)
+        (0..self.tokens.len()).filter(calls).find_map(|at| Some((self.find_variable(at)?, self.tokens.get(at)?.1)))
     }
 
     /// Finds the variables of loops in the closures of `defer`. Rhai has one variable for all rounds, so they would see its last value.
@@ -184,11 +196,17 @@ impl ScriptTokens {
         for call in (0..self.tokens.len()).filter(|at| self.find_name(*at) == Some("defer")) {
             for start in (0..call).filter(|at| *self.get(*at) == Token::For) {
                 let names = (start..call).take_while(|at| *self.get(*at) != Token::In);
+                // The body of the loop begins at the first brace outside other brackets.
                 let mut at = names.clone().last().unwrap_or(start);
                 while at < call && *self.get(at) != Token::LeftBrace {
                     at = self.ends.get(&at).unwrap_or(&at) + 1;
                 }
-                for name in names.filter_map(|at| self.find_name(at)).filter(|_| self.find_inside(at).contains(&call)) {
+
+                if !self.find_inside(at).contains(&call) {
+                    continue;
+                }
+
+                for name in names.filter_map(|at| self.find_name(at)) {
                     // A variable that the closure declares or changes cannot be a copy.
                     let uses = self.list_uses(name, self.find_inside(call + 1));
                     let is_written = |at: &usize| {
@@ -213,6 +231,7 @@ impl ScriptTokens {
         if !(0..self.tokens.len()).any(may_ask) {
             return Vec::new();
         }
+
         let catches =
             (0..self.tokens.len()).filter(|at| *self.get(*at) == Token::Catch && *self.get(at + 1) == Token::LeftParen);
         let list = |at: usize| Some(self.list_uses(self.find_name(at + 2)?, at..self.find_inside(at + 4).end));

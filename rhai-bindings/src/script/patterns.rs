@@ -1,8 +1,9 @@
 //! Regular expressions.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use etcdsh_core::args::BadArgument;
+use parking_lot::Mutex;
 use regex::Regex;
 use rhai::{Array, Dynamic, Engine, FuncRegistration, NativeCallContext};
 
@@ -32,20 +33,23 @@ pub fn register_patterns(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let session = Arc::clone(session);
     let kept = Arc::new(Mutex::new(Vec::<Arc<Regex>>::new()));
     let compile = move |ctx: &NativeCallContext<'_>, pattern: &str| -> EngineResult<Arc<Regex>> {
-        let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = kept.lock();
         if let Some(known) = kept.iter().find(|known| known.as_str() == pattern) {
             return Ok(Arc::clone(known));
         }
+
         let regex = Arc::new(compile_pattern(pattern).map_err(|bad| to_engine_error(bad.into(), &session, Some(ctx)))?);
         kept.truncate(KEPT_PATTERNS - 1);
         kept.insert(0, Arc::clone(&regex));
         Ok(regex)
     };
+
     let describe = |name: &str, more: &[&str], help: &str, example: &str| {
         FuncRegistration::new(name)
             .with_params_info(["text: string", "pattern: string"].iter().chain(more))
             .with_comments([format!("/// {help}\n///\n/// # Example\n/// ```rhai\n/// {example}\n/// ```")])
     };
+
     let searches: [(_, _, _, _, SearchFn); 3] = [
         (
             "regex_match",
@@ -60,7 +64,8 @@ pub fn register_patterns(engine: &mut Engine, session: &Arc<ScriptSession>) {
             "Returns the first match of a regular expression and its groups as an array, or `()` if there is no match.",
             r#""etcd 3.6.16".regex_captures(`(\d+)\.(\d+)`)[2]"#,
             |regex, text| {
-                let convert = |group: Option<regex::Match<'_>>| group.map_or(Dynamic::UNIT, |it| it.as_str().into());
+                let convert =
+                    |group: Option<regex::Match<'_>>| group.map_or(Dynamic::UNIT, |found| found.as_str().into());
                 regex
                     .captures(text)
                     .map_or(Dynamic::UNIT, |groups| groups.iter().map(convert).collect::<Array>().into())
@@ -71,18 +76,20 @@ pub fn register_patterns(engine: &mut Engine, session: &Arc<ScriptSession>) {
             "array",
             "Returns all matches of a regular expression.",
             r#""10.0.0.1, 10.0.0.2".regex_find_all(`[\d.]+`)"#,
-            |regex, text| regex.find_iter(text).map(|it| it.as_str().into()).collect::<Array>().into(),
+            |regex, text| regex.find_iter(text).map(|found| found.as_str().into()).collect::<Array>().into(),
         ),
     ];
+
     for (name, result, help, example, search) in searches {
         let compile = compile.clone();
         describe(name, &[result], help, example).register_into_engine(
             engine,
             move |ctx: NativeCallContext<'_>, text: &str, pattern: &str| {
-                compile(&ctx, pattern).map(|it| search(&it, text))
+                compile(&ctx, pattern).map(|regex| search(&regex, text))
             },
         );
     }
+
     describe(
         "regex_replace",
         &["with: string", "string"],

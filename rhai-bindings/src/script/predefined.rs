@@ -1,8 +1,9 @@
 //! Predefined variables such as `etcd`. Unlike other variables, they are visible in every function and closure.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use etcdsh_core::error::ErrorInfo;
+use parking_lot::Mutex;
 use rhai::{AST, ASTNode, Dynamic, Engine, EvalAltResult, EvalContext, Expr, Position, Scope, Stmt};
 
 use crate::script::caught::CaughtValues;
@@ -53,14 +54,15 @@ impl PredefinedVariables {
     pub(crate) fn refresh_etcd(&self, scope: &Scope<'_>) -> Dynamic {
         let own = scope.get(ETCD).map(Dynamic::flatten_clone);
         let etcd = own.unwrap_or_else(|| Dynamic::from(Cluster::from_settings(&self.session)));
-        *lock_value(&self.etcd) = etcd.clone();
+        *self.etcd.lock() = etcd.clone();
         etcd
     }
 
     /// Prepares an evaluation.
     pub(crate) fn begin_evaluation(&self, scope: &Scope<'_>, script: &AST) {
         drop(self.refresh_etcd(scope));
-        let mut redefined_in = lock_value(&self.redefined_in);
+
+        let mut redefined_in = self.redefined_in.lock();
         redefined_in.clear();
         if scope.contains(ETCD) && assigns_etcd(script) {
             redefined_in.push(script.source().unwrap_or_default().to_owned());
@@ -69,7 +71,7 @@ impl PredefinedVariables {
 
     /// Returns the value of `etcd`.
     pub(crate) fn current_etcd(&self) -> Dynamic {
-        lock_value(&self.etcd).clone()
+        self.etcd.lock().clone()
     }
 
     fn find_value(&self, name: &str) -> Option<Dynamic> {
@@ -87,12 +89,8 @@ impl PredefinedVariables {
     /// Reports whether `etcd` means one cluster in a function and another one in its script.
     fn is_redefined(&self, context: &EvalContext<'_, '_, '_, '_, '_, '_>) -> bool {
         let source = context.source().unwrap_or_default();
-        context.call_level() > 0 && lock_value(&self.redefined_in).iter().any(|known| known == source)
+        context.call_level() > 0 && self.redefined_in.lock().iter().any(|known| known == source)
     }
-}
-
-fn lock_value<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reports whether a script assigns a value to an existing `etcd`.
@@ -113,19 +111,24 @@ pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<Predefined
     let values = Arc::clone(predefined);
     engine.on_var(move |name, index, mut context| {
         let own = strip_suffix(name);
-        if name.ends_with(CAUGHT_SUFFIX) {
-            context.scope_mut().get_mut(name).into_iter().for_each(|value| caught.complete_value(value));
+        if name.ends_with(CAUGHT_SUFFIX)
+            && let Some(value) = context.scope_mut().get_mut(name)
+        {
+            caught.complete_value(value);
         }
+
         if name.ends_with(COPY_SUFFIX) {
             // A closure has the variable itself if it also uses it in another way.
-            return match context.scope().get(own).or(context.scope().get(name)) {
-                Some(value) => check_unlocked(own, value).map(|()| Some(value.flatten_clone())),
-                None => values
-                    .find_value(own)
-                    .map(Some)
-                    .ok_or_else(|| EvalAltResult::ErrorVariableNotFound(own.to_owned(), Position::NONE).into()),
+            if let Some(value) = context.scope().get(own).or(context.scope().get(name)) {
+                check_unlocked(own, value)?;
+                return Ok(Some(value.flatten_clone()));
+            }
+            return match values.find_value(own) {
+                Some(value) => Ok(Some(value)),
+                None => Err(EvalAltResult::ErrorVariableNotFound(own.to_owned(), Position::NONE).into()),
             };
         }
+
         if let Some(handle) = captured_handle(name, index, &context)? {
             return Ok(Some(handle));
         }
@@ -137,10 +140,11 @@ pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<Predefined
         }
         Ok(values.find_value(name))
     });
+
     let values = Arc::clone(predefined);
     engine.on_def_var(move |runs, variable, context| {
         if runs && variable.name() == ETCD && variable.nesting_level() == 0 && context.call_level() == 0 {
-            lock_value(&values.redefined_in).push(context.source().unwrap_or_default().to_owned());
+            values.redefined_in.lock().push(context.source().unwrap_or_default().to_owned());
         }
         Ok(true)
     });
@@ -156,16 +160,18 @@ fn captured_handle(
     let mut variables = context.scope().iter_raw();
     let found = if index == 0 { variables.find(|(known, ..)| *known == name) } else { variables.nth(index - 1) };
     let Some((.., value)) = found.filter(|(.., value)| value.is_shared()) else { return Ok(None) };
+
     check_unlocked(strip_suffix(name), value)?;
-    Ok((value.is::<Cluster>() || value.is::<stream::Rows>()).then(|| value.flatten_clone()))
+    let is_handle = value.is::<Cluster>() || value.is::<stream::Rows>();
+    Ok(if is_handle { Some(value.flatten_clone()) } else { None })
 }
 
 /// Rhai panics if it is asked for the type of a locked value.
 fn check_unlocked(name: &str, value: &Dynamic) -> EngineResult<()> {
-    match value.is_shared() && value.is_locked() {
-        true => Err(EvalAltResult::ErrorDataRace(name.to_owned(), Position::NONE).into()),
-        false => Ok(()),
+    if value.is_shared() && value.is_locked() {
+        return Err(EvalAltResult::ErrorDataRace(name.to_owned(), Position::NONE).into());
     }
+    Ok(())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -110,21 +110,25 @@ fn describe_output(output: &str) -> String {
 /// Reads the argument `env`.
 pub(super) fn list_variables(env: Option<&Value>) -> Result<Vec<(String, String)>, BadArgument> {
     let help = "pass a map from names to strings or numbers: #{ LANG: \"C\" }";
-    let convert = |(name, value): (&str, &Value)| {
+    let variables = match env {
+        None | Some(Value::Null) => return Ok(Vec::new()),
+        Some(env) => env.as_record().ok_or_else(|| BadArgument::invalid("env", "is not a map", help))?,
+    };
+
+    let mut listed = Vec::new();
+    for (name, value) in variables.iter() {
         let text = match value {
             Value::Text(text) => Some(text.clone()),
             Value::Int(number) | Value::Elapsed(number) => Some(number.to_string()),
             Value::Bool(flag) => Some(flag.to_string()),
             _ => None,
         };
-        let text = text.filter(|_| !name.is_empty() && !name.contains('='));
-        Ok((
-            name.to_owned(),
-            text.ok_or_else(|| BadArgument::invalid("env", format!("has an invalid entry, {name:?}"), help))?,
-        ))
-    };
-    let Some(env) = env.filter(|env| **env != Value::Null) else { return Ok(Vec::new()) };
-    env.as_record().ok_or_else(|| BadArgument::invalid("env", "is not a map", help))?.iter().map(convert).collect()
+        match text {
+            Some(text) if !name.is_empty() && !name.contains('=') => listed.push((name.to_owned(), text)),
+            _ => return Err(BadArgument::invalid("env", format!("has an invalid entry, {name:?}"), help)),
+        }
+    }
+    Ok(listed)
 }
 
 /// Runs a program with additional environment variables, and waits for it.
@@ -150,9 +154,10 @@ pub(crate) async fn run_program(
         // it.
         .process_group(0)
         .kill_on_drop(true);
-    let started = command.spawn().map_err(|source| RunProgramError::Start { program: program.clone(), source });
-    let child = started?;
+
+    let child = command.spawn().map_err(|source| RunProgramError::Start { program: program.clone(), source })?;
     let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+
     let limit = options.timeout.map(ElapsedTime::to_duration);
     let stop = session.interrupt.stop_token();
     let abandon = session.interrupt.kill_token();
@@ -166,6 +171,8 @@ pub(crate) async fn run_program(
         () = stop.cancelled() => CallInterrupted.into(),
         limit = wait_until_elapsed(limit) => Error::from(RunProgramError::Timeout { program: program.clone(), limit }),
     };
+
+    // The program was interrupted or is too slow. Its processes get some time to end before they are killed.
     signal_process_group(group, Signal::TERM);
     let all_ended = async {
         let _ = work.await;
@@ -202,18 +209,31 @@ async fn wait_for_exit(
         // its input, so write errors are ignored.
         tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
     }
-    let stdout = read_lines(child.stdout.take(), |line| shown_in.iter().for_each(|session| session.print(line)));
-    let stderr = read_lines(child.stderr.take(), |line| shown_in.iter().for_each(|session| session.debug(line)));
+
+    let stdout = read_lines(child.stdout.take(), |line| {
+        if let Some(session) = shown_in {
+            session.print(line);
+        }
+    });
+    let stderr = read_lines(child.stderr.take(), |line| {
+        if let Some(session) = shown_in {
+            session.debug(line);
+        }
+    });
+
     let (status, stdout, stderr) = tokio::try_join!(child.wait(), stdout, stderr)?;
     Ok(std::process::Output { status, stdout, stderr })
 }
 
 /// Reads all output of a program, and passes on each line when it is complete.
 async fn read_lines(pipe: Option<impl AsyncRead + Unpin>, show: impl Fn(&str)) -> std::io::Result<Vec<u8>> {
-    let (Some(mut pipe), mut all) = (pipe.map(BufReader::new), Vec::new()) else { return Ok(Vec::new()) };
     const LONGEST_LINE: u64 = 1 << 16;
+
+    let Some(mut pipe) = pipe.map(BufReader::new) else { return Ok(Vec::new()) };
     // The output is copied on its way into the script. An allocation that fails would abort the process, without the script's cleanup.
     let limit = default_memory_limit() / 4;
+
+    let mut all = Vec::new();
     while let length @ 1.. = (&mut pipe).take(LONGEST_LINE).read_until(b'\n', &mut all).await? {
         if all.len() as u64 > limit {
             let limit = ByteSize::new(limit);

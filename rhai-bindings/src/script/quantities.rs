@@ -98,7 +98,7 @@ fn quote(text: &str) -> String {
 pub(crate) fn read_time(text: &str) -> Option<INT> {
     // Every string operator calls this, so most strings must be rejected quickly.
     let may_be_time = text.len() < 40 && matches!(text.as_bytes(), [b'0'..=b'9', _, _, _, b'-', ..]);
-    may_be_time.then(|| parse_time(&Value::from(text))).flatten()
+    if may_be_time { parse_time(&Value::from(text)) } else { None }
 }
 
 /// Parses a size or a duration that is written with its unit.
@@ -106,6 +106,7 @@ fn read_with_unit(kind: Kind, text: &str) -> Option<INT> {
     if !text.starts_with(|c: char| c.is_ascii_digit()) || !text.ends_with(char::is_alphabetic) {
         return None;
     }
+
     match kind.parse_literal(text) {
         Value::Size(number) | Value::Elapsed(number) => Some(number),
         _ => None,
@@ -120,6 +121,7 @@ fn read_duration(text: &str) -> Option<INT> {
 fn read_quantity(text: &str, unit: Option<NumberUnit>) -> Result<(INT, NumberUnit), QuantityError> {
     let other =
         |unit: NumberUnit, found| QuantityError::OtherQuantity { expected: unit.noun(), text: quote(text), found };
+
     match (unit, read_with_unit(Kind::Size, text), read_duration(text)) {
         (None, Some(_), Some(_)) => Err(QuantityError::Ambiguous(quote(text))),
         (None | Some(NumberUnit::Bytes), Some(size), _) => Ok((size, NumberUnit::Bytes)),
@@ -154,6 +156,7 @@ fn merge_units(left: &Dynamic, right: &Dynamic) -> Result<Option<NumberUnit>, Qu
     if left.tag() == 0 && right.tag() == 0 {
         return Ok(None);
     }
+
     let (low, high) = if NumberUnit::of(left) < NumberUnit::of(right) { (left, right) } else { (right, left) };
     match (NumberUnit::of(low), NumberUnit::of(high)) {
         // As seconds, a larger number would be over 30 years, so it is assumed to be in nanoseconds.
@@ -216,18 +219,20 @@ impl From<QuantityError> for OperatorError {
 fn calculate(operator: &str, left: &Dynamic, right: &Dynamic) -> Result<Dynamic, OperatorError> {
     let a = left.as_int().unwrap_or_default();
     let b = right.as_int().unwrap_or_default();
-    let units = || (NumberUnit::of(left), NumberUnit::of(right));
+
     let (result, problem, unit) = match operator {
         "+" => (a.checked_add(b), "Addition overflow", merge_units(left, right)?),
         "-" => (a.checked_sub(b), "Subtraction overflow", merge_units(left, right)?),
-        "*" => (a.checked_mul(b), "Multiplication overflow", units().0.xor(units().1)),
+        "*" => (a.checked_mul(b), "Multiplication overflow", NumberUnit::of(left).xor(NumberUnit::of(right))),
         "/" => {
-            let unit = units().0.filter(|_| units().1.is_none() && b.saturating_abs() < UNIT_STEP);
+            let keeps_unit = NumberUnit::of(right).is_none() && b.saturating_abs() < UNIT_STEP;
+            let unit = if keeps_unit { NumberUnit::of(left) } else { None };
             (a.checked_div(b), if b == 0 { "Division by zero" } else { "Division overflow" }, unit)
         }
         "max" => (Some(a.max(b)), "", merge_units(left, right)?),
         _ => (Some(a.min(b)), "", merge_units(left, right)?),
     };
+
     let result = result.ok_or_else(|| OperatorError::Arithmetic(format!("{problem}: {a} {operator} {b}")))?;
     Ok(unit.map_or_else(|| result.into(), |unit| unit.to_number(result)))
 }
@@ -247,6 +252,7 @@ fn move_time(time: INT, operator: &str, other: &Dynamic, is_date: bool) -> Resul
         (None, _) if is_date && operator == "+" => return Ok(None),
         (None, _) => return Err(QuantityError::NoUnit("time", other.to_string())),
     };
+
     let moved = if operator == "+" { time.checked_add(span) } else { time.checked_sub(span) };
     Ok(Some(format_rfc3339(moved.ok_or(QuantityError::TimeOutOfRange)?).into()))
 }
@@ -261,24 +267,46 @@ fn has_number_and_word(text: &str) -> bool {
 fn combine_quantities(operator: &str, left: &Dynamic, right: &Dynamic) -> Result<Option<Dynamic>, OperatorError> {
     let left_text = left.read_lock::<ImmutableString>();
     let right_text = right.read_lock::<ImmutableString>();
-    let time = |text: Option<&ImmutableString>| text.and_then(|text| Some((read_time(text)?, !text.contains(':'))));
-    let quantity = |text: &str, number: &Dynamic| match (read_quantity(text, NumberUnit::of(number)), operator) {
-        // A number without a unit plus a string is a concatenation.
-        (_, "+") if NumberUnit::of(number).is_none() => Ok(None),
-        (Err(_), "+") => Ok(None),
-        (read, _) => read.map(|(number, unit)| Some(unit.to_number(number))),
-    };
-    Ok(match (time(left_text.as_deref()), time(right_text.as_deref()), left_text.as_deref(), right_text.as_deref()) {
-        (Some((later, _)), Some((earlier, _)), ..) if operator == "-" => {
-            Some(NumberUnit::TimeDifference.to_number(later.checked_sub(earlier).ok_or(QuantityError::TimeOutOfRange)?))
+    let left_time = left_text.as_deref().and_then(|text| read_time(text));
+    let right_time = right_text.as_deref().and_then(|text| read_time(text));
+
+    match (left_time, right_time) {
+        (Some(later), Some(earlier)) if operator == "-" => {
+            let difference = later.checked_sub(earlier).ok_or(QuantityError::TimeOutOfRange)?;
+            return Ok(Some(NumberUnit::TimeDifference.to_number(difference)));
         }
-        (Some((time, is_date)), None, ..) => move_time(time, operator, right, is_date)?,
+        (Some(time), None) => {
+            let is_date = left_text.as_deref().is_some_and(|text| !text.contains(':'));
+            return Ok(move_time(time, operator, right, is_date)?);
+        }
         // Other values before a time are a label.
-        (None, Some((time, _)), ..) if operator == "+" => move_time(time, operator, left, true)?,
-        (_, _, None, Some(text)) => quantity(text, left)?.map(|right| calculate(operator, left, &right)).transpose()?,
-        (_, _, Some(text), None) => quantity(text, right)?.map(|left| calculate(operator, &left, right)).transpose()?,
-        _ => None,
-    })
+        (None, Some(time)) if operator == "+" => return Ok(move_time(time, operator, left, true)?),
+        _ => {}
+    }
+
+    match (left_text.as_deref(), right_text.as_deref()) {
+        (None, Some(text)) => {
+            let Some(right) = read_operand(text, operator, left)? else { return Ok(None) };
+            calculate(operator, left, &right).map(Some)
+        }
+        (Some(text), None) => {
+            let Some(left) = read_operand(text, operator, right)? else { return Ok(None) };
+            calculate(operator, &left, right).map(Some)
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Returns the quantity that a string means next to a number, or `None` if the two are to be concatenated.
+fn read_operand(text: &str, operator: &str, number: &Dynamic) -> Result<Option<Dynamic>, QuantityError> {
+    let number_unit = NumberUnit::of(number);
+    let quantity = read_quantity(text, number_unit);
+    if operator == "+" && (number_unit.is_none() || quantity.is_err()) {
+        return Ok(None);
+    }
+
+    let (amount, unit) = quantity?;
+    Ok(Some(unit.to_number(amount)))
 }
 
 /// Changes the left value by `+`, `-`, `*` or `/`. A string grows in place.
@@ -307,10 +335,12 @@ fn into_text(value: Dynamic) -> ImmutableString {
 pub fn register_quantities(engine: &mut Engine, session: &Arc<ScriptSession>) {
     // With fast operators, Rhai does not ask for a replacement of its own operators.
     engine.set_fast_operators(false);
+
     let int = TypeId::of::<INT>();
     let float = TypeId::of::<FLOAT>();
     let text = TypeId::of::<ImmutableString>();
     let mut operators = OperatorModule { module: Module::new(), session };
+
     let comparisons = [
         ("<", Ordering::is_lt as fn(Ordering) -> bool),
         ("<=", Ordering::is_le),
@@ -318,29 +348,37 @@ pub fn register_quantities(engine: &mut Engine, session: &Arc<ScriptSession>) {
         (">=", Ordering::is_ge),
     ];
     for (name, holds) in comparisons {
-        for types in [int, float, text]
-            .into_iter()
-            .flat_map(|left| [[left, int], [left, float], [left, text]])
-            .filter(|types| *types != [float, float])
-        {
+        for types in [int, float, text].into_iter().flat_map(|left| [[left, int], [left, float], [left, text]]) {
+            if types == [float, float] {
+                continue;
+            }
             operators.add(name, types, move |left, right| Ok(order_values(left, right)?.is_some_and(holds).into()));
         }
     }
+
     for name in ["+", "-", "*", "/"] {
-        let all = [[int, int], [text, text], [text, int], [int, text]];
-        for types in all.into_iter().take(if matches!(name, "+" | "-") { all.len() } else { 1 }) {
+        let mut forms = vec![[int, int]];
+        if matches!(name, "+" | "-") {
+            forms.extend([[text, text], [text, int], [int, text]]);
+        }
+
+        for types in forms {
             operators.add(name, types, move |left, right| {
                 let mut result = left.clone();
-                apply_operator(name, &mut result, right).map(|()| result)
+                apply_operator(name, &mut result, right)?;
+                Ok(result)
             });
             operators.add(&format!("{name}="), types, move |left, right| {
-                apply_operator(name, left, right).map(|()| Dynamic::UNIT)
+                apply_operator(name, left, right)?;
+                Ok(Dynamic::UNIT)
             });
         }
     }
+
     for name in ["max", "min"] {
         operators.add(name, [int, int], move |left, right| calculate(name, left, right));
     }
+
     engine.register_global_module(operators.module.into());
     register_conversions(engine, session);
 }
@@ -367,6 +405,7 @@ impl OperatorModule<'_> {
             })
         };
         let call = RhaiFunc::Method { func: Arc::new(call), has_context: false, is_pure: true, is_volatile: false };
+
         let mut function = FuncRegistration::new(name).in_global_namespace();
         if name.starts_with(char::is_alphabetic) {
             function = function.with_params_info(["a: int", "b: int", "int"]).with_comments([
@@ -392,6 +431,7 @@ fn register_conversions(engine: &mut Engine, session: &Arc<ScriptSession>) {
             read_duration(text).map(|span| NumberUnit::Nanoseconds.to_number(span))
         }),
     ];
+
     for (name, what, result, example, parse) in parsers {
         let session = Arc::clone(session);
         FuncRegistration::new(name)
@@ -404,6 +444,7 @@ fn register_conversions(engine: &mut Engine, session: &Arc<ScriptSession>) {
                 parse(text.trim()).ok_or_else(|| to_engine_error(unreadable(), &session, Some(&ctx)))
             });
     }
+
     FuncRegistration::new("format_size")
         .with_params_info(["bytes: int", "string"])
         .with_comments(["/// Formats a size in human-readable units: `450.6 kB`."])

@@ -6,6 +6,7 @@ use etcdsh_core::catalogue::{find_entry, suggest_operation};
 use etcdsh_core::error::{Error, find_similar_name};
 use etcdsh_core::output::display::ColourRole;
 use etcdsh_core::units::escape_text;
+use itertools::Itertools;
 use nu_ansi_term::Style;
 use rhai::{Dynamic, Engine, EvalAltResult, ImmutableString, LexError, Map, ParseError, ParseErrorType, Position};
 use serde_json::Value as Json;
@@ -60,7 +61,10 @@ impl SourcePosition {
 impl std::fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.source, self.line)?;
-        self.column.map_or(Ok(()), |column| write!(f, ":{column}"))
+        if let Some(column) = self.column {
+            write!(f, ":{column}")?;
+        }
+        Ok(())
     }
 }
 
@@ -90,6 +94,7 @@ impl FailureReport {
             .iter()
             .map(|name| ((*name).to_owned(), self.thrown_fields.get(*name).cloned().unwrap_or_default()))
             .collect();
+
         let mut set = |name: &str, value: Json| drop(fields.insert(name.to_owned(), value));
         if !self.thrown_fields.contains_key("hint") {
             set("hint", self.notes.iter().find(|(label, _)| *label == "help").map(|(_, help)| help.as_str()).into());
@@ -107,6 +112,7 @@ impl Interpreter {
     pub fn describe_failure(&self, failure: ScriptFailure) -> Option<FailureReport> {
         let locate =
             |place: Option<(String, Position)>| place.and_then(|(source, at)| SourcePosition::new(&source, at));
+
         match failure {
             ScriptFailure::Syntax { source, error } => Some(FailureReport {
                 headline: error.err_type().to_string(),
@@ -120,8 +126,11 @@ impl Interpreter {
                     _ => None,
                 };
                 let mut report = describe_thrown_error(self, source, *error);
-                let help = field.and_then(|field| self.suggest_field(&report, &field, &maps));
-                report.notes.splice(0..0, help.map(|help| ("help", help)));
+                if let Some(field) = field
+                    && let Some(help) = self.suggest_field(&report, &field, &maps)
+                {
+                    report.notes.insert(0, ("help", help));
+                }
                 Some(report)
             }
             ScriptFailure::Stopped(StopReason::Interrupted(map), place) => {
@@ -149,18 +158,20 @@ impl Interpreter {
         let line = error.position().line();
         let column = error.position().position().unwrap_or(1);
         let text = line.and_then(|line| self.sources.find_line(source, line)).unwrap_or_default();
-        let (before, rest) =
-            text.split_at(text.char_indices().nth(column.saturating_sub(1)).map_or(text.len(), |(at, _)| at));
-        let help = match error.err_type() {
-            ParseErrorType::Reserved(word) if matches!(word.as_str(), "null" | "nil") => {
-                "the missing value is written ()"
-            }
-            ParseErrorType::Reserved(word) if word == "var" => "declare a variable with let",
-            _ if rest.starts_with("finally") || before.trim_end().ends_with("finally") => {
-                "there is no finally; call defer(|| …) before the code that needs the cleanup"
-            }
-            _ if rest.starts_with(':') && !before.contains("#{") => "a map begins with #{, as in #{ prefix: \"/a\" }",
-            other => return suggest_rhai_call(before, rest).or_else(|| wrong_character_help(other)),
+        let offset = text.char_indices().nth(column.saturating_sub(1)).map_or(text.len(), |(at, _)| at);
+        let (before, rest) = text.split_at(offset);
+
+        let reserved = if let ParseErrorType::Reserved(word) = error.err_type() { Some(word.as_str()) } else { None };
+        let help = if matches!(reserved, Some("null" | "nil")) {
+            "the missing value is written ()"
+        } else if reserved == Some("var") {
+            "declare a variable with let"
+        } else if rest.starts_with("finally") || before.trim_end().ends_with("finally") {
+            "there is no finally; call defer(|| …) before the code that needs the cleanup"
+        } else if rest.starts_with(':') && !before.contains("#{") {
+            "a map begins with #{, as in #{ prefix: \"/a\" }"
+        } else {
+            return suggest_rhai_call(before, rest).or_else(|| wrong_character_help(error.err_type()));
         };
         Some(help.to_owned())
     }
@@ -174,14 +185,17 @@ impl Interpreter {
     }
 
     fn read_source(&self, source: &str) -> String {
-        (1..).map_while(|line| self.sources.find_line(source, line)).collect::<Vec<_>>().join("\n")
+        (1..).map_while(|line| self.sources.find_line(source, line)).join("\n")
     }
 
     /// Describes a mistake found by `check`.
     pub fn describe_finding(&self, finding: ScriptFinding) -> FailureReport {
         let is_warning = finding.is_warning();
         let mut notes = vec![("code", finding.code.to_owned())];
-        notes.extend(finding.help.map(|help| ("help", help)));
+        if let Some(help) = finding.help {
+            notes.push(("help", help));
+        }
+
         let place = SourcePosition::new(&finding.source, finding.pos);
         FailureReport { headline: finding.problem, is_warning, place, notes, ..FailureReport::default() }
     }
@@ -197,11 +211,13 @@ pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool
     let paint = |style: Style, text: &str| if colour { style.paint(text).to_string() } else { text.to_owned() };
     let (role, label) =
         if report.is_warning { (ColourRole::Warning, "warning:") } else { (ColourRole::Error, "error:") };
-    let red = role.style();
+    let accent = role.style();
     let dim = ColourRole::Comment.style();
-    let mut text = format!("{} {}", paint(red, label), escape_text(&report.headline));
+
+    let mut text = format!("{} {}", paint(accent, label), escape_text(&report.headline));
     let width = report.place.as_ref().map_or(0, |place| place.line.to_string().len());
     let margin = " ".repeat(width);
+
     if let Some(place) = &report.place {
         let _ = write!(text, "\n{margin}{} {}", paint(dim, "-->"), escape_text(&place.to_string()));
         if let Some(line) = sources.find_line(&place.source, place.line).map(crate::script::webhook::hide_secrets) {
@@ -209,10 +225,11 @@ pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool
             let _ =
                 write!(text, "\n{margin} {bar}\n{} {bar} {}", paint(dim, &place.line.to_string()), escape_text(&line));
             if let Some(marks) = place.column.map(|column| underline_word(&line, column)) {
-                let _ = write!(text, "\n{margin} {bar} {}", paint(red, &marks));
+                let _ = write!(text, "\n{margin} {bar} {}", paint(accent, &marks));
             }
         }
     }
+
     for (label, note) in &report.notes {
         let note = escape_text(note).replace('\n', &format!("\n{margin}   {}", " ".repeat(label.len() + 2)));
         let _ = write!(text, "\n{margin} {} {}: {note}", paint(dim, "="), paint(Style::new().bold(), label));
@@ -253,25 +270,29 @@ fn describe_thrown_error(interpreter: &Interpreter, mut source: String, mut erro
     let mut inner = loop {
         match error {
             EvalAltResult::ErrorInFunctionCall(name, inside, next, position) => {
-                caller = SourcePosition::new(&source, position).or(caller);
                 let name = if name.starts_with("anon$") { "a closure" } else { &name };
-                frames.extend(SourcePosition::new(&source, position).map(|place| format!("{name}, called at {place}")));
+                if let Some(place) = SourcePosition::new(&source, position) {
+                    frames.push(format!("{name}, called at {place}"));
+                    caller = Some(place);
+                }
                 if !inside.is_empty() {
                     source = inside;
                 }
                 error = *next;
             }
             EvalAltResult::ErrorInModule(module, next, position) => {
-                caller = SourcePosition::new(&source, position).or(caller);
-                frames.extend(
-                    SourcePosition::new(&source, position).map(|place| format!("{module}, imported at {place}")),
-                );
+                if let Some(place) = SourcePosition::new(&source, position) {
+                    frames.push(format!("{module}, imported at {place}"));
+                    caller = Some(place);
+                }
                 source = module;
                 error = *next;
             }
             other => break other,
         }
     };
+
+    // Rhai names only the method that holds the lock, so the variable is looked up in the source.
     if let EvalAltResult::ErrorDataRace(what, Position::NONE) = &inner
         && let Some(method) = what.split('\'').nth(1)
         && let Ok((_, tokens)) = parse_script(&interpreter.engine, &interpreter.read_source(&source))
@@ -279,9 +300,11 @@ fn describe_thrown_error(interpreter: &Interpreter, mut source: String, mut erro
     {
         inner = EvalAltResult::ErrorDataRace(name.to_owned(), position);
     }
+
     let mut report =
         FailureReport { place: SourcePosition::new(&source, inner.position()).or(caller), ..FailureReport::default() };
     describe_engine_error(&mut report, &interpreter.engine, &mut inner, !frames.is_empty());
+
     let more = frames.len().saturating_sub(MAX_FRAMES);
     report.notes.extend(frames.into_iter().rev().take(MAX_FRAMES).map(|frame| ("in", frame)));
     if more > 0 {
@@ -360,18 +383,28 @@ fn describe_thrown_value(report: &mut FailureReport, value: &Dynamic) {
 fn describe_thrown_map(report: &mut FailureReport, map: &Map) {
     let text = |name: &str| map.get(name).and_then(|value| value.clone().into_string().ok());
     let count = |name: &str| map.get(name).and_then(|value| usize::try_from(value.as_int().ok()?).ok());
+
     report.headline =
         text("message").unwrap_or_else(|| format!("the script threw {:?}", Dynamic::from_map(map.clone())));
     if let (Some(source), Some(line)) = (text("source"), count("line")) {
         report.place = Some(SourcePosition { source, line, column: count("position") });
     }
+
     let fields = JSON_FIELDS.iter().filter_map(|name| Some(((*name).to_owned(), to_json(map.get(*name)?))));
     report.thrown_fields = fields.collect();
+
     let of_core = text("error").is_some_and(|kind| kind == ETCD_ERROR);
     for (label, name) in [("code", "code"), ("member", "member"), ("endpoint", "endpoint"), ("help", "hint")] {
-        report.notes.extend(text(name).filter(|_| of_core || name == "hint").map(|note| (label, note)));
+        if (of_core || name == "hint")
+            && let Some(note) = text(name)
+        {
+            report.notes.push((label, note));
+        }
     }
-    report.notes.extend(text("outcome").filter(|_| of_core).map(|note| ("outcome", note)));
+    if of_core && let Some(note) = text("outcome") {
+        report.notes.push(("outcome", note));
+    }
+
     let causes = map.get("causes").and_then(|causes| causes.clone().into_typed_array::<String>().ok());
     report.notes.extend(causes.unwrap_or_default().into_iter().map(|cause| ("cause", cause)));
 }
@@ -390,13 +423,14 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
         report.headline = "a closure was called with the wrong number of arguments".to_owned();
         return;
     }
-    let arguments =
-        arguments.split(", ").map(script_type_name).filter(|kind| *kind != "Cluster").collect::<Vec<_>>().join(", ");
+
+    let arguments = arguments.split(", ").map(script_type_name).filter(|kind| *kind != "Cluster").join(", ");
     if !on_cluster && name.starts_with(char::is_alphabetic) && (arguments == "()" || arguments.starts_with("(), ")) {
         report.headline = format!("{name} was called on (), which stands for a missing value");
         report.notes.push(("help", "test for it with != () first".to_owned()));
         return;
     }
+
     if name.starts_with(|first: char| first.is_ascii_punctuation() && first != '_') {
         report.headline = match name {
             "!" => format!("expected true or false, found {arguments}"),
@@ -407,11 +441,13 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
         }
         return;
     }
+
     if let Some(entry) = docs::find_operation(name) {
         report.headline = format!("{name} does not accept the argument types ({arguments})");
         report.notes.push(("help", docs::call_usage(entry)));
         return;
     }
+
     let known = function_names(engine);
     if known.iter().any(|known| known == name) {
         report.headline = format!("{name} does not accept the argument types ({arguments})");
@@ -422,14 +458,19 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
         } else {
             forms.join(", or ")
         };
-        report.notes.extend(Some(help).filter(|help| !help.is_empty()).map(|help| ("help", help)));
+        if !help.is_empty() {
+            report.notes.push(("help", help));
+        }
         return;
     }
+
     // Rhai's `sort` puts a sentence in the place of the name.
     report.headline = if name.contains(' ') { name.to_owned() } else { format!("there is no function named {name}") };
     let known: Vec<_> = known.iter().map(String::as_str).collect();
     let near = if on_cluster { docs::find_similar_operation(name) } else { find_similar_name(name, &known) };
-    report.notes.extend(near.map(|near| ("help", format!("did you mean {near}?"))));
+    if let Some(near) = near {
+        report.notes.push(("help", format!("did you mean {near}?")));
+    }
 }
 
 /// Returns the name that scripts use for an engine type.
@@ -449,15 +490,17 @@ fn describe_missing_field(report: &mut FailureReport, problem: &str) {
         report.headline = problem.to_owned();
         return;
     };
+
     let kind = script_type_name(kind);
     report.headline = format!("{kind} has no field named {name}");
-    let operation = docs::find_operation(name).filter(|_| kind == "Cluster");
-    report.notes.extend(match (operation, kind) {
-        (Some(entry), _) => Some(("help", format!("{name} is a function: {}", docs::call_usage(entry)))),
-        (None, "()") => Some(("help", format!("the value is missing; test for it with != (), or write ?.{name}"))),
-        (None, "array" | "Rows") => Some(("help", format!("use a loop, and read .{name} of each item"))),
-        _ => None,
-    });
+
+    let help = match (kind, docs::find_operation(name)) {
+        ("Cluster", Some(entry)) => format!("{name} is a function: {}", docs::call_usage(entry)),
+        ("()", _) => format!("the value is missing; test for it with != (), or write ?.{name}"),
+        ("array" | "Rows", _) => format!("use a loop, and read .{name} of each item"),
+        _ => return,
+    };
+    report.notes.push(("help", help));
 }
 
 /// Returns the names of all functions that scripts can call.
@@ -465,6 +508,7 @@ pub fn function_names(engine: &Engine) -> Vec<String> {
     let named = |name: &str| name.starts_with(|c: char| c.is_alphabetic() || c == '_') && !name.contains('$');
     let mut names =
         engine.collect_fn_metadata(None, |info| Some(info.metadata.name.to_string()).filter(|name| named(name)), true);
+
     names.sort();
     names.dedup();
     names

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use etcdsh_core::text_file::read_text;
+use parking_lot::Mutex;
 use rhai::{Engine, EvalAltResult, Module, ModuleResolver, Position, Scope, Shared};
 
 use crate::script::engine::strip_shebang;
@@ -47,10 +48,6 @@ impl ScriptModuleResolver {
         ScriptModuleResolver { cwd: setup.dirs.cwd.clone(), directory, sources, state: Mutex::default() }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, ModuleState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the canonical path of a module, and its name for messages.
     ///
     /// # Errors
@@ -59,10 +56,12 @@ impl ScriptModuleResolver {
         let fail = |problem: &str| {
             Box::new(EvalAltResult::ErrorRuntime(format!("cannot import {path:?}: {problem}").into(), pos))
         };
+
         let root = self.cwd.join(&self.directory).canonicalize().map_err(|error| fail(&error.to_string()))?;
         // For input typed in the shell, the source is not a file.
         let importer = source.map(|source| self.cwd.join(source)).filter(|importer| importer.is_file());
         let beside = importer.as_deref().and_then(Path::parent).unwrap_or(&root);
+
         let mut file = beside.join(path);
         if file.extension().is_none() {
             file.set_extension("rhai");
@@ -71,6 +70,7 @@ impl ScriptModuleResolver {
             std::io::ErrorKind::NotFound => Box::new(EvalAltResult::ErrorModuleNotFound(path.to_owned(), pos)),
             _ => fail(&error.to_string()),
         })?;
+
         match file.strip_prefix(&root) {
             Ok(inside) => {
                 let name = self.directory.join(inside).display().to_string();
@@ -85,6 +85,7 @@ impl ScriptModuleResolver {
         let text = read_text(file).map_err(|error| inside(format!("cannot read the file: {error}").into()))?;
         let text = strip_shebang(&text);
         self.sources.store_text(name, text);
+
         let mut ast = compile_script(engine, text).map_err(|error| inside(Box::new(error.into())))?;
         ast.set_source(name);
         Ok(Module::eval_ast_as_new(Scope::new(), &ast, engine).map_err(inside)?.into())
@@ -101,7 +102,7 @@ impl ModuleResolver for ScriptModuleResolver {
     ) -> EngineResult<Shared<Module>> {
         let (file, name) = self.find_module(source, path, pos)?;
         {
-            let mut state = self.lock_state();
+            let mut state = self.state.lock();
             if let Some(module) = state.loaded.get(&file) {
                 return Ok(Arc::clone(module));
             }
@@ -111,8 +112,11 @@ impl ModuleResolver for ScriptModuleResolver {
             }
             state.loading.push(file.clone());
         }
+
+        // The lock is not held meanwhile, because the module may import others.
         let module = self.load_module(engine, &file, &name, pos);
-        let mut state = self.lock_state();
+
+        let mut state = self.state.lock();
         state.loading.pop();
         let module = module?;
         state.loaded.insert(file, Arc::clone(&module));

@@ -1,13 +1,13 @@
 //! Screens in Rhai. An unchanged result of an operation is shown as on the command line.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Mutex, PoisonError};
 
 use etcdsh_core::frontend::terminal::UserTerminal;
 use etcdsh_core::output::display::{ScreenStyle, TextLayout};
 use etcdsh_core::report::Column;
 use etcdsh_core::screen::ResultScreen;
 use etcdsh_core::value::Value;
+use parking_lot::Mutex;
 use rhai::Dynamic;
 
 use crate::render::rhai_syntax::translate_text;
@@ -33,14 +33,17 @@ pub struct LastScreen(Mutex<Option<(ResultScreen, Value, &'static [Column])>>);
 
 impl LastScreen {
     pub(super) fn keep(&self, screen: ResultScreen, value: Value, columns: &'static [Column]) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((screen, value, columns));
+        *self.0.lock() = Some((screen, value, columns));
     }
 
     /// Formats the screen, if a value is its result. That works once, so `ans` shows the fields.
     pub fn format_once(&self, shown: &Dynamic, layout: TextLayout) -> Option<String> {
-        let (screen, value, columns) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
-        let is_same = from_dynamic(&to_dynamic(value.clone())) == from_dynamic(shown);
-        is_same.then(|| ScreenStyle { layout, translate: &translate_text }.format_screen(&screen, &value, columns))
+        let (screen, value, columns) = self.0.lock().take()?;
+        if from_dynamic(&to_dynamic(value.clone())) != from_dynamic(shown) {
+            return None;
+        }
+
+        Some(ScreenStyle { layout, translate: &translate_text }.format_screen(&screen, &value, columns))
     }
 }
 
@@ -56,5 +59,7 @@ pub fn lend_terminal<T>(
         write: &|text| _ = write!(io::stderr(), "{}{text}", etcdsh_core::progress::ERASE_LINE),
         ask: &|question| ask_line(&session.interrupt, question, ""),
     };
-    call((io::stdin().is_terminal() && io::stderr().is_terminal()).then_some(terminal))
+
+    let has_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+    call(has_terminal.then_some(terminal))
 }

@@ -238,10 +238,12 @@ pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) 
         let params = function.params;
         let least = params.positional_params().filter(|param| param.required).count().max(1);
         let most = params.positional_params().count() + usize::from(params.all_params().any(|param| !param.positional));
+
         for count in least..=most {
             let mut types: Vec<_> =
                 params.positional_params().take(count).map(|param| find_rhai_type(param.kind)).collect();
             types.resize(count, TypeId::of::<Map>());
+
             let session = Arc::clone(session);
             let call = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
                 let Some(ctx) = ctx else { return Ok(Dynamic::UNIT) };
@@ -250,6 +252,7 @@ pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) 
                 result.map(to_dynamic).map_err(|error| to_engine_error(error, &session, Some(&ctx)))
             };
             let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+
             FuncRegistration::new(function.name)
                 .in_global_namespace()
                 .with_params_info(docs::io_signature(function, count))
@@ -257,6 +260,7 @@ pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) 
                 .set_into_module_raw(&mut module, types, call);
         }
     }
+
     engine.register_global_module(module.into());
 }
 
@@ -288,7 +292,11 @@ fn call_function(
 ) -> Result<Value> {
     let mut closures = ArgumentClosures::default();
     let args = read_arguments(function.name, function.params, values, &mut closures)?;
-    let dry_run = args.get(DRY_RUN).filter(|given| **given != Value::Null).map(|given| *given == Value::Bool(true));
+    let dry_run = match args.get(DRY_RUN) {
+        None | Some(Value::Null) => None,
+        Some(given) => Some(*given == Value::Bool(true)),
+    };
+
     let args = complete_args(&function.params.params, args, &|path| session.setup.dirs.absolute_path(path))?;
     (function.body)(&IoCall { function, session, ctx, closures: closures.into_inner(), dry_run }, args)
 }
@@ -297,8 +305,13 @@ impl IoCall<'_> {
     /// Checks the capability. Then [`ScriptIo`] supplies the result, or the real call is made.
     fn execute(&self, args: &Record, work: impl FnOnce() -> Result<Value>) -> Result<Value> {
         check_allowed(self.session, self.function.capability, self.function.name)?;
-        let answer = self.session.script_io().and_then(|other| other.intercept_call(self.function.name, args));
-        answer.unwrap_or_else(work)
+
+        if let Some(script_io) = self.session.script_io()
+            && let Some(answer) = script_io.intercept_call(self.function.name, args)
+        {
+            return answer;
+        }
+        work()
     }
 
     /// Reports whether an effect is skipped, and logs it. The argument `dry_run` has priority over that of the script.
@@ -318,6 +331,7 @@ fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
         let skipped = ProgramResult { success: true, status: Some(0), stdout: String::new(), stderr: String::new() };
         return to_value(&skipped).map_err(Error::internal);
     }
+
     let result = call.execute(&args, || {
         if call.dry_run.is_none() && call.session.is_dry_run() {
             let name = program.words.first().map_or("", String::as_str);
@@ -337,9 +351,11 @@ fn webhook(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let WebhookArgs { url, timeout, .. } = WebhookArgs::read(args.clone())?;
     let url = WebhookUrl::parse(&url)?;
     let request = build_request(&url, &args)?;
+
     if call.skip_effect(&format!("send a webhook to {url}")) {
         return to_value(&WebhookResult { status: 0, body: String::new() }).map_err(Error::internal);
     }
+
     call.session.setup.capabilities.check_webhook(&url)?;
     call.execute(&args, || {
         let result = call.session.driver()?.block_on(send_webhook(call.session, &url, request, timeout))?;
@@ -386,9 +402,11 @@ fn write_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
         bits.ok_or_else(|| BadArgument::invalid("mode", "is not three octal digits", "pass a string such as \"644\""))
     };
     let mode = mode.map(parse_mode).transpose()?;
+
     if call.skip_effect(&format!("write {} to {}", ByteSize::new(content.0.len() as u64), path.display())) {
         return Ok(Value::Null);
     }
+
     call.execute(&args, || {
         let written = write_content(&path, &content.0, append, mode);
         written.map(|()| Value::Null).map_err(|source| IoCallError::Unwritable { path, source }.into())
@@ -401,15 +419,23 @@ fn write_content(path: &Path, content: &[u8], append: bool, mode: Option<u32>) -
     if path.read_link().is_ok_and(|target| target.starts_with("/proc")) {
         return Err(io::Error::other("the path is a stream such as standard output; use print or debug instead"));
     }
+
     let old = path.metadata().ok();
-    old.as_ref().map_or(Ok(()), check_regular_file)?;
-    let write = |mut file: &File, mode: Option<u32>| {
-        mode.map_or(Ok(()), |mode| file.set_permissions(Permissions::from_mode(mode)))?;
-        file.write_all(content).and_then(|()| file.sync_all())
+    if let Some(old) = &old {
+        check_regular_file(old)?;
+    }
+
+    let write = |mut file: &File, mode: Option<u32>| -> io::Result<()> {
+        if let Some(mode) = mode {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        file.write_all(content)?;
+        file.sync_all()
     };
     if append {
         return write(&OpenOptions::new().append(true).create(true).mode(0o600).open(path)?, mode);
     }
+
     // A link stays, and its target is replaced.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let part = path.with_file_name(format!(".etcdsh-{}-{}.part", std::process::id(), UtcTimestamp::now().0));
@@ -418,8 +444,13 @@ fn write_content(path: &Path, content: &[u8], append: bool, mode: Option<u32>) -
         // Only root may give a file to another user.
         let _ = std::os::unix::fs::fchown(&file, Some(old.uid()), Some(old.gid()));
     }
-    let written = write(&file, mode.or(old.map(|old| old.mode() & 0o777))).and_then(|()| std::fs::rename(&part, path));
-    written.inspect_err(|_| drop(std::fs::remove_file(&part)))
+
+    let mode = mode.or(old.map(|old| old.mode() & 0o777));
+    let written = write(&file, mode).and_then(|()| std::fs::rename(&part, path));
+    if written.is_err() {
+        let _ = std::fs::remove_file(&part);
+    }
+    written
 }
 
 fn wait_until(call: &IoCall<'_>, args: Record) -> Result<Value> {
@@ -427,6 +458,7 @@ fn wait_until(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let condition = call.closures.first().ok_or_else(|| Error::internal("the call has no closure"))?;
     let session = call.session;
     let start = call.session.read_stopwatch();
+
     loop {
         let last_error = match condition.call_within_context::<Dynamic>(call.ctx, ()) {
             Ok(answer) => match answer.as_bool() {
@@ -442,10 +474,12 @@ fn wait_until(call: &IoCall<'_>, args: Record) -> Result<Value> {
                 Some(find_retryable_message(&thrown).ok_or_else(|| Error::from_closure(thrown.to_string(), thrown))?)
             }
         };
+
         // The change that the script waits for was not made.
         if call.skip_effect(&format!("wait up to {} for a condition", timeout.to_words())) {
             return Ok(Value::Bool(false));
         }
+
         let left = timeout.to_duration().saturating_sub(session.read_stopwatch().saturating_sub(start));
         if left.is_zero() {
             return Err(IoCallError::WaitTimeout { limit: timeout, last_error }.into());
@@ -459,7 +493,11 @@ fn wait_until(call: &IoCall<'_>, args: Record) -> Result<Value> {
 fn find_retryable_message(thrown: &EvalAltResult) -> Option<String> {
     let EvalAltResult::ErrorRuntime(error, _) = thrown.unwrap_inner() else { return None };
     let error = error.read_lock::<Map>()?;
-    error.get("retryable")?.as_bool().ok()?.then(|| error.get("message").map(ToString::to_string).unwrap_or_default())
+    if error.get("retryable")?.as_bool() != Ok(true) {
+        return None;
+    }
+
+    Some(error.get("message").map(ToString::to_string).unwrap_or_default())
 }
 
 fn ask(call: &IoCall<'_>, args: Record) -> Result<Value> {

@@ -2,10 +2,9 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::script::simulation::Simulation;
 use etcdsh_core::Result;
 use etcdsh_core::args::is_dry_run_flag;
 use etcdsh_core::caller_dirs::CallerDirs;
@@ -18,11 +17,13 @@ use etcdsh_core::profile::{self, SettingLayers};
 use etcdsh_core::spec::Capability;
 use etcdsh_core::units::{UtcTimestamp, escape_text};
 use etcdsh_core::value::Record;
+use parking_lot::Mutex;
 
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::failed_run::FailedRun;
 use crate::script::screens::{LastScreen, ScriptAudience};
 use crate::script::script_io::ScriptIo;
+use crate::script::simulation::Simulation;
 use crate::script::stop_reason::StopReason;
 use crate::script::webhook::WebhookUrl;
 use crate::terminal::interrupt::InterruptState;
@@ -153,25 +154,23 @@ pub struct ScriptSession {
 impl ScriptSession {
     /// Creates a session. Nothing is started or connected yet.
     pub fn new(setup: SessionSetup, interrupt: Arc<InterruptState>) -> Arc<Self> {
-        let (driver, unwritable, evaluation, exhausted) = Default::default();
-        let (has_read_words, has_printed, declared_dry_run, script_io) = Default::default();
         Arc::new(ScriptSession {
             setup,
             interrupt,
             last_screen: LastScreen::default(),
             failed_run: FailedRun::default(),
             audience: OnceLock::new(),
-            driver,
-            unwritable,
-            evaluation,
-            exhausted,
-            has_read_words,
-            has_printed,
+            driver: Mutex::new(None),
+            unwritable: OnceLock::new(),
+            evaluation: AtomicU64::new(0),
+            exhausted: AtomicU64::new(0),
+            has_read_words: AtomicBool::new(false),
+            has_printed: AtomicBool::new(false),
             has_held_back: AtomicBool::new(false),
             prediction: ScriptPrediction::default(),
             has_effect: AtomicBool::new(false),
-            declared_dry_run,
-            script_io,
+            declared_dry_run: OnceLock::new(),
+            script_io: OnceLock::new(),
             simulation: OnceLock::new(),
             started: Instant::now(),
         })
@@ -191,14 +190,15 @@ impl ScriptSession {
     /// # Errors
     /// The threads could not be started.
     pub fn driver(&self) -> Result<Arc<OperationRunner>> {
-        let mut driver = self.driver.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*driver {
-            Some(driver) => Ok(Arc::clone(driver)),
-            None => {
-                let replay = self.simulation().and_then(|simulation| simulation.replay().cloned());
-                Ok(Arc::clone(driver.insert(Arc::new(OperationRunner::new()?.with_replay(replay)))))
-            }
+        let mut driver = self.driver.lock();
+        if let Some(running) = &*driver {
+            return Ok(Arc::clone(running));
         }
+
+        let replay = self.simulation().and_then(|simulation| simulation.replay().cloned());
+        let started = Arc::new(OperationRunner::new()?.with_replay(replay));
+        *driver = Some(Arc::clone(&started));
+        Ok(started)
     }
 
     /// Resolves the default cluster or file.
@@ -227,6 +227,7 @@ impl ScriptSession {
         let settings = self.redirect_settings(settings)?;
         let has_profile = settings.get("profile").is_some() || selects_multiple_clusters(&settings);
         let env = |name: &str| if has_profile && name == profile::PASSWORD { (self.setup.env)(name) } else { None };
+
         DataSource::from_layers(SettingLayers { flags: settings, env: &env, shell: None }, &self.setup.dirs)
             .map(DataSource::without_discovery)
     }
@@ -246,10 +247,12 @@ impl ScriptSession {
 
     /// Reports whether the script is to change nothing: by its options, or else by a word among its arguments.
     pub fn is_dry_run(&self) -> bool {
-        self.declared_dry_run.get().copied().unwrap_or_else(|| {
-            let mut options = self.setup.opts.iter().map(|(name, _)| format!("--{name}"));
-            self.setup.args.iter().any(|word| is_dry_run_flag(word)) || options.any(|name| is_dry_run_flag(&name))
-        })
+        if let Some(is_dry) = self.declared_dry_run.get() {
+            return *is_dry;
+        }
+
+        let mut options = self.setup.opts.iter().map(|(name, _)| format!("--{name}"));
+        self.setup.args.iter().any(|word| is_dry_run_flag(word)) || options.any(|name| is_dry_run_flag(&name))
     }
 
     /// Reports whether the script was called with `--dry-run` but has not read its arguments.
@@ -298,8 +301,10 @@ impl ScriptSession {
 
     /// Returns the time since some start. Setting the system clock does not change it.
     pub fn read_stopwatch(&self) -> Duration {
-        let replaced = self.script_io().map(|other| Duration::from_nanos(other.now().0.unsigned_abs()));
-        replaced.unwrap_or_else(|| self.started.elapsed())
+        match self.script_io() {
+            Some(script_io) => Duration::from_nanos(script_io.now().0.unsigned_abs()),
+            None => self.started.elapsed(),
+        }
     }
 }
 
@@ -329,13 +334,15 @@ impl ScriptSession {
     }
 
     /// Returns the reason to stop the running evaluation, if there is one.
-    pub fn find_stop_reason(&self) -> Option<StopReason> {
+    pub fn stop_reason(&self) -> Option<StopReason> {
         if self.interrupt.is_cancelled() {
             Some(StopReason::Interrupted(None))
         } else if self.exhausted.load(Ordering::Relaxed) == self.evaluation.load(Ordering::Relaxed).max(1) {
             Some(StopReason::MemoryExceeded)
+        } else if self.interrupt.is_cleaning() {
+            None
         } else {
-            self.lost_output_reason().filter(|_| !self.interrupt.is_cleaning())
+            self.lost_output_reason()
         }
     }
 
@@ -362,6 +369,7 @@ impl ScriptSession {
         if self.script_io().is_some_and(|other| other.skip_time(span)) {
             return Ok(());
         }
+
         let driver = self.driver().map_err(|error| to_engine_error(error, self, None))?;
         let token = self.interrupt.stop_token();
         let interrupted = driver.block_on(async { tokio::time::timeout(span, token.cancelled()).await }).is_ok();

@@ -2,13 +2,15 @@
 //! other cluster. Programs, webhooks and file writes are recorded instead of executed.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcdsh_core::Replay;
 use etcdsh_core::args::{Args, BadArgument};
+use etcdsh_core::backup::recorded::set_backup_age;
 use etcdsh_core::catalogue::find_entry;
+use etcdsh_core::change::replay_faults;
 use etcdsh_core::codes;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::data_source::DataSource;
@@ -17,6 +19,7 @@ use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::rpc::AlarmKind;
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_text};
 use etcdsh_core::value::{Record, Value};
+use parking_lot::Mutex;
 use rhai::{Array, Dynamic, Engine, FuncRegistration, NativeCallContext};
 
 use crate::script::error::{EngineResult, to_engine_error};
@@ -24,8 +27,6 @@ use crate::script::script_io::ScriptIo;
 use crate::script::session::{PrintFn, ScriptSession};
 use crate::script::value::{from_dynamic, to_dynamic};
 use crate::script::webhook::WebhookUrl;
-use etcdsh_core::backup::recorded::set_backup_age;
-use etcdsh_core::change::replay_faults;
 
 /// The cluster of a simulation.
 #[derive(Clone)]
@@ -92,33 +93,38 @@ enum SimulationError {
 /// The functions that can be given an answer.
 const ASSUMABLE_FUNCTIONS: [&str; 7] = ["run", "webhook", "env", "read_file", "file_exists", "ask", "confirm"];
 
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Simulation {
     pub fn new(cluster: SimulatedCluster, is_test: bool, notify: PrintFn) -> Arc<Self> {
-        let (effects, answers, runs, others, added) = Default::default();
-        Arc::new(Simulation { cluster, is_test, notify, effects, answers, runs, others, added })
+        Arc::new(Simulation {
+            cluster,
+            is_test,
+            notify,
+            effects: Mutex::default(),
+            answers: Mutex::default(),
+            runs: AtomicUsize::new(0),
+            others: Mutex::default(),
+            added: Mutex::default(),
+        })
     }
 
-    pub fn count_runs(&self) -> usize {
+    pub fn run_count(&self) -> usize {
         self.runs.load(Ordering::Relaxed)
     }
 
     /// Returns the names of the clusters that a test has added.
     pub fn list_others(&self) -> Vec<String> {
-        lock(&self.others).clone()
+        self.others.lock().clone()
     }
 
     /// Remembers the member whose start settings a result has, if it has any.
     pub fn note_result(&self, cluster: DataSource, result: &Value) {
-        let result = result.as_record().filter(|result| result.get("executed") == Some(&Value::Bool(true)));
-        let Some(start) = result.and_then(|result| result.get("start")?.as_record()) else { return };
-        if let (Some(Value::Text(name)), Some(initial_cluster)) =
-            (start.get("ETCD_NAME").cloned(), start.get("ETCD_INITIAL_CLUSTER").cloned())
+        if let Some(result) = result.as_record()
+            && result.get("executed") == Some(&Value::Bool(true))
+            && let Some(start) = result.get("start").and_then(Value::as_record)
+            && let Some(Value::Text(name)) = start.get("ETCD_NAME").cloned()
+            && let Some(initial_cluster) = start.get("ETCD_INITIAL_CLUSTER").cloned()
         {
-            lock(&self.added).push(AddedMember { cluster, name, initial_cluster, earlier_runs: self.count_runs() });
+            self.added.lock().push(AddedMember { cluster, name, initial_cluster, earlier_runs: self.run_count() });
         }
     }
 
@@ -127,7 +133,8 @@ impl Simulation {
     /// # Errors
     /// A member of a sandbox does not start.
     pub fn start_added(&self, session: &ScriptSession) -> Result<()> {
-        let due: Vec<_> = lock(&self.added).extract_if(.., |added| added.earlier_runs < self.count_runs()).collect();
+        let due: Vec<_> = self.added.lock().extract_if(.., |added| added.earlier_runs < self.run_count()).collect();
+
         for AddedMember { cluster, name, initial_cluster, .. } in due {
             match (cluster, self.replay()) {
                 (DataSource::Recording(path), Some(replay)) => {
@@ -165,6 +172,7 @@ impl Simulation {
         if settings.get("db").is_some() {
             return Ok(settings);
         }
+
         let other =
             self.list_others().into_iter().find(|name| settings.get("profile").and_then(Value::as_text) == Some(name));
         let (name, value, profile) = match (&self.cluster, other) {
@@ -173,6 +181,7 @@ impl Simulation {
             (SimulatedCluster::Sandbox(_), other) => ("profile", other.as_deref().unwrap_or("sandbox").into(), None),
             (SimulatedCluster::None, _) => return Err(SimulationError::NoCluster.into()),
         };
+
         let is_own = |key: &str, given: &Value| {
             (key, given) == (name, &value) || (key == "profile" && given.as_text() == profile.as_deref())
         };
@@ -188,13 +197,28 @@ impl Simulation {
 
     /// Returns what the script has written to a file, if it has.
     fn find_written(&self, path: Option<&Value>) -> Option<String> {
-        let effects = lock(&self.effects);
+        let effects = self.effects.lock();
         let writes = effects.iter().filter(|effect| effect.get("content").is_some() && effect.get("path") == path);
         writes.fold(None, |before, write| {
             let read_old = || etcdsh_core::text_file::read_text(path?.as_text()?.as_ref()).ok();
             let before = if write.get("append") == Some(&Value::Bool(true)) { before.or_else(read_old) } else { None };
             Some(before.unwrap_or_default() + write.get("content")?.as_text()?)
         })
+    }
+
+    /// Records a call, and returns its usual result with the fields that the test has assumed.
+    fn simulate_call(&self, function: &'static str, args: &Record, assumed: Option<Value>) -> Value {
+        let usual = match self.record_effect(function, args) {
+            Value::Record(usual) => usual,
+            other => return other,
+        };
+
+        let given = assumed.as_ref().and_then(Value::as_record).cloned().unwrap_or_default();
+        let result = crate::script::cluster::merge_settings(usual, given);
+        if result.get("success") == Some(&Value::Bool(true)) {
+            self.runs.fetch_add(1, Ordering::Relaxed);
+        }
+        Value::Record(result)
     }
 
     /// Records a call instead of making it, and returns the result of a successful call.
@@ -214,11 +238,13 @@ impl Simulation {
             }
             _ => (format!("write {}", read_text("path")), Vec::new()),
         };
+
         // This message is not output of the script, so a write error does not stop the script.
         let _ = (self.notify)(&escape_text(&format!("simulated: would {effect}")));
         let mut effect = args.clone();
         effect.insert("function", function);
-        lock(&self.effects).push(effect);
+        self.effects.lock().push(effect);
+
         if result.is_empty() { Value::Null } else { Value::Record(result.into_iter().collect()) }
     }
 }
@@ -229,31 +255,27 @@ impl ScriptIo for Simulation {
     }
 
     fn skip_time(&self, span: Duration) -> bool {
-        self.replay().inspect(|replay| replay.advance_clock(span)).is_some()
+        let Some(replay) = self.replay() else { return false };
+        replay.advance_clock(span);
+        true
     }
 
     fn intercept_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>> {
         let assumed = {
-            let mut answers = lock(&self.answers);
+            let mut answers = self.answers.lock();
             answers.iter().position(|(name, _)| name == function).map(|at| answers.remove(at).1)
         };
-        Some(Ok(match (function, assumed) {
-            ("env" | "read_file" | "file_exists" | "ask" | "confirm", Some(answer)) => answer,
-            ("env", None) => return None,
-            ("read_file", None) => self.find_written(args.get("path"))?.into(),
-            ("file_exists", None) => self.find_written(args.get("path")).is_some().then_some(true)?.into(),
-            ("ask" | "confirm", None) => return self.is_test.then(|| Err(SimulationError::NoAnswer(function).into())),
+
+        match (function, assumed) {
+            ("env" | "read_file" | "file_exists" | "ask" | "confirm", Some(answer)) => Some(Ok(answer)),
+            ("env", None) => None,
+            ("read_file", None) => self.find_written(args.get("path")).map(|text| Ok(text.into())),
+            ("file_exists", None) => self.find_written(args.get("path")).map(|_| Ok(true.into())),
+            ("ask" | "confirm", None) if self.is_test => Some(Err(SimulationError::NoAnswer(function).into())),
+            ("ask" | "confirm", None) => None,
             // All other functions are simulated, including any that are added later.
-            (_, assumed) => match (self.record_effect(function, args), assumed) {
-                (Value::Record(usual), given) => {
-                    let given = given.as_ref().and_then(Value::as_record).cloned().unwrap_or_default();
-                    let result = crate::script::cluster::merge_settings(usual, given);
-                    self.runs.fetch_add((result.get("success") == Some(&Value::Bool(true))).into(), Ordering::Relaxed);
-                    Value::Record(result)
-                }
-                (usual, _) => usual,
-            },
-        }))
+            (_, assumed) => Some(Ok(self.simulate_call(function, args, assumed))),
+        }
     }
 }
 
@@ -322,43 +344,40 @@ const FUNCTIONS: &[SimulationFunction] = &[
         &["function: string", "answer: any"],
         "Sets the result of the next call of `run`, `webhook`, `env`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
          `run` and `webhook`, pass a map with the fields that differ from a successful result.",
-        |call| {
-            let function = call.read_text("function")?;
-            let answer = call.args.get("answer").cloned().unwrap_or(Value::Null);
-            if !ASSUMABLE_FUNCTIONS.contains(&function) {
-                return Err(BadArgument::invalid(
-                    "function",
-                    "is not supported by assume_answer",
-                    format!("use one of {}", ASSUMABLE_FUNCTIONS.join(", ")),
-                )
-                .into());
-            }
-            if ["run", "webhook"].contains(&function) && answer.as_record().is_none() {
-                return Err(BadArgument::invalid(
-                    "answer",
-                    "is not a map",
-                    "pass the fields of the result: #{ stdout: \"…\" }",
-                )
-                .into());
-            }
-            lock(&call.simulation.answers).push((function.to_owned(), answer));
-            Ok(Value::Null)
-        },
+        assume_answer,
     ),
     (
         "effects",
         &[],
         "Returns the calls of `run`, `webhook` and `write_file` that a test or replay has simulated, as maps with `function` and the arguments.",
-        |call| Ok(Value::List(lock(&call.simulation.effects).iter().cloned().map(Value::Record).collect())),
+        |call| Ok(Value::List(call.simulation.effects.lock().iter().cloned().map(Value::Record).collect())),
     ),
 ];
 
 const ASSUME_CLUSTER: &str = "Adds a cluster for `connect(name)`: another sandbox, or in a replay a recording. Its path is relative to the \
                               test file; by default the cluster is a copy of the replayed one.";
 
+fn assume_answer(call: &SimulatedCall<'_>) -> Result<Value> {
+    let function = call.read_text("function")?;
+    if !ASSUMABLE_FUNCTIONS.contains(&function) {
+        let help = format!("use one of {}", ASSUMABLE_FUNCTIONS.join(", "));
+        return Err(BadArgument::invalid("function", "is not supported by assume_answer", help).into());
+    }
+
+    let answer = call.args.get("answer").cloned().unwrap_or(Value::Null);
+    if ["run", "webhook"].contains(&function) && answer.as_record().is_none() {
+        let help = "pass the fields of the result: #{ stdout: \"…\" }";
+        return Err(BadArgument::invalid("answer", "is not a map", help).into());
+    }
+
+    call.simulation.answers.lock().push((function.to_owned(), answer));
+    Ok(Value::Null)
+}
+
 fn add_cluster(call: &SimulatedCall<'_>) -> Result<Value> {
     let name = call.read_text("name")?;
     let setup = &call.session.setup;
+
     match (&call.simulation.cluster, call.args.get("recording")) {
         (SimulatedCluster::Sandbox(args), None) => {
             let args =
@@ -375,7 +394,8 @@ fn add_cluster(call: &SimulatedCall<'_>) -> Result<Value> {
             replay.add_recording(format!("/{name}").as_ref(), other);
         }
     }
-    lock(&call.simulation.others).push(name.to_owned());
+
+    call.simulation.others.lock().push(name.to_owned());
     Ok(Value::Null)
 }
 
@@ -423,24 +443,27 @@ pub fn register_simulation_functions(engine: &mut Engine, session: &Arc<ScriptSe
         let call = move |ctx: NativeCallContext<'_>, values: Array| -> EngineResult<Dynamic> {
             let names = params.iter().filter_map(|param| param.split(':').next());
             let args = names.zip(values.iter().map(from_dynamic)).collect();
-            let simulation = session.simulation().ok_or_else(|| Error::from(SimulationError::NoSimulation(name)));
-            let result =
-                simulation.and_then(|simulation| body(&SimulatedCall { name, args, session: &session, simulation }));
+            let result = match session.simulation() {
+                Some(simulation) => body(&SimulatedCall { name, args, session: &session, simulation }),
+                None => Err(SimulationError::NoSimulation(name).into()),
+            };
             result.map(to_dynamic).map_err(|error| to_engine_error(error, &session, Some(&ctx)))
         };
+
         let result = if name == "effects" { "array" } else { "()" };
         let function = FuncRegistration::new(name)
             .with_params_info(params.iter().copied().chain([result]))
             .with_comments([format!("/// {about}")])
             .with_volatility(true);
+
         match params.len() {
             0 => function.register_into_engine(engine, move |ctx: NativeCallContext<'_>| call(ctx, Vec::new())),
-            1 => {
-                function.register_into_engine(engine, move |ctx: NativeCallContext<'_>, a: Dynamic| call(ctx, vec![a]))
-            }
-            _ => function.register_into_engine(engine, move |ctx: NativeCallContext<'_>, a: Dynamic, b: Dynamic| {
-                call(ctx, vec![a, b])
-            }),
+            1 => function
+                .register_into_engine(engine, move |ctx: NativeCallContext<'_>, first: Dynamic| call(ctx, vec![first])),
+            _ => function
+                .register_into_engine(engine, move |ctx: NativeCallContext<'_>, first: Dynamic, second: Dynamic| {
+                    call(ctx, vec![first, second])
+                }),
         };
     }
 }

@@ -15,6 +15,7 @@ pub fn register_sized_functions(engine: &mut Engine) {
             .with_params_info(types.into_iter().chain(["()"]))
             .with_comments(["/// Extends a string, array or blob to a length by appending a value."])
     };
+
     pad(["text: string", "length: int", "with: char"])
         .register_into_engine(engine, |text: &mut ImmutableString, length: INT, with: char| {
             pad_text(text, length, with.encode_utf8(&mut [0; 4]))
@@ -23,6 +24,7 @@ pub fn register_sized_functions(engine: &mut Engine) {
         .register_into_engine(engine, |text: &mut ImmutableString, length: INT, with: &str| {
             pad_text(text, length, with)
         });
+
     pad(["list: array", "length: int", "with: any"]).register_into_engine(
         engine,
         |list: &mut Array, length: INT, with: Dynamic| -> EngineResult<()> {
@@ -37,6 +39,7 @@ pub fn register_sized_functions(engine: &mut Engine) {
             Ok(())
         },
     );
+
     let blob = |params: &[&str]| {
         FuncRegistration::new("blob")
             .with_params_info(params)

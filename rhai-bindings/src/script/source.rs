@@ -1,7 +1,9 @@
 //! Texts of compiled scripts, for error messages.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Script texts by source name.
 #[derive(Debug, Default)]
@@ -10,12 +12,12 @@ pub struct SourceTexts(Mutex<HashMap<String, Arc<str>>>);
 impl SourceTexts {
     /// Stores a text.
     pub fn store_text(&self, source: &str, text: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(source.to_owned(), text.into());
+        self.0.lock().insert(source.to_owned(), text.into());
     }
 
     /// Returns a line, counted from one.
     pub fn find_line(&self, source: &str, line: usize) -> Option<String> {
-        let texts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let texts = self.0.lock();
         texts.get(source)?.lines().nth(line.checked_sub(1)?).map(str::to_owned)
     }
 }

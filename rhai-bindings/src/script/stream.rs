@@ -2,11 +2,12 @@
 //! when it is read, so that a stream of any length needs little memory.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use etcdsh_core::error::{Error, ErrorInfo};
 use etcdsh_core::stream::ValueStream;
 use etcdsh_core::value::Value;
+use parking_lot::Mutex;
 use rhai::{Array, Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, INT, NativeCallContext};
 
 use crate::script::error::{EngineResult, to_engine_error};
@@ -55,19 +56,19 @@ enum RowsError {
 }
 
 impl RowSource {
-    fn lock_rows(&self) -> MutexGuard<'_, Option<UnreadRows>> {
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn fail(&self, error: impl Into<Error>) -> Box<EvalAltResult> {
         to_engine_error(error.into(), &self.session, None)
     }
 
     /// Reads one row. No lock is held afterwards, because a closure may read rows too.
     fn next_row(&self) -> EngineResult<Option<Value>> {
-        let mut unread = self.lock_rows();
+        let mut unread = self.unread.lock();
         let unread = unread.as_mut().ok_or_else(|| self.fail(RowsError::Taken(self.operation)))?;
-        unread.seen.pop_front().map(Ok).or_else(|| unread.stream.next()).transpose().map_err(|error| self.fail(error))
+
+        if let Some(row) = unread.seen.pop_front() {
+            return Ok(Some(row));
+        }
+        unread.stream.next().transpose().map_err(|error| self.fail(error))
     }
 }
 
@@ -101,9 +102,8 @@ impl Rows {
     /// Takes the remaining rows, as values of core. Dropping the iterator stops the producer.
     pub fn into_values(self) -> impl Iterator<Item = EngineResult<Value>> {
         let rows = self.detach();
-        read_until_error(move || match rows.steps.is_empty() {
-            true => rows.source.next_row(),
-            false => Ok(rows.next_row()?.as_ref().map(from_dynamic)),
+        read_until_error(move || {
+            if rows.steps.is_empty() { rows.source.next_row() } else { Ok(rows.next_row()?.as_ref().map(from_dynamic)) }
         })
     }
 
@@ -124,17 +124,23 @@ impl Rows {
     /// Moves the stream into a handle of its own.
     fn detach(self) -> Rows {
         let RowSource { session, operation, is_live, .. } = &*self.source;
-        let unread = Mutex::new(self.source.lock_rows().take());
+        let unread = Mutex::new(self.source.unread.lock().take());
         let source = Arc::new(RowSource { session: Arc::clone(session), operation, is_live: *is_live, unread });
         Rows { source, steps: self.steps }
     }
 
     fn apply_steps(&self, row: Value) -> EngineResult<Option<Dynamic>> {
         // The engine does not check for interrupts while a function reads rows.
-        if let Some(stop) = self.source.session.find_stop_reason() {
+        if let Some(stop) = self.source.session.stop_reason() {
             return Err(stop.into_error());
         }
-        self.steps.iter().try_fold(Some(to_dynamic(row)), |row, step| row.map_or(Ok(None), |row| step(row)))
+
+        let mut row = to_dynamic(row);
+        for step in &self.steps {
+            let Some(kept) = step(row)? else { return Ok(None) };
+            row = kept;
+        }
+        Ok(Some(row))
     }
 
     fn next_row(&self) -> EngineResult<Option<Dynamic>> {
@@ -150,7 +156,9 @@ impl Rows {
     fn is_empty(&self) -> EngineResult<bool> {
         while let Some(row) = self.source.next_row()? {
             if self.apply_steps(row.clone())?.is_some() {
-                self.source.lock_rows().iter_mut().for_each(|unread| unread.seen.push_front(row.clone()));
+                if let Some(unread) = self.source.unread.lock().as_mut() {
+                    unread.seen.push_front(row);
+                }
                 return Ok(false);
             }
         }
@@ -209,6 +217,7 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
     engine.register_iterator_result::<Rows, Dynamic>();
     let show = |rows: &mut Rows| format!("rows of {} (loop over them, or .take(n), or .to_array())", rows.operation());
     engine.register_fn("to_string", show).register_fn("to_debug", show);
+
     let describe = |name: &str, params: &[&str], help: &str| {
         let params = std::iter::once(&"rows: Rows").chain(params);
         FuncRegistration::new(name)
@@ -216,6 +225,7 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
             .with_comments([format!("/// {help}")])
             .with_volatility(true)
     };
+
     describe("to_array", &["array"], "Reads all remaining rows into an array.")
         .register_into_engine(engine, |rows: &mut Rows| rows.take(usize::MAX));
     describe(
@@ -232,6 +242,7 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
         describe(name, &["int"], "Counts the remaining rows. They cannot be read afterwards.")
             .register_into_engine(engine, |rows: &mut Rows| rows.count());
     }
+
     let shared = Arc::clone(finished);
     describe(
         "map",
@@ -242,6 +253,7 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
         let convert = keep_closure(&shared, &ctx, convert);
         rows.with_step(Arc::new(move |row| convert(vec![row]).map(Some)))
     });
+
     let shared = Arc::clone(finished);
     describe("filter", &["keep: closure", "Rows"], "Returns a stream of the rows for which the closure returns true.")
         .register_into_engine(engine, move |ctx: NativeCallContext<'_>, rows: &mut Rows, keep: FnPtr| {
@@ -249,7 +261,8 @@ pub(crate) fn register_rows(engine: &mut Engine, finished: &FinishedEngine) {
             let session = Arc::clone(&rows.source.session);
             rows.with_step(Arc::new(move |row| {
                 let fail = |found| to_engine_error(RowsError::NoBoolean(found).into(), &session, None);
-                Ok(keep(vec![row.clone()])?.as_bool().map_err(fail)?.then_some(row))
+                let is_kept = keep(vec![row.clone()])?.as_bool().map_err(fail)?;
+                Ok(is_kept.then_some(row))
             }))
         });
 }

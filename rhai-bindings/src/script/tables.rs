@@ -2,12 +2,14 @@
 
 use std::any::TypeId;
 use std::cmp::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::error::find_similar_name;
 use etcdsh_core::output::display::{TextLayout, format_result};
 use etcdsh_core::value::Value;
+use itertools::Itertools;
+use parking_lot::Mutex;
 use rhai::{Array, Dynamic, Engine, FuncRegistration, ImmutableString, Map, Module, NativeCallContext, RhaiFunc};
 
 use crate::script::error::{EngineResult, to_engine_error};
@@ -39,7 +41,8 @@ impl ColumnChoice {
         let help = "pass an array: [\"name\", \"verdict\"]";
         let names: Arc<[_]> =
             names.ok_or_else(|| BadArgument::invalid("columns", "contains no column names", help))?.into();
-        let mut orders = COLUMN_ORDERS.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut orders = COLUMN_ORDERS.lock();
         let index = orders.iter().position(|known| *known == names).unwrap_or_else(|| {
             orders.push(Arc::clone(&names));
             orders.len() - 1
@@ -50,12 +53,15 @@ impl ColumnChoice {
     /// Returns the chosen columns of a map from `select`.
     pub(crate) fn find_order(map: &Dynamic) -> Option<Arc<[ImmutableString]>> {
         let index = usize::try_from(map.tag().checked_sub(FIRST_ORDER_TAG)?).ok()?;
-        COLUMN_ORDERS.lock().unwrap_or_else(PoisonError::into_inner).get(index).cloned()
+        COLUMN_ORDERS.lock().get(index).cloned()
     }
 
     /// Returns the rows with only these columns. Each column must be in one of the rows.
     pub(crate) fn select(&self, rows: &[Dynamic]) -> Result<Array, BadArgument> {
-        self.names.iter().try_for_each(|name| check_column(rows, name))?;
+        for name in self.names.iter() {
+            check_column(rows, name)?;
+        }
+
         let select = |row: &Dynamic| {
             let mut row =
                 Dynamic::from_map(self.names.iter().map(|name| (name.into(), read_cell(row, name))).collect());
@@ -79,11 +85,18 @@ pub(super) fn check_column(rows: &[Dynamic], column: &str) -> Result<(), BadArgu
             "pass an array of maps, such as the result of etcd.health()",
         ));
     }
+
     let mut maps = rows.iter().filter_map(Dynamic::read_lock::<Map>);
-    let Some(first) = maps.clone().next().filter(|_| !maps.any(|row| row.contains_key(column))) else { return Ok(()) };
+    let Some(first) = maps.next() else { return Ok(()) };
+    if first.contains_key(column) || maps.any(|row| row.contains_key(column)) {
+        return Ok(());
+    }
+
     let known: Vec<_> = first.keys().map(|name| name.as_str()).collect();
-    let help = find_similar_name(column, &known)
-        .map_or_else(|| format!("available fields: {}", known.join(", ")), |near| format!("did you mean {near}?"));
+    let help = match find_similar_name(column, &known) {
+        Some(near) => format!("did you mean {near}?"),
+        None => format!("available fields: {}", known.join(", ")),
+    };
     Err(BadArgument::invalid("columns", format!("includes the column {column}, which the rows do not have"), help))
 }
 
@@ -102,22 +115,27 @@ impl SortKey {
         reason = "the integer itself orders those that are rounded to the same float"
     )]
     pub(super) fn new(cell: &Dynamic) -> Self {
-        match (cell.as_int(), cell.as_float()) {
-            (Ok(number), _) => SortKey::Number(number as f64, number),
-            (_, Ok(number)) if !number.is_nan() => SortKey::Number(number, 0),
-            _ if cell.is_unit() => SortKey::Empty,
-            _ => {
-                let text = cell.to_string();
-                read_time(&text).map_or(SortKey::Text(text), SortKey::Time)
-            }
+        if let Ok(number) = cell.as_int() {
+            SortKey::Number(number as f64, number)
+        } else if let Ok(number) = cell.as_float()
+            && !number.is_nan()
+        {
+            SortKey::Number(number, 0)
+        } else if cell.is_unit() {
+            SortKey::Empty
+        } else {
+            let text = cell.to_string();
+            read_time(&text).map_or(SortKey::Text(text), SortKey::Time)
         }
     }
 }
 
 /// Sorts rows by a column; by `-COLUMN`, the largest come first. Rows without a value come last.
 fn sort_rows(rows: Array, column: &str) -> Result<Array, BadArgument> {
-    let (column, is_descending) = column.strip_prefix('-').map_or((column, false), |column| (column, true));
+    let is_descending = column.starts_with('-');
+    let column = column.strip_prefix('-').unwrap_or(column);
     check_column(&rows, column)?;
+
     let mut keyed: Vec<_> = rows.into_iter().map(|row| (SortKey::new(&read_cell(&row, column)), row)).collect();
     keyed.sort_by(|(a, _), (b, _)| {
         let order = a.partial_cmp(b).unwrap_or(Ordering::Equal);
@@ -140,7 +158,9 @@ fn format_table(rows: Array) -> String {
     if rows.is_empty() { String::new() } else { format_result(&Value::List(rows), None, layout) }
 }
 
-type TableFn = fn(&mut Dynamic, Dynamic, &dyn Fn(BadArgument) -> Box<rhai::EvalAltResult>) -> EngineResult<Dynamic>;
+/// Turns a bad argument into an error at the position of the call.
+type FailFn<'a> = &'a dyn Fn(BadArgument) -> Box<rhai::EvalAltResult>;
+type TableFn = fn(&mut Dynamic, Dynamic, FailFn<'_>) -> EngineResult<Dynamic>;
 
 const SELECT_HELP: &str = "/// Returns rows, or a map, with only these columns. Tables and other output show them in this order.\n///\n\
     /// # Example\n/// ```rhai\n/// etcd.status().select([\"name\", \"db_size\"])\n/// ```";
@@ -149,34 +169,43 @@ pub(super) const SORT_HELP: &str = "/// Sorts rows by a column, and returns them
 const TABLE_HELP: &str = "/// Formats rows as a table, with all columns or with the chosen ones.\n///\n\
     /// # Example\n/// ```rhai\n/// print(table(etcd.health(), [\"name\", \"verdict\", \"latency\"]));\n/// ```";
 
+fn select(rows: &mut Dynamic, columns: Dynamic, fail: FailFn<'_>) -> EngineResult<Dynamic> {
+    let choice = ColumnChoice::from_argument(columns).map_err(fail)?;
+    if let Some(stream) = rows.read_lock::<Rows>() {
+        return Ok(Dynamic::from(stream.select(choice)));
+    }
+
+    let mut selected = choice.select(&collect_rows(rows.clone())?).map_err(fail)?;
+    Ok(if rows.is_map() { selected.pop().unwrap_or_default() } else { selected.into() })
+}
+
+fn sort_by(rows: &mut Dynamic, column: Dynamic, fail: FailFn<'_>) -> EngineResult<Dynamic> {
+    let sorted = sort_rows(collect_rows(rows.clone())?, &column.to_string()).map_err(fail)?;
+
+    // Rhai's own `sort_by` changes the array, so a script may expect that too.
+    if rows.is_array() && !rows.is_read_only() {
+        *rows = sorted.clone().into();
+    }
+    Ok(sorted.into())
+}
+
+fn table(rows: &mut Dynamic, columns: Dynamic, fail: FailFn<'_>) -> EngineResult<Dynamic> {
+    let mut rows = collect_rows(rows.clone())?;
+    if !columns.is_unit() {
+        let choice = ColumnChoice::from_argument(columns).map_err(fail)?;
+        rows = choice.select(&rows).map_err(fail)?;
+    }
+    Ok(format_table(rows).into())
+}
+
 /// Registers the functions.
 pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    let select: TableFn = |rows, columns, fail| {
-        let choice = ColumnChoice::from_argument(columns).map_err(fail)?;
-        if let Some(stream) = rows.read_lock::<Rows>() {
-            return Ok(Dynamic::from(stream.select(choice)));
-        }
-        let mut selected = choice.select(&collect_rows(rows.clone())?).map_err(fail)?;
-        Ok(if rows.is_map() { selected.pop().unwrap_or_default() } else { selected.into() })
-    };
-    let sort_by: TableFn = |rows, column, fail| {
-        let sorted = sort_rows(collect_rows(rows.clone())?, &column.to_string()).map_err(fail)?;
-        // Rhai's own `sort_by` changes the array, so a script may expect that too.
-        if rows.is_array() && !rows.is_read_only() {
-            *rows = sorted.clone().into();
-        }
-        Ok(sorted.into())
-    };
-    let table: TableFn = |rows, columns, fail| {
-        let rows = collect_rows(rows.clone())?;
-        let select = |rows: &[Dynamic]| ColumnChoice::from_argument(columns.clone())?.select(rows);
-        Ok(format_table(if columns.is_unit() { rows } else { select(&rows).map_err(fail)? }).into())
-    };
     let array = ("array", TypeId::of::<Array>());
     let stream = ("Rows", TypeId::of::<Rows>());
     let map = ("map", TypeId::of::<Map>());
     let names = ("columns: array", array.1);
     let name = ("column: string", TypeId::of::<ImmutableString>());
+
     let mut module = Module::new();
     let mut add = |function: &str,
                    help: &str,
@@ -191,17 +220,16 @@ pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
             body(rows, argument, &|bad| to_engine_error(bad.into(), &session, ctx.as_ref()))
         };
         let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+
         let first = format!("rows: {}", rows.0);
+        let (labels, types): (Vec<&str>, Vec<TypeId>) = [(first.as_str(), rows.1)].into_iter().chain(more).unzip();
         FuncRegistration::new(function)
             .in_global_namespace()
-            .with_params_info([first.as_str()].into_iter().chain(more.map(|more| more.0)).chain([result]))
+            .with_params_info(labels.into_iter().chain([result]))
             .with_comments([help])
-            .set_into_module_raw(
-                &mut module,
-                [rows.1].into_iter().chain(more.map(|more| more.1)).collect::<Vec<_>>(),
-                call,
-            );
+            .set_into_module_raw(&mut module, types, call);
     };
+
     for rows in [array, stream, map] {
         add("select", SELECT_HELP, rows, Some(names), rows.0, select);
         add("select", SELECT_HELP, rows, Some(name), rows.0, select);
@@ -212,12 +240,14 @@ pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
     for rows in [array, stream] {
         add("sort_by", SORT_HELP, rows, Some(name), "array", sort_by);
     }
+
     engine.register_global_module(module.into());
     register_array_functions(engine);
 }
 
 fn register_array_functions(engine: &mut Engine) {
     super::comparers::register_comparers(engine);
+
     FuncRegistration::new("first")
         .with_params_info(["items: array", "any"])
         .with_comments(["/// Returns the first item of an array, or the next row of a stream; `()` if there is none."])
@@ -226,6 +256,6 @@ fn register_array_functions(engine: &mut Engine) {
         .with_params_info(["items: array", "separator: string", "string"])
         .with_comments(["/// Joins the items into one string, with a separator between them."])
         .register_into_engine(engine, |items: &mut Array, separator: &str| {
-            items.iter().map(ToString::to_string).collect::<Vec<_>>().join(separator)
+            items.iter().map(ToString::to_string).join(separator)
         });
 }

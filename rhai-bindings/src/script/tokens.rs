@@ -73,10 +73,14 @@ fn next_token(rest: &str, first: char) -> (Option<TokenKind>, usize, bool) {
 fn string_length(rest: &str, quote: char) -> (usize, bool) {
     let mut escaped = false;
     for (at, character) in rest.char_indices().skip(1) {
+        if escaped {
+            escaped = false;
+            continue;
+        }
+
         match character {
-            _ if escaped => escaped = false,
             '\\' => escaped = true,
-            c if c == quote => return (at + c.len_utf8(), false),
+            closing if closing == quote => return (at + closing.len_utf8(), false),
             // Only strings in backticks may span lines.
             '\n' if quote != '`' => return (at, false),
             _ => {}
@@ -147,26 +151,34 @@ pub(crate) fn cursor_context(text: &str) -> CursorContext<'_> {
         Some(ScannedToken { kind: TokenKind::Word, range, .. }) if range.end == end => (range.start, false),
         _ => (end, false),
     };
+
     // The word being completed is not part of its own context.
     if in_text || start < end {
         pieces.pop();
     }
+
     let frames = open_brackets(text, &pieces);
     if in_text {
         return CursorContext::Text { start, argument: find_argument(&frames) };
     }
+
     if let [chain @ .., ScannedToken { kind: TokenKind::Mark('.'), .. }] = pieces.as_slice()
         && let Some((function, item)) = find_result_access(text, chain)
     {
         return CursorContext::CallResult { start, function, item };
     }
-    let word = |piece: &ScannedToken| (piece.kind == TokenKind::Word).then(|| text.get(piece.range.clone())).flatten();
+
     if let [.., before, ScannedToken { kind: TokenKind::Mark('.'), .. }] = pieces.as_slice() {
         // `a?.b` accesses a member too.
         let before = if before.kind == TokenKind::Mark('?') { pieces.iter().rev().nth(2) } else { Some(before) };
-        let simple = pieces.iter().rev().nth(2).is_none_or(|piece| piece.kind != TokenKind::Mark('.'));
-        return CursorContext::Method { start, receiver: before.filter(|_| simple).and_then(word) };
+        let is_field = pieces.iter().rev().nth(2).is_some_and(|piece| piece.kind == TokenKind::Mark('.'));
+        let receiver = match before {
+            Some(piece) if piece.kind == TokenKind::Word && !is_field => text.get(piece.range.clone()),
+            _ => None,
+        };
+        return CursorContext::Method { start, receiver };
     }
+
     match frames.as_slice() {
         [.., OpenBracket { function: Some(function), .. }, OpenBracket { is_map: true, key: None, .. }] => {
             CursorContext::Option { start, function }
@@ -188,6 +200,7 @@ fn find_result_access<'a>(text: &'a str, chain: &[ScannedToken]) -> Option<(&'a 
     if call.last()?.kind != TokenKind::Mark(')') {
         return None;
     }
+
     match before_brackets(call)? {
         [.., ScannedToken { kind: TokenKind::Mark('.'), .. }, ScannedToken { kind: TokenKind::Word, range, .. }] => {
             Some((text.get(range.clone())?, item))
@@ -216,21 +229,27 @@ fn open_brackets<'a>(text: &'a str, pieces: &[ScannedToken]) -> Vec<OpenBracket<
     let mut frames: Vec<OpenBracket<'a>> = Vec::new();
     for (at, piece) in pieces.iter().enumerate() {
         let back = |steps: usize| at.checked_sub(steps).and_then(|at| pieces.get(at));
-        let word_at = |steps| back(steps).filter(|p| p.kind == TokenKind::Word).and_then(|p| text.get(p.range.clone()));
+        let has_mark_at = |steps, mark| back(steps).is_some_and(|piece| piece.kind == TokenKind::Mark(mark));
+        let word_at = |steps| match back(steps) {
+            Some(piece) if piece.kind == TokenKind::Word => text.get(piece.range.clone()),
+            _ => None,
+        };
         let word = word_at(1);
+
         match piece.kind {
             TokenKind::Mark(bracket @ ('(' | '[' | '{')) => frames.push(OpenBracket {
                 bracket,
-                function: word.filter(|_| bracket == '('),
-                receiver: back(2).filter(|piece| piece.kind == TokenKind::Mark('.')).and_then(|_| word_at(3)),
+                function: if bracket == '(' { word } else { None },
+                receiver: if has_mark_at(2, '.') { word_at(3) } else { None },
                 commas: 0,
                 key: None,
-                is_map: bracket == '{' && back(1).is_some_and(|piece| piece.kind == TokenKind::Mark('#')),
+                is_map: bracket == '{' && has_mark_at(1, '#'),
             }),
             TokenKind::Mark(')' | ']' | '}') => drop(frames.pop()),
             TokenKind::Mark(',') => {
                 if let Some(frame) = frames.last_mut() {
-                    (frame.commas, frame.key) = (frame.commas + 1, None);
+                    frame.commas += 1;
+                    frame.key = None;
                 }
             }
             TokenKind::Mark(':') => {
@@ -251,6 +270,7 @@ fn find_argument<'a>(frames: &[OpenBracket<'a>]) -> Option<ArgumentContext<'a>> 
         [outer @ .., OpenBracket { bracket: '[', .. }] => outer,
         all => all,
     };
+
     match frames {
         [
             ..,

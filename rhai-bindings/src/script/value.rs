@@ -54,7 +54,10 @@ fn convert_dynamic(value: &Dynamic, with_units: bool) -> Value {
     } else if let Ok(flag) = value.as_bool() {
         Value::Bool(flag)
     } else if let Ok(number) = value.as_int() {
-        NumberUnit::of(value).filter(|_| with_units).map_or(Value::Int(number), |unit| unit.to_value(number))
+        match NumberUnit::of(value) {
+            Some(unit) if with_units => unit.to_value(number),
+            _ => Value::Int(number),
+        }
     } else if let Ok(number) = value.as_float() {
         Value::Float(number)
     } else if let Some(text) = value.read_lock::<ImmutableString>() {
@@ -68,6 +71,7 @@ fn convert_dynamic(value: &Dynamic, with_units: bool) -> Value {
         let with_units = with_units || chosen.is_some();
         let mut fields: Record =
             map.iter().map(|(name, value)| (name.to_string(), convert_dynamic(value, with_units))).collect();
+
         let names: Vec<String> = match chosen {
             Some(names) => names.iter().map(ToString::to_string).collect(),
             None => find_columns(&fields).into_iter().map(|column| column.name).collect(),
@@ -101,6 +105,7 @@ impl ArgumentClosures {
     pub fn read_argument(&mut self, argument: &str, value: Dynamic) -> Result<Value> {
         let value = value.flatten();
         let kind = value.type_name();
+
         if value.is_unit() {
             Ok(Value::Null)
         } else if let Ok(flag) = value.as_bool() {

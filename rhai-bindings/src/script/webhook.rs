@@ -99,6 +99,7 @@ impl WebhookUrl {
                 "pass credentials in the Authorization header",
             ));
         }
+
         let is_https = scheme == "https";
         let port = match authority.port_u16() {
             Some(port) => port,
@@ -109,7 +110,11 @@ impl WebhookUrl {
         if authority.host().is_empty() || authority.host().contains('*') {
             return Err(invalid("has an empty host or a wildcard"));
         }
-        let target = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
+
+        let target = match uri.query() {
+            Some(query) => format!("{}?{query}", uri.path()),
+            None => uri.path().to_owned(),
+        };
         Ok(WebhookUrl { is_https, host: authority.host().to_ascii_lowercase(), port, target })
     }
 
@@ -129,15 +134,14 @@ impl WebhookUrl {
             let path = rest.split('?').next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
             (rest.is_empty() || rest.starts_with(['/', '?'])) && (prefix.is_empty() || !path.contains(".."))
         };
+
         (self.is_https, &self.host, self.port) == (url.is_https, &url.host, url.port)
             && url.target.strip_prefix(prefix).is_some_and(is_below)
     }
 
     fn authority(&self) -> String {
-        match (self.is_https, self.port) {
-            (true, 443) | (false, 80) => self.host.clone(),
-            (_, port) => format!("{}:{port}", self.host),
-        }
+        let default_port = if self.is_https { 443 } else { 80 };
+        if self.port == default_port { self.host.clone() } else { format!("{}:{}", self.host, self.port) }
     }
 }
 
@@ -157,16 +161,19 @@ impl fmt::Debug for WebhookUrl {
 /// masked.
 pub(crate) fn hide_secrets(line: String) -> String {
     let Some(call) = line.find("webhook(") else { return line };
+
     let mut shown = String::new();
     let mut is_quoted = false;
     let mut is_hidden = false;
     for (at, character) in line.char_indices() {
         if matches!(character, '"' | '`') && !line.get(..at).is_some_and(|before| before.ends_with('\\')) {
             // A string in the call may be a header, or a part of the URL. Before the call, only URLs are hidden.
-            (is_quoted, is_hidden) = (!is_quoted, !is_quoted && at > call);
+            is_quoted = !is_quoted;
+            is_hidden = is_quoted && at > call;
             shown.push(character);
             continue;
         }
+
         is_hidden |= is_quoted && shown.ends_with("://");
         shown.push(if is_hidden { '*' } else { character });
     }
@@ -220,6 +227,7 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
     if body.len() > MAX_BODY {
         return Err(BadArgument::invalid("body", "is larger than 1 MiB", "send a smaller body, such as a summary"));
     }
+
     let request = Request::post(format!("{url}{}", url.target))
         .header(HOST, url.authority())
         .header(CONTENT_TYPE, content_type)
@@ -228,19 +236,22 @@ pub(crate) fn build_request(url: &WebhookUrl, args: &Record) -> Result<WebhookRe
         .body(body);
     let mut request =
         request.map_err(|_| BadArgument::invalid("url", "is not a valid URL", "use the form https://HOST/PATH"))?;
+
     let invalid = |problem: String| BadArgument::invalid("headers", problem, "pass a map of single-line strings");
     let headers = match args.get("headers") {
         None | Some(Value::Null) => return Ok(request),
         Some(Value::Record(headers)) => headers,
         Some(_) => return Err(invalid("is not a map".to_owned())),
     };
+
     for (name, value) in headers.iter() {
         let value = value.as_text().and_then(|text| HeaderValue::from_str(text.trim()).ok());
         // The first would name another server than the allowed one, and the others would change where the request ends.
         let header =
             HeaderName::try_from(name).ok().filter(|name| ![HOST, CONTENT_LENGTH, TRANSFER_ENCODING].contains(name));
-        let (header, value) =
-            header.zip(value).ok_or_else(|| invalid(format!("contains the header {name:?}, which cannot be sent")))?;
+        let (Some(header), Some(value)) = (header, value) else {
+            return Err(invalid(format!("contains the header {name:?}, which cannot be sent")));
+        };
         request.headers_mut().insert(header, value);
     }
     Ok(request)

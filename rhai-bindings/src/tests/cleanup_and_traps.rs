@@ -22,7 +22,7 @@ fn run_to_end(script: &str) -> String {
             Err(ScriptFailure::Stopped(reason, _)) => format!("{reason:?}"),
             Err(failure) => interpreter.describe_failure(failure).unwrap().json_fields()["message"].to_string(),
         };
-        format!("{}: {end}", printed.lock().unwrap().join(" "))
+        format!("{}: {end}", printed.lock().join(" "))
     };
     run_on_deep_stack(run).unwrap()
 }
@@ -108,7 +108,7 @@ fn program_gets_variables_and_shows_its_output() {
     let (interpreter, printed) = interpreter(GrantedCapabilities::all());
     let script = r#"run(["sh", "-c", "echo $A"], #{ env: #{ A: 1 }, cwd: "/", live: true }).stdout"#;
     assert_eq!(interpreter.run("test", script).unwrap().to_string(), "1\n");
-    assert_eq!(*printed.lock().unwrap(), ["1"]);
+    assert_eq!(*printed.lock(), ["1"]);
 }
 
 #[rstest]

@@ -4,13 +4,14 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use etcdsh_core::spec::Capability;
 use etcdsh_core::units::UtcTimestamp;
 use etcdsh_core::value::{Record, Value};
+use parking_lot::Mutex;
 use rstest::rstest;
 
 use super::{catch_script, error_report, script_value, setup, test_interpreter};
@@ -26,7 +27,7 @@ fn run_in(directory: &Path, capabilities: GrantedCapabilities, args: &[&str], sc
         dirs: etcdsh_core::caller_dirs::CallerDirs::from_env(directory.to_owned(), |_| None),
         args: args.iter().map(|word| (*word).to_owned()).collect(),
         debug: Box::new(move |text| {
-            written.lock().unwrap().push(text.to_owned());
+            written.lock().push(text.to_owned());
             Ok(())
         }),
         ..setup(capabilities, Arc::default())
@@ -36,7 +37,7 @@ fn run_in(directory: &Path, capabilities: GrantedCapabilities, args: &[&str], sc
         Ok(value) => format!("{value:?}"),
         Err(failure) => serde_json::to_string(&interpreter.describe_failure(failure).unwrap().json_fields()).unwrap(),
     };
-    (result, notes.lock().unwrap().clone())
+    (result, notes.lock().clone())
 }
 
 fn read_only() -> GrantedCapabilities {
