@@ -111,6 +111,7 @@ pub fn run(
     let editor =
         editor::apply_settings(editor::new_editor(&completion, &output), &KeySettings::default(), &completion, &output);
     let _kept = TypeaheadGuard::change_terminal();
+
     let mut shell = InteractiveShell {
         interpreter,
         output,
@@ -132,10 +133,12 @@ pub fn run(
         has_more: false,
         file_depth: 0,
     };
+
     shell
         .print_text(&format!("etcdsh {}. `.help` shows help, Tab completes, Ctrl-D exits.", env!("CARGO_PKG_VERSION")));
     let code = shell.read_and_run()?;
     let _ = shell.editor.sync_history();
+
     // The process ends now. Dropping the engine and the runtime would take longer than many scripts.
     std::mem::forget(shell);
     Ok(code)
@@ -146,11 +149,16 @@ impl InteractiveShell<'_> {
         self.prompted = self.cluster_name();
         let start_file = self.interpreter.session.setup.dirs.config.join(START_FILE);
         let mut done = if start_file.exists() { self.run_file(&start_file) } else { Ok(()) };
+
         loop {
-            match (self.received.termination_exit_code(), done) {
-                (Some(code), _) | (None, Err(InputStop::Exit(code))) => return Ok(code),
-                _ => self.prompted = self.cluster_name(),
+            if let Some(code) = self.received.termination_exit_code() {
+                return Ok(code);
             }
+            if let Err(InputStop::Exit(code)) = done {
+                return Ok(code);
+            }
+
+            self.prompted = self.cluster_name();
             let is_after_failure = done.is_err() && has_waiting_input();
             let prompted_at = Instant::now();
             done = match self.editor.read_line(&ClusterPrompt(self.output.paint(ColourRole::Prompt, &self.prompted)))? {
@@ -174,6 +182,7 @@ impl InteractiveShell<'_> {
         self.renew_connections();
         let is_block = self.parser().split_all(text).len() > 1;
         let done = self.run_block(text, is_block);
+
         if !matches!(self.parser().parse(text), ShellInput::Nothing | ShellInput::Dot(".edit" | ".clear", _)) {
             text.clone_into(&mut self.previous);
         }
@@ -187,8 +196,10 @@ impl InteractiveShell<'_> {
         if parser.split_all(text).into_iter().any(|input| self.may_change(parser.parse(input))) {
             return self.fail("the line was not run, because it was typed ahead and an earlier line failed\n  = help: enter the line again to run it");
         }
+
         // The lines after it were typed ahead too.
-        self.run_entered(text).and(Err(InputStop::Failed))
+        self.run_entered(text)?;
+        Err(InputStop::Failed)
     }
 
     fn may_change(&self, input: ShellInput<'_>) -> bool {
@@ -196,6 +207,7 @@ impl InteractiveShell<'_> {
             ["run", "call", "write_file", "webhook"].contains(&name)
                 || self.functions.iter_functions().any(|known| known.name == name)
         };
+
         match input {
             ShellInput::Program(_) | ShellInput::Dot(".run" | ".edit", _) => true,
             ShellInput::Dot(".time", line) => self.may_change(self.parser().parse(line)),
@@ -216,19 +228,23 @@ impl InteractiveShell<'_> {
         let had_more = self.has_more;
         let mut rest = text;
         self.define_functions(text);
+
         while !rest.is_empty() {
             let input;
             (input, rest) = self.parser().split_first(rest);
             if self.parser().parse(input) == ShellInput::Nothing {
                 continue;
             }
+
             if echoes {
                 let prompt = self.output.paint(ColourRole::Prompt, &format!("{}>", self.prompted));
                 self.print_text(&format!("{prompt} {}", escape_text(input.trim()).replace('\n', "\n… ")));
             }
+
             self.has_more = had_more || !rest.trim().is_empty();
             let done = self.run_timed(input, self.shows_time);
             self.has_more = had_more;
+
             if matches!(done, Err(InputStop::Failed | InputStop::Misused)) || self.received.count() != signals {
                 self.report_skipped(rest);
                 return Err(InputStop::Failed);
@@ -241,8 +257,12 @@ impl InteractiveShell<'_> {
     fn report_skipped(&self, rest: &str) {
         let skipped = self.parser().split_all(rest);
         let Some(first) = skipped.first().and_then(|first| first.trim().lines().next()) else { return };
-        let more = Some(skipped.len() - 1).filter(|more| *more > 0).map(|more| format!(", and {more} more"));
-        let _ = self.output.write_message(&format!("not run: `{}`{}", escape_word(first), more.unwrap_or_default()));
+
+        let more = match skipped.len() - 1 {
+            0 => String::new(),
+            more => format!(", and {more} more"),
+        };
+        let _ = self.output.write_message(&format!("not run: `{}`{more}", escape_word(first)));
     }
 
     /// Runs an input, and prints its duration if that is wanted or long.
@@ -252,6 +272,7 @@ impl InteractiveShell<'_> {
         self.paged_time.take();
         let done = self.run_input(input);
         let took = start.elapsed().saturating_sub(self.paged_time.get());
+
         let is_timed = match input {
             ShellInput::Command(..) | ShellInput::Rhai(..) => shows_time || took > SLOW_INPUT,
             ShellInput::Program(_) | ShellInput::Dot(".run", _) => shows_time,
@@ -269,13 +290,21 @@ impl InteractiveShell<'_> {
             ShellInput::Help(topic) => self.run_dot_command(".help", topic),
             ShellInput::Dot(name, rest) => self.run_dot_command(name, rest),
             ShellInput::Program(line) => self.run_system_command(line),
-            ShellInput::Command(command, to) => self.check_cluster().and_then(|()| self.run_command(command, to)),
-            ShellInput::Rhai(code, to) => self.check_cluster().and_then(|()| self.run_rhai(code, to)),
+            ShellInput::Command(command, to) => {
+                self.check_cluster()?;
+                self.run_command(command, to)
+            }
+            ShellInput::Rhai(code, to) => {
+                self.check_cluster()?;
+                self.run_rhai(code, to)
+            }
         });
+
         // A panic is a bug in etcdsh. The session and its variables should survive it.
         let done =
             catch_unwind(run).unwrap_or_else(|_| self.fail("internal error; please report it with the output above"));
         self.output.erase_progress();
+
         // A change of the settings stays unconfirmed until the next prompt shows it.
         if self.scope.contains("etcd") {
             self.prompted = self.cluster_name();
@@ -298,6 +327,7 @@ impl InteractiveShell<'_> {
         if self.prompted == UNKNOWN_CLUSTER || self.prompted == now {
             return Ok(());
         }
+
         let help = "the input was not executed; enter it again to run it on the new cluster";
         self.fail(&format!(
             "the settings have changed: `etcd` is now {now} instead of {}\n  = help: {help}",

@@ -19,12 +19,14 @@ pub(crate) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l s
     // Commands in texts begin with `etcdsh`, and those of Nushell with `etcd`.
     let stripped = [PROGRAM, "etcd"].iter().find_map(|program| line.strip_prefix(program)?.strip_prefix(' '));
     let command = stripped.unwrap_or(line).trim_start();
-    let (word, rest) =
-        command.split_at(command.find(|c: char| c.is_whitespace() || "|>".contains(c)).unwrap_or(command.len()));
+    let word_end = command.find(|c: char| c.is_whitespace() || "|>".contains(c)).unwrap_or(command.len());
+    let (word, rest) = command.split_at(word_end);
     let rest = rest.trim_start();
+
     let is_known = CATALOGUE.iter().any(|entry| entry.spec.name.split(' ').next() == Some(word))
         || (SCRIPT_COMMANDS.contains(&word) && !rest.is_empty())
         || (word == OPTIONS_COMMAND && rest.is_empty());
+
     let is_method = rest.strip_prefix('.').is_some_and(|method| split_name(method).1.starts_with('('));
     // In Rhai, a variable is followed by an operator.
     let has_argument = rest.starts_with("--") || !matches!(split_name(rest).0, "" | "in");
@@ -32,8 +34,9 @@ pub(crate) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l s
     let is_statement = word == "import"
         && stripped.is_none()
         && (rest.is_empty() || rest.starts_with(['"', '`']) || rest.contains(" as ") || rest.ends_with(';'));
-    (is_known && !is_variable && !is_statement && !is_method && !rest.starts_with(['=', '(', '[', ';']))
-        .then_some(command)
+    let is_rhai = is_variable || is_statement || is_method || rest.starts_with(['=', '(', '[', ';']);
+
+    if is_known && !is_rhai { Some(command) } else { None }
 }
 
 /// Splits the name of a variable from the start of a text. It is empty if there is none.
@@ -80,6 +83,7 @@ pub(super) fn scan_words(line: &str, scope: Option<&Scope<'_>>) -> (Vec<CliWord>
             Some('\\') if scanner.rest.len() == 1 => return (words, WordsEnd::Unfinished(OPEN_ESCAPE)),
             Some(_) => {}
         }
+
         scanner.word.start = start;
         let scanned = scanner.read_word(&words);
         words.push(std::mem::take(&mut scanner.word));
@@ -104,6 +108,7 @@ pub(super) fn expand_words(line: &str, scope: &Scope<'_>) -> Result<Vec<OsString
         (_, WordsEnd::Unfinished(problem)) => return Err(problem.to_owned()),
         (_, WordsEnd::Invalid(problem)) => return Err(problem),
     };
+
     // A variable may hold a key of the cluster, which must not become an option.
     let mut options = words.iter().take_while(|word| word.is_data || word.bytes != b"--");
     if options.any(|word| word.is_data && word.bytes.starts_with(b"-")) {
@@ -112,6 +117,7 @@ pub(super) fn expand_words(line: &str, scope: &Scope<'_>) -> Result<Vec<OsString
                 .into(),
         );
     }
+
     Ok(words.into_iter().map(|word| OsString::from_vec(word.bytes)).collect())
 }
 
@@ -138,7 +144,9 @@ impl WordScanner<'_, '_> {
     }
 
     fn skip_text(&mut self, text: &str) -> bool {
-        self.rest.strip_prefix(text).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(text) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn take_char(&mut self) -> Option<char> {
@@ -156,6 +164,7 @@ impl WordScanner<'_, '_> {
         if self.read_json()? {
             return Ok(());
         }
+
         // `health|jq` is a pipe, but the value in `put a b|c` is text.
         while !(self.rest.starts_with([' ', '\t', '\n'])
             || self.rest.starts_with(['|', '>']) && self.ends_operation(before))
@@ -186,21 +195,23 @@ impl WordScanner<'_, '_> {
         if !self.rest.starts_with(['{', '[']) {
             return Ok(false);
         }
+
         let mut values = serde_json::Deserializer::from_str(self.rest).into_iter::<serde::de::IgnoredAny>();
         let first_word = self.rest.split_whitespace().next().unwrap_or_default();
         match (values.next(), self.rest.split_at(values.byte_offset())) {
             (Some(Ok(_)), (json, after)) if after.chars().next().is_none_or(char::is_whitespace) => {
-                (self.word.bytes, self.rest) = (json.into(), after);
-                Ok(true)
+                self.word.bytes = json.into();
+                self.rest = after;
+                return Ok(true);
             }
             (Some(Err(error)), _) if error.is_eof() && (first_word.len() == 1 || self.rest.contains('"')) => {
-                Err(WordsEnd::Unfinished(BAD_JSON))
+                return Err(WordsEnd::Unfinished(BAD_JSON));
             }
-            _ if first_word.contains('"') || (first_word.len() == 1 && self.rest.contains('"')) => {
-                Err(WordsEnd::Invalid(BAD_JSON.to_owned()))
-            }
-            _ => Ok(false),
+            _ => {}
         }
+
+        let looks_like_json = first_word.contains('"') || (first_word.len() == 1 && self.rest.contains('"'));
+        if looks_like_json { Err(WordsEnd::Invalid(BAD_JSON.to_owned())) } else { Ok(false) }
     }
 
     fn read_single_quoted(&mut self) -> Result<(), WordsEnd> {
@@ -217,9 +228,10 @@ impl WordScanner<'_, '_> {
             match self.take_char().ok_or(OPEN_QUOTE)? {
                 '"' => return Ok(()),
                 '$' => self.read_variable()?,
-                '\\' if self.rest.starts_with(['$', '`', '"', '\\', '\n']) => {
-                    self.take_char().filter(|escaped| *escaped != '\n').into_iter().for_each(|c| self.push_char(c));
-                }
+                '\\' if self.rest.starts_with(['$', '`', '"', '\\', '\n']) => match self.take_char() {
+                    Some('\n') | None => {}
+                    Some(escaped) => self.push_char(escaped),
+                },
                 character => self.push_char(character),
             }
         }
@@ -237,13 +249,11 @@ impl WordScanner<'_, '_> {
                     escaped @ ('\\' | '\'' | '"') => self.push_char(escaped),
                     other => {
                         let (digits, rest) = self.rest.split_at_checked(2).ok_or(OPEN_QUOTE)?;
-                        let byte = u8::from_str_radix(digits, 16).ok().filter(|_| other == 'x');
-                        let problem = || {
-                            WordsEnd::Invalid(
-                                r"$'…' supports only the escapes \n, \r, \t, and bytes such as \xff".to_owned(),
-                            )
+                        let ('x', Ok(byte)) = (other, u8::from_str_radix(digits, 16)) else {
+                            let problem = r"$'…' supports only the escapes \n, \r, \t, and bytes such as \xff";
+                            return Err(WordsEnd::Invalid(problem.to_owned()));
                         };
-                        self.word.bytes.push(byte.ok_or_else(problem)?);
+                        self.word.bytes.push(byte);
                         self.rest = rest;
                     }
                 },
@@ -256,10 +266,14 @@ impl WordScanner<'_, '_> {
     fn read_variable(&mut self) -> Result<(), WordsEnd> {
         let inner = self.rest.strip_prefix('{');
         let (name, path) = split_name(inner.unwrap_or(self.rest));
-        let Some(scope) = self.scope.filter(|_| !name.is_empty()) else {
-            self.push_char('$');
-            return Ok(());
+        let scope = match self.scope {
+            Some(scope) if !name.is_empty() => scope,
+            _ => {
+                self.push_char('$');
+                return Ok(());
+            }
         };
+
         let value = scope.get(name).ok_or_else(|| WordsEnd::Invalid(describe_unknown(name, scope)))?;
         let (value, rest) = follow_path(value.flatten_clone(), path).map_err(WordsEnd::Invalid)?;
         self.rest = match inner {
@@ -270,6 +284,7 @@ impl WordScanner<'_, '_> {
             })?,
             None => rest,
         };
+
         self.word.is_data |= self.word.bytes.is_empty();
         self.word.bytes.extend(to_word(name, &value).map_err(WordsEnd::Invalid)?);
         Ok(())
@@ -285,16 +300,21 @@ fn describe_unknown(name: &str, scope: &Scope<'_>) -> String {
 /// Follows map fields and array indices. After other values, as in `$name.db`, they are literal text.
 fn follow_path(mut value: Dynamic, mut path: &str) -> Result<(Dynamic, &str), String> {
     loop {
-        let field = path.strip_prefix('.').map(split_name).filter(|_| value.is_map());
-        let index = path.strip_prefix('[').and_then(|rest| rest.split_once(']')).filter(|_| value.is_array());
-        (value, path) = if let Some((field, rest)) = field {
-            (value.cast::<Map>().remove(field).ok_or_else(|| format!("the variable has no field {field}"))?, rest)
-        } else if let Some((index, rest)) = index {
+        if value.is_map()
+            && let Some((field, rest)) = path.strip_prefix('.').map(split_name)
+        {
+            value = value.cast::<Map>().remove(field).ok_or_else(|| format!("the variable has no field {field}"))?;
+            path = rest;
+        } else if value.is_array()
+            && let Some(inner) = path.strip_prefix('[')
+            && let Some((index, rest)) = inner.split_once(']')
+        {
             let item = index.parse().ok().and_then(|index| value.cast::<Array>().into_iter().nth(index));
-            (item.ok_or_else(|| format!("the variable has no item [{index}]"))?, rest)
+            value = item.ok_or_else(|| format!("the variable has no item [{index}]"))?;
+            path = rest;
         } else {
             return Ok((value, path));
-        };
+        }
     }
 }
 
@@ -312,6 +332,7 @@ pub(super) fn to_word(name: &str, value: &Dynamic) -> Result<Vec<u8>, String> {
     if value.is_string() || value.is_int() || value.is_float() || value.is_bool() || value.is_char() {
         return Ok(value.to_string().into_bytes());
     }
+
     if value.is_unit() || value.is_array() {
         return Err(format!("${name} has no value"));
     }
@@ -332,6 +353,7 @@ pub(super) fn quote_word(bytes: &[u8]) -> String {
                 word.push(character);
             }
         }
+
         if !chunk.invalid().is_empty() {
             word.push_str(&format!("$'{}'", chunk.invalid().escape_ascii()));
         }

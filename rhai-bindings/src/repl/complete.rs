@@ -1,7 +1,7 @@
 //! Completes the word at the cursor: functions, options, variables, fields, and the values of parameters.
 
 use std::any::TypeId;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::catalogue::CATALOGUE;
@@ -10,6 +10,7 @@ use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::spec::OperationTarget;
 use etcdsh_core::units::{escape_json, escape_word};
 use etcdsh_core::value::Record;
+use parking_lot::Mutex;
 use reedline::{Completer, CompletionResult, CompletionStatus, Span, Suggestion};
 use rhai::{AST, Scope};
 
@@ -99,6 +100,7 @@ impl Completer for ShellCompleter {
         let found = self.shared.complete_block(typed);
         self.waiting = found.is_none();
         let Some(Completion { length, items }) = found else { return CompletionResult::Pending };
+
         let span = Span { start: typed.len().saturating_sub(length), end: typed.len() };
         let to_suggestion = |item: CompletionItem| Suggestion {
             value: item.text,
@@ -113,7 +115,7 @@ impl Completer for ShellCompleter {
     fn poll_completion(&mut self) -> CompletionStatus {
         if !self.waiting {
             CompletionStatus::Idle
-        } else if self.shared.lock_snapshot().lookup.is_waiting() {
+        } else if self.shared.snapshot.lock().lookup.is_waiting() {
             CompletionStatus::Pending
         } else {
             self.waiting = false;
@@ -162,6 +164,7 @@ impl CompletionItem {
         let fitting = found.names.into_iter().filter(|(name, _)| name.starts_with(begun));
         let mut items: Vec<_> =
             fitting.filter_map(|(name, about)| Some(CompletionItem::new(write(&name)?, about))).collect();
+
         if found.is_partial && !items.is_empty() {
             // It also keeps the editor from inserting what only the known values have in common.
             items.push(CompletionItem {
@@ -220,13 +223,10 @@ impl CompletionState {
                 });
             }
         }
+
         let named = functions.iter_functions().filter(|function| !function.name.contains('$'));
         let functions = named.map(|function| (function.name.to_owned(), function.to_string())).collect();
-        *self.lock_snapshot() = ShellSnapshot { variables, functions, lookup: Arc::default() };
-    }
-
-    fn lock_snapshot(&self) -> MutexGuard<'_, ShellSnapshot> {
-        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.snapshot.lock() = ShellSnapshot { variables, functions, lookup: Arc::default() };
     }
 
     /// Completes the last input of a text. Like the functions below, it returns `None` while a response is pending.
@@ -242,12 +242,15 @@ impl CompletionState {
 
     pub(super) fn complete_input(&self, typed: &str) -> Option<Completion> {
         let typed = typed.trim_start();
+        if typed.starts_with('.') {
+            return self.complete_dot_command(typed);
+        }
+        if let Some(topic) = typed.strip_prefix('?') {
+            return Some(Completion::fitting(topic, CATALOGUE.iter().map(operation_item)));
+        }
+
         let parser = InputParser { engine: &self.interpreter.engine, scope: &self.variable_names() };
         match parser.parse(typed) {
-            _ if typed.starts_with('.') => self.complete_dot_command(typed),
-            _ if typed.starts_with('?') => {
-                Some(Completion::fitting(typed.split_at(1).1, CATALOGUE.iter().map(operation_item)))
-            }
             ShellInput::Program(_) => Some(self.complete_path(typed.split_at(1).1)),
             ShellInput::Rhai(code, Destination::Pipe(_) | Destination::File { .. }) => {
                 Some(self.complete_path(typed.split_at(code.len()).1))
@@ -270,14 +273,18 @@ impl CompletionState {
             CursorContext::Word { start, argument } => {
                 let mut items = Vec::new();
                 // A path or a key is completed part by part, inside its quotes.
-                if let Some(wanted) = argument.and_then(find_wanted).filter(|wanted| wanted.kind != Kind::KeyBytes) {
-                    let receiver = argument.and_then(|argument| argument.receiver);
+                if let Some(argument) = argument
+                    && let Some(wanted) = find_wanted(argument)
+                    && wanted.kind != Kind::KeyBytes
+                {
+                    let receiver = argument.receiver;
                     let found =
                         self.list_values(ValueCompletion { wanted, receiver, options: Record::new(), begun: b"" })?;
                     items = CompletionItem::from_found(found, b"", "", |value| {
                         Some(format!("\"{}\"", escape_string(value)?))
                     });
                 }
+
                 items.extend(self.visible_names());
                 if matches!(typed.split_at(start).0.trim_end().chars().last(), None | Some('=')) {
                     items.extend(operation_words());
@@ -285,6 +292,7 @@ impl CompletionState {
                 (start, items)
             }
         };
+
         Some(Completion::fitting(typed.split_at(start).1, items))
     }
 
@@ -297,10 +305,17 @@ impl CompletionState {
         if let Some(row) = self.find_shape(before, |finder| finder.find_rows()) {
             return Some(Completion::fitting(typed.trim_start_matches('-'), to_items(row.list_fields())));
         }
-        let begun = serde_json::from_str::<String>(&format!("\"{typed}\"")).ok().filter(|_| before.ends_with('"'));
-        let (Some(wanted), Some(begun)) = (argument.and_then(find_wanted), begun) else {
+
+        if !before.ends_with('"') {
+            return Some(Completion::default());
+        }
+        let Ok(begun) = serde_json::from_str::<String>(&format!("\"{typed}\"")) else {
             return Some(Completion::default());
         };
+        let Some(wanted) = argument.and_then(find_wanted) else {
+            return Some(Completion::default());
+        };
+
         let receiver = argument.and_then(|argument| argument.receiver);
         let begun = begun.as_bytes();
         let found = self.list_values(ValueCompletion { wanted, receiver, options: Record::new(), begun })?;
@@ -314,6 +329,7 @@ impl CompletionState {
             let names = values.into_iter().map(|(name, about)| (name.into_bytes(), about));
             Some(FoundNames { names: names.collect(), is_partial: false })
         };
+
         let query = match (wanted.listed_by, wanted.kind) {
             (Some(operation), _) => LookupQuery::Listed(operation),
             (_, Kind::Member) => LookupQuery::Members,
@@ -322,17 +338,15 @@ impl CompletionState {
                 return from_list(wanted.suggest_words(words));
             }
             (_, Kind::Path | Kind::SecretFile) => {
-                return from_list(
-                    self.list_files(&String::from_utf8_lossy(begun))
-                        .into_iter()
-                        .map(|path| (path, String::new()))
-                        .collect(),
-                );
+                let files = self.list_files(&String::from_utf8_lossy(begun));
+                return from_list(files.into_iter().map(|path| (path, String::new())).collect());
             }
             (_, kind) => return from_list(self.list_local_values(kind)),
         };
-        let Some((variable, cluster)) = receiver.zip(self.find_cluster(receiver)) else { return from_list(Vec::new()) };
-        let lookup = Arc::clone(&self.lock_snapshot().lookup);
+
+        let Some(variable) = receiver else { return from_list(Vec::new()) };
+        let Some(cluster) = self.find_cluster(receiver) else { return from_list(Vec::new()) };
+        let lookup = Arc::clone(&self.snapshot.lock().lookup);
         lookup.find_response(LookupTarget { variable, cluster, options }, query)
     }
 
@@ -343,15 +357,21 @@ impl CompletionState {
 
     /// Returns the files in the directory of a partly typed path. Hidden files are listed only after a typed dot.
     pub(super) fn list_files(&self, begun: &str) -> Vec<String> {
-        let (directory, name) = begun.split_at(begun.rfind('/').map_or(0, |slash| slash + 1));
+        let (directory, begun_name) = begun.split_at(begun.rfind('/').map_or(0, |slash| slash + 1));
         let listed = std::fs::read_dir(self.interpreter.session.setup.dirs.absolute_path(directory));
-        let path = |entry: std::fs::DirEntry| {
+        let Ok(entries) = listed else { return Vec::new() };
+
+        let mut paths = Vec::new();
+        for entry in entries.flatten() {
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            if name.starts_with('.') && !begun_name.starts_with('.') {
+                continue;
+            }
+
             let end = if entry.path().is_dir() { "/" } else { "" };
-            entry.file_name().to_str().map(|name| (name.starts_with('.'), format!("{directory}{name}{end}")))
-        };
-        let paths = listed.into_iter().flatten().flatten().filter_map(path);
-        let mut paths: Vec<_> =
-            paths.filter(|(hidden, _)| !hidden || name.starts_with('.')).map(|(_, path)| path).collect();
+            paths.push(format!("{directory}{name}{end}"));
+        }
+
         paths.sort();
         paths
     }
@@ -359,7 +379,7 @@ impl CompletionState {
     /// Returns a scope with the names of all variables.
     pub(super) fn variable_names(&self) -> Scope<'static> {
         let mut scope = Scope::new();
-        for variable in &self.lock_snapshot().variables {
+        for variable in &self.snapshot.lock().variables {
             scope.push(variable.name.clone(), ());
         }
         scope
@@ -367,9 +387,10 @@ impl CompletionState {
 
     /// Returns the cluster in a variable.
     fn find_cluster(&self, receiver: Option<&str>) -> Option<Cluster> {
-        match self.lock_snapshot().variables.iter().find(|variable| Some(variable.name.as_str()) == receiver) {
+        match self.snapshot.lock().variables.iter().find(|variable| Some(variable.name.as_str()) == receiver) {
             Some(variable) => variable.cluster.clone(),
-            None => self.interpreter.current_cluster().filter(|_| receiver == Some("etcd")),
+            None if receiver == Some("etcd") => self.interpreter.current_cluster(),
+            None => None,
         }
     }
 
@@ -378,7 +399,7 @@ impl CompletionState {
         text: &str,
         find: fn(&ShapeFinder<'_>) -> Option<ValueShape>,
     ) -> Option<ValueShape> {
-        let snapshot = self.lock_snapshot();
+        let snapshot = self.snapshot.lock();
         let find_variable =
             |name: &str| Some(snapshot.variables.iter().find(|variable| variable.name == name)?.shape.clone());
         find(&ShapeFinder { text, find_variable: &find_variable })
@@ -391,6 +412,7 @@ impl CompletionState {
             let fits = |entry: &&CatalogueEntry| !is_file || entry.spec.target == OperationTarget::ClusterOrFile;
             return CATALOGUE.iter().filter(fits).map(operation_item).collect();
         }
+
         let Some(shape) = self.find_shape(text, |finder| finder.find_receiver()) else { return Vec::new() };
         let mut members = shape.list_fields();
         // The methods of maps would bury the fields of a row.
@@ -404,9 +426,10 @@ impl CompletionState {
     }
 
     fn visible_names(&self) -> Vec<CompletionItem> {
-        let snapshot = self.lock_snapshot();
+        let snapshot = self.snapshot.lock();
         let variables = snapshot.variables.iter().map(|variable| CompletionItem::new(&variable.name, &variable.about));
         let mut words: Vec<_> = variables.chain(to_items(snapshot.functions.clone())).collect();
+
         words.extend(PREDEFINED_VARIABLES.iter().map(|(name, about)| CompletionItem::new(*name, *about)));
         words.extend(GLOBAL_FUNCTIONS.iter().map(|name| CompletionItem::new(*name, "function")));
         words.extend(KEYWORDS.iter().map(|name| CompletionItem::new(*name, "keyword")));
@@ -427,6 +450,7 @@ fn find_wanted(argument: ArgumentContext<'_>) -> Option<WantedValue> {
         ArgumentKey::Position(index) => takes.positional_params().nth(index),
         ArgumentKey::Named(name) => takes.all_params().find(|param| param.name == name),
     };
+
     WantedValue::for_param(docs::find_operation(argument.function).map(|entry| &entry.spec), param?)
 }
 
@@ -441,13 +465,17 @@ fn collect_methods(interpreter: &Interpreter) -> Vec<(TypeId, SuggestedValue)> {
         None,
         |info| {
             let found = info.metadata;
-            let named = found.name.starts_with(|c: char| c.is_alphabetic()) && !found.name.contains('$');
+            if !found.name.starts_with(char::is_alphabetic) || found.name.contains('$') {
+                return None;
+            }
+
             let about = found.comments.first().and_then(|comment| comment.lines().next()).unwrap_or_default();
             let about = about.trim_start_matches('/').trim().to_owned();
-            found.param_types.first().filter(|_| named).map(|kind| (*kind, (found.name.to_string(), about)))
+            Some((*found.param_types.first()?, (found.name.to_string(), about)))
         },
         true,
     );
+
     methods.sort_by(|(_, a), (_, b)| a.cmp(b));
     methods.dedup_by(|(a_kind, a), (b_kind, b)| a_kind == b_kind && a.0 == b.0);
     methods

@@ -1,12 +1,13 @@
 //! Completes CLI commands with the grammar of the command line, and the commands of the shell.
 
 use std::ffi::OsString;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::output::display::ColourRole;
 use etcdsh_core::units::escape_word;
+use parking_lot::Mutex;
 
 use super::cli_line::{CliWord, WordsEnd, quote_word, scan_words, split_name};
 use super::complete::{Completion, CompletionItem, CompletionState, ValueCompletion};
@@ -32,50 +33,65 @@ impl CompletionState {
         if let Some(completion) = self.complete_variable(typed) {
             return Some(completion);
         }
+
         let texts = words.iter().chain([&begun]).map(|word| String::from_utf8_lossy(&word.bytes).into_owned());
         let words: Vec<OsString> = std::iter::once(PROGRAM.to_owned()).chain(texts).map(OsString::from).collect();
+
         // The grammar only tells which parameter is asked for, because its suggestions cannot hold arbitrary bytes.
         let asked = Arc::new(Mutex::new(None));
         let recorded = Arc::clone(&asked);
         let values: ValueSource = Arc::new(move |wanted, item| {
-            recorded.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((wanted, item.len()));
+            recorded.lock().get_or_insert((wanted, item.len()));
             Vec::new()
         });
         let mut grammar = build_grammar(&GrammarOptions { documented: true, values: Some(values) });
+
         let options = typed_settings(&words);
         let at = words.len() - 1;
         let lossy_length = words.last().map_or(0, |word| word.len());
         let found =
             clap_complete::engine::complete(&mut grammar, words, at, Some(&self.interpreter.session.setup.dirs.cwd));
+
         let to_item = |candidate: clap_complete::CompletionCandidate| {
             let value = candidate.get_value().as_encoded_bytes();
-            let word =
-                value.strip_prefix(b"~").map_or_else(|| quote_word(value), |rest| format!("~{}", quote_word(rest)));
+            let word = match value.strip_prefix(b"~") {
+                Some(rest) => format!("~{}", quote_word(rest)),
+                None => quote_word(value),
+            };
             CompletionItem::new(word, candidate.get_help().map(ToString::to_string).unwrap_or_default())
         };
         let mut items: Vec<_> = found.unwrap_or_default().into_iter().map(to_item).collect();
-        let asked = asked.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some((wanted, length)) = asked.filter(|_| !begun.bytes.starts_with(b"-") || begun.bytes.contains(&b'='))
-        {
+
+        let asked = asked.lock().take();
+        let is_option_name = begun.bytes.starts_with(b"-") && !begun.bytes.contains(&b'=');
+        if !is_option_name && let Some((wanted, length)) = asked {
             let (option, item) = begun.bytes.split_at_checked(lossy_length.saturating_sub(length)).unwrap_or_default();
             let found = self.list_values(ValueCompletion { wanted, receiver: Some("etcd"), options, begun: item })?;
             // A value that begins with a dash would be read as an option.
             let write = |value: &[u8]| {
-                (!option.is_empty() || !value.starts_with(b"-")).then(|| quote_word(&[option, value].concat()))
+                if option.is_empty() && value.starts_with(b"-") {
+                    return None;
+                }
+                Some(quote_word(&[option, value].concat()))
             };
             let values = CompletionItem::from_found(found, item, typed, write);
+
             // Options are suggested only after a dash.
             if !values.is_empty() || wanted.kind == Kind::KeyBytes {
                 items = values;
             }
         }
+
         Some(Completion { length: typed.len(), items })
     }
 
     /// Completes `$name` and `$name[0].field` at the end of a word.
     fn complete_variable(&self, word: &str) -> Option<Completion> {
-        let (_, path) =
-            word.rsplit_once('$').filter(|(before, _)| !before.ends_with('\\') && !before.contains('\''))?;
+        let (before, path) = word.rsplit_once('$')?;
+        if before.ends_with('\\') || before.contains('\'') {
+            return None;
+        }
+
         let path = path.strip_prefix('{').unwrap_or(path);
         if split_name(path).1.is_empty() {
             let variables = self.variable_names();
@@ -84,6 +100,7 @@ impl CompletionState {
                 variables.iter_raw().map(|(name, ..)| CompletionItem::new(name, "")),
             ));
         }
+
         let (receiver, field) = path.split_at(path.rfind('.')? + 1);
         let fields = self.find_shape(receiver, |finder| finder.find_receiver())?.list_fields();
         Some(Completion::fitting(field, fields.into_iter().map(|(name, about)| CompletionItem::new(name, about))))
@@ -97,6 +114,7 @@ impl CompletionState {
             WordsEnd::Space => CliWord { start: text.len(), ..CliWord::default() },
             _ => words.pop().unwrap_or_default(),
         };
+
         let path = String::from_utf8_lossy(&begun.bytes);
         let files = self.list_files(&path).into_iter().filter(|file| file.starts_with(&*path));
         let write = |file: String| CompletionItem::new(quote_word(file.as_bytes()).replacen("\\~/", "~/", 1), "");
@@ -111,6 +129,7 @@ impl CompletionState {
                 DOT_COMMANDS.iter().map(|(name, _, about)| CompletionItem::new(*name, *about)),
             ));
         };
+
         let rest = rest.trim_start();
         let words = match (find_dot_command(name).map_or("", |(name, ..)| name), rest.split_once(' ')) {
             (".time", _) => return self.complete_input(rest),
@@ -126,6 +145,7 @@ impl CompletionState {
             (".keys", _) => vec!["emacs".to_owned(), "vi".to_owned()],
             _ => Vec::new(),
         };
+
         Some(Completion::fitting(rest, words.into_iter().map(|word| CompletionItem::new(word, ""))))
     }
 }

@@ -9,6 +9,7 @@ use etcdsh_core::profile::profile_names;
 use etcdsh_core::text_file::read_text;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Value;
+use itertools::Itertools;
 use reedline::{EditCommand, HistoryItem};
 use rhai::Dynamic;
 
@@ -79,9 +80,11 @@ impl InteractiveShell<'_> {
                 near.as_deref().unwrap_or("run .help to list the commands")
             ));
         };
+
         let usage = format!("usage: {name} {arguments}");
-        let (first, more) =
-            rest.split_once(char::is_whitespace).map_or((rest, ""), |(first, more)| (first, more.trim_start()));
+        let (first, more) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+        let more = more.trim_start();
+
         match (*name, rest) {
             (".quit", _) => return Err(InputStop::Exit(0)),
             (".help", topic) => {
@@ -117,17 +120,7 @@ impl InteractiveShell<'_> {
                 self.keys.is_vi = rest == "vi";
                 self.update_editor();
             }
-            (".bind", _) if !more.is_empty() => match parse_key(first) {
-                Some(key) => {
-                    self.keys.lines.push((key, more.to_owned()));
-                    self.update_editor();
-                }
-                None => {
-                    return self.fail(&format!(
-                        "cannot bind the key {first}; use f1 to f12, or a combination such as ctrl-g or alt-h"
-                    ));
-                }
-            },
+            (".bind", _) if !more.is_empty() => self.bind_key(first, more)?,
             (".colour", "") => self.list_colours(),
             (".colour", "on" | "off") => {
                 self.output.set_colours(rest == "on");
@@ -139,10 +132,22 @@ impl InteractiveShell<'_> {
         Ok(())
     }
 
+    fn bind_key(&mut self, name: &str, line: &str) -> InputResult {
+        let Some(key) = parse_key(name) else {
+            return self
+                .fail(&format!("cannot bind the key {name}; use f1 to f12, or a combination such as ctrl-g or alt-h"));
+        };
+
+        self.keys.lines.push((key, line.to_owned()));
+        self.update_editor();
+        Ok(())
+    }
+
     fn list_profiles(&self) -> InputResult {
         let names =
             profile_names(None, &self.interpreter.session.setup.dirs).or_else(|error| self.fail_with(&error))?;
         let lines: Vec<_> = names.iter().map(|name| mark_line(name, *name == self.prompted)).collect();
+
         self.print_text(&if names.is_empty() {
             "no profiles are configured; see docs/reference/configuration.md".into()
         } else {
@@ -164,12 +169,14 @@ impl InteractiveShell<'_> {
         for (name, constant, value) in self.scope.iter_raw() {
             let shown = format!("{name}: ");
             if !lines.iter().any(|line| line.starts_with(&shown)) {
-                let cluster = value.read_lock::<Cluster>().map(|cluster| cluster.to_string());
-                let kind = || self.interpreter.engine.map_type_name(value.type_name()).to_owned();
-                let kind = escape_text(&cluster.unwrap_or_else(kind));
+                let kind = match value.read_lock::<Cluster>() {
+                    Some(cluster) => escape_text(&cluster.to_string()),
+                    None => escape_text(self.interpreter.engine.map_type_name(value.type_name())),
+                };
                 lines.push(format!("{shown}{kind}{}", if constant { " (constant)" } else { "" }));
             }
         }
+
         lines.sort();
         lines.join("\n")
     }
@@ -183,13 +190,16 @@ impl InteractiveShell<'_> {
                 MAX_FILE_DEPTH + 1
             ));
         }
+
         let text =
             read_text(path).or_else(|error| self.fail(&format!("cannot read {name}: {error}")))?.replace("\r\n", "\n");
         let text = strip_shebang(&text);
+
         self.file_depth += 1;
         let done =
             if self.parser().is_script(text) { self.run_whole(&name, text) } else { self.run_block(text, false) };
         self.file_depth -= 1;
+
         match done {
             // `exit` ends the file, not the shell.
             Err(InputStop::Exit(0)) => Ok(()),
@@ -204,10 +214,12 @@ impl InteractiveShell<'_> {
 
     fn run_whole(&mut self, name: &str, text: &str) -> InputResult {
         self.check_cluster()?;
+
         let text = self.parser().insert_calls(text);
         let done = self.interpreter.compile(name, &text).and_then(|script| self.evaluate(script));
         self.define_functions(&text);
         self.add_typed(&text);
+
         let value = done.or_else(|failure| self.report_failure(failure))?;
         self.deliver_value(value, Destination::Screen, self.open_target(Destination::Screen)?, true)
     }
@@ -219,6 +231,7 @@ impl InteractiveShell<'_> {
             self.print_text("the input was not changed, so it was not run");
             return Ok(());
         }
+
         if !text.is_empty() && !text.starts_with(' ') {
             let _ = self.editor.history_mut().save(HistoryItem::from_command_line(&text));
         }
@@ -245,13 +258,14 @@ impl InteractiveShell<'_> {
     }
 
     fn print_choices<T: ValueEnum>(&self, current: Option<usize>) {
-        let lines = list_choices::<T>().into_iter().enumerate().map(|(at, word)| mark_line(&word, Some(at) == current));
-        self.print_text(&lines.collect::<Vec<_>>().join("\n"));
+        let mut lines =
+            list_choices::<T>().into_iter().enumerate().map(|(at, word)| mark_line(&word, Some(at) == current));
+        self.print_text(&lines.join("\n"));
     }
 
     fn list_colours(&self) {
-        let parts = ColourRole::ALL.iter().map(|role| self.output.paint(*role, role.word()));
-        self.print_text(&parts.collect::<Vec<_>>().join(" "));
+        let mut parts = ColourRole::ALL.iter().map(|role| self.output.paint(*role, role.word()));
+        self.print_text(&parts.join(" "));
     }
 
     fn set_colour(&mut self, part: &str, style: &str) -> InputResult {
@@ -259,12 +273,13 @@ impl InteractiveShell<'_> {
             let parts: Vec<_> = ColourRole::ALL.iter().map(|role| role.word()).collect();
             return self.fail(&format!("there is no part {part}; use one of {}", parts.join(", ")));
         };
+
         let known = "use a name such as red, a number up to 255, or #005f87; put `on` before a background colour; \
             the attributes are bold, dim, italic, underline, reverse and plain";
-        role.set_style(
-            parse_style(style)
-                .or_else(|word| self.fail(&format!("{word} is not a valid colour\n  = help: {known}")))?,
-        );
+        let style = parse_style(style)
+            .or_else(|word| self.fail(&format!("{word} is not a valid colour\n  = help: {known}")))?;
+
+        role.set_style(style);
         self.update_editor();
         Ok(())
     }

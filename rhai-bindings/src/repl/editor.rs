@@ -1,13 +1,14 @@
 //! The line editor: prompt, keys, colours of the input, the menu of completions, and when Enter runs a line.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crossterm::event::{Event, KeyEvent};
 use etcdsh_core::output::display::ColourRole;
 use nu_ansi_term::{Color, Style};
+use parking_lot::Mutex;
 use reedline::{
     Completer, DefaultHinter, DescriptionMode, EditCommand, EditMode, Editor, Emacs, Highlighter, IdeMenu, KeyCode,
     KeyModifiers, Keybindings, Menu, MenuBuilder, MenuEvent, MenuSettings, Painter, Prompt, PromptEditMode,
@@ -48,6 +49,7 @@ pub(super) fn new_editor(completion: &Arc<CompletionState>, output: &OutputStrea
         .with_poll_interval(Duration::from_millis(20))
         .use_bracketed_paste(true)
         .with_history_exclusion_prefix(Some(" ".to_owned()));
+
     match PrivateHistory::open(&completion.interpreter.session.setup.dirs.state.join("history")) {
         Ok(history) => editor.with_history(Box::new(history)),
         Err(error) => {
@@ -71,6 +73,7 @@ pub(super) fn apply_settings(
     } else {
         Box::new(Emacs::new(add_bindings(default_emacs_keybindings(), keys)))
     };
+
     let line_feeds = Arc::<Mutex<LineFeeds>>::default();
     let has_inserted = Arc::<AtomicBool>::default();
     let menu = IdeMenu::default()
@@ -84,6 +87,7 @@ pub(super) fn apply_settings(
         .with_max_description_width(72)
         .with_description_mode(DescriptionMode::PreferRight)
         .with_word_chars("_");
+
     let editor = editor
         .with_ansi_colors(output.has_coloured_errors())
         .with_validator(Box::new(InputValidator(Arc::clone(completion), Arc::clone(&line_feeds))))
@@ -91,6 +95,7 @@ pub(super) fn apply_settings(
         .with_edit_mode(Box::new(ShellKeys { mode, previous: None, has_inserted, line_feeds }))
         .clear_menus()
         .with_menu(ReedlineMenu::EngineCompleter(Box::new(ClosingMenu(menu))));
+
     // Without a colour, a suggestion would look like typed text.
     if output.has_coloured_errors() {
         editor.with_hinter(Box::new(DefaultHinter::default().with_style(ColourRole::Suggestion.style())))
@@ -105,6 +110,7 @@ fn add_bindings(mut bindings: Keybindings, keys: &KeySettings) -> Keybindings {
     bindings.add_binding(KeyModifiers::SHIFT, KeyCode::BackTab, ReedlineEvent::MenuPrevious);
     bindings.add_binding(KeyModifiers::ALT, KeyCode::Enter, ReedlineEvent::Edit(vec![EditCommand::InsertNewline]));
     bindings.add_binding(KeyModifiers::CONTROL, KeyCode::Char('o'), ReedlineEvent::ExecuteHostCommand(String::new()));
+
     for ((modifiers, code), line) in &keys.lines {
         let replace = ReedlineEvent::Edit(vec![EditCommand::Clear, EditCommand::InsertString(line.clone())]);
         bindings.add_binding(
@@ -121,15 +127,17 @@ fn add_bindings(mut bindings: Keybindings, keys: &KeySettings) -> Keybindings {
 pub(super) fn parse_key(text: &str) -> Option<BoundKey> {
     let text = text.to_lowercase();
     let letter = |text: &str| text.parse().ok().filter(char::is_ascii_lowercase);
+
     match text.split_once(['-', '+']) {
         Some(("ctrl", key)) => {
-            Some((KeyModifiers::CONTROL, KeyCode::Char(letter(key).filter(|key| !"chijm".contains(*key))?)))
+            let key = letter(key).filter(|key| !"chijm".contains(*key))?;
+            Some((KeyModifiers::CONTROL, KeyCode::Char(key)))
         }
         Some(("alt", key)) => Some((KeyModifiers::ALT, KeyCode::Char(letter(key)?))),
-        _ => Some((
-            KeyModifiers::NONE,
-            KeyCode::F(text.strip_prefix('f')?.parse().ok().filter(|key| (1..=12).contains(key))?),
-        )),
+        _ => match text.strip_prefix('f')?.parse::<u8>() {
+            Ok(number @ 1..=12) => Some((KeyModifiers::NONE, KeyCode::F(number))),
+            _ => None,
+        },
     }
 }
 
@@ -159,6 +167,7 @@ impl ShellKeys {
 impl EditMode for ShellKeys {
     fn parse_event(&mut self, event: ReedlineRawEvent) -> ReedlineEvent {
         const LINE_FEED: BoundKey = (KeyModifiers::CONTROL, KeyCode::Char('j'));
+
         let event = Event::from(event);
         let Event::Key(KeyEvent { modifiers, code, .. }) = event else { return self.parse_plain(event) };
         let key = (modifiers, code);
@@ -166,13 +175,16 @@ impl EditMode for ShellKeys {
         if key == LINE_FEED && previous == Some((KeyModifiers::NONE, KeyCode::Enter)) {
             return ReedlineEvent::None;
         }
-        let mut feeds = self.line_feeds.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut feeds = self.line_feeds.lock();
         feeds.breaks += usize::from(feeds.is_last_key);
         feeds.is_last_key = key == LINE_FEED;
         drop(feeds);
+
         if matches!(code, KeyCode::Char(_)) && self.mode.edit_mode() == VI_INSERT {
             self.has_inserted.store(true, Ordering::Relaxed);
         }
+
         match key {
             LINE_FEED => self.parse_plain(Event::Key(KeyCode::Enter.into())),
             (KeyModifiers::CONTROL, KeyCode::Char('e'))
@@ -205,12 +217,13 @@ struct InputValidator(Arc<CompletionState>, Arc<Mutex<LineFeeds>>);
 
 impl Validator for InputValidator {
     fn validate(&self, text: &str) -> ValidationResult {
-        let mut feeds = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut feeds = self.1.lock();
         if feeds.breaks > 0 {
             feeds.breaks -= 1;
             return ValidationResult::Incomplete;
         }
         feeds.is_last_key = false;
+
         let parser = InputParser { engine: &self.0.interpreter.engine, scope: &self.0.variable_names() };
         if parser.is_complete(text) { ValidationResult::Complete } else { ValidationResult::Incomplete }
     }
@@ -270,6 +283,7 @@ struct SyntaxHighlighter {
 impl Highlighter for SyntaxHighlighter {
     fn highlight(&self, text: &str, _cursor: usize) -> StyledText {
         self.has_inserted.store(false, Ordering::Relaxed);
+
         let mut styled = StyledText::new();
         let mut at = 0;
         for token in tokenize(text) {
@@ -278,6 +292,7 @@ impl Highlighter for SyntaxHighlighter {
             styled.push((find_role(token.kind, word).map(ColourRole::style).unwrap_or_default(), word.to_owned()));
             at = token.range.end;
         }
+
         styled.push((Style::new(), text.get(at..).unwrap_or_default().to_owned()));
         styled
     }

@@ -7,6 +7,7 @@ use crossterm::event::{Event, KeyCode, KeyModifiers};
 use etcdsh_core::output::display::{ColourRole, RedrawnText, cut_text};
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_word, format_rfc3339};
 use etcdsh_core::value::{Value, parse_elapsed};
+use itertools::Itertools;
 
 use super::input::ShellInput;
 use super::{InputResult, InputStop, InteractiveShell};
@@ -19,9 +20,7 @@ const CELL_GAP: &str = "  ";
 
 impl InteractiveShell<'_> {
     pub(super) fn repeat_line(&mut self, interval: &str, line: &str) -> InputResult {
-        let interval = if interval.parse::<f64>().is_ok() { format!("{interval}s") } else { interval.to_owned() };
-        let interval = parse_elapsed(&Value::from(interval)).map(|span| ElapsedTime(span).to_duration());
-        let interval = interval.filter(|interval| *interval >= MIN_INTERVAL);
+        let interval = parse_interval(interval);
         let input = self.parser().parse(line);
         let (Some(interval), ShellInput::Command(..) | ShellInput::Rhai(..) | ShellInput::Program(_)) =
             (interval, input)
@@ -33,6 +32,7 @@ impl InteractiveShell<'_> {
                 ".every cannot repeat a line that makes changes\n  = help: to repeat a change, write a loop in Rhai",
             );
         }
+
         let signals = self.received.count();
         let mut before = None::<String>;
         let mut drawn = RedrawnText::default();
@@ -42,6 +42,7 @@ impl InteractiveShell<'_> {
             self.output.start_capture();
             let done = self.run_input(input);
             let text = self.output.end_capture();
+
             if self.received.count() != signals || matches!(done, Err(InputStop::Exit(_))) {
                 self.output.mark_echoed_keys();
                 return done.and(Err(InputStop::Failed));
@@ -51,9 +52,14 @@ impl InteractiveShell<'_> {
                 self.print_text(text.trim_end());
                 return done;
             }
-            let marked = before.as_deref().map_or_else(|| text.clone(), |before| mark_changes(before, &text));
+
+            let marked = match &before {
+                Some(before) => mark_changes(before, &text),
+                None => text.clone(),
+            };
             self.draw_frame(&describe_round(interval, line), &marked, &mut drawn);
             before = Some(text);
+
             if !self.wait_for_round(start, interval, signals).unwrap_or(false) {
                 return Err(InputStop::Failed);
             }
@@ -70,7 +76,13 @@ impl InteractiveShell<'_> {
     /// Waits until the next round is due. Returns false if the user ends the repetition.
     fn wait_for_round(&self, start: Instant, interval: Duration, signals: usize) -> io::Result<bool> {
         crossterm::terminal::enable_raw_mode()?;
-        let wait = || loop {
+        let continues = self.watch_keys(start, interval, signals);
+        crossterm::terminal::disable_raw_mode()?;
+        continues
+    }
+
+    fn watch_keys(&self, start: Instant, interval: Duration, signals: usize) -> io::Result<bool> {
+        loop {
             let left = interval.saturating_sub(start.elapsed());
             if !crossterm::event::poll(left.min(MIN_INTERVAL))? {
                 if left.is_zero() || self.received.count() != signals {
@@ -78,6 +90,7 @@ impl InteractiveShell<'_> {
                 }
                 continue;
             }
+
             match crossterm::event::read()? {
                 Event::Resize(..) => return Ok(true),
                 Event::Key(key) if matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) => return Ok(false),
@@ -88,11 +101,15 @@ impl InteractiveShell<'_> {
                 }
                 _ => {}
             }
-        };
-        let continues = wait();
-        crossterm::terminal::disable_raw_mode()?;
-        continues
+        }
     }
+}
+
+/// Parses a duration that is not too short. A plain number means seconds.
+fn parse_interval(interval: &str) -> Option<Duration> {
+    let with_unit = if interval.parse::<f64>().is_ok() { format!("{interval}s") } else { interval.to_owned() };
+    let duration = ElapsedTime(parse_elapsed(&Value::from(with_unit))?).to_duration();
+    if duration < MIN_INTERVAL { None } else { Some(duration) }
 }
 
 fn describe_round(interval: Duration, line: &str) -> String {
@@ -115,21 +132,24 @@ fn mark_changes(before: &str, now: &str) -> String {
             .find(|row| **row == cells)
             .or(old.get(at).filter(is_same_row))
             .or_else(|| old.iter().find(is_same_row));
-        let parts = line.split(CELL_GAP).map(|part| match part.trim() {
+
+        let mut parts = line.split(CELL_GAP).map(|part| match part.trim() {
             cell if cell.is_empty() || known.is_some_and(|known| known.contains(&cell)) => part.to_owned(),
-            // The end of a colour ends the mark too.
-            cell => part.replacen(
-                cell,
-                &format!("{}{}{}", MARK.0, cell.replace("\x1b[0m", &format!("\x1b[0m{}", MARK.0)), MARK.1),
-                1,
-            ),
+            cell => part.replacen(cell, &mark_cell(cell), 1),
         });
-        lines.push(parts.collect::<Vec<_>>().join(CELL_GAP));
+        lines.push(parts.join(CELL_GAP));
     }
-    if let Some(gone) = old.len().checked_sub(lines.len()).filter(|gone| *gone > 0) {
+
+    let gone = old.len().saturating_sub(lines.len());
+    if gone > 0 {
         lines.push(format!("{}{gone} {} fewer{}", MARK.0, if gone == 1 { "line" } else { "lines" }, MARK.1));
     }
     lines.join("\n")
+}
+
+fn mark_cell(cell: &str) -> String {
+    // The end of a colour ends the mark too.
+    format!("{}{}{}", MARK.0, cell.replace("\x1b[0m", &format!("\x1b[0m{}", MARK.0)), MARK.1)
 }
 
 fn list_cells(line: &str) -> Vec<&str> {

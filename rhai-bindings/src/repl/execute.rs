@@ -54,6 +54,7 @@ impl InteractiveShell<'_> {
         self.add_typed(&code);
         let value =
             compiled.and_then(|script| self.evaluate(script)).or_else(|failure| self.report_failure(failure))?;
+
         if is_import(&code) {
             self.imports.push_str(code.trim().trim_end_matches(';'));
             self.imports.push_str("; ");
@@ -61,6 +62,7 @@ impl InteractiveShell<'_> {
         if self.typed.lines().count() > MAX_LINE_NUMBER {
             self.typed.clear();
         }
+
         if let Destination::File { path, .. } = destination
             && is_comparison(&value, path)
         {
@@ -85,8 +87,11 @@ impl InteractiveShell<'_> {
                 self.fail("there is no result to send to the pipe or file")
             };
         }
+
         let kept = self.write_value(value, destination, &mut target)?;
-        self.keep_result(kept.filter(|_| is_new));
+        if is_new && let Some(kept) = kept {
+            self.keep_result(kept);
+        }
         self.close_target(target)
     }
 
@@ -95,9 +100,11 @@ impl InteractiveShell<'_> {
         let source = script.source().unwrap_or(SHELL_SOURCE).to_owned();
         self.functions.combine(script);
         self.functions.set_source(source);
+
         let evaluate = || self.interpreter.evaluate(&mut self.scope, &self.functions);
         let done = self.output.show_late_members(&self.interpreter.session, evaluate);
         self.functions.clear_statements();
+
         // Input typed during the evaluation is shown again at the next prompt.
         self.output.mark_echoed_keys();
         self.output.erase_progress();
@@ -140,12 +147,14 @@ impl InteractiveShell<'_> {
         let report = |error| self.report_failure(ScriptFailure::from_engine_error(SHELL_SOURCE, error));
         let rows = value.clone().try_cast::<Rows>();
         let format = self.choose_format(destination, rows.as_ref().is_some_and(Rows::is_live));
+
         if format == OutputFormat::Table
             && let Some(text) = self.interpreter.session.last_screen.format_once(&value, target.layout)
         {
             writeln!(target, "{text}").or_else(|error| self.check_write_error(&error))?;
             return Ok(Some(value));
         }
+
         let (data, kept) = match rows {
             Some(rows) if rows.is_live() && self.output.is_capturing() => return self.fail(ENDLESS_RESULT),
             Some(rows) if rows.is_live() => {
@@ -168,6 +177,7 @@ impl InteractiveShell<'_> {
             }
             None => (ResultData::Value(from_dynamic_with_units(&value)), Some(value)),
         };
+
         let writer = ResultWriter { format, layout: target.layout, columns: None, language: CommandLanguage::Rhai };
         target.format = format;
         match writer.write(target, data) {
@@ -187,6 +197,7 @@ impl InteractiveShell<'_> {
             ScriptFailure::Stopped(StopReason::Interrupted(_), _) => self.output.mark_echoed_keys(),
             _ => {}
         }
+
         if let Some(report) = self.interpreter.describe_failure(failure) {
             let _ =
                 self.output.write_message(&self.interpreter.format_report(&report, self.output.has_coloured_errors()));
@@ -195,17 +206,23 @@ impl InteractiveShell<'_> {
     }
 
     /// Makes a result `ans`, and shifts the earlier results. An `ans1` or `ans2` that the user defined is kept.
-    fn keep_result(&mut self, mut value: Option<Dynamic>) {
+    fn keep_result(&mut self, mut value: Dynamic) {
+        if self.output.is_capturing() {
+            return;
+        }
+
         for name in RESULT_NAMES {
-            let Some(newer) = value.take().filter(|_| !self.output.is_capturing()) else { return };
             let definitions = self.scope.iter_raw().filter(|(known, ..)| *known == name).count();
             if definitions == 0 {
                 self.result_names.push(name);
             } else if name != "ans" && (definitions > 1 || !self.result_names.contains(&name)) {
                 return;
             }
-            value = self.scope.get_mut(name).map(|older| std::mem::take(older).flatten());
-            self.scope.set_or_push(name, newer);
+
+            let older = self.scope.get_mut(name).map(|older| std::mem::take(older).flatten());
+            self.scope.set_or_push(name, value);
+            let Some(older) = older else { return };
+            value = older;
         }
     }
 }
@@ -240,19 +257,23 @@ impl InteractiveShell<'_> {
             }
             return self.run_script_command(words);
         }
+
         let (typed, matches) = self.parse_command(words.clone())?;
         let Some(matches) = matches else { return Ok(()) };
-        let call = CliCall::from_matches(&matches).and_then(|call| check_dry_run(&typed).map(|()| call));
-        let Some(mut call) = call.or_else(|error| self.fail_with(&error.into()))? else {
+        let call = CliCall::from_matches(&matches).or_else(|error| self.fail_with(&error.into()))?;
+        check_dry_run(&typed).or_else(|error| self.fail_with(&error.into()))?;
+        let Some(mut call) = call else {
             return self.run_script_command(words);
         };
         call.is_multi_cluster |= call.entry.spec.multi_cluster.is_some()
-            && self.find_cluster().is_ok_and(|it| it.is_multi_cluster(&call.connection));
+            && self.find_cluster().is_ok_and(|cluster| cluster.is_multi_cluster(&call.connection));
+
         // A change is not made if its result has nowhere to go.
         let mut target = self.open_target(destination)?;
         let session = self.interpreter.session.clone();
         let output = self.output.clone();
         let runner = CliRunner { session: &session, output: &output, has_input: false };
+
         let running = session.interrupt.begin_evaluation();
         output.take_summary();
         let source = || self.find_cluster()?.resolve_with_options(call.connection.clone());
@@ -260,14 +281,17 @@ impl InteractiveShell<'_> {
         // Input typed meanwhile is shown again at the next prompt.
         output.mark_echoed_keys();
         output.erase_progress();
+
         let done = result.map_err(CliFailure::Operation).and_then(|result| match destination {
             Destination::Variable { name, is_constant } => self.bind_result(&call, result, name, is_constant),
             _ => self.write_command_result(&runner, &mut call, result, destination, &mut target),
         });
         drop(running);
+
         if session.interrupt.is_cancelled() {
             output.mark_echoed_keys();
         }
+
         match done {
             Ok(()) => {}
             Err(CliFailure::Output(error)) => self.check_write_error(&error)?,
@@ -296,6 +320,7 @@ impl InteractiveShell<'_> {
         let Some(matches) = self.parse_command(words)?.1 else { return Ok(()) };
         let args = CliArgs::from_arg_matches(&matches).or_else(|error| self.fail(&error.to_string()))?;
         let settings = self.find_cluster().or_else(|error| self.fail_with(&error))?.to_settings();
+
         match (self.run_program)(args, settings) {
             Ok(0) => Ok(()),
             Ok(code) => self.report_exit_code(code),
@@ -314,12 +339,14 @@ impl InteractiveShell<'_> {
             Ok(matches) => return Ok((typed, Some(matches))),
             Err(error) => error,
         };
+
         // The parser's own colours are faint on a light background.
         let text = escape_text(error.render().to_string().trim_end());
         if error.kind() == ErrorKind::DisplayHelp {
             self.show_text(&text);
             return Ok((typed, None));
         }
+
         let is_unknown = error.kind() == ErrorKind::InvalidSubcommand && !text.contains("tip:");
         match text.strip_prefix("error: ") {
             Some(problem) if is_unknown => {
@@ -351,6 +378,7 @@ impl InteractiveShell<'_> {
                 ));
             }
         };
+
         let value = to_dynamic(call.select_columns(value));
         if is_constant {
             self.scope.push_constant_dynamic(name, value);
@@ -375,6 +403,7 @@ impl InteractiveShell<'_> {
         if result.is_live() && self.output.is_capturing() {
             return Err(CliFailure::Unsuitable(ENDLESS_RESULT));
         }
+
         let data = match call.sort_result(result)? {
             ResultData::Rows(mut rows) => {
                 let mut first: Vec<_> = rows.by_ref().take(MAX_STREAM_ROWS + 1).collect();
@@ -384,6 +413,7 @@ impl InteractiveShell<'_> {
                         "showing the first {MAX_STREAM_ROWS} rows; use -o jsonl, a pipe or a file to get all rows"
                     ));
                 }
+
                 if first.len() <= MAX_STREAM_ROWS && first.iter().all(Result::is_ok) {
                     ResultData::Value(Value::List(first.into_iter().flatten().collect()))
                 } else {
@@ -392,13 +422,15 @@ impl InteractiveShell<'_> {
             }
             data => data,
         };
+
         match &data {
-            ResultData::Value(value) => self.keep_result(Some(to_dynamic(call.select_columns(value.clone())))),
+            ResultData::Value(value) => self.keep_result(to_dynamic(call.select_columns(value.clone()))),
             _ => target.skip_pager(),
         }
         if call.has_output && call.output != OutputFormat::Table {
             target.skip_pager();
         }
+
         target.format = call.output;
         runner.write_data(call, data, target.layout, target).map(drop)
     }

@@ -37,6 +37,7 @@ impl ValueShape {
 
     fn of_nested_value(value: &Dynamic, depth: usize) -> Self {
         let Some(depth) = depth.checked_sub(1) else { return ValueShape::Other(value.type_id()) };
+
         if let Some(map) = value.read_lock::<Map>() {
             let fields = map.iter().filter(|(name, _)| rhai::is_valid_identifier(name)).take(MAX_FIELDS);
             let describe = |(name, value): (_, _)| {
@@ -44,13 +45,19 @@ impl ValueShape {
             };
             return ValueShape::Record(fields.map(describe).collect());
         }
-        if let Some(entry) =
-            value.read_lock::<Rows>().and_then(|rows| etcdsh_core::catalogue::find_entry(rows.operation()))
+
+        if let Some(rows) = value.read_lock::<Rows>()
+            && let Some(entry) = etcdsh_core::catalogue::find_entry(rows.operation())
         {
             return Self::of_result(entry.shape);
         }
-        let item = value.read_lock::<Array>().and_then(|items| Some(Self::of_nested_value(items.first()?, depth)));
-        item.map_or(ValueShape::Other(value.type_id()), |item| ValueShape::List(TypeId::of::<Array>(), item.into()))
+
+        if let Some(items) = value.read_lock::<Array>()
+            && let Some(first) = items.first()
+        {
+            return ValueShape::List(TypeId::of::<Array>(), Self::of_nested_value(first, depth).into());
+        }
+        ValueShape::Other(value.type_id())
     }
 
     fn of_result(shape: ReportShape) -> Self {
@@ -123,8 +130,8 @@ impl ShapeFinder<'_> {
                 let name = self.read_word(name)?;
                 match self.find_shape(strip_dot(before)?) {
                     Some(list @ ValueShape::List(..)) if LIST_METHODS.contains(&name) => Some(list),
-                    Some(list @ ValueShape::List(..)) => list.into_item().filter(|_| ITEM_METHODS.contains(&name)),
-                    Some(ValueShape::Record(_)) => None,
+                    Some(ValueShape::List(_, item)) if ITEM_METHODS.contains(&name) => Some(*item),
+                    Some(ValueShape::List(..) | ValueShape::Record(_)) => None,
                     _ => find_operation(name).map(|entry| ValueShape::of_result(entry.shape)),
                 }
             }
@@ -134,6 +141,7 @@ impl ShapeFinder<'_> {
                     let command = || find_readable(name).map(|entry| ValueShape::of_result(entry.shape));
                     return self.find_loop_item(name, before).or_else(|| (self.find_variable)(name)).or_else(command);
                 };
+
                 let ValueShape::Record(fields) = self.find_shape(receiver)? else { return None };
                 fields.into_iter().find(|(known, ..)| known == name).map(|(.., shape)| shape)
             }
@@ -144,16 +152,21 @@ impl ShapeFinder<'_> {
     fn find_loop_item(&self, name: &str, tokens: &[ScannedToken]) -> Option<ValueShape> {
         (1..tokens.len()).rev().find_map(|at| {
             let (before, [variable, after @ ..]) = tokens.split_at_checked(at)? else { return None };
-            self.read_word(variable).filter(|word| *word == name)?;
-            match before.last()? {
-                ScannedToken { kind: TokenKind::Mark('|' | ','), .. } if after.first()?.kind == TokenKind::Mark('|') => self.find_called_item(before),
-                ScannedToken { kind: TokenKind::Mark('|'), .. } if after.first()?.kind == TokenKind::Mark(',') => self.find_called_item(before),
-                word if self.read_word(word) == Some("for") => {
-                    let is_body = |pair: &[ScannedToken]| matches!(pair, [a, b] if a.kind != TokenKind::Mark('#') && b.kind == TokenKind::Mark('{'));
-                    self.find_shape(after.get(..=after.windows(2).position(is_body)?)?)?.into_item()
-                }
-                _ => None,
+            if self.read_word(variable) != Some(name) {
+                return None;
             }
+
+            let previous = before.last()?;
+            if self.read_word(previous) == Some("for") {
+                let last_of_rows = after.windows(2).position(opens_block)?;
+                return self.find_shape(after.get(..=last_of_rows)?)?.into_item();
+            }
+
+            let is_closure_parameter = matches!(
+                (previous.kind, after.first()?.kind),
+                (TokenKind::Mark('|' | ','), TokenKind::Mark('|')) | (TokenKind::Mark('|'), TokenKind::Mark(','))
+            );
+            if is_closure_parameter { self.find_called_item(before) } else { None }
         })
     }
 
@@ -171,8 +184,13 @@ impl ShapeFinder<'_> {
     }
 
     fn read_word(&self, token: &ScannedToken) -> Option<&str> {
-        self.text.get(token.range.clone()).filter(|_| token.kind == TokenKind::Word)
+        if token.kind == TokenKind::Word { self.text.get(token.range.clone()) } else { None }
     }
+}
+
+/// Reports whether the second of two tokens opens a block, and not a map.
+fn opens_block(pair: &[ScannedToken]) -> bool {
+    matches!(pair, [before, brace] if before.kind != TokenKind::Mark('#') && brace.kind == TokenKind::Mark('{'))
 }
 
 /// Returns the tokens before a final `.` or `?.`.

@@ -41,6 +41,7 @@ pub(super) fn help_text(engine: &Engine, topic: &str, layout: TextLayout) -> Str
         let about: Vec<_> = OVERVIEW.lines().map(line).collect();
         return format!("{}\n\n{}", about.join("\n"), list_names(layout));
     }
+
     if let Some((name, arguments, about)) = find_dot_command(topic) {
         return format!(
             "{}\n\n{}",
@@ -48,6 +49,7 @@ pub(super) fn help_text(engine: &Engine, topic: &str, layout: TextLayout) -> Str
             wrap_text(about, layout.width, 0)
         );
     }
+
     find_help(engine, topic, layout).unwrap_or_else(|problem| problem)
 }
 
@@ -61,6 +63,7 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
         let page = format_markdown(&docs::operation_page(entry), layout);
         return Ok(format!("{}\n\n{page}", bold_text(&docs::call_usage(entry), layout)));
     }
+
     if let Some((name, about)) = PREDEFINED_VARIABLES.iter().find(|(name, _)| *name == topic) {
         return Ok(format!("{}: {about}", bold_text(name, layout)));
     }
@@ -69,7 +72,7 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
     let functions = docs::function_docs(engine, topic, true);
     if !functions.is_empty() {
         // The forms of a function often share their help.
-        let shown = functions.chunk_by(|a, b| a.1 == b.1).map(|forms| {
+        let shown = functions.chunk_by(|(_, page), (_, next_page)| page == next_page).map(|forms| {
             let signatures: Vec<_> = forms.iter().map(|(signature, _)| bold_text(signature, layout)).collect();
             format!(
                 "{}\n\n{}",
@@ -80,6 +83,7 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
         // A code can have the name of a function, as `file_exists` has.
         return Ok(shown.chain(code_page).join("\n\n"));
     }
+
     let about = list_operations(layout, |entry| matches_topic(&entry.spec, &topic.to_lowercase()));
     if let Some(page) = code_page {
         return Ok(format!("{about}\n\n{page}").trim_start().to_owned());
@@ -87,6 +91,7 @@ pub fn find_help(engine: &Engine, topic: &str, layout: TextLayout) -> Result<Str
     if !about.is_empty() {
         return Ok(about);
     }
+
     let near = docs::find_similar_operation(topic).map(|near| format!("; did you mean {near}?"));
     Err(format!("there is no help for {topic}{}", near.unwrap_or_else(|| "; `help` lists the commands".to_owned())))
 }
@@ -107,6 +112,7 @@ fn list_names(layout: TextLayout) -> String {
             names.push(name);
         }
     }
+
     wrap_text(&names.join(" "), layout.width, 0)
 }
 
@@ -117,7 +123,7 @@ fn list_operations(layout: TextLayout, wanted: impl Fn(&CatalogueEntry) -> bool)
         let line = format!("{:width$}  {}", entry.spec.name, translate_text(entry.spec.summary));
         wrap_text(&line, layout.width, width + 2)
     };
-    found.iter().map(line).collect::<Vec<_>>().join("\n")
+    found.iter().map(line).join("\n")
 }
 
 fn bold_text(text: &str, layout: TextLayout) -> String {
@@ -141,5 +147,6 @@ fn format_markdown(page: &str, layout: TextLayout) -> String {
             lines.push(wrap_text(line, layout.width, indent).replace('`', ""));
         }
     }
+
     lines.join("\n")
 }

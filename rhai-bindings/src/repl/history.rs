@@ -24,6 +24,7 @@ impl PrivateHistory {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
         }
+
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         file.set_permissions(Permissions::from_mode(0o600))?;
         FileBackedHistory::with_file(MAX_HISTORY_LINES, path.to_owned()).map(PrivateHistory).map_err(io::Error::other)
@@ -36,12 +37,12 @@ pub(super) fn may_hold_password(line: &str) -> bool {
     if ["password", "passwd", "secret"].iter().any(|word| lower.contains(word)) {
         return true;
     }
+
+    let Some(user) = lower.find("user") else { return false };
     let with_colon = |piece: &crate::script::tokens::ScannedToken| {
         piece.kind == TokenKind::Text && line.get(piece.range.clone()).is_some_and(|text| text.contains(':'))
     };
-    lower
-        .find("user")
-        .is_some_and(|user| tokenize(line).iter().any(|piece| piece.range.start > user && with_colon(piece)))
+    tokenize(line).iter().any(|piece| piece.range.start > user && with_colon(piece))
 }
 
 impl History for PrivateHistory {

@@ -79,7 +79,9 @@ impl InputParser<'_> {
         let mut inputs = Vec::new();
         while !text.is_empty() {
             let (first, rest) = self.split_first(text);
-            inputs.extend(Some(first).filter(|first| self.parse(first) != ShellInput::Nothing));
+            if self.parse(first) != ShellInput::Nothing {
+                inputs.push(first);
+            }
             text = rest;
         }
         inputs
@@ -89,12 +91,14 @@ impl InputParser<'_> {
     pub(super) fn is_script(self, text: &str) -> bool {
         let mut scope = self.scope.clone_visible();
         let compiled = self.engine.compile(text);
+
         // Its own variables count from the start.
         for statement in compiled.iter().flat_map(AST::statements) {
             if let Stmt::Var(parts, ..) = statement {
                 scope.push(parts.0.name.clone(), ());
             }
         }
+
         let parser = InputParser { scope: &scope, ..self };
         let inputs = parser.split_all(text);
         // Each line may be right, and only lack its semicolon.
@@ -137,55 +141,72 @@ impl InputParser<'_> {
         if line.is_empty() || (is_comment && !line.contains('\n')) {
             return ShellInput::Nothing;
         }
-        if let Some(topic) = find_help_topic(line) {
-            return ShellInput::Help(topic);
+        if let Some(input) = self.parse_shell_command(line) {
+            return input;
         }
-        match line {
-            // Users of other shells type these words. A variable of the same name has priority.
-            "quit" | "exit" if !self.scope.contains(line) => return ShellInput::Dot(".quit", ""),
-            "help" if !self.scope.contains(line) => return ShellInput::Help(""),
-            _ if let Some(topic) = line.strip_prefix("help ").filter(|_| !self.scope.contains("help")) => {
-                let is_command = find_command(topic, &Scope::new()).is_some();
-                return if is_command {
-                    ShellInput::Command(line, Destination::Screen)
-                } else {
-                    ShellInput::Help(topic)
-                };
-            }
-            _ if let Some(profile) = line.strip_prefix("use ") => return ShellInput::Dot(".use", profile.trim_start()),
-            _ if line.starts_with('.') => {
-                let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-                return ShellInput::Dot(name, rest.trim_start());
-            }
-            _ => {}
-        }
-        if let Some(program) = line.strip_prefix('!').filter(|operand| operand.is_empty() || !self.is_negation(operand))
+
+        if let Some(program) = line.strip_prefix('!')
+            && (program.is_empty() || !self.is_negation(program))
         {
             return ShellInput::Program(program.trim_start());
         }
+
         if let Some((value, variable)) = self.split_binding(line)
             && let Some(command) = find_command(value, self.scope)
             && !tokenize(value).iter().any(|token| token.kind == TokenKind::Mark(';'))
         {
             return ShellInput::Command(command, variable);
         }
+
         // Users of SQL end a command with a semicolon. After an argument, it is part of the argument.
-        let text = line
-            .strip_suffix(';')
-            .filter(|name| find_entry(name).is_some() && !self.scope.contains(name))
-            .unwrap_or(text);
-        match find_command(text, self.scope)
-            .or_else(|| self.find_other_command(text))
-            .filter(|_| find_leading_operation(line).is_none())
+        let text = match line.strip_suffix(';') {
+            Some(name) if find_entry(name).is_some() && !self.scope.contains(name) => name,
+            _ => text,
+        };
+
+        if let Some(command) = find_command(text, self.scope).or_else(|| self.find_other_command(text))
+            && find_leading_operation(line).is_none()
         {
-            Some(command) => match scan_words(command, None).1 {
-                WordsEnd::Operator(at) => {
-                    ShellInput::Command(command.split_at(at).0, parse_destination(command.split_at(at).1))
-                }
-                _ => ShellInput::Command(command, Destination::Screen),
-            },
-            None => self.split_rhai(text),
+            let WordsEnd::Operator(at) = scan_words(command, None).1 else {
+                return ShellInput::Command(command, Destination::Screen);
+            };
+            let (words, destination) = command.split_at(at);
+            return ShellInput::Command(words, parse_destination(destination));
         }
+
+        self.split_rhai(text)
+    }
+
+    /// Recognises a request for help, or a command of the shell itself.
+    fn parse_shell_command(self, line: &str) -> Option<ShellInput<'_>> {
+        if let Some(topic) = find_help_topic(line) {
+            return Some(ShellInput::Help(topic));
+        }
+
+        // Users of other shells type these words. A variable of the same name has priority.
+        if matches!(line, "quit" | "exit") && !self.scope.contains(line) {
+            return Some(ShellInput::Dot(".quit", ""));
+        }
+        if line == "help" && !self.scope.contains(line) {
+            return Some(ShellInput::Help(""));
+        }
+        if let Some(topic) = line.strip_prefix("help ")
+            && !self.scope.contains("help")
+        {
+            return Some(match find_command(topic, &Scope::new()) {
+                Some(_) => ShellInput::Command(line, Destination::Screen),
+                None => ShellInput::Help(topic),
+            });
+        }
+
+        if let Some(profile) = line.strip_prefix("use ") {
+            return Some(ShellInput::Dot(".use", profile.trim_start()));
+        }
+        if line.starts_with('.') {
+            let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+            return Some(ShellInput::Dot(name, rest.trim_start()));
+        }
+        None
     }
 
     /// Returns a line that has a word and its arguments, such as `del /k`. In Rhai, that word would be an unknown variable.
@@ -194,21 +215,23 @@ impl InputParser<'_> {
         let (word, rest) = line.split_once([' ', '\t'])?;
         let name = split_name(word).0;
         let argument = rest.split_whitespace().next()?;
-        let is_argument = argument != "in"
-            && (argument.starts_with(|c: char| c.is_alphanumeric() || "\"'".contains(c))
-                || argument.starts_with('/')
-                    && !argument.starts_with("//")
-                    && !argument.starts_with("/*")
-                    && (argument != "/" || rest.trim() == "/")
-                || argument.trim_start_matches('-').starts_with(char::is_alphabetic));
+
+        let is_comment = argument.starts_with("//") || argument.starts_with("/*");
+        let is_division = argument == "/" && rest.trim() != "/";
+        let is_path = argument.starts_with('/') && !is_comment && !is_division;
+        let is_value = argument.starts_with(|c: char| c.is_alphanumeric() || "\"'".contains(c));
+        let is_option = argument.trim_start_matches('-').starts_with(char::is_alphabetic);
+        let is_argument = argument != "in" && (is_value || is_path || is_option);
         let is_word = !name.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-        let is_rhai = || {
-            self.scope.contains(name)
-                || PREDEFINED_VARIABLES.iter().any(|(known, _)| *known == name)
-                || self.engine.compile(format!("let {name};")).is_err()
-                || function_names(self.engine).iter().any(|known| known == name)
-        };
-        (is_argument && is_word && !is_rhai()).then_some(line)
+        if !is_argument || !is_word {
+            return None;
+        }
+
+        let is_rhai = self.scope.contains(name)
+            || PREDEFINED_VARIABLES.iter().any(|(known, _)| *known == name)
+            || self.engine.compile(format!("let {name};")).is_err()
+            || function_names(self.engine).iter().any(|known| known == name);
+        if is_rhai { None } else { Some(line) }
     }
 
     /// Splits `let name = value;` into the value and the variable.
@@ -216,14 +239,18 @@ impl InputParser<'_> {
         let (first, rest) = split_name(line);
         let (name, rest) = match first {
             "let" | "const" => split_name(rest.trim_start()),
-            _ if self.scope.is_constant(first) == Some(false) => (first, rest),
+            variable if self.scope.is_constant(variable) == Some(false) => (variable, rest),
             _ => return None,
         };
+
         let value = rest.trim_start().strip_prefix('=')?;
         let value = value.strip_suffix(';').unwrap_or(value).trim_start();
         let is_name = rhai::is_valid_identifier(name) && self.engine.compile(format!("let {name};")).is_ok();
-        (is_name && find_leading_operation(value).is_none())
-            .then_some((value, Destination::Variable { name, is_constant: first == "const" }))
+        if !is_name || find_leading_operation(value).is_some() {
+            return None;
+        }
+
+        Some((value, Destination::Variable { name, is_constant: first == "const" }))
     }
 
     /// Reports whether the text after a `!` is Rhai.
@@ -253,15 +280,19 @@ impl InputParser<'_> {
     /// Splits a pipe or a file from a single expression, if what follows `|` or `>` cannot be an operand.
     fn split_rhai(self, text: &str) -> ShellInput<'_> {
         let tokens = tokenize(text);
-        let word = |token: &ScannedToken| text.get(token.range.clone()).filter(|_| token.kind == TokenKind::Word);
+
         let mut depth = 0;
         for token in &tokens {
             depth += count_bracket(token);
+            if depth != 0 {
+                continue;
+            }
+
+            let word = text.get(token.range.clone()).unwrap_or_default();
             let (code, rest) = text.split_at(token.range.start);
             match token.kind {
-                _ if depth != 0 => {}
                 // Statements and closures have variables of their own.
-                TokenKind::Word if word(token).is_some_and(|word| STATEMENT_WORDS.contains(&word)) => break,
+                TokenKind::Word if STATEMENT_WORDS.contains(&word) => break,
                 TokenKind::Mark(';') => break,
                 TokenKind::Mark('=') if !code.ends_with(['=', '!', '<', '>']) && !rest.starts_with("==") => break,
                 TokenKind::Mark('|' | '>') if code.ends_with(['|', '>']) || rest.starts_with(">=") => {}
@@ -276,21 +307,40 @@ impl InputParser<'_> {
                 _ => {}
             }
         }
+
         ShellInput::Rhai(text, Destination::Screen)
     }
 
     /// Replaces the names of commands by their calls, where Rhai would find no variable: `health.len()` becomes
     /// `etcd.health().len()`. Only operations that read are called in this way.
     pub(super) fn insert_calls(self, code: &str) -> String {
-        let start = code
-            .find('=')
-            .filter(|_| matches!(split_name(code.trim_start()).0, "let" | "const"))
-            .map_or(0, |at| at + 1);
+        let is_binding = matches!(split_name(code.trim_start()).0, "let" | "const");
+        let start = match code.find('=') {
+            Some(at) if is_binding => at + 1,
+            _ => 0,
+        };
         let (before, value) = code.split_at(code.len() - code.split_at(start).1.trim_start().len());
         if let Some((entry, rest)) = find_leading_operation(value) {
             return self.insert_calls(&format!("{before}etcd.{}(){rest}", entry.spec.to_identifier()));
         }
+
         let Ok(script) = self.engine.compile(code) else { return code.to_owned() };
+        let mut lines: Vec<String> = code.split('\n').map(str::to_owned).collect();
+        // From the end, so that the positions of the other names stay valid.
+        for (line, column, name) in self.list_command_variables(&script).into_iter().rev() {
+            let (Some(line), Some(column)) = (line, column) else { continue };
+            if let Some(text) = lines.get_mut(line - 1)
+                && let Some((at, _)) = text.char_indices().nth(column - 1)
+                && text.get(at..).is_some_and(|rest| split_name(rest).0 == name)
+            {
+                text.replace_range(at..at + name.len(), &format!("etcd.{name}()"));
+            }
+        }
+        lines.join("\n")
+    }
+
+    /// Returns the line, column and name of each undefined variable that is named like an operation, in order.
+    fn list_command_variables(self, script: &AST) -> Vec<(Option<usize>, Option<usize>, rhai::ImmutableString)> {
         let mut unknown = Vec::new();
         let mut declared = Vec::new();
         script.walk(&mut |path: &[ASTNode<'_>]| {
@@ -301,30 +351,21 @@ impl InputParser<'_> {
                 },
                 Some(ASTNode::Stmt(Stmt::Var(parts, ..))) => declared.push(parts.0.name.clone()),
                 Some(ASTNode::Stmt(Stmt::Assignment(parts))) => {
-                    declared.extend(if let Expr::Variable(variable, ..) = &parts.1.lhs {
-                        Some(variable.1.clone())
-                    } else {
-                        None
-                    });
+                    if let Expr::Variable(variable, ..) = &parts.1.lhs {
+                        declared.push(variable.1.clone());
+                    }
                 }
                 _ => {}
             }
             true
         });
+
         unknown.retain(|(.., name)| {
             find_readable(name).is_some() && !self.scope.contains(name) && !declared.contains(name)
         });
         unknown.sort();
         unknown.dedup();
-        let mut lines: Vec<String> = code.split('\n').map(str::to_owned).collect();
-        for (line, column, name) in unknown.into_iter().rev() {
-            let Some(line) = line.and_then(|line| lines.get_mut(line - 1)) else { continue };
-            let at = column.and_then(|column| line.char_indices().nth(column - 1)).map(|(at, _)| at);
-            if let Some(at) = at.filter(|at| line.get(*at..).is_some_and(|rest| split_name(rest).0 == name)) {
-                line.replace_range(at..at + name.len(), &format!("etcd.{name}()"));
-            }
-        }
-        lines.join("\n")
+        unknown
     }
 }
 
@@ -380,10 +421,12 @@ fn find_help_topic(line: &str) -> Option<&str> {
 
 /// Parses a text that begins with `|`, `>` or `>>`.
 fn parse_destination(text: &str) -> Destination<'_> {
-    match (text.strip_prefix(">>"), text.strip_prefix('>')) {
-        (Some(path), _) => Destination::File { path: path.trim(), appends: true },
-        (None, Some(path)) => Destination::File { path: path.trim(), appends: false },
-        (None, None) => Destination::Pipe(text.strip_prefix('|').unwrap_or(text).trim()),
+    if let Some(path) = text.strip_prefix(">>") {
+        Destination::File { path: path.trim(), appends: true }
+    } else if let Some(path) = text.strip_prefix('>') {
+        Destination::File { path: path.trim(), appends: false }
+    } else {
+        Destination::Pipe(text.strip_prefix('|').unwrap_or(text).trim())
     }
 }
 
@@ -404,20 +447,20 @@ fn is_continued(first: &str, code: &str, rest: &str) -> bool {
     let Some(line) = rest.lines().find(|line| !line.trim().is_empty() && !line.trim_start().starts_with("//")) else {
         return false;
     };
+
     let next = line.trim_start();
     let indent = |line: &str| line.len() - line.trim_start().len();
     let last = tokenize(code).into_iter().rfind(|token| token.kind != TokenKind::Comment);
-    match last.map(|token| token.kind) {
-        None | Some(TokenKind::Mark(';')) => false,
-        Some(_) if next.starts_with('.') => {
-            indent(line) > indent(first) || next.split_whitespace().next().and_then(find_dot_command).is_none()
-        }
-        Some(_) if next.starts_with("/*") => false,
-        Some(_) => {
-            matches!(split_name(next).0, "else" | "catch" | "in" | "as")
-                || next.starts_with(['+', '-', '*', '/', '%', '&', '|', '^', '<', '>', '=', ';'])
-                || ["?.", "??", "?[", "!=", "!in "].iter().any(|operator| next.starts_with(operator))
-        }
+    if last.is_none_or(|token| token.kind == TokenKind::Mark(';')) || next.starts_with("/*") {
+        return false;
+    }
+
+    if next.starts_with('.') {
+        indent(line) > indent(first) || next.split_whitespace().next().and_then(find_dot_command).is_none()
+    } else {
+        matches!(split_name(next).0, "else" | "catch" | "in" | "as")
+            || next.starts_with(['+', '-', '*', '/', '%', '&', '|', '^', '<', '>', '=', ';'])
+            || ["?.", "??", "?[", "!=", "!in "].iter().any(|operator| next.starts_with(operator))
     }
 }
 
@@ -433,8 +476,10 @@ fn is_error_at_end(text: &str, error: &ParseError) -> bool {
         }
         _ => {}
     }
+
     let pos = error.position();
-    let (Some(line), column) = (pos.line(), pos.position().unwrap_or(1)) else { return true };
+    let Some(line) = pos.line() else { return true };
+    let column = pos.position().unwrap_or(1);
     let mut lines = text.lines().skip(line.saturating_sub(1));
     let rest_of_line: String = lines.next().unwrap_or_default().chars().skip(column.saturating_sub(1)).collect();
     tokenize(&rest_of_line).iter().all(|token| token.kind == TokenKind::Comment)

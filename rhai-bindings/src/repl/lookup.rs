@@ -1,7 +1,7 @@
 //! Values from the cluster for completion. A thread requests them, so that typing never waits long for the network.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::catalogue::find_entry;
@@ -10,6 +10,7 @@ use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::list_next_level;
 use etcdsh_core::value::{Record, Value};
+use parking_lot::{Condvar, Mutex};
 
 use crate::script::cluster::Cluster;
 
@@ -66,34 +67,38 @@ impl ClusterLookup {
     /// Returns the response to a query, or `None` while it is pending.
     pub(super) fn find_response(self: &Arc<Self>, target: LookupTarget<'_>, query: LookupQuery) -> Option<FoundNames> {
         let key = (format!("{} {:?}", target.variable, target.options), query);
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.responses.retain(|_, (time, _)| time.elapsed() < RESPONSE_TTL);
+
         if !state.responses.contains_key(&key) && state.requested_at.is_none() {
-            let (lookup, key, LookupTarget { cluster, options, .. }) = (Arc::clone(self), key.clone(), target);
+            let lookup = Arc::clone(self);
+            let key = key.clone();
+            let LookupTarget { cluster, options, .. } = target;
             let ask = move || {
                 // If the cluster does not respond, nothing is suggested. The user sees the error when the line runs.
                 let found = query_cluster(&cluster, options, &key.1).unwrap_or_default();
-                let mut state = lookup.lock_state();
+                let mut state = lookup.state.lock();
                 state.requested_at = None;
                 state.responses.insert(key, (Instant::now(), found));
                 lookup.responded.notify_all();
             };
-            state.requested_at =
-                std::thread::Builder::new().name("completion".to_owned()).spawn(ask).ok().map(|_| Instant::now());
-            let waited = self.responded.wait_timeout_while(state, BLOCKING_TIME, |state| state.requested_at.is_some());
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+
+            if std::thread::Builder::new().name("completion".to_owned()).spawn(ask).is_ok() {
+                state.requested_at = Some(Instant::now());
+            }
+            self.responded.wait_while_for(&mut state, |state| state.requested_at.is_some(), BLOCKING_TIME);
         }
-        let found = state.responses.get(&key).map(|(_, found)| found.clone());
-        found.or_else(|| (!state.is_waiting()).then(FoundNames::default))
+
+        match state.responses.get(&key) {
+            Some((_, found)) => Some(found.clone()),
+            None if state.is_waiting() => None,
+            None => Some(FoundNames::default()),
+        }
     }
 
     /// Reports whether a recent request is still open.
     pub(super) fn is_waiting(&self) -> bool {
-        self.lock_state().is_waiting()
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, LookupState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().is_waiting()
     }
 }
 
@@ -112,6 +117,7 @@ fn query_cluster(cluster: &Cluster, options: Record, query: &LookupQuery) -> Opt
             Some((row.iter().next()?.1.as_text()?.to_owned(), String::new()))
         })?,
     };
+
     if matches!(query, LookupQuery::Keys(_)) && found.names.len() > MAX_NAMES {
         found.names.truncate(MAX_NAMES);
         found.is_partial = true;
@@ -123,6 +129,7 @@ fn list_keys(handle: &Cluster, source: DataSource, begun: &[u8]) -> Option<Found
     let DataSource::Cluster(profile) = source else { return None };
     let driver = handle.session().driver().ok()?;
     let cluster = driver.get_or_connect(profile).ok()?;
+
     let start = Instant::now();
     let (keys, is_partial) =
         driver.block_on(list_next_level(&cluster, begun, start + KEY_LISTING_TIME, start + LATE_RESPONSE_TIME));
@@ -141,6 +148,7 @@ fn list_rows(
         ..OperationCall::new(find_entry(operation)?, Record::new(), &session.setup.dirs)
     });
     let Ok(OperationOutput::Value(Value::List(rows))) = result else { return None };
+
     let names = rows.iter().filter_map(Value::as_record).filter_map(describe);
     Some(FoundNames { names: names.map(|(name, about)| (name.into_bytes(), about)).collect(), is_partial: false })
 }

@@ -15,6 +15,7 @@ use clap::ValueEnum;
 use etcdsh_core::output::display::TextLayout;
 use etcdsh_core::text_file::read_text;
 use etcdsh_core::units::{escape_json, escape_text};
+use itertools::Itertools;
 
 use super::cli_line::{expand_words, split_name, to_word};
 use super::input::Destination;
@@ -116,10 +117,12 @@ impl RunningProgram {
         if !is_captured {
             return Ok(RunningProgram { child: command.spawn()?, captured: None, _terminal });
         }
+
         let (mut reader, writer) = io::pipe()?;
         let child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
         // The reader sees the end only when no writer is left here.
         command.stdout(Stdio::null()).stderr(Stdio::null());
+
         let read_all = move || {
             let mut bytes = Vec::new();
             let _ = reader.read_to_end(&mut bytes);
@@ -150,7 +153,7 @@ impl InteractiveShell<'_> {
             Destination::Pipe(line) => {
                 let program = line.split([' ', '|']).next().and_then(|path| path.rsplit('/').next());
                 let json = if is_live { OutputFormat::Jsonl } else { OutputFormat::Json };
-                program.filter(|program| JSON_READERS.contains(program)).map(|_| json)
+                if program.is_some_and(|program| JSON_READERS.contains(&program)) { Some(json) } else { None }
             }
             _ => None,
         };
@@ -180,6 +183,7 @@ impl InteractiveShell<'_> {
                     .or_else(|error| self.fail(&format!("cannot write {}: {error}", path.display())))?
             }
         };
+
         Ok(ResultTarget {
             layout,
             format: OutputFormat::Table,
@@ -205,6 +209,7 @@ impl InteractiveShell<'_> {
         if let Err(error) = target.write(&[]).and_then(|_| target.flush()) {
             self.check_write_error(&error)?;
         }
+
         match &mut target.writer {
             TargetWriter::Text(bytes) => {
                 let text = String::from_utf8_lossy(bytes);
@@ -214,10 +219,13 @@ impl InteractiveShell<'_> {
                     OutputFormat::Json | OutputFormat::Jsonl => escape_json(text),
                     _ => escape_text(&text.replace("\r\n", "\n")),
                 };
-                self.show_text(&std::iter::once(text).chain(target.footer.take()).collect::<Vec<_>>().join("\n"));
+                self.show_text(&std::iter::once(text).chain(target.footer.take()).join("\n"));
                 Ok(())
             }
-            TargetWriter::Pipe { running, .. } => running.take().map_or(Ok(()), |program| self.wait_for(program)),
+            TargetWriter::Pipe { running, .. } => match running.take() {
+                Some(program) => self.wait_for(program),
+                None => Ok(()),
+            },
             TargetWriter::Stdout | TargetWriter::File { .. } => Ok(()),
         }
     }
@@ -243,14 +251,18 @@ impl InteractiveShell<'_> {
         if line.is_empty() || line.starts_with('|') {
             return self.fail("expected the name of a program, as in `!ls` or `health | jq .`");
         }
+
         let mut command = Command::new("/bin/sh");
         command.args(["-c", line]);
+
         for (at, _) in line.match_indices('$') {
             let (before, rest) = line.split_at(at);
             let name = split_name(rest.trim_start_matches(['$', '{'])).0;
             let Some(value) = self.scope.get(name) else { continue };
             match to_word(name, &value.flatten_clone()) {
-                Ok(word) => drop(command.env(name, OsString::from_vec(word))),
+                Ok(word) => {
+                    command.env(name, OsString::from_vec(word));
+                }
                 // In single quotes, it belongs to the program, such as jq.
                 Err(_) if before.matches('\'').count() % 2 == 1 => {}
                 Err(_) => {
@@ -266,9 +278,12 @@ impl InteractiveShell<'_> {
     fn wait_for(&self, mut program: RunningProgram) -> InputResult {
         let status =
             program.child.wait().or_else(|error| self.fail(&format!("cannot wait for the program: {error}")))?;
-        if let Some(bytes) = program.captured.take().and_then(|reader| reader.join().ok()) {
+        if let Some(reader) = program.captured.take()
+            && let Ok(bytes) = reader.join()
+        {
             self.print_text(&escape_text(String::from_utf8_lossy(&bytes).trim_end()));
         }
+
         match status.code() {
             Some(0) => Ok(()),
             Some(code) => self.report_exit_code(code),
@@ -285,11 +300,13 @@ impl InteractiveShell<'_> {
     pub(super) fn show_in_pager(&self, text: &str) -> bool {
         let Ok(words) = shell_words::split(&self.find_program(&["PAGER"], DEFAULT_PAGER)) else { return false };
         let Some((program, options)) = words.split_first() else { return false };
+
         self.output.erase_progress();
         let mut command = Command::new(program);
         let start = Instant::now();
         command.args(options).env("LESSCHARSET", "utf-8").stdin(Stdio::piped());
         let Ok(mut pager) = RunningProgram::start(&mut command, false) else { return false };
+
         if let Some(mut input) = pager.child.stdin.take() {
             // The user may leave before the end.
             let _ = writeln!(input, "{text}");
@@ -309,10 +326,12 @@ impl InteractiveShell<'_> {
         let editor = self.find_program(&["VISUAL", "EDITOR"], "vi");
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(path);
+
         let status = RunningProgram::start(&mut command, false).and_then(|mut program| program.child.wait());
         if status.as_ref().is_ok_and(ExitStatus::success) {
             return Ok(());
         }
+
         self.fail(&format!(
             "the editor `{editor}` failed, so nothing was run\n  = help: set VISUAL or EDITOR to choose another editor"
         ))
@@ -322,9 +341,13 @@ impl InteractiveShell<'_> {
     pub(super) fn edit_text(&self, text: &str) -> InputResult<String> {
         let path = self.interpreter.session.setup.dirs.state.join(format!(".edit.tmp-{}.rhai", std::process::id()));
         let report = |error: io::Error| self.fail(&format!("cannot use {}: {error}", path.display()));
+
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let written = file.and_then(|mut file| writeln!(file, "{text}")).map(|()| String::new()).or_else(report);
-        let edited = written.and_then(|_| self.edit_file(&path)).and_then(|()| read_text(&path).or_else(report));
+        let edited = match file.and_then(|mut file| writeln!(file, "{text}")) {
+            Ok(()) => self.edit_file(&path).and_then(|()| read_text(&path).or_else(report)),
+            Err(error) => report(error),
+        };
+
         let _ = fs::remove_file(&path);
         Ok(edited?.replace("\r\n", "\n").trim_end().to_owned())
     }
