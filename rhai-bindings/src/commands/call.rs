@@ -12,6 +12,7 @@ use etcdsh_core::frontend::blocking::refuse_multiple_clusters;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::ScreenEvents;
+use etcdsh_core::output::multi_cluster::choose_shape;
 use etcdsh_core::report::{Column, ColumnRole, ReportShape};
 use etcdsh_core::spec::OperationEffect;
 use etcdsh_core::value::{Record, Value};
@@ -22,7 +23,6 @@ use super::own_command::OwnCommand;
 use super::params::{HOST, ParamGroup, read_own_command};
 use super::template::CommandTemplate;
 use crate::render::result_output::OutputFormat;
-use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// The lowest verdict that causes a non-zero exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -94,15 +94,16 @@ impl CliCall {
         if selects_multiple_clusters(&self.connection) && self.entry.spec.multi_cluster.is_none() {
             return Err(refuse_multiple_clusters(&self.entry.spec));
         }
+
         let chosen = self.columns.unwrap_or_default().iter().map(|column| (COLUMNS, column.name));
-        let mut named = chosen.chain(self.sort_by.iter().map(|name| (SORT_BY, name.trim_start_matches('-'))));
-        match named.find(|(_, name)| self.result_shape().columns().iter().all(|column| column.name != *name)) {
-            Some((option, name)) => {
+        let sorted = self.sort_by.iter().map(|name| (SORT_BY, name.trim_start_matches('-')));
+        for (option, name) in chosen.chain(sorted) {
+            if self.result_shape().columns().iter().all(|column| column.name != name) {
                 let problem = format!("includes the column {name}, which exists only with multiple clusters");
-                Err(BadArgument::invalid(option, problem, "omit the column, or pass `--profiles`").into())
+                return Err(BadArgument::invalid(option, problem, "omit the column, or pass `--profiles`").into());
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 
     /// Returns the command lines of the call as the options with which it is resumed.
@@ -133,13 +134,16 @@ impl CliCall {
         if !self.has_effect() || self.command.is_some() || self.output.is_for_monitoring() {
             return Ok(());
         }
+
         if let Some(path) = &self.output_file {
             NewFile::create(&dirs.absolute_path(path), true)
                 .map_err(|error| error.with_renamed_argument("path", "output_file"))?;
         }
+
         if self.output != OutputFormat::Raw || self.quiet {
             return Ok(());
         }
+
         let is_nested =
             |column: &&Column| matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)) | Kind::Map);
         let problem = match self.columns {
@@ -160,29 +164,20 @@ impl CliCall {
     pub fn from_matches(matches: &ArgMatches) -> Result<Option<Self>, BadArgument> {
         let Some((name, matches)) = find_operation_matches(matches) else { return Ok(None) };
         let Some(entry) = find_entry(&name) else { return Ok(None) };
+
         let mut templates = Vec::new();
         let args = ParamGroup::Operation.read_arguments(matches, entry.all_params(), &mut templates)?;
         let source = entry.spec.target.source_params().chain(SelectionArgs::PARAMS);
         let connection = ParamGroup::Connection.read_arguments(matches, source, &mut Vec::new())?;
+
         let output = matches.get_one::<OutputFormat>(OUTPUT).copied().unwrap_or(OutputFormat::Table);
         if output.is_for_monitoring() && !entry.has_verdict() {
             let problem = format!("is a monitoring format, but `{name}` is not a check command");
             return Err(BadArgument::invalid(OUTPUT, problem, "use this format with `doctor`, `health` or `maintain`"));
         }
+
         let is_on = |id: &str| matches!(matches.try_get_one(id), Ok(Some(true)));
-        let names = match matches.try_get_many::<String>(COLUMNS) {
-            Ok(Some(names)) => names.map(String::as_str).collect(),
-            _ if output == OutputFormat::Raw && args.get("keys_only").is_some() => vec!["key"],
-            _ if output == OutputFormat::Raw => Vec::from_iter(entry.spec.raw_column),
-            _ => Vec::new(),
-        };
-        let columns = choose_shape(entry, true).columns();
-        let chosen = names.iter().filter_map(|name| columns.iter().find(|column| column.name == *name));
-        let show = |column: &Column| match column.role {
-            ColumnRole::Exact => *column,
-            _ => Column { role: ColumnRole::Plain, ..*column },
-        };
-        let chosen: Vec<_> = chosen.map(show).collect();
+        let columns = read_chosen_columns(matches, entry, &args, output);
         Ok(Some(CliCall {
             entry,
             args,
@@ -196,8 +191,7 @@ impl CliCall {
             screen: ScreenEvents::default(),
             has_output: matches.value_source(OUTPUT) == Some(clap::parser::ValueSource::CommandLine),
             sort_by: matches.try_get_many(SORT_BY).ok().flatten().into_iter().flatten().cloned().collect(),
-            // Columns are static. A call leaks a few, once.
-            columns: (!chosen.is_empty()).then(|| &*chosen.leak()),
+            columns,
             no_header: is_on(NO_HEADER),
             quiet: is_on(QUIET),
             streams: StandardStreams::default(),
@@ -206,6 +200,37 @@ impl CliCall {
             fail_on: matches.try_get_one(FAIL_ON).ok().flatten().copied().unwrap_or_default(),
         }))
     }
+}
+
+/// Returns the columns of `--columns`, or the one that the raw format implies.
+fn read_chosen_columns(
+    matches: &ArgMatches,
+    entry: &'static CatalogueEntry,
+    args: &Record,
+    output: OutputFormat,
+) -> Option<&'static [Column]> {
+    let names: Vec<&str> = if let Ok(Some(names)) = matches.try_get_many::<String>(COLUMNS) {
+        names.map(String::as_str).collect()
+    } else if output != OutputFormat::Raw {
+        return None;
+    } else if args.get("keys_only").is_some() {
+        vec!["key"]
+    } else {
+        vec![entry.spec.raw_column?]
+    };
+
+    let columns = choose_shape(entry, true).columns();
+    let mut chosen = Vec::new();
+    for name in names {
+        let Some(column) = columns.iter().find(|column| column.name == name) else { continue };
+        chosen.push(match column.role {
+            ColumnRole::Exact => *column,
+            _ => Column { role: ColumnRole::Plain, ..*column },
+        });
+    }
+
+    // Columns are static. A call leaks a few, once.
+    if chosen.is_empty() { None } else { Some(&*chosen.leak()) }
 }
 
 /// Returns the name of the called operation and its arguments.

@@ -279,18 +279,21 @@ fn capability(text: &str) -> Result<AllowValue, String> {
     if text == "all" {
         return Ok(AllowValue::All);
     }
+
     if let Some(address) = text.strip_prefix("webhook") {
         let address = address.strip_prefix('=').and_then(|address| WebhookUrl::parse_capability(address).ok());
         let help = "specify the target: webhook=HOST for HTTPS requests to a host, or webhook=URL for all URLs with that prefix";
         return address.map(AllowValue::Webhook).ok_or_else(|| help.to_owned());
     }
-    let found = Capability::ALL.iter().find(|capability| capability.word() == text);
-    found.map(|capability| AllowValue::One(*capability)).ok_or_else(|| {
-        let words: Vec<_> =
-            Capability::ALL.iter().map(|capability| capability.word()).chain(["all", "webhook=HOST"]).collect();
-        let near = find_similar_name(text, &words).map_or_else(String::new, |near| format!("did you mean {near}? "));
-        format!("{near}use one of {}", words.join(", "))
-    })
+
+    if let Some(capability) = Capability::ALL.iter().find(|capability| capability.word() == text) {
+        return Ok(AllowValue::One(*capability));
+    }
+
+    let words: Vec<_> =
+        Capability::ALL.iter().map(|capability| capability.word()).chain(["all", "webhook=HOST"]).collect();
+    let near = find_similar_name(text, &words).map_or_else(String::new, |near| format!("did you mean {near}? "));
+    Err(format!("{near}use one of {}", words.join(", ")))
 }
 
 impl AllowFlag {
@@ -325,6 +328,7 @@ impl AllowFlag {
                 AllowValue::One(capability) => granted.push(*capability),
             }
         }
+
         GrantedCapabilities::read_only_and(&granted).with_webhooks(webhooks)
     }
 }

@@ -49,6 +49,7 @@ pub fn handle_request(
         });
         build_grammar(&GrammarOptions { documented: true, values: Some(values) })
     };
+
     CompleteEnv::with_factory(grammar).var(REQUEST_VARIABLE).try_complete(words, Some(directory))
 }
 
@@ -60,6 +61,7 @@ pub fn write_script(shell: &str, out: &mut dyn io::Write) -> io::Result<()> {
     if shell == "nushell" {
         return out.write_all(include_bytes!("completion.nu"));
     }
+
     let shells = Shells::builtins();
     let Some(completer) = shells.completer(shell) else { return Ok(()) };
     completer.write_registration(REQUEST_VARIABLE, super::PROGRAM, super::PROGRAM, super::PROGRAM, out)
@@ -73,6 +75,7 @@ pub(crate) fn typed_settings(words: &[OsString]) -> Record {
         let flag = format!("--{}", param.name.replace('_', "-"));
         let joined = words.iter().find_map(|word| word.strip_prefix(&flag)?.strip_prefix('='));
         let next = || words.iter().position(|word| *word == flag).and_then(|at| words.get(at + 1)).copied();
+
         if param.kind != Kind::Bool
             && let Some(value) = joined.or_else(next)
         {
@@ -111,6 +114,7 @@ fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -
     let cluster = driver.get_or_connect(profile).ok()?;
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     let (keys, _) = driver.block_on(list_next_level(&cluster, begun.as_bytes(), deadline, deadline));
+
     let is_plain =
         |key: &String| !key.starts_with('-') && key.chars().all(|c| c.is_alphanumeric() || "/-_.:@+,".contains(c));
     Some(keys.into_iter().flat_map(String::from_utf8).filter(is_plain).map(|key| (key, String::new())).collect())
@@ -124,10 +128,15 @@ fn list_members(session: &ScriptSession, settings: &Record) -> Option<Vec<Sugges
     let driver = session.driver().ok()?;
     let cluster = driver.get_or_connect(profile).ok()?;
     let list = driver.block_on(cluster.list_members(ReadConsistency::Serializable, deadline)).ok()?;
-    let role = |member: &Member| match (member.has_started(), member.is_learner) {
-        (false, _) => "unstarted",
-        (true, true) => "learner",
-        (true, false) => "voter",
+
+    let role = |member: &Member| {
+        if !member.has_started() {
+            "unstarted"
+        } else if member.is_learner {
+            "learner"
+        } else {
+            "voter"
+        }
     };
     let mut names: Vec<_> =
         list.members.iter().map(|member| (member.command_name(), role(member).to_owned())).collect();

@@ -72,6 +72,7 @@ impl CliRunner<'_> {
         let mut input = InterruptibleInput::new(&self.session.interrupt);
         call.streams = StandardStreams::resolve(call.entry, given, &self.session.setup.dirs, &mut input)
             .map_err(|error| if self.session.interrupt.is_cancelled() { CallInterrupted.into() } else { error })?;
+
         if call.streams.writes_output && io::stdout().is_terminal() {
             let help = "redirect standard output to a pipe or a file, or pass a path";
             return Err(BadArgument::invalid("path", "is standard output, which is a terminal", help).into());
@@ -99,38 +100,49 @@ impl CliRunner<'_> {
     pub fn run(&self, call: &CliCall, source: impl FnOnce() -> Result<DataSource>) -> Result<OperationOutput> {
         call.check_selection()?;
         call.check_output(&self.session.setup.dirs)?;
-        call.templates.iter().try_for_each(|template| template.check_program(self.session))?;
-        call.command.iter().try_for_each(|command| command.check_program(self.session))?;
+        for template in &call.templates {
+            template.check_program(self.session)?;
+        }
+        if let Some(command) = &call.command {
+            command.check_program(self.session)?;
+        }
+
         let (_scope, stop_closure) = call.command.as_ref().map(|_| self.session.interrupt.begin_scope()).unzip();
-        let own = call.command.iter().map(|command| -> ClosureFn<'_> {
-            Box::new(move |record| {
+        let mut closures: Vec<ClosureFn<'_>> = Vec::new();
+        for template in &call.templates {
+            closures.push(Box::new(move |record| template.run(self.session, record)));
+        }
+        if let Some(command) = &call.command {
+            closures.push(Box::new(move |record| {
                 self.output.erase_progress();
                 command.run(self.session, &record)
-            })
-        });
-        let closures = call
-            .templates
-            .iter()
-            .map(|template| -> ClosureFn<'_> { Box::new(move |record| template.run(self.session, record)) });
-        let output = call.streams.writes_output.then(|| io::stdout().as_fd().try_clone_to_owned().map(File::from));
-        let output = output.transpose().map_err(Error::internal)?;
+            }));
+        }
+
+        let output = if call.streams.writes_output {
+            Some(File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Error::internal)?))
+        } else {
+            None
+        };
+
+        let source =
+            if call.entry.spec.needs_source(&call.args, call.is_multi_cluster) { Some(source()?) } else { None };
+        if let Some(source) = &source {
+            call.readings.record_source(source);
+        }
+
         let show_event = self.output.event_handler(CommandLanguage::Cli);
         let input = |limit| read_input(self.session, limit);
         let editor = |path: &std::path::Path| open_editor(&self.session.setup.dirs, path);
         let operation = OperationCall {
-            source: call
-                .entry
-                .spec
-                .needs_source(&call.args, call.is_multi_cluster)
-                .then(source)
-                .transpose()?
-                .inspect(|source| call.readings.record_source(source)),
-            closures: &closures.chain(own).collect::<Vec<_>>(),
+            source,
+            closures: &closures,
             stop_closure,
             events: &|event| {
                 if let OperationEvent::Reading(reading) = event {
                     call.readings.add_reading(reading);
                 }
+
                 // The multi-cluster overview already begins with a summary, and monitoring formats have their own.
                 let has_summary =
                     call.is_multi_cluster && (call.is_human_readable(call.output) || call.output.is_for_monitoring());
@@ -147,13 +159,13 @@ impl CliRunner<'_> {
             cancel: self.session.interrupt.stop_token(),
             ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.dirs)
         };
+
         let style = ScreenStyle { layout: self.output.text_layout(usize::MAX), translate: &translate_text };
         let can_redraw = call.is_human_readable(call.output) && style.layout.width.is_some();
         let may_use_terminal = can_redraw || !call.entry.is_switched_on(&call.args, WATCH);
         lend_terminal(self.session, style, |terminal| {
-            self.session
-                .driver()?
-                .run_call(OperationCall { terminal: terminal.filter(|_| may_use_terminal), ..operation })
+            let terminal = if may_use_terminal { terminal } else { None };
+            self.session.driver()?.run_call(OperationCall { terminal, ..operation })
         })
     }
 
@@ -178,9 +190,14 @@ impl CliRunner<'_> {
         layout: TextLayout,
         out: &mut dyn Write,
     ) -> std::result::Result<i32, CliFailure> {
+        // The command has had the output.
+        if let Some(command) = &call.command
+            && let Some(code) = command.exit_code()
+        {
+            return Ok(code);
+        }
+
         match data {
-            // The command has had the output.
-            _ if let Some(code) = call.command.as_ref().and_then(|command| command.exit_code()) => Ok(code),
             ResultData::Value(value) if call.is_monitored() => self.write_monitored(call, value, layout, out),
             data => self.write_formatted(call, (call.output, call.quiet), data, layout, out),
         }
@@ -200,6 +217,7 @@ impl CliRunner<'_> {
         let mut columns = call.list_columns(format);
         layout.has_chosen_columns = chosen.is_some() || call.no_header;
         layout.offers_wide = !layout.has_chosen_columns;
+
         let (data, code) = match data {
             ResultData::Value(value) => {
                 let code = call.choose_exit_code(&value);
@@ -209,32 +227,35 @@ impl CliRunner<'_> {
                 {
                     return Ok(code);
                 }
+
                 // Keys and values are truncated only on a terminal.
                 if call.is_human_readable(format) && !has_keys(call.entry.shape.columns()) {
                     layout.width = layout.width.or(Some(PIPE_WIDTH));
                 }
-                if let Some(screen) = call.screen.take_screen().filter(|_| call.is_human_readable(format)) {
+
+                if let Some(screen) = call.screen.take_screen()
+                    && call.is_human_readable(format)
+                {
                     self.output.erase_progress();
                     let text = call.format_screen(screen, value, layout);
-                    return writeln!(out, "{text}")
-                        .and_then(|()| out.flush())
-                        .map(|()| code)
-                        .map_err(CliFailure::Output);
+                    writeln!(out, "{text}").map_err(CliFailure::Output)?;
+                    out.flush().map_err(CliFailure::Output)?;
+                    return Ok(code);
                 }
+
                 if is_table && is_nothing(&value) {
                     self.report_nothing(call);
                     return Ok(code);
                 }
-                let value = match select_columns(call.streams.hide_copy_in(value), chosen) {
-                    table if call.is_human_readable(format) && call.is_multi_cluster => {
-                        let overview;
-                        (overview, columns) = build_overview(call.entry, &table);
-                        overview
-                    }
-                    value if call.is_human_readable(format) => (call.entry.condense)(value),
-                    row @ Value::Record(_) if is_table && call.no_header => Value::List(vec![row]),
-                    value => value,
-                };
+
+                let mut value = select_columns(call.streams.hide_copy_in(value), chosen);
+                if call.is_human_readable(format) && call.is_multi_cluster {
+                    (value, columns) = build_overview(call.entry, &value);
+                } else if call.is_human_readable(format) {
+                    value = (call.entry.condense)(value);
+                } else if is_table && call.no_header && matches!(value, Value::Record(_)) {
+                    value = Value::List(vec![value]);
+                }
                 (ResultData::Value(value), code)
             }
             ResultData::LiveRows(rows) => (ResultData::LiveRows(Box::new(rows.map(select))), 0),
@@ -247,6 +268,7 @@ impl CliRunner<'_> {
                 (ResultData::Rows(Box::new(rows)), 0)
             }
         };
+
         let writer = ResultWriter {
             format: if format == OutputFormat::Raw && chosen.is_some() { OutputFormat::Lines } else { format },
             layout,
@@ -254,7 +276,8 @@ impl CliRunner<'_> {
             language: CommandLanguage::Cli,
         };
         let writer = if call.has_effect() { self.output.fall_back_to_json(writer, &data) } else { writer };
-        self.write_with(call, writer, data, out).map(|()| code)
+        self.write_with(call, writer, data, out)?;
+        Ok(code)
     }
 
     fn write_with(
@@ -269,11 +292,13 @@ impl CliRunner<'_> {
             OutputFormat::Table | OutputFormat::Wide => !matches!(data, ResultData::LiveRows(_)),
             format => matches!(format, OutputFormat::Csv | OutputFormat::Sheet),
         };
+
         let mut out = io::BufWriter::new(HeaderFilter { out, skips_line: call.no_header && has_header });
         let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.
         let flushed = out.flush();
         drop(out.into_parts());
+
         match done {
             Ok(()) => flushed.map_err(CliFailure::Output),
             Err(WriteResultError::Failed(error)) => Err(CliFailure::Operation(error)),
@@ -299,8 +324,24 @@ impl CliRunner<'_> {
 }
 
 impl CliCall {
+    /// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing
+    /// was found. With multiple clusters, a failure on one of them ranks above a warning and below an error.
     pub(super) fn choose_exit_code(&self, value: &Value) -> i32 {
-        choose_exit_code(self, value)
+        let shape = self.result_shape();
+        if matches!(shape, ReportShape::Maybe(_)) && *value == Value::Null {
+            return 1;
+        }
+
+        let level = ResultLevel::of_result(shape.columns(), value);
+        if level == Some(ResultLevel::Error) && self.fail_on != FailLevel::Never {
+            EXIT_ERROR
+        } else if self.is_multi_cluster && has_failure(value) {
+            1
+        } else if level == Some(ResultLevel::Warning) && self.fail_on == FailLevel::Warning {
+            EXIT_WARNING
+        } else {
+            0
+        }
     }
 
     /// Returns the columns of the result. `-o wide` has the details of a record too.
@@ -333,24 +374,32 @@ impl CliCall {
     /// # Errors
     /// The stream failed, or has no end.
     pub fn sort_result(&self, result: OperationOutput) -> std::result::Result<ResultData<Error>, CliFailure> {
-        let mut rows = match (result, self.sort_by.is_empty()) {
-            (OperationOutput::Value(Value::List(rows)), _) => rows,
-            (OperationOutput::Value(value), _) => return Ok(ResultData::Value(value)),
-            (OperationOutput::Stream(rows), true) if rows.is_live() => return Ok(ResultData::LiveRows(Box::new(rows))),
-            (OperationOutput::Stream(rows), true) => return Ok(ResultData::Rows(Box::new(rows))),
-            (OperationOutput::Stream(rows), false) if rows.is_live() => {
-                return Err(CliFailure::Unsuitable(
-                    "cannot sort the output of a command that streams rows until Ctrl-C; remove --sort-by",
-                ));
-            }
-            (OperationOutput::Stream(rows), false) => {
-                let mut rows: Vec<_> = rows.collect::<Result<_>>().map_err(CliFailure::Operation)?;
-                sort_rows(&mut rows, &self.sort_by);
-                return Ok(ResultData::Rows(Box::new(rows.into_iter().map(Ok))));
+        let stream = match result {
+            OperationOutput::Stream(stream) => stream,
+            OperationOutput::Value(mut value) => {
+                if let Value::List(rows) = &mut value {
+                    sort_rows(rows, &self.sort_by);
+                }
+                return Ok(ResultData::Value(value));
             }
         };
+
+        if self.sort_by.is_empty() {
+            return Ok(if stream.is_live() {
+                ResultData::LiveRows(Box::new(stream))
+            } else {
+                ResultData::Rows(Box::new(stream))
+            });
+        }
+        if stream.is_live() {
+            return Err(CliFailure::Unsuitable(
+                "cannot sort the output of a command that streams rows until Ctrl-C; remove --sort-by",
+            ));
+        }
+
+        let mut rows: Vec<_> = stream.collect::<Result<_>>().map_err(CliFailure::Operation)?;
         sort_rows(&mut rows, &self.sort_by);
-        Ok(ResultData::Value(Value::List(rows)))
+        Ok(ResultData::Rows(Box::new(rows.into_iter().map(Ok))))
     }
 
     /// Returns a result with the columns of `--columns`.
@@ -360,17 +409,20 @@ impl CliCall {
 
     /// Returns the rows of a table that are known although the operation failed.
     pub fn find_known_rows(&self, error: &Error) -> Option<Value> {
-        error
-            .partial_report()
-            .filter(|_| !self.is_monitored())
-            .filter(|rows| matches!((self.result_shape(), rows), (ReportShape::Table(_), Value::List(_))))
+        if self.is_monitored() || !matches!(self.result_shape(), ReportShape::Table(_)) {
+            return None;
+        }
+
+        error.partial_report().filter(|report| matches!(report, Value::List(_)))
     }
 }
 
 /// Sorts rows by columns. Empty cells come last in both directions.
 fn sort_rows(rows: &mut [Value], columns: &[String]) {
     for column in columns.iter().rev() {
-        let (name, is_descending) = column.strip_prefix('-').map_or((column.as_str(), false), |name| (name, true));
+        let is_descending = column.starts_with('-');
+        let name = column.strip_prefix('-').unwrap_or(column);
+
         rows.sort_by(|a, b| match [a, b].map(|row| row.as_record()?.get(name).filter(|cell| **cell != Value::Null)) {
             [Some(a), Some(b)] if is_descending => compare_cells(b, a),
             [Some(a), Some(b)] => compare_cells(a, b),
@@ -390,6 +442,7 @@ fn compare_cells(a: &Value, b: &Value) -> Ordering {
             _ => (0, &[]),
         }
     }
+
     match (a, b) {
         (Value::Float(a), Value::Float(b)) => a.total_cmp(b),
         _ => to_key(a).cmp(&to_key(b)),
@@ -407,6 +460,7 @@ impl Write for HeaderFilter<'_> {
         if !self.skips_line {
             return self.out.write(bytes);
         }
+
         let end = bytes.iter().position(|byte| *byte == b'\n');
         self.skips_line = end.is_none();
         Ok(end.map_or(bytes.len(), |end| end + 1))
@@ -446,18 +500,4 @@ fn read_input(session: &ScriptSession, limit: usize) -> io::Result<Vec<u8>> {
 /// Reports whether a result has nothing to show: an empty list, or a key that does not exist.
 fn is_nothing(value: &Value) -> bool {
     *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty)
-}
-
-/// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing was
-/// found. With multiple clusters, a failure on one of them ranks above a warning and below an error.
-fn choose_exit_code(call: &CliCall, value: &Value) -> i32 {
-    let shape = call.result_shape();
-    let fail_on = call.fail_on;
-    match (shape, ResultLevel::of_result(shape.columns(), value)) {
-        (ReportShape::Maybe(_), _) if *value == Value::Null => 1,
-        (_, Some(ResultLevel::Error)) if fail_on != FailLevel::Never => EXIT_ERROR,
-        _ if call.is_multi_cluster && has_failure(value) => 1,
-        (_, Some(ResultLevel::Warning)) if fail_on == FailLevel::Warning => EXIT_WARNING,
-        _ => 0,
-    }
 }

@@ -9,7 +9,7 @@ use etcdsh_core::frontend::foreign_words::find_short_flag;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::wrap_text;
-use etcdsh_core::output::multi_cluster::ClusterColumns;
+use etcdsh_core::output::multi_cluster::{ClusterColumns, choose_shape};
 use etcdsh_core::report::{ReportShape, Row};
 
 use super::call::FailLevel;
@@ -21,7 +21,6 @@ use super::params::{GrammarOptions, ParamGroup, build_host_option};
 use crate::commands::cli::CliArgs;
 use crate::render::cli_syntax::{format_command, translate_text};
 use crate::render::result_output::OutputFormat;
-use etcdsh_core::output::multi_cluster::choose_shape;
 
 /// IDs of the options that all operations have.
 pub(super) const OUTPUT: &str = "output";
@@ -42,11 +41,13 @@ pub fn build_grammar(options: &GrammarOptions) -> Command {
 
 /// Builds the grammar with only those operations whose first word is wanted.
 pub(super) fn build_partial_grammar(options: &GrammarOptions, is_wanted: impl Fn(&str) -> bool) -> Command {
-    first_words("")
-        .into_iter()
-        .filter(|word| is_wanted(word))
-        .fold(CliArgs::command(), |grammar, word| grammar.subcommand(build_command(word, word, options)))
-        .subcommand(build_options_command(options))
+    let mut grammar = CliArgs::command();
+    for word in first_words("") {
+        if is_wanted(word) {
+            grammar = grammar.subcommand(build_command(word, word, options));
+        }
+    }
+    grammar.subcommand(build_options_command(options))
 }
 
 const EXIT_CODES: &str = "  0    Success
@@ -62,12 +63,13 @@ fn build_options_command(options: &GrammarOptions) -> Command {
     if !options.documented {
         return command;
     }
+
     let connection = list_source_params().map(|param| ParamGroup::Connection.build_argument(None, param, options));
-    let before_command = CliArgs::command();
-    let before_command =
-        before_command.get_arguments().filter(|arg| arg.get_help_heading() != Some(CONNECTION_HEADING));
+    let program = CliArgs::command();
+    let before_command = program.get_arguments().filter(|arg| arg.get_help_heading() != Some(CONNECTION_HEADING));
     let table = ReportShape::Table(ClusterColumns::COLUMNS);
     let arguments = connection.chain(build_output_options()).chain(build_choice_options(table));
+
     command
         .long_about(
             "These options are shared by many commands. `etcdsh COMMAND --help` names the ones that a command accepts.\n\n\
@@ -85,9 +87,15 @@ fn build_options_command(options: &GrammarOptions) -> Command {
 fn first_words(prefix: &str) -> Vec<&'static str> {
     let mut words: Vec<&str> = Vec::new();
     for entry in CATALOGUE {
-        let rest = entry.spec.name.strip_prefix(prefix).filter(|rest| prefix.is_empty() || rest.starts_with(' '));
-        let word = rest.and_then(|rest| rest.trim_start().split(' ').next()).filter(|word| !word.is_empty());
-        words.extend(word.filter(|word| !words.contains(word)));
+        let Some(rest) = entry.spec.name.strip_prefix(prefix) else { continue };
+        if !prefix.is_empty() && !rest.starts_with(' ') {
+            continue;
+        }
+
+        let word = rest.trim_start().split(' ').next().unwrap_or_default();
+        if !word.is_empty() && !words.contains(&word) {
+            words.push(word);
+        }
     }
     words
 }
@@ -103,6 +111,7 @@ fn build_command(name: &str, word: &'static str, options: &GrammarOptions) -> Co
             command.about(about).subcommand_required(true).arg_required_else_help(true)
         }
     };
+
     next.into_iter()
         .fold(command, |command, word| command.subcommand(build_command(&format!("{name} {word}"), word, options)))
 }
@@ -118,17 +127,22 @@ fn add_operation(command: Command, entry: &'static CatalogueEntry, options: &Gra
     let selection =
         SelectionArgs::PARAMS.iter().map(|param| ParamGroup::Connection.build_argument(None, param, options));
     let source = source.chain(selection.map(|option| option.hide(entry.spec.multi_cluster.is_none())));
-    let fail_on = entry.has_verdict().then(build_verdict_options).into_iter().flatten();
-    let command = command.args(own).args(entry.all_params().find_map(build_host_option));
-    let command = command
+
+    let mut command = command
+        .args(own)
+        .args(entry.all_params().find_map(build_host_option))
         .args(build_output_options())
-        .args(build_choice_options(choose_shape(entry, true)))
-        .args(fail_on)
-        .args(source);
+        .args(build_choice_options(choose_shape(entry, true)));
+    if entry.has_verdict() {
+        command = command.args(build_verdict_options());
+    }
+    command = command.args(source);
+
     let about = entry.spec.summary.trim_end_matches('.');
     if !options.documented {
         return command.about(about);
     }
+
     let details = translate_text(entry.spec.details);
     let about = translate_text(about);
     let long = if details.is_empty() { about.clone() } else { format!("{about}.\n\n{details}") };
@@ -174,6 +188,7 @@ fn build_output_options() -> [Arg; 2] {
 fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
     let option =
         |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help).help_heading(OUTPUT_HEADING);
+
     let mut options = Vec::new();
     if !shape.columns().is_empty() {
         let names = PossibleValuesParser::new(shape.columns().iter().map(|column| column.name));
@@ -181,6 +196,7 @@ fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
         options.push(columns.value_delimiter(',').value_parser(names).hide_possible_values(true));
         options.push(option(NO_HEADER, "Omit the header row of a table or CSV").action(ArgAction::SetTrue));
     }
+
     if let ReportShape::Table(columns) | ReportShape::Stream(columns) = shape {
         let descending = columns.iter().map(|column| PossibleValue::new(format!("-{}", column.name)).hide(true));
         let names = PossibleValuesParser::new(columns.iter().map(|column| column.name.into()).chain(descending));
@@ -189,10 +205,12 @@ fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
         options
             .push(sort.value_delimiter(',').allow_hyphen_values(true).value_parser(names).hide_possible_values(true));
     }
+
     if !matches!(shape, ReportShape::Stream(_)) {
         options
             .push(option(QUIET, "Print only warnings, errors and failed checks").short('q').action(ArgAction::SetTrue));
     }
+
     options
 }
 
@@ -209,6 +227,7 @@ fn describe_examples(entry: &CatalogueEntry) -> String {
 fn describe_columns(entry: &CatalogueEntry) -> String {
     let columns = entry.shape.columns();
     let width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
+
     let mut text = format_heading("Columns");
     for column in columns {
         let line = format!("  {:width$}  {}", column.name, translate_text(column.doc.trim()));

@@ -144,12 +144,13 @@ pub(super) fn apply_help_layout(grammar: Command, is_long: bool) -> Command {
             overview += &format!("\n  {style}{name:16}{style:#} {about}");
         }
     }
-    let flags = wrap_flags(
-        &[list_flags(grammar.get_arguments()), ["-h", "--help", "-V", "--version"].map(String::from).into()].concat(),
-    );
-    let options = format!("{}\n{flags}", format_heading("Options (see `etcdsh options`)"));
+
+    let mut flags = list_flags(grammar.get_arguments());
+    flags.extend(["-h", "--help", "-V", "--version"].map(String::from));
+    let options = format!("{}\n{}", format_heading("Options (see `etcdsh options`)"), wrap_flags(&flags));
     let usage = "etcdsh COMMAND [ARGS]   run a command; add --help for its description\n       \
                  etcdsh                  start the interactive shell";
+
     grammar
         .help_template(format!("{{about}}\n\n{{usage-heading}} {usage}{overview}\n\n{options}\n"))
         .long_about(Resettable::Reset)
@@ -159,15 +160,17 @@ pub(super) fn apply_help_layout(grammar: Command, is_long: bool) -> Command {
 }
 
 fn lay_out(command: Command, is_long: bool) -> Command {
-    let description = command.get_long_about().filter(|_| is_long).or(command.get_about());
+    let description = if is_long { command.get_long_about().or(command.get_about()) } else { command.get_about() };
     let mut before = description.map(|text| text.ansi().to_string()).unwrap_or_default();
+
     // The examples become part of the template, which is the only text that clap does not wrap.
     let mut examples = String::new();
     if let Some(start) = before.find(&format_heading(EXAMPLES_HEADING)) {
         examples = before.split_off(start) + "\n\n";
-    } else if let Some((_, lines)) = OWN_EXAMPLES.iter().find(|(name, _)| is_long && *name == command.get_name()) {
+    } else if is_long && let Some((_, lines)) = OWN_EXAMPLES.iter().find(|(name, _)| *name == command.get_name()) {
         examples = format!("{}\n  {}\n\n", format_heading(EXAMPLES_HEADING), lines.join("\n  "));
     }
+
     let mut after: Vec<String> = Vec::new();
     for heading in [CONNECTION_HEADING, OUTPUT_HEADING] {
         let flags = list_flags(command.get_arguments().filter(|arg| arg.get_help_heading() == Some(heading)));
@@ -176,7 +179,10 @@ fn lay_out(command: Command, is_long: bool) -> Command {
             after.push(format!("{heading}\n{}", wrap_flags(&flags)));
         }
     }
-    after.extend(command.get_after_long_help().filter(|_| is_long).map(|columns| columns.ansi().to_string()));
+    if is_long && let Some(columns) = command.get_after_long_help() {
+        after.push(columns.ansi().to_string());
+    }
+
     let is_shared = |arg: &Arg| matches!(arg.get_help_heading(), Some(CONNECTION_HEADING | OUTPUT_HEADING));
     command
         .help_template(format!("{{before-help}}{examples}{{usage-heading}} {{usage}}\n\n{{all-args}}{{after-help}}"))
@@ -198,8 +204,12 @@ fn lay_out(command: Command, is_long: bool) -> Command {
 fn list_flags<'a>(arguments: impl Iterator<Item = &'a Arg>) -> Vec<String> {
     let mut names = Vec::new();
     for arg in arguments.filter(|arg| !arg.is_hide_set()) {
-        names.extend(arg.get_short().map(|short| format!("-{short}")));
-        names.extend(arg.get_long().map(|long| format!("--{long}")));
+        if let Some(short) = arg.get_short() {
+            names.push(format!("-{short}"));
+        }
+        if let Some(long) = arg.get_long() {
+            names.push(format!("--{long}"));
+        }
     }
     names
 }
@@ -213,11 +223,13 @@ pub(super) fn wrap_example(command: &str) -> String {
     let mut parts: Vec<String> = Vec::new();
     for part in command.split(" --") {
         match parts.last_mut() {
+            // The option is inside quotes.
             Some(last) if last.matches('\'').count() % 2 == 1 => *last += &format!(" --{part}"),
             Some(_) => parts.push(format!("--{part}")),
             None => parts.push(part.to_owned()),
         }
     }
+
     let mut lines: Vec<String> = Vec::new();
     for part in parts {
         match lines.last_mut() {
@@ -226,6 +238,7 @@ pub(super) fn wrap_example(command: &str) -> String {
             None => lines.push(format!("  {part}")),
         }
     }
+
     lines.join(" \\\n")
 }
 

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, Result};
@@ -13,6 +12,7 @@ use etcdsh_core::reading::ClusterReading;
 use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::units::UtcTimestamp;
 use etcdsh_core::value::Value;
+use parking_lot::Mutex;
 
 use super::call::{CliCall, FailLevel};
 use super::execute::{CliFailure, CliRunner};
@@ -27,18 +27,14 @@ pub struct CallReadings {
 
 impl CallReadings {
     pub(super) fn add_reading(&self, reading: &ClusterReading) {
-        lock_value(&self.readings).push(reading.clone());
+        self.readings.lock().push(reading.clone());
     }
 
     pub(super) fn record_source(&self, source: &DataSource) {
         if let DataSource::Cluster(profile) = source {
-            *lock_value(&self.cluster) = Some(profile.display_name());
+            *self.cluster.lock() = Some(profile.display_name());
         }
     }
-}
-
-fn lock_value<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl CliRunner<'_> {
@@ -58,6 +54,7 @@ impl CliRunner<'_> {
                 let data = ResultData::Value(value.clone());
                 self.write_formatted(call, (OutputFormat::Table, call.quiet), data, for_log, &mut io::stderr())?;
             }
+
             let (code, formatted) = self.format_outcome(call, Ok(&value));
             text = formatted.into_bytes();
             code.unwrap_or_else(|| call.choose_exit_code(&value))
@@ -65,12 +62,18 @@ impl CliRunner<'_> {
             let for_file = TextLayout { width: None, colour: false, ..layout };
             self.write_formatted(call, (call.output, false), ResultData::Value(value), for_file, &mut text)?
         };
-        self.deliver_text(call, &text, out).map(|()| code)
+
+        self.deliver_text(call, &text, out)?;
+        Ok(code)
     }
 
     /// Tells a monitoring system that a call has failed. Returns the exit code, if that system has its own.
     pub fn write_monitored_failure(&self, call: &CliCall, error: &Error) -> Option<i32> {
-        let (code, text) = call.output.is_for_monitoring().then(|| self.format_outcome(call, Err(error)))?;
+        if !call.output.is_for_monitoring() {
+            return None;
+        }
+
+        let (code, text) = self.format_outcome(call, Err(error));
         if let Err(CliFailure::File(error)) = self.deliver_text(call, text.as_bytes(), &mut io::stdout()) {
             self.report_error(call, &error);
         }
@@ -78,22 +81,25 @@ impl CliRunner<'_> {
     }
 
     fn format_outcome(&self, call: &CliCall, outcome: Result<&Value, &Error>) -> (Option<i32>, String) {
-        let readings = std::mem::take(&mut *lock_value(&call.readings.readings));
+        let readings = std::mem::take(&mut *call.readings.readings.lock());
         let named = call.connection.get("profile").and_then(Value::as_text).map(str::to_owned);
         let cluster = (readings.first().map(|reading| reading.cluster.clone()))
-            .or_else(|| lock_value(&call.readings.cluster).take())
+            .or_else(|| call.readings.cluster.lock().take())
             .or(named)
             .or_else(|| (self.session.setup.env)("ETCDSH_PROFILE"))
             .unwrap_or_else(|| UNNAMED_CLUSTER.to_owned());
+
         let mut report = MonitorReport::new(call.entry, readings, UtcTimestamp::now());
         match outcome {
             Ok(table) if call.is_multi_cluster => report.add_clusters(table),
             Ok(value) => report.add_result(&cluster, value),
             Err(error) => report.add_failure(&cluster, error.code(), &error.to_single_line()),
         }
+
         if call.output == OutputFormat::Prometheus {
             return (None, report.format_prometheus());
         }
+
         let (state, line) = report.format_nagios(match call.fail_on {
             FailLevel::Warning => Some(ResultLevel::Warning),
             FailLevel::Error => Some(ResultLevel::Error),
@@ -107,6 +113,7 @@ impl CliRunner<'_> {
         let Some(path) = &call.output_file else {
             return out.write_all(text).and_then(|()| out.flush()).map_err(CliFailure::Output);
         };
+
         let replace = || {
             let mut file = NewFile::create(&self.session.setup.dirs.absolute_path(path), true)?;
             if call.output.is_for_monitoring() {
@@ -126,9 +133,11 @@ pub fn report_misuse(words: &[OsString], problem: &str) -> Option<i32> {
         .windows(2)
         .any(|pair| matches!(pair, [option, value] if is_option(option) && value == "nagios"))
         || words.iter().any(|word| ["-onagios", "-o=nagios", "--output=nagios"].iter().any(|joined| word == joined));
-    is_asked.then(|| {
-        let problem = problem.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        let _ = writeln!(io::stdout(), "{}", NagiosState::Unknown.format_line(problem));
-        NagiosState::Unknown.exit_code()
-    })
+    if !is_asked {
+        return None;
+    }
+
+    let problem = problem.lines().next().unwrap_or_default().trim_start_matches("error: ");
+    let _ = writeln!(io::stdout(), "{}", NagiosState::Unknown.format_line(problem));
+    Some(NagiosState::Unknown.exit_code())
 }

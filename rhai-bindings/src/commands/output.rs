@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use etcdsh_core::error::Error;
@@ -10,6 +10,8 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::output::display::{ColourRole, TextLayout, cut_text, wrap_text};
 use etcdsh_core::progress::ProgressDisplay;
 use etcdsh_core::units::{UtcTimestamp, escape_json, format_rfc3339};
+use itertools::Itertools;
+use parking_lot::Mutex;
 use serde_json::{Map, Value as Json};
 
 use crate::render::language::CommandLanguage;
@@ -73,8 +75,10 @@ impl OutputStreams {
 
     /// Returns the number of lines on the terminal; there is no limit without one.
     pub fn terminal_height(&self) -> usize {
-        let size = crossterm::terminal::size().ok().filter(|(_, height)| self.stdout_terminal && *height > 0);
-        size.map_or(usize::MAX, |(_, height)| height.into())
+        match crossterm::terminal::size() {
+            Ok((_, height)) if self.stdout_terminal && height > 0 => height.into(),
+            _ => usize::MAX,
+        }
     }
 
     /// Reports whether errors are coloured.
@@ -89,6 +93,7 @@ impl OutputStreams {
             if out.capture_line(text) {
                 return Ok(());
             }
+
             out.erase_progress();
             writeln!(io::stdout().lock(), "{text}")
         })
@@ -114,27 +119,40 @@ impl OutputStreams {
             if matches!(event, OperationEvent::Summary { .. } | OperationEvent::ClusterCount { .. }) {
                 out.has_summary.store(true, Ordering::Relaxed);
             }
+
             // Write errors are ignored, because they could not be reported.
-            let _ = match event {
-                OperationEvent::Reading(_) | OperationEvent::Screen(_) => Ok(()),
-                _ if out.json_events => out.write_line(&event.to_json(UtcTimestamp::now())),
-                _ if event.is_permanent() && out.is_capturing() => out.write_message(&event.to_line()),
-                _ if out.stderr_terminal => {
-                    *lock_value(&out.last_event) = Some(Instant::now());
-                    let text = out.lock_progress().render_event(&event, terminal_width().into());
-                    write_stderr(&if event.is_permanent() { wrap_message(&text) + "\n" } else { text })
-                }
-                OperationEvent::Step { of: 1, .. } => Ok(()),
-                OperationEvent::Step { .. } if language == CommandLanguage::Cli => {
-                    let now = UtcTimestamp::now().0;
-                    out.write_line(&format!("{} ({})", event.to_line(), format_rfc3339(now - now % 1_000_000_000)))
-                }
-                event if event.is_permanent() || matches!(event, OperationEvent::Step { .. }) => {
-                    out.write_line(&event.to_line())
-                }
-                _ => Ok(()),
-            };
+            let _ = out.write_event(&event, language);
         })
+    }
+
+    fn write_event(&self, event: &OperationEvent, language: CommandLanguage) -> io::Result<()> {
+        if matches!(event, OperationEvent::Reading(_) | OperationEvent::Screen(_)) {
+            return Ok(());
+        }
+        if self.json_events {
+            return self.write_line(&event.to_json(UtcTimestamp::now()));
+        }
+        if event.is_permanent() && self.is_capturing() {
+            return self.write_message(&event.to_line());
+        }
+
+        if self.stderr_terminal {
+            *self.last_event.lock() = Some(Instant::now());
+            let text = self.progress.lock().render_event(event, terminal_width().into());
+            return write_stderr(&if event.is_permanent() { wrap_message(&text) + "\n" } else { text });
+        }
+
+        match event {
+            OperationEvent::Step { of: 1, .. } => Ok(()),
+            OperationEvent::Step { .. } if language == CommandLanguage::Cli => {
+                let now = UtcTimestamp::now().0;
+                self.write_line(&format!("{} ({})", event.to_line(), format_rfc3339(now - now % 1_000_000_000)))
+            }
+            event if event.is_permanent() || matches!(event, OperationEvent::Step { .. }) => {
+                self.write_line(&event.to_line())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn has_json_events(&self) -> bool {
@@ -196,22 +214,19 @@ impl OutputStreams {
         if self.capture_line(line) {
             return Ok(());
         }
+
         self.erase_progress();
         writeln!(io::stderr().lock(), "{line}")
     }
 
     /// Records that the terminal may have echoed keys such as Ctrl-C. The next output then starts on a new line.
     pub fn mark_echoed_keys(&self) {
-        self.lock_progress().mark_line_written();
+        self.progress.lock().mark_line_written();
     }
 
     /// Erases the progress line.
     pub fn erase_progress(&self) {
-        let _ = write_stderr(self.lock_progress().erase_line());
-    }
-
-    fn lock_progress(&self) -> MutexGuard<'_, ProgressDisplay> {
-        lock_value(&self.progress)
+        let _ = write_stderr(self.progress.lock().erase_line());
     }
 }
 
@@ -229,20 +244,24 @@ impl OutputStreams {
 
     /// Captures all further lines instead of writing them.
     pub(crate) fn start_capture(&self) {
-        *lock_value(&self.captured) = Some(String::new());
+        *self.captured.lock() = Some(String::new());
     }
 
     /// Stops capturing, and returns the captured lines.
     pub(crate) fn end_capture(&self) -> String {
-        lock_value(&self.captured).take().unwrap_or_default()
+        self.captured.lock().take().unwrap_or_default()
     }
 
     pub(crate) fn is_capturing(&self) -> bool {
-        lock_value(&self.captured).is_some()
+        self.captured.lock().is_some()
     }
 
     fn capture_line(&self, line: &str) -> bool {
-        lock_value(&self.captured).as_mut().map(|text| text.extend([line, "\n"])).is_some()
+        let mut captured = self.captured.lock();
+        let Some(text) = captured.as_mut() else { return false };
+
+        text.extend([line, "\n"]);
+        true
     }
 
     /// Runs `work`, and meanwhile lists the members that are slow to respond, unless `work` shows its own progress.
@@ -251,14 +270,15 @@ impl OutputStreams {
         let watch = move || {
             let mut is_shown = false;
             while ended.recv_timeout(LATE_RESPONSE / 2) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let has_progress = lock_value(&self.last_event).is_some_and(|time| time.elapsed() < 4 * LATE_RESPONSE);
+                let has_progress = self.last_event.lock().is_some_and(|time| time.elapsed() < 4 * LATE_RESPONSE);
                 let late = session.driver().map(|driver| driver.list_late_members(LATE_RESPONSE)).unwrap_or_default();
+
                 if !late.is_empty() && !has_progress {
                     let line = cut_text(
                         &format!("waiting for {}", late.join(", ")),
                         usize::from(terminal_width().max(MIN_WIDTH)) - 3,
                     );
-                    let mut progress = self.lock_progress();
+                    let mut progress = self.progress.lock();
                     progress.mark_line_written();
                     let _ = write_stderr(&format!("{}{line}", progress.erase_line()));
                     progress.mark_line_written();
@@ -268,16 +288,13 @@ impl OutputStreams {
                 is_shown = !late.is_empty();
             }
         };
+
         std::thread::scope(|threads| {
             let _running = running;
             let _watcher = std::thread::Builder::new().spawn_scoped(threads, watch);
             work()
         })
     }
-}
-
-fn lock_value<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn write_stderr(text: &str) -> io::Result<()> {
@@ -288,7 +305,7 @@ fn write_stderr(text: &str) -> io::Result<()> {
 fn wrap_message(text: &str) -> String {
     let width = Some(terminal_width().max(MIN_WIDTH));
     let indent = |line: &str| (line.len() - line.trim_start_matches(' ').len()).max(MESSAGE_INDENT);
-    text.lines().map(|line| wrap_text(line, width, indent(line))).collect::<Vec<_>>().join("\n")
+    text.lines().map(|line| wrap_text(line, width, indent(line))).join("\n")
 }
 
 /// Returns the width of the terminal, or 80 if it is unknown.

@@ -57,16 +57,19 @@ impl OwnCommand {
         command.args(&self.arguments).current_dir(&session.setup.dirs.cwd).kill_on_drop(true);
         command.envs(COMMAND_VARIABLES.iter().filter_map(|(name, column)| Some((name, field(column)?))));
         command.envs(list_closure_variables());
+
         let stop = session.interrupt.stop_token();
         let kill = session.interrupt.kill_token();
         let processes = ProcessTree::watch(getpid());
         let driver = session.driver()?;
+
         adopt_orphans(true);
         let ended = driver.block_on(async {
             let mut child = command.spawn().map_err(|error| self.refuse(&error.to_string()))?;
             if let Some(status) = stop.run_until_cancelled(child.wait()).await {
                 let status = status.map_err(Error::internal)?;
                 let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+
                 // Ctrl-C reaches the command and this process at once.
                 let delay = Duration::from_millis(if code > 128 { 1000 } else { 20 });
                 if timeout(delay, stop.cancelled()).await.is_err() {
@@ -74,19 +77,22 @@ impl OwnCommand {
                     return Ok(Value::Null);
                 }
             }
+
             if session.interrupt.is_from_terminal() {
                 kill.run_until_cancelled(wait_for_cleanup(&mut child)).await;
             }
+
             let mut signal = Some(Signal::TERM);
-            let ended = async {
+            let all_ended = async {
                 while processes.signal_running(signal.take()) {
                     let _ = timeout(Duration::from_millis(50), std::future::pending::<()>()).await;
                 }
             };
-            let _ = timeout(TERMINATION_GRACE, kill.run_until_cancelled(ended)).await;
+            let _ = timeout(TERMINATION_GRACE, kill.run_until_cancelled(all_ended)).await;
             processes.signal_running(Some(Signal::KILL));
             Err(CallInterrupted.into())
         });
+
         adopt_orphans(false);
         ended
     }
@@ -99,6 +105,7 @@ async fn wait_for_cleanup(child: &mut Child) {
     if let Some(pid) = pid.filter(|pid| getpgid(Some(*pid)) != Ok(getpgrp())) {
         let _ = kill_process(pid, Signal::INT);
     }
+
     if timeout(Duration::from_secs(1), child.wait()).await.is_err() {
         print_notice("the command is still running, and keeps the lock; interrupt again to kill it");
         let _ = child.wait().await;

@@ -39,11 +39,11 @@ impl WantedValue {
     /// Returns what a parameter takes, unless nothing can be suggested for it.
     pub fn for_param(spec: Option<&OperationSpec>, param: &Param) -> Option<Self> {
         let kind = if let Kind::List(item) = param.kind { *item } else { param.kind };
-        let listed = spec.and_then(|spec| spec.listed_by.iter().find(|(name, _)| *name == param.name));
         if kind == Kind::Bool || param.name == "value" {
             return None;
         }
 
+        let listed = spec.and_then(|spec| spec.listed_by.iter().find(|(name, _)| *name == param.name));
         let target = spec.map(|spec| (spec.name, param.name));
         Some(WantedValue { kind, listed_by: listed.map(|(_, operation)| *operation), target })
     }
@@ -93,10 +93,12 @@ impl ParamGroup {
             Kind::List(_) => arg.action(ArgAction::Append).value_parser(ValueParser::os_string()),
             _ => arg.action(ArgAction::Set).value_parser(ValueParser::os_string()),
         };
+
         let arg = match self {
             ParamGroup::Operation => arg.required(param.required),
             ParamGroup::Connection => arg.help_heading(CONNECTION_HEADING),
         };
+
         let arg = if options.documented { arg.help(describe(param)) } else { arg };
         match (&options.values, WantedValue::for_param(spec, param)) {
             (Some(values), Some(wanted)) => add_completer(arg, param.kind, wanted, values),
@@ -123,15 +125,19 @@ impl ParamGroup {
                 }
                 continue;
             }
-            let as_host = || {
-                matches.try_get_many(HOST).ok().flatten().filter(|_| param.positional && param.kind == Kind::Closure)
-            };
-            let Some(texts) = matches.get_many::<OsString>(&id).or_else(as_host) else { continue };
+
+            let mut texts = matches.get_many::<OsString>(&id);
+            if texts.is_none() && param.positional && param.kind == Kind::Closure {
+                texts = matches.try_get_many(HOST).ok().flatten();
+            }
+            let Some(texts) = texts else { continue };
+
             let values = texts.map(|text| read_value(param, text, templates)).collect::<Result<Vec<_>, _>>()?;
             let is_list = matches!(param.kind, Kind::List(_));
             let value = if is_list { flatten(values) } else { values.into_iter().next_back().unwrap_or_default() };
             given.insert(param.name, value);
         }
+
         Ok(given)
     }
 }
@@ -150,10 +156,12 @@ pub(super) const HOST: &str = "host";
 
 /// Builds that option for an operation that takes its command line by position.
 pub(super) fn build_host_option(param: &Param) -> Option<Arg> {
-    (param.positional && param.kind == Kind::Closure && param.name != COMMAND_PARAM).then(|| {
-        let option = Arg::new(HOST).long(HOST).value_name("COMMAND").value_parser(ValueParser::os_string());
-        option.conflicts_with(ParamGroup::Operation.argument_id(param)).help("Same as the COMMAND argument")
-    })
+    if !param.positional || param.kind != Kind::Closure || param.name == COMMAND_PARAM {
+        return None;
+    }
+
+    let option = Arg::new(HOST).long(HOST).value_name("COMMAND").value_parser(ValueParser::os_string());
+    Some(option.conflicts_with(ParamGroup::Operation.argument_id(param)).help("Same as the COMMAND argument"))
 }
 
 /// Returns the values of a repeated option as one list. Each may be a list itself: `--members infra1,infra2`.
@@ -203,26 +211,35 @@ fn choose_value_name(group: ParamGroup, spec: Option<&OperationSpec>, param: &Pa
     if let Some((_, name)) = spec.and_then(|spec| spec.value_names.iter().find(|(name, _)| *name == param.name)) {
         return (*name).to_owned();
     }
+
     let own_name = param.name.replace('_', "-").to_uppercase();
-    let listed = VALUE_NAMES.iter().find(|(_, params)| params.contains(&param.name));
-    let name = match (param.kind, listed) {
-        (Kind::Closure, _) => "COMMAND",
-        _ if param.positional => &own_name,
-        _ if param.name == "user" && group == ParamGroup::Connection => "USER[:PASSWORD]",
-        (_, Some((name, _))) => name,
-        (Kind::Path | Kind::SecretFile, _) => "FILE",
-        (Kind::Elapsed, _) => "DURATION",
-        (Kind::Size, _) => "SIZE",
-        (Kind::Time, _) => "TIME",
-        (Kind::Int, _) => "NUMBER",
-        (Kind::Member | Kind::SandboxMember, _) => "MEMBER",
-        (Kind::List(Kind::Member), _) => "MEMBER,…",
-        (Kind::Profile | Kind::Sandbox, _) => "NAME",
-        (Kind::List(Kind::Profile), _) => "PATTERN,…",
-        (Kind::KeyBytes, _) if param.name == "prefix" => "PREFIX",
-        (Kind::KeyBytes | Kind::List(Kind::KeyBytes), _) => "KEY",
-        (Kind::Choice(words), _) => return words.join("|"),
-        (Kind::List(_), _) => return format!("{},…", own_name.trim_end_matches('S')),
+    if param.kind == Kind::Closure {
+        return "COMMAND".to_owned();
+    }
+    if param.positional {
+        return own_name;
+    }
+    if param.name == "user" && group == ParamGroup::Connection {
+        return "USER[:PASSWORD]".to_owned();
+    }
+    if let Some((name, _)) = VALUE_NAMES.iter().find(|(_, params)| params.contains(&param.name)) {
+        return (*name).to_owned();
+    }
+
+    let name = match param.kind {
+        Kind::Path | Kind::SecretFile => "FILE",
+        Kind::Elapsed => "DURATION",
+        Kind::Size => "SIZE",
+        Kind::Time => "TIME",
+        Kind::Int => "NUMBER",
+        Kind::Member | Kind::SandboxMember => "MEMBER",
+        Kind::List(Kind::Member) => "MEMBER,…",
+        Kind::Profile | Kind::Sandbox => "NAME",
+        Kind::List(Kind::Profile) => "PATTERN,…",
+        Kind::KeyBytes if param.name == "prefix" => "PREFIX",
+        Kind::KeyBytes | Kind::List(Kind::KeyBytes) => "KEY",
+        Kind::Choice(words) => return words.join("|"),
+        Kind::List(_) => return format!("{},…", own_name.trim_end_matches('S')),
         _ => &own_name,
     };
     name.to_owned()
@@ -246,6 +263,7 @@ fn add_completer(arg: Arg, kind: Kind, wanted: WantedValue, values: &ValueSource
     if matches!(kind, Kind::Path | Kind::SecretFile | Kind::List(Kind::Path)) {
         return arg.add(ArgValueCompleter::new(PathCompleter::any()));
     }
+
     let values = Arc::clone(values);
     arg.add(ArgValueCompleter::new(move |begun: &OsStr| complete_list(kind, wanted, begun, &values)))
 }
@@ -255,11 +273,17 @@ fn complete_list(kind: Kind, wanted: WantedValue, begun: &OsStr, values: &ValueS
     let Some(begun) = begun.to_str() else { return Vec::new() };
     // A comma can be part of a key.
     let is_list = matches!(kind, Kind::List(item) if *item != Kind::KeyBytes);
-    let (before, item) = begun.split_at(begun.rfind(',').filter(|_| is_list).map_or(0, |comma| comma + 1));
+    let item_start = match begun.rfind(',') {
+        Some(comma) if is_list => comma + 1,
+        _ => 0,
+    };
+    let (before, item) = begun.split_at(item_start);
+
     let suggested = match wanted.kind {
         Kind::Choice(words) => wanted.suggest_words(words),
         _ => values(wanted, item),
     };
+
     let fitting = suggested.into_iter().filter(|(value, _)| value.starts_with(item));
     let candidate = |(value, about): SuggestedValue| {
         let about = Some(about).filter(|about| !about.is_empty());

@@ -23,6 +23,7 @@ use crate::render::cli_syntax::translate_text;
 pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let asks_help = |word: &OsString| ["-h", "--help", "help"].iter().any(|help| word == help);
     let options = GrammarOptions { documented: words.iter().any(asks_help), values: None };
+
     // Only help and errors mention other commands, and building all of them takes longer than a simple call.
     if !options.documented
         && let Ok(matches) =
@@ -31,72 +32,91 @@ pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
     {
         return Ok(matches);
     }
+
     let mut grammar = build_grammar(&options);
     if options.documented {
         grammar = apply_help_layout(grammar, !words.iter().any(|word| word == "-h"));
     }
-    let mut error = match grammar.try_get_matches_from(words) {
+
+    match grammar.try_get_matches_from(words) {
         Ok(matches) if matches.subcommand_name() == Some(OPTIONS_COMMAND) => {
-            return parse_words(&[PROGRAM, OPTIONS_COMMAND, "--help"].map(OsString::from));
+            parse_words(&[PROGRAM, OPTIONS_COMMAND, "--help"].map(OsString::from))
         }
         Err(error) if error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            error
+            parse_foreign_words(words, &options, error)
         }
-        parsed => return parsed,
-    };
-    let parse = |words: &[String]| {
-        build_grammar(&options).try_get_matches_from([PROGRAM].into_iter().chain(words.iter().map(String::as_str)))
-    };
+        parsed => parsed,
+    }
+}
+
+/// Tries words that the grammar has refused as a command of etcdctl or kubectl, or else adds a tip to their error.
+fn parse_foreign_words(
+    words: &[OsString],
+    options: &GrammarOptions,
+    error: clap::Error,
+) -> Result<ArgMatches, clap::Error> {
     let typed: Option<Vec<String>> = words.iter().skip(1).map(|word| word.to_str().map(str::to_owned)).collect();
-    let sorted = |words: &[String]| {
-        let mut parts: Vec<_> = words.iter().flat_map(|word| word.split('=')).map(str::to_owned).collect();
-        parts.sort();
-        parts
-    };
-    let program = typed
-        .as_deref()
-        .and_then(<[_]>::split_first)
-        .filter(|(first, _)| ["etcdctl", "etcdutl"].contains(&first.as_str()));
-    if let Some((_, rest)) = program.filter(|(_, rest)| !rest.is_empty()) {
-        let matches = parse_words(
-            &[PROGRAM].into_iter().chain(rest.iter().map(String::as_str)).map(OsString::from).collect::<Vec<_>>(),
-        )?;
+
+    if let Some([program, rest @ ..]) = typed.as_deref()
+        && ["etcdctl", "etcdutl"].contains(&program.as_str())
+        && !rest.is_empty()
+    {
+        let ours: Vec<_> = with_program(rest).map(OsString::from).collect();
+        let matches = parse_words(&ours)?;
+
         // A change of the same name may differ from that of etcdctl.
-        if CliCall::from_matches(&matches)
-            .is_ok_and(|call| call.is_some_and(|call| call.entry.spec.effect == OperationEffect::Reads))
+        if let Ok(Some(call)) = CliCall::from_matches(&matches)
+            && call.entry.spec.effect == OperationEffect::Reads
         {
             return Ok(matches);
         }
+        return Err(with_tip(error, suggest_command(rest.to_vec())));
     }
+
+    let parse = |words: &[String]| build_grammar(options).try_get_matches_from(with_program(words));
     let tip = match (error.get(ContextKind::InvalidSubcommand), typed.as_deref().and_then(translate_words)) {
-        _ if let Some((_, rest)) = program.filter(|(_, rest)| !rest.is_empty()) => {
-            format!("did you mean `etcdsh {}`?", shell_words::join(hide_password(rest.to_vec())))
-        }
         (Some(ContextValue::String(word)), None) if Path::new(word).is_file() => {
             format!("to run a script, use 'etcdsh run {word}'")
         }
         // Reordering alone is not a translation: before the operation, `--allow` means something else.
-        (_, Some(WordTranslation::Accepted(ours))) if Some(sorted(&ours)) != typed.as_deref().map(sorted) => {
+        (_, Some(WordTranslation::Accepted(ours))) if Some(sort_parts(&ours)) != typed.as_deref().map(sort_parts) => {
             return parse(&ours).map_err(remove_guesses);
         }
-        (_, Some(WordTranslation::Suggested(_, ours))) if parse(&ours).is_ok() => {
-            format!("did you mean `etcdsh {}`?", shell_words::join(hide_password(ours)))
-        }
+        (_, Some(WordTranslation::Suggested(_, ours))) if parse(&ours).is_ok() => suggest_command(ours),
         (_, Some(WordTranslation::Suggested(name, _))) => format!("see `etcdsh {name} --help`"),
         (_, Some(WordTranslation::Advice(advice))) => translate_text(advice),
         _ => return Err(remove_guesses(error)),
     };
+    Err(with_tip(error, tip))
+}
+
+fn with_program(words: &[String]) -> impl Iterator<Item = &str> {
+    [PROGRAM].into_iter().chain(words.iter().map(String::as_str))
+}
+
+fn sort_parts(words: &[String]) -> Vec<&str> {
+    let mut parts: Vec<_> = words.iter().flat_map(|word| word.split('=')).collect();
+    parts.sort();
+    parts
+}
+
+fn suggest_command(words: Vec<String>) -> String {
+    format!("did you mean `etcdsh {}`?", shell_words::join(hide_password(words)))
+}
+
+/// Replaces the parser's own guesses by a tip.
+fn with_tip(mut error: clap::Error, tip: String) -> clap::Error {
     for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Usage] {
         error.remove(guess);
     }
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    Err(error)
+    error
 }
 
 fn hide_password(mut words: Vec<String>) -> Vec<String> {
     let mut is_user = false;
     for word in &mut words {
-        if let Some((name, _)) = word.split_once(':').filter(|_| is_user) {
+        if is_user && let Some((name, _)) = word.split_once(':') {
             *word = format!("{name}:PASSWORD");
         }
         is_user = word == "--user";
@@ -111,6 +131,7 @@ fn remove_guesses(mut error: clap::Error) -> clap::Error {
     if name.starts_with(char::is_alphabetic) {
         error.remove(ContextKind::Suggested);
     }
+
     if let Some(ContextValue::String(near)) = error.get(ContextKind::SuggestedArg)
         && (near.len().abs_diff(typed.len()) > 2 || find_similar_name(name, &[near.trim_start_matches('-')]).is_none())
     {
@@ -118,5 +139,6 @@ fn remove_guesses(mut error: clap::Error) -> clap::Error {
         // The usage line repeats the suggestion.
         error.remove(ContextKind::Usage);
     }
+
     error
 }

@@ -7,6 +7,7 @@ use etcdsh_core::error::{Error, Result};
 use etcdsh_core::profile::CommandLine;
 use etcdsh_core::report::Row;
 use etcdsh_core::value::{Record, Value, to_value};
+use itertools::Itertools;
 
 use crate::script::program::{ProgramArgs, check_success, run_program};
 use crate::script::session::ScriptSession;
@@ -51,6 +52,7 @@ impl CommandTemplate {
         if program.contains('{') || is_program(program, session) {
             return Ok(());
         }
+
         let help =
             "pass a command line such as 'ssh {name} systemctl restart etcd'; to select members, use `--members`";
         Err(BadArgument::invalid("command", format!("runs the program {program}, which was not found"), help))
@@ -74,8 +76,10 @@ impl CommandTemplate {
             timeout: None,
             dry_run: false,
         };
+
         let result = session.driver()?.block_on(run_program(session, args, env))?;
         check_success(&words, &to_value(&result).map_err(Error::internal)?)?;
+
         let output = result.stdout.trim_end();
         Ok(if output.is_empty() { Value::Null } else { Value::from(output) })
     }
@@ -94,7 +98,7 @@ fn start_variables(record: &Record) -> Vec<(&str, String)> {
 
 pub(super) fn format_field(value: &Value) -> String {
     match value {
-        Value::List(items) => items.iter().map(format_field).collect::<Vec<_>>().join(","),
+        Value::List(items) => items.iter().map(format_field).join(","),
         Value::Int(number) => number.to_string(),
         other => other.as_text().unwrap_or_default().to_owned(),
     }

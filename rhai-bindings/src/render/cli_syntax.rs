@@ -5,6 +5,7 @@ use etcdsh_core::frontend::text_commands::{
     CommandArgument, HOST_CLOSURE, PATCH_CLOSURE, TextCommand, rewrite_commands,
 };
 use etcdsh_core::value::Value;
+use itertools::Itertools;
 
 /// Command line in examples, where other languages have a closure.
 const EXAMPLE_TEMPLATE: &str = "ssh {name} sudo systemctl restart etcd";
@@ -25,9 +26,11 @@ pub fn translate_text(text: &str) -> String {
     let text = rewrite_commands(text, |command| command.entry.map(|_| format_command(command)));
     let reword =
         |prose: &str| CLOSURE_PHRASES.iter().fold(prose.to_owned(), |text, (core, own)| text.replace(core, own));
+
     // Odd parts are between backticks.
-    let parts = text.split('`').enumerate().map(|(at, part)| if at % 2 == 0 { reword(part) } else { part.to_owned() });
-    parts.collect::<Vec<_>>().join("`")
+    let mut parts =
+        text.split('`').enumerate().map(|(at, part)| if at % 2 == 0 { reword(part) } else { part.to_owned() });
+    parts.join("`")
 }
 
 /// Formats a command as a command line.
@@ -59,6 +62,7 @@ pub fn format_command(command: &TextCommand<'_>) -> String {
             words.push(shell_words::quote(&format_value(value)).into_owned());
         }
     }
+
     words.extend(program);
     words.join(" ")
 }
@@ -66,7 +70,7 @@ pub fn format_command(command: &TextCommand<'_>) -> String {
 fn format_value(value: &Value) -> String {
     match value {
         Value::Int(number) => number.to_string(),
-        Value::List(items) => items.iter().map(format_value).collect::<Vec<_>>().join(","),
+        Value::List(items) => items.iter().map(format_value).join(","),
         Value::Closure(HOST_CLOSURE) => "ssh {name} sudo env {start} member.sh {task}".to_owned(),
         Value::Closure(PATCH_CLOSURE) => "etcdsh member exec {name} -- apt-get -y upgrade".to_owned(),
         Value::Closure(_) => EXAMPLE_TEMPLATE.to_owned(),

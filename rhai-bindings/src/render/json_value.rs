@@ -17,10 +17,15 @@ impl Serialize for SerializedValue<'_> {
             Value::Bool(flag) => to.serialize_bool(*flag),
             Value::Int(number) | Value::Size(number) | Value::Elapsed(number) => to.serialize_i64(*number),
             // Go writes a whole number beyond 64 bits in digits, up to 21 of them.
-            Value::Float(number) => match (9e18..1e21).contains(&number.abs()).then(|| number.to_string().parse()) {
-                Some(Ok(digits)) => to.serialize_i128(digits),
-                _ => to.serialize_f64(*number),
-            },
+            Value::Float(number) => {
+                if (9e18..1e21).contains(&number.abs())
+                    && let Ok(digits) = number.to_string().parse()
+                {
+                    to.serialize_i128(digits)
+                } else {
+                    to.serialize_f64(*number)
+                }
+            }
             Value::Text(text) => to.serialize_str(text),
             Value::Message(text) => to.serialize_str(&self.1.translate(text)),
             Value::Time(nanoseconds) => to.serialize_str(&format_rfc3339(*nanoseconds)),

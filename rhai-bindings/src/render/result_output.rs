@@ -158,6 +158,7 @@ impl ResultWriter {
             let row = row.map_err(WriteResultError::Failed)?;
             Ok(if needs_translation { self.language.translate_value(row) } else { row })
         });
+
         match self.format {
             OutputFormat::Table | OutputFormat::Wide => self.write_table(out, rows),
             OutputFormat::Yaml => {
@@ -165,7 +166,10 @@ impl ResultWriter {
                 if rows.peek().is_none() {
                     writeln!(out, "[]")?;
                 }
-                rows.try_for_each(|row| Ok(writeln!(out, "{}", yaml::format_yaml(&Value::List(vec![row?])))?))
+                for row in rows {
+                    writeln!(out, "{}", yaml::format_yaml(&Value::List(vec![row?])))?;
+                }
+                Ok(())
             }
             OutputFormat::Sheet => {
                 let flat = rows.flat_map(|row| match row {
@@ -207,6 +211,7 @@ impl ResultWriter {
         if self.format != OutputFormat::Table {
             return self.write_rows(&mut out, rows, true);
         }
+
         let mut lines = LiveRows::new(self.columns, self.layout);
         for row in rows {
             match row.map_err(WriteResultError::Failed)? {
@@ -253,13 +258,19 @@ impl ResultWriter {
                 Err(error) => failed = Some(error),
             }
         }
+
         let records: Vec<_> = sample.iter().filter_map(Value::as_record).collect();
-        let Some(first) = records.first().filter(|_| records.len() == sample.len()) else {
+        let first = match records.first() {
+            Some(first) if records.len() == sample.len() => first,
             // `map` can turn rows into other values.
-            let mut values = sample.iter().cloned().map(Ok).chain(failed.map(Err)).chain(rows);
-            return values
-                .try_for_each(|value| Ok(writeln!(out, "{}", display::format_result(&value?, None, self.layout))?));
+            _ => {
+                for value in sample.iter().cloned().map(Ok).chain(failed.map(Err)).chain(rows) {
+                    writeln!(out, "{}", display::format_result(&value?, None, self.layout))?;
+                }
+                return Ok(());
+            }
         };
+
         let columns = self.columns.map_or_else(|| find_columns(first), list_columns);
         let table = TextTable::new(columns, &records, self.layout);
         writeln!(out, "{}", table.header())?;
@@ -269,12 +280,14 @@ impl ResultWriter {
         if let Some(error) = failed {
             return Err(error);
         }
+
         for row in rows {
             match row? {
                 Value::Record(record) => writeln!(out, "{}", table.format_row(&record))?,
                 other => writeln!(out, "{}", display::format_result(&other, None, self.layout))?,
             }
         }
+
         if let Some(footer) = table.footer() {
             writeln!(out, "{footer}")?;
         }

@@ -6,6 +6,7 @@ use etcdsh_core::frontend::text_commands::{
 };
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::value::Value;
+use itertools::Itertools;
 
 /// Returns a text of core with its commands in Rhai's syntax.
 pub fn translate_text(text: &str) -> String {
@@ -22,6 +23,7 @@ pub fn format_call(entry: &CatalogueEntry, arguments: &[CommandArgument]) -> Str
     let in_place =
         entry.positional_params().zip(&own).take_while(|(param, argument)| param.name == argument.param.name);
     let (positional, named) = own.split_at(in_place.count());
+
     let mut words: Vec<String> = positional.iter().map(|argument| format_value(&argument.value)).collect();
     let is_missing = |param: &Param| param.required && own.iter().all(|argument| argument.param.name != param.name);
     if entry.all_params().any(is_missing) {
@@ -30,6 +32,7 @@ pub fn format_call(entry: &CatalogueEntry, arguments: &[CommandArgument]) -> Str
     if !named.is_empty() {
         words.push(format_map(named));
     }
+
     format!("{}.{}({})", format_receiver(&source), entry.spec.to_identifier(), words.join(", "))
 }
 
@@ -52,11 +55,12 @@ fn format_options(arguments: &[CommandArgument]) -> Option<String> {
     if arguments.iter().any(|argument| argument.selects_source) {
         return None;
     }
+
     let option = |argument: &CommandArgument| match argument.value {
         Value::Null => argument.param.name.to_owned(),
         _ => format_field(argument),
     };
-    Some(arguments.iter().map(option).collect::<Vec<_>>().join(", "))
+    Some(arguments.iter().map(option).join(", "))
 }
 
 fn format_map(arguments: &[&CommandArgument]) -> String {
@@ -73,7 +77,7 @@ fn format_value(value: &Value) -> String {
         Value::Null => "…".to_owned(),
         Value::Bool(flag) => flag.to_string(),
         Value::Int(number) => number.to_string(),
-        Value::List(items) => format!("[{}]", items.iter().map(format_value).collect::<Vec<_>>().join(", ")),
+        Value::List(items) => format!("[{}]", items.iter().map(format_value).join(", ")),
         Value::Closure(HOST_CLOSURE) => {
             r#"|it| if !run(["member.sh", it.task, it.name, it.start.to_json()]).success { throw it.task }"#.to_owned()
         }

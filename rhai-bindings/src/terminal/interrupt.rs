@@ -1,10 +1,11 @@
 //! Ctrl-C during an evaluation. The first signal cancels a token that all waiting functions watch. The engine checks it
 //! between operations. [`crate::terminal::signals`] describes further signals.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use etcdsh_core::context::{CancelToken, ClosureStop, StopFn};
+use parking_lot::Mutex;
 
 /// Interrupt state of the running evaluation.
 #[derive(Debug, Default)]
@@ -25,7 +26,7 @@ pub struct InterruptState {
 impl InterruptState {
     /// Starts an evaluation that is not interrupted. Dropping the guard ends it.
     pub fn begin_evaluation(&self) -> EvaluationGuard<'_> {
-        *self.lock_tokens() = Default::default();
+        *self.tokens.lock() = Default::default();
         self.cancelled.store(false, Ordering::Relaxed);
         self.presses.store(0, Ordering::Relaxed);
         self.is_from_terminal.store(false, Ordering::Relaxed);
@@ -59,7 +60,7 @@ impl InterruptState {
 
     /// Records an interrupt, and returns the number of those that this evaluation heeds.
     pub fn record_interrupt(&self) -> usize {
-        let tokens = self.lock_tokens();
+        let tokens = self.tokens.lock();
         self.presses.fetch_add(1, Ordering::Relaxed);
         self.apply_presses(&*tokens)
     }
@@ -67,7 +68,9 @@ impl InterruptState {
     fn apply_presses(&self, tokens: &[CancelToken]) -> usize {
         let presses = self.presses.load(Ordering::Relaxed).saturating_sub(self.is_cleaning().into());
         self.cancelled.store(presses > 0, Ordering::Relaxed);
-        tokens.iter().take(presses).for_each(CancelToken::cancel);
+        for token in tokens.iter().take(presses) {
+            token.cancel();
+        }
         presses
     }
 
@@ -78,11 +81,12 @@ impl InterruptState {
     }
 
     fn set_cleaning(&self, is_cleaning: bool) {
-        let mut tokens = self.lock_tokens();
+        let mut tokens = self.tokens.lock();
         // A stream that the script returns still watches the old ones.
         if self.is_cancelled() {
             *tokens = Default::default();
         }
+
         self.is_cleaning.store(is_cleaning, Ordering::Relaxed);
         self.apply_presses(&*tokens);
     }
@@ -94,22 +98,24 @@ impl InterruptState {
     /// Starts a call whose operation can interrupt its closure. The rest of the evaluation goes on after the guard is dropped.
     pub fn begin_scope(self: &Arc<Self>) -> (ScopeGuard<'_>, StopFn) {
         let tokens = self.innermost_tokens().map(|token| token.child_token());
-        let (state, [stop, kill]) = (Arc::clone(self), tokens.clone());
+        let [stop, kill] = tokens.clone();
         self.change_scopes(|scopes| scopes.push(tokens));
-        let stop =
+
+        let state = Arc::clone(self);
+        let stop_closure =
             move |how| state.change_scopes(|_| if how == ClosureStop::Kill { kill.cancel() } else { stop.cancel() });
-        (ScopeGuard(self), Arc::new(stop))
+        (ScopeGuard(self), Arc::new(stop_closure))
     }
 
     fn change_scopes(&self, change: impl FnOnce(&mut Vec<[CancelToken; 2]>)) {
-        let mut scopes = self.scopes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scopes = self.scopes.lock();
         change(&mut scopes);
         self.is_scope_stopped.store(scopes.last().is_some_and(|[stop, _]| stop.is_cancelled()), Ordering::Relaxed);
     }
 
     fn innermost_tokens(&self) -> [CancelToken; 2] {
-        let innermost = self.scopes.lock().unwrap_or_else(PoisonError::into_inner).last().cloned();
-        innermost.unwrap_or_else(|| self.lock_tokens().clone())
+        let innermost = self.scopes.lock().last().cloned();
+        innermost.unwrap_or_else(|| self.tokens.lock().clone())
     }
 
     /// Reports whether the evaluation, or its running closure, was interrupted.
@@ -127,10 +133,6 @@ impl InterruptState {
     pub fn kill_token(&self) -> CancelToken {
         let [_, abandoned] = self.innermost_tokens();
         abandoned
-    }
-
-    fn lock_tokens(&self) -> MutexGuard<'_, [CancelToken; 2]> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -39,11 +39,13 @@ pub fn read_secret(interrupt: &InterruptState, what: &str) -> Result<SecretText>
     if !io::stdin().is_terminal() {
         return read_stdin(interrupt);
     }
+
     let ask = |prompt: &str| match enter_line(interrupt, prompt, false) {
         Ok(Some(secret)) => Ok(SecretText::new(secret)),
         Ok(None) => Err(Error::from(CallInterrupted)),
         Err(error) => Err(SecretInputError::Unreadable(error).into()),
     };
+
     let secret = ask(&format!("{what}: "))?;
     if ask("Enter it again: ")? == secret { Ok(secret) } else { Err(SecretInputError::Different.into()) }
 }
@@ -64,6 +66,7 @@ pub fn ask_line(interrupt: &InterruptState, question: &str, choices: &str) -> Re
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(no_terminal());
     }
+
     let prompt = format!("{} {choices}", escape_text(question.trim_end()).replace('\n', "\r\n"));
     let answer = enter_line(interrupt, &prompt, true).map_err(|_| no_terminal())?;
     if answer.is_none() && !interrupt.is_cancelled() {
@@ -100,13 +103,18 @@ impl<'i> InterruptibleInput<'i> {
 impl Read for InterruptibleInput<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
-            match self.chunks.get_or_insert_with(start_reading).recv_timeout(CHECK_INTERVAL) {
-                _ if self.interrupt.is_cancelled() => return Err(io::Error::other(CallInterrupted)),
+            let received = self.chunks.get_or_insert_with(start_reading).recv_timeout(CHECK_INTERVAL);
+            if self.interrupt.is_cancelled() {
+                return Err(io::Error::other(CallInterrupted));
+            }
+
+            match received {
                 Ok(chunk) => self.unread = chunk?.into(),
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,
             }
         }
+
         self.unread.read(buffer)
     }
 }
@@ -114,6 +122,7 @@ impl Read for InterruptibleInput<'_> {
 /// Reads standard input on a thread of its own, because nothing can interrupt a read.
 fn start_reading() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     const CHUNK_SIZE: usize = 1 << 18;
+
     let (sender, chunks) = mpsc::sync_channel(2);
     std::thread::spawn(move || {
         loop {
@@ -151,16 +160,20 @@ fn enter_line(interrupt: &InterruptState, prompt: &str, is_shown: bool) -> io::R
     // The line may have a progress message.
     write!(io::stderr(), "\r\x1b[K{prompt}")?;
     io::stderr().flush()?;
+
     let mut text = String::new();
     while !interrupt.is_cancelled() {
         if !crossterm::event::poll(CHECK_INTERVAL)? {
             continue;
         }
         let Event::Key(key) = crossterm::event::read()? else { continue };
+        if key.kind == KeyEventKind::Release {
+            continue;
+        }
+
         let with_control = key.modifiers.contains(KeyModifiers::CONTROL);
         let before = textwrap::core::display_width(&text);
         match key.code {
-            _ if key.kind == KeyEventKind::Release => {}
             KeyCode::Enter => return Ok(Some(text)),
             KeyCode::Char('c' | 'd') if with_control => return Ok(None),
             KeyCode::Char('u') if with_control => text.clear(),
@@ -169,10 +182,15 @@ fn enter_line(interrupt: &InterruptState, prompt: &str, is_shown: bool) -> io::R
             KeyCode::Char(character) if !with_control => text.push(character),
             _ => {}
         }
+
         if is_shown {
-            match (textwrap::core::display_width(&text), text.chars().next_back()) {
-                (after, Some(last)) if after > before => write!(io::stderr(), "{last}")?,
-                (after, _) => write!(io::stderr(), "{}", "\x08 \x08".repeat(before.saturating_sub(after)))?,
+            let after = textwrap::core::display_width(&text);
+            if after > before
+                && let Some(last) = text.chars().next_back()
+            {
+                write!(io::stderr(), "{last}")?;
+            } else {
+                write!(io::stderr(), "{}", "\x08 \x08".repeat(before.saturating_sub(after)))?;
             }
         }
     }

@@ -37,7 +37,10 @@ impl ReceivedSignals {
 
     /// Returns the exit code if a signal asked the whole process to end, not only the evaluation.
     pub fn termination_exit_code(&self) -> Option<i32> {
-        Some(self.terminate.load(Ordering::Relaxed)).filter(|signal| *signal != 0).map(|signal| 128 + signal)
+        match self.terminate.load(Ordering::Relaxed) {
+            0 => None,
+            signal => Some(128 + signal),
+        }
     }
 }
 
@@ -63,6 +66,7 @@ impl SignalArrival {
         if elapsed >= FORWARDING_TIME {
             return self.signal == SIGINT || self.signal == last.signal;
         }
+
         let is_repeated = [self.signal, last.signal] == [SIGINT; 2]
             && self.is_from_kernel == last.is_from_kernel
             && (self.is_from_kernel || elapsed >= DUPLICATE_TIME);
@@ -86,6 +90,7 @@ pub fn handle_signals(
     if !ignores_hangup() {
         signals.add_signal(SIGHUP)?;
     }
+
     let received = Arc::new(ReceivedSignals { last: AtomicI32::new(SIGINT), ..ReceivedSignals::default() });
     let shared = Arc::clone(&received);
     let handle = move || {
@@ -98,6 +103,7 @@ pub fn handle_signals(
             if signal != SIGINT {
                 shared.terminate.store(signal, Ordering::Relaxed);
             }
+
             if !interrupt.is_running() {
                 if at_prompt && signal == SIGINT {
                     continue;
@@ -105,13 +111,18 @@ pub fn handle_signals(
                 restore_terminal();
                 exit_process(128 + signal);
             }
+
             if at_prompt && signal == SIGINT {
                 discard_input();
             }
-            previous = previous.filter(|_| interrupt.has_interrupt());
+            // A signal from before this evaluation does not count.
+            if !interrupt.has_interrupt() {
+                previous = None;
+            }
             if !arrival.counts_after(&mut previous) {
                 continue;
             }
+
             if signal == SIGINT && arrival.is_from_kernel {
                 interrupt.mark_from_terminal();
             }
@@ -128,6 +139,7 @@ pub fn handle_signals(
             }
         }
     };
+
     std::thread::Builder::new().name("signals".to_owned()).spawn(handle)?;
     Ok(received)
 }

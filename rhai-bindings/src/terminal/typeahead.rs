@@ -2,11 +2,11 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::frontend::editor::run_editor;
+use parking_lot::Mutex;
 use rustix::termios::{InputModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
 /// Terminal settings before they were changed.
@@ -25,7 +25,7 @@ impl TypeaheadGuard {
             // Programs that read lines, such as a password prompt, still work.
             modes.special_codes[SpecialCodeIndex::VEOL] = b'\r';
             if tcsetattr(io::stdin(), OptionalActions::Now, &modes).is_ok() {
-                lock_settings().get_or_insert(found);
+                ORIGINAL_SETTINGS.lock().get_or_insert(found);
             }
         }
         TypeaheadGuard(())
@@ -45,7 +45,7 @@ pub(crate) struct OriginalTerminal {
 
 impl OriginalTerminal {
     pub(crate) fn restore() -> Self {
-        let was_changed = lock_settings().is_some();
+        let was_changed = ORIGINAL_SETTINGS.lock().is_some();
         restore_terminal();
         OriginalTerminal { was_changed }
     }
@@ -78,7 +78,7 @@ pub(crate) fn has_waiting_input() -> bool {
 pub(crate) fn restore_terminal() {
     // Errors are ignored, because the terminal may be closed.
     let _ = crossterm::terminal::disable_raw_mode();
-    if let Some(found) = lock_settings().take() {
+    if let Some(found) = ORIGINAL_SETTINGS.lock().take() {
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &found);
     }
 }
@@ -87,8 +87,4 @@ pub(crate) fn restore_terminal() {
 /// some.
 pub(crate) fn discard_input() {
     while crossterm::event::poll(Duration::ZERO).is_ok_and(|ready| ready) && crossterm::event::read().is_ok() {}
-}
-
-fn lock_settings() -> MutexGuard<'static, Option<Termios>> {
-    ORIGINAL_SETTINGS.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use etcdsh_core::report::Column;
 use etcdsh_core::units::format_rfc3339;
 use etcdsh_core::value::Value;
+use itertools::Itertools;
 
 use super::{RowResult, WriteResultError, column_names, list_cells};
 
@@ -21,10 +22,12 @@ pub(super) fn write_csv<E>(
         _ => None,
     };
     let names = column_names(columns, first);
+
     let mut csv = csv::Writer::from_writer(out);
     if !names.is_empty() {
         csv.write_record(names.iter().map(|name| protect_text(name))).map_err(to_io_error)?;
     }
+
     for row in rows {
         let row = row?;
         csv.write_record(list_cells(&names, &row).into_iter().map(format_cell)).map_err(to_io_error)?;
@@ -62,14 +65,11 @@ fn format_value(value: &Value) -> String {
         Value::Text(text) | Value::Message(text) => text.clone(),
         // With a prefix, a spreadsheet does not read the digits as a number.
         Value::Blob(bytes) => format!("0x{}", etcdsh_core::file::to_hex(bytes)),
-        Value::List(items) => items.iter().map(format_value).collect::<Vec<_>>().join(if items.iter().any(is_nested) {
-            "; "
-        } else {
-            ", "
-        }),
-        Value::Record(record) => {
-            record.iter().flat_map(|(name, field)| list_fields(name, field)).collect::<Vec<_>>().join(" ")
+        Value::List(items) => {
+            let separator = if items.iter().any(is_nested) { "; " } else { ", " };
+            items.iter().map(format_value).join(separator)
         }
+        Value::Record(record) => record.iter().flat_map(|(name, field)| list_fields(name, field)).join(" "),
     }
 }
 
@@ -102,12 +102,14 @@ fn protect_text(text: &str) -> String {
         if begins_cell && !is_list_item && matches!(character, '=' | '+' | '-' | '@' | '＝' | '＋' | '－' | '＠') {
             safe.push('\'');
         }
+
         begins_cell = match character {
             ';' | '\t' | '\n' | '\r' => true,
             _ => begins_cell && character.is_whitespace(),
         };
         safe.push(character);
     }
+
     // Some spreadsheets strip leading spaces before they look for a formula, and others a tab or a newline.
     if safe.starts_with(['\t', '\r', '\n']) { format!("'{safe}") } else { safe }
 }

@@ -5,6 +5,7 @@ use std::io::Write;
 use etcdsh_core::args::Kind;
 use etcdsh_core::output::display::format_cell;
 use etcdsh_core::report::Column;
+use itertools::Itertools;
 
 use super::{RowResult, WriteResultError, column_names, list_cells};
 
@@ -24,12 +25,17 @@ pub(super) fn write_markdown<E>(
     };
     let names = column_names(columns, first);
     if names.is_empty() {
-        return rows.find_map(Result::err).map_or(Ok(()), Err);
+        for row in rows {
+            row?;
+        }
+        return Ok(());
     }
+
     let kinds: Vec<Kind> = names.iter().map(|name| find_kind(columns, name)).collect();
     write_line(out, names.iter().map(|name| escape_markdown(name)))?;
     let is_number = |kind: &Kind| matches!(kind, Kind::Int | Kind::Float | Kind::Share | Kind::Size | Kind::Elapsed);
     write_line(out, kinds.iter().map(|kind| if is_number(kind) { "---:" } else { "---" }.to_owned()))?;
+
     for row in rows {
         let row = row?;
         let cells = list_cells(&names, &row);
@@ -47,8 +53,8 @@ fn find_kind(columns: Option<&'static [Column]>, name: &str) -> Kind {
         .map_or(Kind::Map, |column| column.kind)
 }
 
-fn write_line(out: &mut dyn Write, cells: impl Iterator<Item = String>) -> std::io::Result<()> {
-    writeln!(out, "| {} |", cells.collect::<Vec<_>>().join(" | "))
+fn write_line(out: &mut dyn Write, mut cells: impl Iterator<Item = String>) -> std::io::Result<()> {
+    writeln!(out, "| {} |", cells.join(" | "))
 }
 
 fn escape_markdown(text: &str) -> String {

@@ -22,6 +22,7 @@ pub(super) fn write_raw<E>(
             "the raw format writes a single value, but the result has several; use jsonl, or --columns for one line per row",
         ));
     }
+
     let value = match &row {
         Value::Record(record) => record.get(VALUE_FIELD).ok_or(WriteResultError::Unsuitable(
             "the raw format writes the value of a key, but the result has no value; use json or --columns",
@@ -50,12 +51,17 @@ pub(super) fn write_lines<E>(
 
         let mut line = Vec::new();
         for (at, (_, cell)) in row.iter().enumerate() {
-            line.extend((at > 0).then_some(b'\t'));
+            if at > 0 {
+                line.push(b'\t');
+            }
             for (at, item) in cell.as_list().unwrap_or(std::slice::from_ref(cell)).iter().enumerate() {
-                line.extend((at > 0).then_some(b','));
+                if at > 0 {
+                    line.push(b',');
+                }
                 write_value(&mut line, item)?;
             }
         }
+
         // The next program would read the second line of a key as another key.
         if (row.len() > 1 || row.get(VALUE_FIELD).is_none())
             && line.iter().any(|byte| matches!(byte, b'\n' | b'\r' | 0))
@@ -64,6 +70,7 @@ pub(super) fn write_lines<E>(
                 "a row contains a newline or a NUL byte, so it cannot be written as one line; use jsonl",
             ));
         }
+
         line.push(b'\n');
         out.write_all(&line)?;
     }

@@ -12,12 +12,14 @@ const SECOND: i64 = 1_000_000_000;
 pub(super) fn flatten_row(row: Value, columns: Option<&'static [Column]>) -> Vec<Value> {
     let Value::Record(record) = &row else { return vec![row] };
     let columns = columns.map_or_else(|| find_columns(record), list_columns);
+
     let mut shared = Record::new();
     let mut inner = Vec::new();
     add_cells(&mut shared, &mut inner, "", &columns, &row);
     if inner.is_empty() {
         return vec![Value::Record(shared)];
     }
+
     let merge = |cells: Record| Value::Record(overlay_cells(&shared, cells));
     inner.into_iter().map(merge).collect()
 }
@@ -26,17 +28,21 @@ fn add_cells(cells: &mut Record, rows: &mut Vec<Record>, prefix: &str, columns: 
     for column in columns {
         let value = record.as_record().and_then(|record| record.get(&column.name)).unwrap_or(&Value::Null);
         let name = format!("{prefix}{}", column.name);
+
         match (column.kind(), value) {
             (Kind::Record(inner), _) => add_cells(cells, rows, &format!("{name}."), &list_columns(inner), value),
             (Kind::List(&Kind::Record(inner)), _) => {
                 let prefix = format!("{name}.");
                 let inner = list_columns(inner);
                 add_cells(cells, rows, &prefix, &inner, &Value::Null);
+
                 for item in value.as_list().unwrap_or_default() {
                     let mut own = Record::new();
                     let mut deeper = Vec::new();
                     add_cells(&mut own, &mut deeper, &prefix, &inner, item);
-                    deeper.resize(deeper.len().max(1), Record::new());
+                    if deeper.is_empty() {
+                        deeper.push(Record::new());
+                    }
                     rows.extend(deeper.into_iter().map(|row| overlay_cells(&own, row)));
                 }
             }
@@ -56,6 +62,8 @@ fn add_cells(cells: &mut Record, rows: &mut Vec<Record>, prefix: &str, columns: 
 
 fn overlay_cells(shared: &Record, cells: Record) -> Record {
     let mut row = shared.clone();
-    cells.into_iter().for_each(|(name, cell)| row.insert(name, cell));
+    for (name, cell) in cells {
+        row.insert(name, cell);
+    }
     row
 }

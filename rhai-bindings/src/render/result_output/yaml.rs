@@ -34,11 +34,12 @@ fn quote_text(text: &str) -> String {
     {
         return text.to_owned();
     }
+
     let mut quoted = String::from('"');
     for character in text.chars() {
         match character {
             '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(character.escape_default()),
-            _ if character.is_alphanumeric() || matches!(character, ' '..='~') => quoted.push(character),
+            plain if plain.is_alphanumeric() || matches!(plain, ' '..='~') => quoted.push(plain),
             _ => quoted.push_str(&format!("\\U{:08x}", u32::from(character))),
         }
     }
