@@ -369,7 +369,8 @@ fn select_response(
     let mut view = answer.to_member_view(member.clone());
     if let Some(other) = view.known_status().map(|status| status.member_id).filter(|id| *id != member.id) {
         let message = format!("{} responds as member {other}, not {}", answer.endpoint, member.id);
-        view.status = Some(Err(MemberFailure { code: codes::WRONG_MEMBER, message, help: None, sent: SendState::Answered }));
+        view.status =
+            Some(Err(MemberFailure { code: codes::WRONG_MEMBER, message, help: None, sent: SendState::Answered }));
         view.serializable = None;
         view.linearizable = None;
     }

@@ -38,6 +38,12 @@ pub(super) fn may_hold_password(line: &str) -> bool {
         return true;
     }
 
+    // On a command line, the value needs no quotes.
+    let mut values = lower.split("--user").skip(1).filter_map(|rest| rest.split_whitespace().next());
+    if values.any(|value| value.contains(':')) {
+        return true;
+    }
+
     let Some(user) = lower.find("user") else { return false };
     let with_colon = |piece: &crate::script::tokens::ScannedToken| {
         piece.kind == TokenKind::Text && line.get(piece.range.clone()).is_some_and(|text| text.contains(':'))
@@ -94,6 +100,9 @@ mod tests {
     #[case("let PASSWORD = 1", true)]
     #[case("etcd.user_add(\"ann:pw\")", true)]
     #[case("connect(#{ endpoints: [\"http://a:1\"], user: \"ann\" })", false)]
+    #[case("health --user root:hunter2", true)]
+    #[case("health --user=root:hunter2", true)]
+    #[case("health --user root --endpoints a:1", false)]
     #[case("etcd.health()", false)]
     fn secrets(#[case] line: &str, #[case] secret: bool) {
         assert_eq!(may_hold_password(line), secret);

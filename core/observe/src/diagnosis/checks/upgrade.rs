@@ -533,7 +533,8 @@ fn check_leftovers(
         let remedy = "when all members run 3.6, restart each member once more with 3.6, and check that member/snap \
                       has a .snap file newer than the first start with 3.6; clusters created with 3.6 have no such \
                       entries";
-        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy).with_source(V2_ENTRIES)
+        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
+            .with_source(V2_ENTRIES)
     };
     findings.push(finding);
 }
@@ -580,7 +581,10 @@ fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
     );
     let remedy = "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
          again";
-    Some(VersionFinding::new(ReleaseSeverity::Error, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy).with_source(V2_ENTRIES))
+    Some(
+        VersionFinding::new(ReleaseSeverity::Error, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
+            .with_source(V2_ENTRIES),
+    )
 }
 
 /// Lists the requirements for an upgrade to the next minor version that the cluster does not meet.
