@@ -75,19 +75,25 @@ impl Operation for BackupAccept {
         let location = BackupLocation::choose(ctx, args.folder.clone())?;
         let repository = BackupRepository::open(ctx, &location)?;
         let catalog = ctx.run_cancellable(repository.read_catalog()).await?;
+
         let seen_before = UtcTimestamp::now();
         let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
         if let Some(difference) = describe_differing(ctx, &view).await {
             return Err(DataUndecided { difference }.into());
         }
+
         let reader = if dry_run { EventReader::Check } else { EventReader::Backup };
         let markers = ctx.run_cancellable(Box::pin(plan_acceptance(ctx, &catalog, &view, reader))).await?;
         let verb = if dry_run { "would give up" } else { "gave up" };
         let mut lines = Vec::new();
         for marker in &markers {
-            let end = catalog.find_newest_of(marker.history).map(|end| format!(", up to revision {}", end.revision));
-            lines.push(format!("{verb} history {}{}; its backups are kept", marker.history, end.unwrap_or_default()));
+            let end = match catalog.find_newest_of(marker.history) {
+                Some(newest) => format!(", up to revision {}", newest.revision),
+                None => String::new(),
+            };
+            lines.push(format!("{verb} history {}{end}; its backups are kept", marker.history));
         }
+
         if let Some((time, seen)) = find_last_sample(ctx.caller_dirs(), view.cluster_id)
             && lines.is_empty()
             && time < seen_before
@@ -95,27 +101,34 @@ impl Operation for BackupAccept {
         {
             lines.push(format!("{verb} revision {seen}, which this host has seen"));
         }
+
         let successor = read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id);
         if let Some((successor, _)) = &successor {
             lines.push(format!("{verb} cluster {}, which had replaced this one", successor.cluster));
         }
+
         let changed = !dry_run && !lines.is_empty();
         if changed {
             let saved = save_backup(ctx, view.cluster_id, args)
                 .await
                 .map_err(|error| error.with_help("nothing was accepted"))?;
-            lines.extend(saved.map(|row| format!("saved the current data to {}", row.path)));
+            if let Some(row) = saved {
+                lines.push(format!("saved the current data to {}", row.path));
+            }
+
             if successor.is_some() {
                 record_return(ctx.caller_dirs(), &view, true)?;
             }
             repository.write_markers(&markers).await?;
             record_revision(ctx.caller_dirs(), &view);
         }
+
         if lines.is_empty() {
             lines.push("there is no loss to accept".to_owned());
         } else if dry_run {
             lines.push("would save a backup of the current data".to_owned());
         }
+
         let histories = markers.iter().map(|marker| marker.history.to_string()).collect();
         Ok(BackupAcceptReport { summary: lines.join("\n"), histories, changed, ok: true })
     }

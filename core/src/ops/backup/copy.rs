@@ -6,6 +6,7 @@ use etcdsh_backup::copy::BackupCopier;
 use etcdsh_backup::history_map::HistoryMap;
 use etcdsh_backup::log::ChangeLog;
 use etcdsh_backup::log::copy::LogCopy;
+use etcdsh_backup::metadata::BackupFile;
 use etcdsh_backup::target::choose_recipients;
 use etcdsh_backup::{BackupLocation, BackupRepository};
 use etcdsh_observe::call::context::NotRecorded;
@@ -82,59 +83,59 @@ impl Operation for BackupCopyOperation {
     type Report = BackupCopyReport;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<BackupCopyReport> {
-        let (start, Args { from, to, encrypt_to, allow_plaintext, dry_run }) = (Instant::now(), args);
+        let start = Instant::now();
+        let Args { from, to, encrypt_to, allow_plaintext, dry_run } = args;
         if ctx.replay().is_some() {
             return Err(NotRecorded("a recording does not contain the backup files".to_owned()).into());
         }
         if from == to {
             return Err(BadArgument::invalid("to", "is the same as from", "pass another directory or URL").into());
         }
+
         let recipients = choose_recipients(ctx, &encrypt_to)?;
         let rename = |name| move |error: Error| error.with_renamed_argument("folder", name);
         let open = |path, name| BackupRepository::open(ctx, &BackupLocation::parse(path)).map_err(rename(name));
         let from = open(from, "from")?;
         let to = open(to, "to")?;
+
         let source = ctx.run_cancellable(from.read_catalog()).await.map_err(rename("from"))?;
         let valid = count_valid(ctx, &source)?;
         let known = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
         let unsent = ctx.run_cancellable(describe_unsent(ctx, &from, &source)).await?;
+
         let histories = HistoryMap::build(ctx, (&source, &known), None).await;
         ctx.check_cancelled()?;
         let markers = list_missing_markers(&source, &known, &histories);
         let source = histories.apply_to(source);
         let missing = source.list_missing_in(&known);
-        let copier = BackupCopier { from: &from, to: &to, recipients: &recipients, histories: &histories };
         if recipients.is_empty() && !allow_plaintext {
-            let snapshots = missing.iter().filter(|it| !it.metadata.is_encrypted()).map(|it| it.metadata.cluster_id);
-            let logs = source.logs.logs.iter().filter(|log| LogCopy::plan(log, &source, &known).has_plaintext());
-            snapshots.chain(logs.map(|log| log.manifest.cluster_id)).try_for_each(|id| known.check_plaintext(id))?;
+            check_plaintext(&missing, &source, &known)?;
         }
-        let mut copied = Ok(missing.clone());
-        let mut segments = 0;
-        if !dry_run {
-            copied = copier.copy_snapshots(ctx, &missing).await;
-        }
-        for log in &source.logs.logs {
-            let count = match dry_run {
-                true => Ok(LogCopy::plan(log, &source, &known).segments.len()),
-                false => ctx.run_cancellable(copier.copy_log(ctx, log.manifest.history_id)).await,
-            };
-            copied = copied.and_then(|copied| count.map(|count| segments += count).map(|()| copied));
-        }
-        let copied = copied.map_err(rename("to"))?;
-        if !dry_run {
+
+        let (copied, segments) = if dry_run {
+            let segments = source.logs.logs.iter().map(|log| LogCopy::plan(log, &source, &known).segments.len());
+            (missing.clone(), segments.sum::<usize>())
+        } else {
+            let copier = BackupCopier { from: &from, to: &to, recipients: &recipients, histories: &histories };
+            let copies = copy_all(ctx, &copier, &missing, &source).await.map_err(rename("to"))?;
             to.write_markers(&markers).await?;
             to.clear_uploads(ctx).await;
-        }
+            copies
+        };
+
         let lost = source.list_unreadable(&known);
         if !dry_run && !lost.is_empty() {
             return Err(CopyIncomplete { lost, copied: copied.len(), from: source.location }.into());
         }
+
         let (verb, done) = if dry_run { ("would copy", "to copy") } else { ("saved", "copied") };
         let mut lines: Vec<_> = copied.iter().map(|backup| format!("{verb} {}", backup.path.display())).collect();
         lines.push(format!("backups {done}: {}; already there: {}", copied.len(), valid - missing.len()));
-        lines.extend((!source.logs.logs.is_empty()).then(|| format!("segments of the change log {done}: {segments}")));
+        if !source.logs.logs.is_empty() {
+            lines.push(format!("segments of the change log {done}: {segments}"));
+        }
         lines.extend(unsent);
+
         Ok(BackupCopyReport {
             summary: lines.join("\n"),
             copied: copied.iter().map(build_row).collect(),
@@ -147,32 +148,76 @@ impl Operation for BackupCopyOperation {
     }
 }
 
+/// Checks that the target accepts the unencrypted data that it lacks.
+fn check_plaintext(missing: &[BackupFile], source: &BackupCatalog, target: &BackupCatalog) -> Result<()> {
+    for backup in missing {
+        if !backup.metadata.is_encrypted() {
+            target.check_plaintext(backup.metadata.cluster_id)?;
+        }
+    }
+
+    for log in &source.logs.logs {
+        if LogCopy::plan(log, source, target).has_plaintext() {
+            target.check_plaintext(log.manifest.cluster_id)?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies the snapshots, and then the change logs. Returns the new snapshots and the number of new segments.
+async fn copy_all(
+    ctx: &CallContext<'_>,
+    copier: &BackupCopier<'_>,
+    missing: &[BackupFile],
+    source: &BackupCatalog,
+) -> Result<(Vec<BackupFile>, usize)> {
+    let snapshots = copier.copy_snapshots(ctx, missing).await;
+    let mut segment_counts = Vec::new();
+    for log in &source.logs.logs {
+        segment_counts.push(ctx.run_cancellable(copier.copy_log(ctx, log.manifest.history_id)).await);
+    }
+
+    // The first failure is reported only now, so that it does not keep the rest from being copied.
+    Ok((snapshots?, segment_counts.into_iter().sum::<Result<usize>>()?))
+}
+
 /// Describes the events that `backup follow` has on this host, and has not sent to the source.
 async fn describe_unsent(ctx: &CallContext<'_>, from: &BackupRepository, sent: &BackupCatalog) -> Result<Vec<String>> {
     let find_end = |log: &ChangeLog| log.manifest.chains.last().map(|chain| chain.revision);
-    let describe = |log: &ChangeLog| {
-        let end = find_end(sent.find_log(log.manifest.history_id)?)?;
-        let last = find_end(log)?;
-        (last > end).then(|| {
-            format!(
+    let with_unsent = from.read_catalog_with_unsent(ctx).await?;
+
+    let mut lines = Vec::new();
+    for log in &with_unsent.logs.logs {
+        let Some(sent_log) = sent.find_log(log.manifest.history_id) else { continue };
+        if let Some(end) = find_end(sent_log)
+            && find_end(log).is_some_and(|last| last > end)
+        {
+            lines.push(format!(
                 "not copied: the events after revision {end}, which `backup follow` has not sent from this host yet"
-            )
-        })
-    };
-    Ok(from.read_catalog_with_unsent(ctx).await?.logs.logs.iter().filter_map(describe).collect())
+            ));
+        }
+    }
+    Ok(lines)
 }
 
 /// Counts the valid backups, and warns about the others.
 fn count_valid(ctx: &CallContext<'_>, source: &BackupCatalog) -> Result<usize> {
     let (valid, corrupt): (Vec<_>, Vec<_>) =
         source.snapshots.backups.iter().partition(|backup| backup.metadata.verified);
+
     let invalid = source.snapshots.invalid.iter().map(|invalid| (&invalid.path, &*invalid.problem));
     for (path, problem) in invalid.chain(corrupt.iter().map(|backup| (&backup.path, SAVED_CORRUPT))) {
         ctx.warn(format!("{} is not copied: {problem}", path.display()));
     }
     let missing = source.logs.logs.iter().flat_map(|log| log.list_missing());
-    source.logs.problems.iter().cloned().chain(missing).for_each(|problem| ctx.warn(problem));
-    if valid.is_empty() { Err(NothingToCopy { from: source.location.clone() }.into()) } else { Ok(valid.len()) }
+    for problem in source.logs.problems.iter().cloned().chain(missing) {
+        ctx.warn(problem);
+    }
+
+    if valid.is_empty() {
+        return Err(NothingToCopy { from: source.location.clone() }.into());
+    }
+    Ok(valid.len())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

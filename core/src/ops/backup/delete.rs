@@ -92,6 +92,7 @@ impl Operation for BackupDelete {
         if ctx.replay().is_some() {
             return Err(NotRecorded("a recording does not contain the backup files".to_owned()).into());
         }
+
         ctx.bypass_cache();
         delete_requested(ctx, args).await.map_err(|error| error.with_renamed_argument("folder", "path"))
     }
@@ -108,6 +109,7 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
             return Err(BadArgument::invalid("path", "names no backup", help).into());
         }
     };
+
     let repository = BackupRepository::open(ctx, &location)?;
     let catalog = ctx.run_cancellable(repository.read_catalog()).await?;
     let allows_loss = args.allow.contains(&DeletionRefusalCode::WritesMissing);
@@ -115,22 +117,33 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
     let mut plan = match history {
         Some(id) => ctx.run_cancellable(deleter.plan_history(ctx, id)).await?,
         None => {
-            ctx.run_cancellable(deleter.plan_backup(ctx, &file_name(&args.path.clone().unwrap_or_default()))).await?
+            let name = file_name(&args.path.clone().unwrap_or_default());
+            ctx.run_cancellable(deleter.plan_backup(ctx, &name)).await?
         }
     };
+
     let count = to_i64(plan.backups.len() + usize::from(plan.invalid.is_some()));
-    let is_expected = args.expect.map_or(history.is_none() || args.dry_run, |expected| expected == count);
+    let is_expected = match args.expect {
+        Some(expected) => expected == count,
+        None => history.is_none() || args.dry_run,
+    };
     if plan.refusal.is_none() && !is_expected {
         plan.refusal = Some(UnexpectedBackupCount { count }.into());
     }
+
     let report = build_report(&plan, &args, &location);
     if !args.dry_run {
-        if let Some(confirmation) = ctx.confirmation.filter(|_| plan.refusal.is_none() && report.changed) {
+        if let Some(confirmation) = ctx.confirmation
+            && plan.refusal.is_none()
+            && report.changed
+        {
             let planned = ResultScreen::new("This is the plan of backup delete:");
             confirmation.obtain(&planned.with_lines(list_deletions(&plan, &report.removed, "delete")))?;
         }
-        return deleter.delete(ctx, plan).await.map(|()| report);
+        deleter.delete(ctx, plan).await?;
+        return Ok(report);
     }
+
     match plan.refusal {
         Some(refusal) => Err(refusal.with_refused_plan(to_value(&BackupDeleteReport { ok: false, ..report }).ok())),
         None => Ok(report),
@@ -140,17 +153,23 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
 fn build_report(plan: &DeletionPlan, args: &Args, location: &BackupLocation) -> BackupDeleteReport {
     let removed: Vec<_> =
         plan.backups.iter().map(build_row).chain(plan.invalid.iter().map(build_invalid_row)).collect();
+
     let verb = if args.dry_run { "would delete" } else { "deleted" };
     let what = format!("{} in {}", format_count(removed.len(), "backup"), location.to_argument());
-    let answer = match (args.dry_run, &plan.refusal) {
-        (false, _) => format!("Deleted {what}."),
-        (true, None) => format!("Dry run: {what} would be deleted."),
-        (true, Some(_)) => format!("Dry run: the deletion of {what} would be refused."),
+    let answer = if !args.dry_run {
+        format!("Deleted {what}.")
+    } else if plan.refusal.is_none() {
+        format!("Dry run: {what} would be deleted.")
+    } else {
+        format!("Dry run: the deletion of {what} would be refused.")
     };
-    let mut lines = [vec![answer], list_deletions(plan, &removed, verb)].concat();
+
+    let mut lines = vec![answer];
+    lines.extend(list_deletions(plan, &removed, verb));
     if args.dry_run && args.history.is_some() && args.expect.is_none() && plan.refusal.is_none() {
         lines.push(format!("to delete this history, replace `--dry-run` with `--expect {}`", removed.len()));
     }
+
     let changed = !args.dry_run && removed.len() + plan.log_files > 0;
     BackupDeleteReport { summary: lines.join("\n"), removed, log_files: to_i64(plan.log_files), changed, ok: true }
 }
@@ -161,9 +180,9 @@ fn list_deletions(plan: &DeletionPlan, removed: &[BackupRow], verb: &str) -> Vec
     if plan.log_files > 0 {
         lines.push(format!("{verb} the change log; files: {}", plan.log_files));
     }
-    lines.extend(
-        plan.kept.iter().map(|path| format!("the renamed backup {} stays", escape_word(&path.to_string_lossy()))),
-    );
+    for path in &plan.kept {
+        lines.push(format!("the renamed backup {} stays", escape_word(&path.to_string_lossy())));
+    }
     lines
 }
 

@@ -102,22 +102,26 @@ impl Operation for BackupExtract {
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<ExtractedSnapshot> {
         let start = Instant::now();
         let (location, path, limit) = args.resolve(ctx)?;
+
         // The file is created first, so that an existing one is reported before any download.
         let mut file = match ctx.output {
             Some(stream) => NewFile::for_stream(stream)?,
             None => NewFile::create(&path, args.force).map_err(|error| error.with_renamed_argument("path", "file"))?,
         };
         let _part_file = file.part_file_guard();
+
         let compaction = if args.compact { PastCompaction::All } else { PastCompaction::Keep };
         let write_from = async |_: &BackupCatalog, route: RecoveryRoute| {
             let directory = ctx.caller_dirs().state.join("unpacked");
-            let whole = ctx
-                .output
-                .map(|_| DatabaseFile::create_temporary(&path, &directory, route.is_encrypted()))
-                .transpose()?;
+            let whole = match ctx.output {
+                Some(_) => Some(DatabaseFile::create_temporary(&path, &directory, route.is_encrypted())?),
+                None => None,
+            };
             let to = whole.clone().unwrap_or_else(|| DatabaseFile::from(&file.part_path()));
-            Ok((write_route(ctx, &route, &to, compaction, !route.is_snapshot()).await?, route, whole))
+            let written = write_route(ctx, &route, &to, compaction, !route.is_snapshot()).await?;
+            Ok((written, route, whole))
         };
+
         let write = async || {
             let (mut catalog, base) = read_catalog_of(ctx, &location).await?;
             if catalog.list_histories().is_empty() {
@@ -127,13 +131,18 @@ impl Operation for BackupExtract {
             read_state(ctx, &mut catalog, &query, &write_from).await
         };
         let ((snapshot, advice), route, whole) = repeat_if_moved(write).await?;
+
         let size = snapshot.size;
         let finish = move || match whole {
             Some(whole) => send_file(&whole, file, size),
             None => file.finish(),
         };
         tokio::task::spawn_blocking(finish).await.map_err(Error::internal)??;
-        let time = snapshot.time.filter(|_| matches!(limit, PastLimit::Revision(_))).unwrap_or(route.dated);
+
+        let time = match limit {
+            PastLimit::Revision(_) => snapshot.time.unwrap_or(route.dated),
+            _ => route.dated,
+        };
         Ok(ExtractedSnapshot {
             path: if ctx.output.is_some() { "-".to_owned() } else { path.to_string_lossy().into_owned() },
             moment: format_with_local_time(time.0),
@@ -162,6 +171,7 @@ impl Args {
         if etcdsh_base::caller_dirs::is_bucket_url(&file) {
             return Err(BadArgument::invalid("file", "is in object storage", "give a file on this host").into());
         }
+
         let location = BackupLocation::choose(ctx, location)?.path().to_owned();
         let (location, named) = split_point_in_time(&location).unwrap_or((location, PastLimit::End));
         let limit = match (self.at, named, self.revision) {

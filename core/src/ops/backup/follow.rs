@@ -129,19 +129,24 @@ impl Operation for BackupFollow {
         let start = Instant::now();
         let options = parse_options(ctx, &args)?;
         etcdsh_base::allocator::return_freed_memory();
+
         ctx.require_cluster()?;
         let repository = BackupRepository::open(ctx, &BackupLocation::choose(ctx, args.folder)?)?;
-        let (outcome, expired) = match args.dry_run {
-            true => ctx.run_cancellable(plan_follow(ctx, &repository, &options)).await?,
-            false => (Box::pin(follow_cluster(ctx, &repository, &options)).await?, Vec::new()),
+        let (outcome, expired) = if args.dry_run {
+            ctx.run_cancellable(plan_follow(ctx, &repository, &options)).await?
+        } else {
+            (Box::pin(follow_cluster(ctx, &repository, &options)).await?, Vec::new())
         };
+
         let expired: Vec<_> = expired.iter().map(|path| path.to_string_lossy().into_owned()).collect();
         let mut lines: Vec<_> = outcome.window.iter().map(ToString::to_string).collect();
         lines.extend(expired.iter().map(|path| format!("would delete {path}")));
-        lines.push(match args.dry_run {
-            true => format!("dry run: nothing was recorded or deleted; expired files: {}", expired.len()),
-            false => format!("revisions received: {}, base snapshots saved: {}", outcome.revisions, outcome.bases),
-        });
+        if args.dry_run {
+            lines.push(format!("dry run: nothing was recorded or deleted; expired files: {}", expired.len()));
+        } else {
+            lines.push(format!("revisions received: {}, base snapshots saved: {}", outcome.revisions, outcome.bases));
+        }
+
         let (restorable_from, restorable_to) = outcome.window.and_then(|window| window.spans.last().copied()).unzip();
         Ok(FollowReport {
             summary: lines.join("\n"),
@@ -162,26 +167,42 @@ fn parse_options(ctx: &CallContext<'_>, args: &Args) -> Result<FollowOptions, Ba
     if args.max_lag < 1 {
         return Err(BadArgument::invalid("max_lag", "is less than 1", "pass a number of revisions, such as 20000"));
     }
-    let choose = |(name, given), (old_name, old)| match (check_period(name, given)?, check_period(old_name, old)?) {
-        (Some(_), Some(_)) => {
-            Err(BadArgument::invalid(old_name, "is given under both of its names", "pass only one of them"))
-        }
-        (given, old) => Ok(given.or(old)),
-    };
+
     let if_given = |name, value: ElapsedTime| ctx.was_given(name).then_some(value);
+    let keep_changes = check_period("keep_changes", if_given("keep_changes", args.keep_changes))?;
+
     let counts = [args.keep_last, args.keep_hourly, args.keep_daily, args.keep_weekly, args.keep_monthly];
+    let rules = RetentionRules::parse(counts)?;
+    let has_rule = counts.iter().any(Option::is_some);
+
     Ok(FollowOptions {
         encrypt_to: args.encrypt_to.clone(),
         allow_plaintext: args.allow_plaintext,
         compress: read_compress_flag(ctx, args.compress),
-        keep_changes: check_period("keep_changes", if_given("keep_changes", args.keep_changes))?,
-        keep_bases: Some(RetentionRules::parse(counts)?).filter(|_| counts.iter().any(Option::is_some)),
-        base_every: choose(("base_every", args.base_every), ("fold_every", if_given("fold_every", args.fold_every)))?,
-        merge_every: choose(
+        keep_changes,
+        keep_bases: has_rule.then_some(rules),
+        base_every: choose_period(
+            ("base_every", args.base_every),
+            ("fold_every", if_given("fold_every", args.fold_every)),
+        )?,
+        merge_every: choose_period(
             ("merge_every", args.merge_every),
             ("join_every", if_given("join_every", args.join_every)),
         )?,
         max_lag: args.max_lag,
         duration: check_period("duration", args.duration)?,
     })
+}
+
+/// Returns the period of an option that has two names.
+fn choose_period(
+    (name, given): (&str, Option<ElapsedTime>),
+    (old_name, old): (&str, Option<ElapsedTime>),
+) -> Result<Option<ElapsedTime>, BadArgument> {
+    let given = check_period(name, given)?;
+    let old = check_period(old_name, old)?;
+    if given.is_some() && old.is_some() {
+        return Err(BadArgument::invalid(old_name, "is given under both of its names", "pass only one of them"));
+    }
+    Ok(given.or(old))
 }

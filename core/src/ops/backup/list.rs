@@ -144,7 +144,8 @@ impl Operation for BackupList {
             let help = "omit `--others`: copying may have changed the times of other snapshots";
             return Err(BadArgument::invalid("others", "cannot be combined with `--at` or `--revision`", help).into());
         }
-        let (mut catalog, now, others) = match ctx.replay() {
+
+        let (mut catalog, now, other_rows) = match ctx.replay() {
             Some(_) if check || others => {
                 return Err(NotRecorded("a recording does not contain the backup files".to_owned()).into());
             }
@@ -153,7 +154,9 @@ impl Operation for BackupList {
                 (BackupCatalog { location, snapshots, logs: ChangeLogs::default() }, now, Vec::new())
             }
             None => {
-                check.then(|| ctx.bypass_cache());
+                if check {
+                    ctx.bypass_cache();
+                }
                 let repository = BackupRepository::open(ctx, &location)?;
                 let mut catalog = repository.read_catalog().await?;
                 if catalog.add_unsent(ctx, UnsentEvents::Overdue).await {
@@ -161,16 +164,20 @@ impl Operation for BackupList {
                         "the last events of the change log are only on this host, until `backup follow` sends them to {location}"
                     ));
                 }
-                let others = others::list_or_hint(ctx, &repository, &catalog, others.then_some(check)).await?;
-                (catalog, Utc::now(), others)
+
+                let other_rows = others::list_or_hint(ctx, &repository, &catalog, others.then_some(check)).await?;
+                (catalog, Utc::now(), other_rows)
             }
         };
+
         let future = select_past(ctx, &mut catalog, (at, revision), now);
-        let mut rows = match is_limited {
-            true => find_newest(ctx, &catalog.snapshots.backups, check).await?,
-            false => list_all(ctx, &catalog, &future, check).await?,
+        let mut rows = if is_limited {
+            find_newest(ctx, &catalog.snapshots.backups, check).await?
+        } else {
+            list_all(ctx, &catalog, &future, check).await?
         };
-        rows.extend(others);
+        rows.extend(other_rows);
+
         add_change_logs(ctx, &mut catalog, &mut rows, check && !is_limited).await?;
         if check && !is_limited && rows.is_empty() {
             ctx.warn(format!("{} has no backup, so nothing was checked", catalog.location));
@@ -195,20 +202,28 @@ fn select_past(
         let handling = if at.is_some() || revision.is_some() { "ignored" } else { "listed after all others" };
         ctx.warn(describe_future_times(future.len(), handling));
     }
-    let is_within = |it: &BackupFile| {
-        at.is_none_or(|at| it.metadata.timestamp() <= at) && revision.is_none_or(|last| it.metadata.revision.0 <= last)
+
+    let is_within = |backup: &BackupFile| {
+        at.is_none_or(|at| backup.metadata.timestamp() <= at)
+            && revision.is_none_or(|last| backup.metadata.revision.0 <= last)
     };
     snapshots.backups.retain(is_within);
+
     let snapshots = &catalog.snapshots;
-    for cluster in snapshots.backups.iter().map(|backup| backup.metadata.cluster_id).collect::<BTreeSet<_>>() {
+    let clusters: BTreeSet<_> = snapshots.backups.iter().map(|backup| backup.metadata.cluster_id).collect();
+    for cluster in clusters {
         let of_cluster = snapshots.backups.iter().filter(|backup| backup.metadata.cluster_id == cluster);
-        catalog
-            .describe_lost_revisions(ctx.caller_dirs(), of_cluster)
-            .into_iter()
-            .for_each(|warning| ctx.warn(warning));
+        if let Some(warning) = catalog.describe_lost_revisions(ctx.caller_dirs(), of_cluster) {
+            ctx.warn(warning);
+        }
     }
-    describe_gaps(&snapshots.backups).into_iter().for_each(|warning| ctx.warn(warning));
-    snapshots.invalid.iter().for_each(|invalid| warn_unusable(ctx, &invalid.path, &invalid.problem));
+    if let Some(warning) = describe_gaps(&snapshots.backups) {
+        ctx.warn(warning);
+    }
+
+    for invalid in &snapshots.invalid {
+        warn_unusable(ctx, &invalid.path, &invalid.problem);
+    }
     for file in snapshots.incomplete.iter().filter(|file| !file.is_abandoned) {
         warn_unusable(ctx, &file.path, "it has no metadata file yet; a run is in progress, or was killed");
     }
@@ -227,23 +242,30 @@ async fn list_all(
         let found = if check { find_problem(ctx, backup).await? } else { Some(None) };
         // A `backup run` may delete some while all are read.
         let Some(wrong) = found else { continue };
-        let problem = wrong.as_deref().or((!backup.metadata.verified).then_some(SAVED_CORRUPT));
-        problem.into_iter().for_each(|problem| warn_unusable(ctx, &backup.path, problem));
-        let verdict = match (problem, remark) {
-            (Some(_), _) => BackupCheckVerdict::Corrupt,
-            (None, Some(_)) => BackupCheckVerdict::Unknown,
-            (None, None) => BackupCheckVerdict::Valid,
+
+        let verdict = if let Some(problem) = &wrong {
+            warn_unusable(ctx, &backup.path, problem);
+            BackupCheckVerdict::Corrupt
+        } else if !backup.metadata.verified {
+            warn_unusable(ctx, &backup.path, SAVED_CORRUPT);
+            BackupCheckVerdict::Corrupt
+        } else if remark.is_some() {
+            BackupCheckVerdict::Unknown
+        } else {
+            BackupCheckVerdict::Valid
         };
+
         rows.push(BackupRow {
             verdict: check.then_some(verdict),
             error: wrong.or(remark.map(str::to_owned)),
             ..build_row(backup)
         });
     }
-    rows.extend(catalog.snapshots.invalid.iter().map(|invalid| {
+
+    for invalid in &catalog.snapshots.invalid {
         let verdict = if invalid.is_archived { BackupCheckVerdict::Unknown } else { BackupCheckVerdict::Corrupt };
-        BackupRow { verdict: check.then_some(verdict), ..build_invalid_row(invalid) }
-    }));
+        rows.push(BackupRow { verdict: check.then_some(verdict), ..build_invalid_row(invalid) });
+    }
     Ok(rows)
 }
 
@@ -264,18 +286,27 @@ async fn add_change_logs(
             problems.extend(log.drop_corrupt(ctx, is_valid).await?.iter().map(Error::to_single_line));
         }
     }
+
     for row in rows.iter_mut() {
         let route = logs.iter().find_map(|log| log.find_route(PastLimit::End, Some(&file_name(row.path.as_ref()))));
         (row.restorable_to, row.restorable_revision) = route.map(|route| (route.dated, route.revision)).unzip();
     }
+
     for problem in problems {
         ctx.warn(problem.clone());
-        let path = catalog.location.path().join(etcdsh_backup::log::LOG_DIR).to_string_lossy().into_owned();
-        let error = Some(escape_text(&problem));
-        let verdict = Some(BackupCheckVerdict::Corrupt);
-        rows.extend(check.then(|| BackupRow { path, error, verdict, ..BackupRow::default() }));
+        if check {
+            rows.push(BackupRow {
+                path: catalog.location.path().join(etcdsh_backup::log::LOG_DIR).to_string_lossy().into_owned(),
+                error: Some(escape_text(&problem)),
+                verdict: Some(BackupCheckVerdict::Corrupt),
+                ..BackupRow::default()
+            });
+        }
     }
-    BackupCatalog::describe_windows(logs.iter()).into_iter().for_each(|line| ctx.inform(line));
+
+    for line in BackupCatalog::describe_windows(logs.iter()) {
+        ctx.inform(line);
+    }
     if rows.iter().any(|row| row.encrypted) && ctx.load_identities().is_ok_and(|identities| identities.is_empty()) {
         ctx.inform(
             "the backups are encrypted; commands that read them need the private key as `--identity FILE`".to_owned(),
@@ -292,19 +323,22 @@ async fn find_newest(ctx: &CallContext<'_>, backups: &[BackupFile], check: bool)
         if found.iter().any(|newer| backup.is_related_to(newer)) {
             continue;
         }
-        let checked = match backup.metadata.verified {
-            false => Some(Some(SAVED_CORRUPT.to_owned())),
-            true if check => find_problem(ctx, backup).await?,
-            true => Some(None),
-        };
-        match checked {
-            None => {}
-            Some(Some(problem)) => warn_unusable(ctx, &backup.path, &problem),
-            Some(None) => {
-                found.push(backup);
-                rows.push(BackupRow { verdict: check.then_some(BackupCheckVerdict::Valid), ..build_row(backup) });
+
+        if !backup.metadata.verified {
+            warn_unusable(ctx, &backup.path, SAVED_CORRUPT);
+            continue;
+        }
+        if check {
+            // A `backup run` may have deleted it meanwhile.
+            let Some(checked) = find_problem(ctx, backup).await? else { continue };
+            if let Some(problem) = checked {
+                warn_unusable(ctx, &backup.path, &problem);
+                continue;
             }
         }
+
+        found.push(backup);
+        rows.push(BackupRow { verdict: check.then_some(BackupCheckVerdict::Valid), ..build_row(backup) });
     }
     Ok(rows)
 }

@@ -20,6 +20,7 @@ use etcdsh_observe::replay::Replay;
 use etcdsh_observe::revision_samples::record_revision;
 use etcdsh_observe::snapshot::{choose_compression, choose_member, describe_differing};
 use etcdsh_storage::format::encryption::Recipients;
+use itertools::Itertools;
 
 use super::list::{BackupRow, build_invalid_row, build_row};
 use crate::ops::prelude::*;
@@ -153,29 +154,41 @@ impl Operation for BackupRun {
             args.keep_monthly,
         ])?;
         let location = BackupLocation::choose(ctx, args.folder.clone())?;
+
         if let Some(replay) = ctx.replay() {
             let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
-            args.member.iter().try_for_each(|member| view.select_member(member).map(drop))?;
+            if let Some(member) = &args.member {
+                view.select_member(member)?;
+            }
             return replay_run(replay, location.path(), rules, (args.dry_run, ctx.predicts_result));
         }
+
         let locations = list_locations(ctx, location, &args.also)?;
         let recipients = choose_recipients(ctx, &args.encrypt_to)?;
-        let attempted = locations.first().filter(|_| !args.dry_run);
-        let record =
-            |error: Option<&Error>| attempted.iter().for_each(|it| record_attempt(ctx.caller_dirs(), it.path(), error));
+        let record = |error: Option<&Error>| {
+            if !args.dry_run
+                && let Some(first) = locations.first()
+            {
+                record_attempt(ctx.caller_dirs(), first.path(), error);
+            }
+        };
+
         let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await;
         let view = view.and_then(ClusterView::require_access).inspect_err(|error| record(Some(error)))?;
         check_not_replaced(ctx.require_cluster()?, &view).inspect_err(|error| record(Some(error)))?;
         record_revision(ctx.caller_dirs(), &view);
+
         // The rules of a run for another location must not expire the copies of the profile's backups.
         let profile = ctx.require_settings()?;
         let only_pruned = locations
             .first()
             .filter(|first| args.also.is_empty() && profile.backups.is_some() && !first.is_of_profile(profile));
+
         let difference = describe_differing(ctx, &view).await;
         if let Some(difference) = &difference {
             ctx.warn(format!("no backup is deleted, because {difference}"));
         }
+
         let job = SnapshotJob {
             view: &view,
             member: args.member.as_ref(),
@@ -185,11 +198,13 @@ impl Operation for BackupRun {
             recipients,
             allow_plaintext: args.allow_plaintext,
         };
-        let (saved, outcomes) = match args.dry_run {
-            true => (Vec::new(), job.plan(ctx, &locations).await?),
-            false => job.save(ctx, &locations).await.inspect_err(|error| record(Some(error)))?,
+        let (saved, outcomes) = if args.dry_run {
+            (Vec::new(), job.plan(ctx, &locations).await?)
+        } else {
+            job.save(ctx, &locations).await.inspect_err(|error| record(Some(error)))?
         };
         record(None);
+
         let mut report = build_report(&saved, &outcomes, start);
         if difference.is_some() {
             report.verdict = BackupVerdict::Warning;
@@ -201,7 +216,8 @@ impl Operation for BackupRun {
                 let path = location.path().join("dry-run.db").to_string_lossy().into_owned();
                 BackupRow { path, size, ..build_row(&planned) }
             });
-            (report.saved, report.copies) = (rows.next(), rows.collect());
+            report.saved = rows.next();
+            report.copies = rows.collect();
         }
         Ok(report)
     }
@@ -215,32 +231,35 @@ impl Operation for BackupRun {
 }
 
 fn build_report(saved: &[BackupFile], outcomes: &[RetentionOutcome], start: Instant) -> BackupReport {
-    let kept = outcomes
-        .first()
-        .into_iter()
-        .flat_map(|first| first.kept.iter().map(build_row).chain(first.invalid.iter().map(build_invalid_row)));
+    let mut kept = Vec::new();
+    if let Some(first) = outcomes.first() {
+        kept.extend(first.kept.iter().map(build_row));
+        kept.extend(first.invalid.iter().map(build_invalid_row));
+    }
+
     let has_lost = outcomes.iter().any(|outcome| outcome.has_lost);
     let report = BackupReport {
         summary: String::new(),
         verdict: if has_lost { BackupVerdict::Warning } else { BackupVerdict::Done },
         saved: saved.first().map(build_row),
         removed: outcomes.iter().flat_map(|outcome| &outcome.removed).map(build_row).collect(),
-        kept: kept.collect(),
+        kept,
         took: start.elapsed().into(),
         copies: saved.iter().skip(1).map(build_row).collect(),
         changed: !saved.is_empty(),
         ok: true,
     };
+
     let locked = outcomes.iter().map(|outcome| outcome.locked).sum();
     BackupReport { summary: summarize_run(&report, locked), ..report }
 }
 
 /// Returns the location and those of its copies, each once.
 fn list_locations(ctx: &CallContext<'_>, first: BackupLocation, also: &[PathBuf]) -> Result<Vec<BackupLocation>> {
+    let copies = if also.is_empty() { &ctx.require_settings()?.backups_also } else { also };
+
     let mut locations = vec![first];
-    for location in
-        if also.is_empty() { &ctx.require_settings()?.backups_also } else { also }.iter().map(BackupLocation::parse)
-    {
+    for location in copies.iter().map(BackupLocation::parse) {
         if !locations.contains(&location) {
             locations.push(location);
         }
@@ -277,6 +296,7 @@ impl SnapshotJob<'_> {
             Err(error) if error.code() == codes::STORE_DENIED => BackupCatalog::empty(&repository.location),
             catalog => catalog?,
         };
+
         if self.recipients.is_empty() && !self.allow_plaintext {
             catalog.check_plaintext(self.view.cluster_id)?;
         }
@@ -293,24 +313,17 @@ impl SnapshotJob<'_> {
             if self.recipients.is_empty() && !self.allow_plaintext {
                 catalog.check_plaintext(self.view.cluster_id)?;
             }
-            match &first {
-                Some(first) => {
-                    let markers = list_missing_markers(first, &catalog, &HistoryMap::default());
-                    catalog.snapshots.accepted.extend(markers);
-                    self.plan_copy_expiry(ctx, (first, &catalog), &planned)?;
-                }
-                None if locations.len() > 1 => first = Some(repository.read_catalog_if_any().await?),
-                None => {}
+
+            if let Some(first) = &first {
+                let markers = list_missing_markers(first, &catalog, &HistoryMap::default());
+                catalog.snapshots.accepted.extend(markers);
+                self.plan_copy_expiry(ctx, (first, &catalog), &planned)?;
+            } else if locations.len() > 1 {
+                first = Some(repository.read_catalog_if_any().await?);
             }
-            outcomes.push(
-                ctx.run_cancellable(plan_rules(
-                    ctx,
-                    (&repository, catalog),
-                    planned.clone(),
-                    self.choose_rules(&repository.location),
-                ))
-                .await?,
-            );
+
+            let rules = self.choose_rules(&repository.location);
+            outcomes.push(ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), rules)).await?);
         }
         Ok(outcomes)
     }
@@ -326,8 +339,11 @@ impl SnapshotJob<'_> {
         (from, to): (&BackupCatalog, &BackupCatalog),
         planned: &BackupFile,
     ) -> Result<()> {
-        let [source, copy] = [from, to].map(|it| it.find_log(it.guess_history(planned)?));
-        if let Some((log, source)) = copy.zip(source).filter(|_| self.choose_rules(&to.location).is_set()) {
+        let [source, copy] = [from, to].map(|catalog| catalog.find_log(catalog.guess_history(planned)?));
+        if let Some(log) = copy
+            && let Some(source) = source
+            && self.choose_rules(&to.location).is_set()
+        {
             let keep = read_rule(&ctx.require_settings()?.maintain, "keep_changes")?;
             for path in plan_copy_expiry((log, Some(source)), keep, UtcTimestamp::now()).list_paths() {
                 ctx.inform(format!("would delete the expired file {}", path.display()));
@@ -346,6 +362,7 @@ impl SnapshotJob<'_> {
             // Otherwise each location would report that no member can send a snapshot.
             choose_member(self.view, self.member, None)?;
         }
+
         let mut saved = SavedBackups::default();
         let mut outcomes = Vec::new();
         let mut failure = None;
@@ -362,16 +379,15 @@ impl SnapshotJob<'_> {
                 Err(error) => failure = Some((location, error)),
             }
         }
-        match failure {
-            None => Ok((saved.backups, outcomes)),
-            Some((_, error)) if saved.backups.is_empty() => Err(error),
-            Some((location, source)) => {
-                let has_backup = saved.backups.iter().any(|backup| backup.path.parent() == Some(location.path()));
-                let paths: Vec<_> = saved.backups.iter().map(|backup| backup.path.to_string_lossy()).collect();
-                Err(BackupIncomplete { saved: paths.join(" and "), location: location.clone(), has_backup, source }
-                    .into())
-            }
+
+        let Some((location, source)) = failure else { return Ok((saved.backups, outcomes)) };
+        if saved.backups.is_empty() {
+            return Err(source);
         }
+
+        let has_backup = saved.backups.iter().any(|backup| backup.path.parent() == Some(location.path()));
+        let paths = saved.backups.iter().map(|backup| backup.path.to_string_lossy()).join(" and ");
+        Err(BackupIncomplete { saved: paths, location: location.clone(), has_backup, source }.into())
     }
 
     async fn save_in(
@@ -384,9 +400,11 @@ impl SnapshotJob<'_> {
         let target = BackupTarget::open(ctx, &repository, self.view.cluster_id, &self.recipients, BackupJob::Snapshot)?
             .with_compression(self.compress);
         let mut catalog = self.inspect_location(ctx, &repository).await?;
+
         let mut histories = HistoryMap::default();
         let live = LiveCluster::new(ctx.require_cluster()?, self.view, EventReader::Backup);
         let (backup, snapshot) = match (&mut saved.snapshot, &saved.source) {
+            // An earlier location has the snapshot already, so this one gets a copy.
             (Some(snapshot), Some((_, source, first))) => {
                 let new = NewBackup { backup: first, content: snapshot.path(), live: &live };
                 histories = HistoryMap::build(ctx, (source, &catalog), Some(new)).await;
@@ -395,43 +413,45 @@ impl SnapshotJob<'_> {
                 histories.apply_to_backup(&mut snapshot.metadata);
                 (target.add_snapshot(ctx, snapshot).await?, &*snapshot)
             }
-            (none, _) => {
+            (slot, _) => {
                 let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: None };
                 let (backup, snapshot) = target.save_from_cluster(ctx, (self.view, self.member), &finder).await?;
                 catalog.snapshots.backups.insert(0, backup.clone());
                 saved.source = Some((repository.clone(), catalog, backup.clone()));
-                (backup, &*none.insert(snapshot))
+                (backup, &*slot.insert(snapshot))
             }
         };
         saved.backups.push(backup.clone());
+
         let outcome =
             apply_rules(ctx, &target, (&backup, snapshot), &live, self.choose_rules(&repository.location)).await;
         if !backup.metadata.verified {
             return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());
         }
         drop(target);
-        if let Some((_, source, _)) = saved.source.as_ref().filter(|(from, ..)| from.location != *location) {
+
+        if let Some((from, source, first)) = &saved.source
+            && from.location != *location
+        {
             let unused = source.logs.logs.iter().flat_map(|log| log.list_unused());
             for problem in source.logs.problems.iter().cloned().chain(unused) {
                 ctx.warn(format!("the copy in {location} may be incomplete: {problem}"));
             }
-        }
-        match &saved.source {
-            Some((from, source, first))
-                if from.location != *location && source.find_log(first.history_id()).is_some() =>
-            {
+
+            if source.find_log(first.history_id()).is_some() {
                 let copier =
                     BackupCopier { from, to: &repository, recipients: &self.recipients, histories: &histories };
-                self.copy_log(ctx, &copier, first.history_id()).await.and(outcome)
+                self.copy_log(ctx, &copier, first.history_id()).await?;
             }
-            _ => outcome,
         }
+        outcome
     }
 
     /// Brings the copy of a change log up to date. If there are retention rules, its old part expires.
     async fn copy_log(&self, ctx: &CallContext<'_>, copier: &BackupCopier<'_>, history: HistoryId) -> Result<()> {
         let in_copy = copier.histories.get(history);
         let copied = copier.copy_log(ctx, in_copy).await;
+
         if self.choose_rules(&copier.to.location).is_set() {
             let keep = read_rule(&ctx.require_settings()?.maintain, "keep_changes")?;
             let logs = copier.to.list_logs().await?.logs;
@@ -473,14 +493,17 @@ fn replay_run(
     let newest = recorded::predict_backup(replay, directory, now);
     contents.backups.retain(|backup| backup.path != newest.path);
     contents.backups.insert(contents.backups.partition_point(|backup| backup.metadata.time > now), newest.clone());
+
     let is_own = |backup: &&BackupFile| backup.metadata.cluster_id == newest.metadata.cluster_id;
-    let own: Vec<_> = contents.backups.iter().filter(is_own).filter(|it| has_backup_name(&it.path)).cloned().collect();
+    let own: Vec<_> =
+        contents.backups.iter().filter(is_own).filter(|backup| has_backup_name(&backup.path)).cloned().collect();
     let removed: Vec<_> =
         rules.select_expired(&own, to_timestamp(now)).into_iter().filter(|backup| **backup != newest).collect();
     contents.backups.retain(|backup| !removed.contains(&backup));
     if !dry_run {
         recorded::replace_backups(replay, directory, &contents, now);
     }
+
     let kept = contents.backups.iter().filter(is_own).filter(|backup| !dry_run || **backup != newest);
     let report = BackupReport {
         summary: "replay of backup run: no file was saved or deleted".to_owned(),
@@ -493,26 +516,36 @@ fn replay_run(
         changed: !dry_run,
         ok: true,
     };
+
     let summary = if dry_run { summarize_run(&report, 0) } else { report.summary.clone() };
     Ok(BackupReport { summary, saved: (!dry_run || predicts).then(|| build_row(&newest)), ..report })
 }
 
 fn summarize_run(report: &BackupReport, locked: usize) -> String {
-    let mut lines = vec![report.saved.as_ref().map_or_else(
-        || "dry run: nothing was saved or deleted".to_owned(),
-        |saved| {
+    let headline = match &report.saved {
+        None => "dry run: nothing was saved or deleted".to_owned(),
+        Some(saved) => {
             let size = saved.size.unwrap_or(ByteSize(0));
             let revision = saved.revision.unwrap_or(Revision(0));
             let member = saved.member.as_deref().unwrap_or_default();
             let took = report.took.to_words();
             format!("saved {}\n{size}, revision {revision}, from {member}, in {took}", saved.path)
-        },
-    )];
+        }
+    };
+
+    let mut lines = vec![headline];
     lines.extend(report.copies.iter().map(|row| format!("copied to {}", row.path)));
     let verb = if report.saved.is_some() { "deleted" } else { "would delete" };
     lines.extend(report.removed.iter().map(|row| format!("{verb} {}", row.path)));
-    lines.extend(report.kept.iter().filter_map(|row| Some(format!("{}: {}", row.path, row.error.as_ref()?))));
-    lines.extend((locked > 0).then(|| format!("expired, but under object lock: {locked}")));
+
+    for row in &report.kept {
+        if let Some(error) = &row.error {
+            lines.push(format!("{}: {error}", row.path));
+        }
+    }
+    if locked > 0 {
+        lines.push(format!("expired, but under object lock: {locked}"));
+    }
     lines.push(format!("backups kept: {}", report.kept.iter().filter(|row| row.error.is_none()).count()));
     lines.join("\n")
 }
@@ -523,13 +556,14 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
         Some(member) => view.select_member(member)?.known_status().map(|status| status.revision),
         None => view.newest_revision(),
     };
-    let nothing = BackupMetadata::for_planned_backup(view.cluster_id, Utc::now());
+
+    let blank = BackupMetadata::for_planned_backup(view.cluster_id, Utc::now());
     let history_id = HistoryId(view.cluster_id);
     let origin = ClusterOrigin::of_view(view);
     let lineage =
-        BackupLineage { history_id, since: nothing.timestamp(), previous: None, restored_from: Vec::new(), origin };
+        BackupLineage { history_id, since: blank.timestamp(), previous: None, restored_from: Vec::new(), origin };
     Ok(BackupFile {
         path: PathBuf::new(),
-        metadata: BackupMetadata { revision: revision.unwrap_or(nothing.revision), lineage: Some(lineage), ..nothing },
+        metadata: BackupMetadata { revision: revision.unwrap_or(blank.revision), lineage: Some(lineage), ..blank },
     })
 }

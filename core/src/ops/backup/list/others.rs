@@ -27,6 +27,7 @@ pub(super) async fn list_or_hint(
         warn_of_empty(ctx, repository, catalog, checks.is_none()).await;
     }
     let Some(checks) = checks else { return Ok(Vec::new()) };
+
     let mut rows = Vec::new();
     for unread in find_others(repository, catalog, usize::MAX).await? {
         let read = if checks {
@@ -59,7 +60,9 @@ async fn warn_of_empty(
         for nested in &nested {
             ctx.warn(format!("{location} has no backups, but {nested} does"));
             if let Ok(catalog) = async { BackupRepository::open(ctx, nested)?.read_catalog().await }.await {
-                describe_recovery(&catalog).into_iter().for_each(|line| ctx.inform(line));
+                for line in describe_recovery(&catalog) {
+                    ctx.inform(line);
+                }
             }
         }
     } else if names_others && let Ok([snapshot]) = find_others(repository, catalog, 1).await.as_deref() {
@@ -76,7 +79,6 @@ async fn warn_of_empty(
 fn describe_recovery(catalog: &BackupCatalog) -> Vec<String> {
     let location = catalog.location.to_argument();
     let mut lines = BackupCatalog::describe_windows(catalog.logs.logs.iter());
-    let is_encrypted = catalog.snapshots.backups.first().is_some_and(|newest| newest.metadata.is_encrypted());
     lines.push(format!("`backup list {location}` lists its snapshots: {}", catalog.snapshots.backups.len()));
     if !catalog.logs.logs.is_empty() {
         lines.push(format!(
@@ -86,9 +88,10 @@ fn describe_recovery(catalog: &BackupCatalog) -> Vec<String> {
     lines.push(format!(
         "`snapshot restore plan {location} --data-dirs restored` restores the newest state; `--at` or `--revision` selects an earlier one"
     ));
-    lines.extend(
-        is_encrypted.then(|| "the backups are encrypted: add `--identity` with the file of the private key".to_owned()),
-    );
+
+    if catalog.snapshots.backups.first().is_some_and(|newest| newest.metadata.is_encrypted()) {
+        lines.push("the backups are encrypted: add `--identity` with the file of the private key".to_owned());
+    }
     lines
 }
 
@@ -103,6 +106,7 @@ async fn find_others(repository: &BackupRepository, catalog: &BackupCatalog, lim
             .map(|path| build_unread_row(&path))
             .collect());
     }
+
     let objects = repository.list_snapshot_objects().await?.into_iter().filter(|(path, _)| is_other(path));
     let rows = objects.take(limit).map(|(path, file)| BackupRow {
         time: Some(file.modified),
@@ -140,6 +144,7 @@ async fn read_quick_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<Back
     if is_bucket_url(path) || unread.encrypted || ArchiveKind::detect_format(path).is_some() {
         return Ok(unread);
     }
+
     let read = |image: &_| read_revision_range(image, &read_applied_state(image)?);
     let span = file_source::read_file(ctx, "folder", path, read).await?;
     Ok(BackupRow { revision: Some(Revision(span.newest_revision())), ..unread })
