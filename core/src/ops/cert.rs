@@ -64,28 +64,31 @@ impl Operation for CertList {
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<CertificateRow>> {
         let now = ctx.replay().map_or_else(UtcTimestamp::now, |replay| replay.now());
-        let mut rows = Vec::new();
         let (certificates, facts) = gather_certificates(ctx).await?;
+
         // The rows have the dates.
         for found in check_tls(&facts).iter().filter(|found| !found.code.word().ends_with("_expiring")) {
             let member = found.member.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
             ctx.warn(format!("{member}{}; {}", found.message, found.remedy));
         }
+
+        let mut rows = Vec::new();
         for FoundCertificate { member, usage, certificate: read, file } in certificates {
             let found = read.as_ref().ok();
             rows.push(CertificateRow {
                 member,
                 usage,
-                expires: found.map(|it| it.not_after),
-                remaining: found.map(|it| ElapsedTime(it.not_after.0.saturating_sub(now.0))),
-                subject: found.map(|it| escape_text(&it.subject)),
-                issuer: found.map(|it| escape_text(&it.issuer)),
-                names: found.iter().flat_map(|it| &it.names).map(|name| escape_text(name)).collect(),
-                valid_from: found.map(|it| it.not_before),
+                expires: found.map(|certificate| certificate.not_after),
+                remaining: found.map(|certificate| ElapsedTime(certificate.not_after.0.saturating_sub(now.0))),
+                subject: found.map(|certificate| escape_text(&certificate.subject)),
+                issuer: found.map(|certificate| escape_text(&certificate.issuer)),
+                names: found.iter().flat_map(|certificate| &certificate.names).map(|name| escape_text(name)).collect(),
+                valid_from: found.map(|certificate| certificate.not_before),
                 error: read.err(),
                 file: file.as_deref().map(escape_text),
             });
         }
+
         rows.sort_by_key(|row| row.expires);
         Ok(rows)
     }

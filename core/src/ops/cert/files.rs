@@ -47,47 +47,54 @@ impl ClusterFiles {
         let profile = ctx.require_cluster()?.profile();
         let own = TlsHost::local(ctx.caller_dirs()).read_profile_files(ctx, &profile.tls).await?;
         if profile.hosts.is_none() {
-            return Err(own.owner.map_or(RenewalError::NoHosts, |owner| RenewalError::Managed { owner }).into());
+            return Err(match own.owner {
+                Some(owner) => RenewalError::Managed { owner }.into(),
+                None => RenewalError::NoHosts.into(),
+            });
         }
+
         // A driver that knows the owner needs no member list for that.
         if let Some(driver) = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?.first()
             && let Ok(TlsSource::Platform(owner)) = driver.find_tls_source(ctx).await
         {
             return Err(RenewalError::Managed { owner }.into());
         }
+
         let mut facts = gather_tls_files(ctx).await?;
-        if let Some(other) = ctx.resume_state().filter(|state| state.cluster_id != facts.view.cluster_id) {
-            return Err(ClusterChanged { planned: other.cluster_id, found: facts.view.cluster_id }.into());
+        if let Some(resumed) = ctx.resume_state()
+            && resumed.cluster_id != facts.view.cluster_id
+        {
+            return Err(ClusterChanged { planned: resumed.cluster_id, found: facts.view.cluster_id }.into());
         }
         add_resume_inputs(&mut facts.view, ctx.resume_state());
+
         let of_members =
-            facts.each_member().filter_map(|(it, known)| Some((Some(&it.member.name), known.find_tls_files()?)));
+            facts.each_member().filter_map(|(view, known)| Some((Some(&view.member.name), known.find_tls_files()?)));
         let mut files = Vec::new();
         for (member, tls) in of_members.chain([(None, &own)]) {
             let host = find_tls_host(ctx, member.map(String::as_str))?;
-            let place =
-                |file: &HostTlsFile| PlacedFile { member: member.cloned(), host: host.clone(), file: file.clone() };
-            files.extend(tls.files.iter().map(place));
+            for file in &tls.files {
+                files.push(PlacedFile { member: member.cloned(), host: host.clone(), file: file.clone() });
+            }
         }
         Ok(ClusterFiles { facts, files, steps: Vec::new(), replaced: Vec::new() })
     }
 
     /// Checks that the files of these members are known, and may be changed.
     pub(super) fn check_members(&self, names: &[String]) -> Result<()> {
-        for (view, known) in self.facts.each_member().filter(|(it, _)| names.contains(&it.member.name)) {
+        for (view, known) in self.facts.each_member().filter(|(view, _)| names.contains(&view.member.name)) {
             let member = view.member.display_name();
-            let why = match &known.tls {
+            match &known.tls {
                 None if !self.facts.view.hosting.can_control(&view.member.name) => {
                     return Err(NoHostDriver { member }.into());
                 }
                 Some(Ok(TlsFiles { owner: Some(owner), .. })) => {
                     return Err(RenewalError::Managed { owner: *owner }.into());
                 }
-                Some(Err(why)) => why.clone(),
-                Some(Ok(tls)) if tls.files.iter().any(|file| file.role.is_leaf()) => continue,
+                Some(Err(why)) => return Err(RenewalError::Unread { place: member, why: why.clone() }.into()),
+                Some(Ok(tls)) if tls.files.iter().any(|file| file.role.is_leaf()) => {}
                 _ => return Err(RenewalError::NoFiles { member }.into()),
-            };
-            return Err(RenewalError::Unread { place: member, why }.into());
+            }
         }
         Ok(())
     }
@@ -101,12 +108,16 @@ impl ClusterFiles {
         reason: String,
     ) {
         let path = &target.file.path;
-        let same = self.files.iter_mut().filter(|it| it.is_at(&target.host, path));
-        let copies: Vec<_> = same.flat_map(|it| &mut it.file.certificates).filter(|it| *it == old).collect();
+        let same = self.files.iter_mut().filter(|placed| placed.is_at(&target.host, path));
+        let copies: Vec<_> =
+            same.flat_map(|placed| &mut placed.file.certificates).filter(|copy| *copy == old).collect();
         if copies.is_empty() {
             return;
         }
-        copies.into_iter().for_each(|copy| copy.clone_from(new));
+        for copy in copies {
+            copy.clone_from(new);
+        }
+
         let time = chrono::DateTime::from_timestamp_nanos(self.facts.now.0).format("%Y%m%dT%H%M%SZ");
         let action = ReplaceCertificate {
             member: target.member.clone(),
@@ -121,11 +132,11 @@ impl ClusterFiles {
     }
 
     pub(super) fn list_files(&self) -> impl Iterator<Item = &PlacedFile> {
-        self.files.iter().filter(|it| it.file.role != TlsRole::Kubernetes)
+        self.files.iter().filter(|placed| placed.file.role != TlsRole::Kubernetes)
     }
 
     pub(super) fn list_cas(&self) -> impl Iterator<Item = &CertificateFacts> {
-        self.list_files().flat_map(|it| it.file.certificates.iter().skip(it.file.role.is_leaf().into()))
+        self.list_files().flat_map(|placed| placed.file.certificates.iter().skip(placed.file.role.is_leaf().into()))
     }
 
     /// Finds the version of the issuer that expires last.
@@ -141,18 +152,21 @@ impl ClusterFiles {
     }
 
     pub(super) fn is_replaced(&self, file: &PlacedFile) -> bool {
-        self.replaced.iter().any(|it| it.is_at(&file.host, &file.file.path))
+        self.replaced.iter().any(|placed| placed.is_at(&file.host, &file.file.path))
     }
 
     /// Returns the facts with the files as the planned steps leave them.
     pub(super) fn predict_facts(&self) -> ClusterFacts {
         let mut facts = self.facts.clone();
-        let list = |member| self.files.iter().filter(move |it| it.member.as_ref() == member).map(|it| it.file.clone());
+        let list = |member| {
+            self.files.iter().filter(move |placed| placed.member.as_ref() == member).map(|placed| placed.file.clone())
+        };
         for (member, known) in self.facts.view.members.iter().zip(&mut facts.members) {
             if let Some(Ok(tls)) = &mut known.tls {
                 tls.files = list(Some(&member.member.name)).collect();
             }
         }
+
         for file in list(None) {
             let own = if file.role.is_ca() { &mut facts.authorities } else { &mut facts.own_certificates };
             *own = file.certificates;
@@ -175,20 +189,27 @@ impl ClusterFiles {
             let Member { id, name, peer_urls, .. } = &member.member;
             let runs = started.contains(id) || view.process_state(name) == Some(HostProcessState::Running);
             let peer_url = parse_peer_urls(member, peer_urls).into_iter().find(|url| url.uses_tls());
+
             let mut is_valid = true;
             for (role, url) in [(TlsRole::Server, client_port(cluster, member)), (TlsRole::Peer, peer_url)] {
                 let Some(leaf) = known.find_tls_files().and_then(|tls| tls.find_leaf(role)) else { continue };
                 is_valid &= leaf.is_valid_at(facts.now);
                 check.known.push(leaf.fingerprint());
-                if runs && names.contains(name) {
-                    check.ports.extend(url.map(|url| (url, leaf.fingerprint())));
+                if runs
+                    && names.contains(name)
+                    && let Some(url) = url
+                {
+                    check.ports.push((url, leaf.fingerprint()));
                 }
             }
+
             if ends_outage && (member.is_serving() || runs && is_valid) {
                 check.returning.push(*id);
             }
         }
-        if view.voters().filter(|it| check.returning.contains(&it.member.id)).count() < view.quorum_size() {
+
+        let returning_voters = view.voters().filter(|voter| check.returning.contains(&voter.member.id)).count();
+        if returning_voters < view.quorum_size() {
             check.returning.clear();
         }
         PlanStep { action: check.into(), reason: "etcd reads its certificates for each new connection".to_owned() }

@@ -69,10 +69,12 @@ impl Operation for CertRenew {
     async fn run(ctx: &CallContext<'_>, ChangeArgs { args, given, options }: Self::Args) -> Result<ChangeReport> {
         let args = check_arguments(args)?;
         let mut cluster = ctx.run_cancellable(Box::pin(ClusterFiles::read(ctx))).await.map_err(Error::mark_not_sent)?;
+
         let resumed =
-            find_interrupted_run(ctx, &args, cluster.facts.view.cluster_id).map(|it| ctx.with_resume_state(it));
+            find_interrupted_run(ctx, &args, cluster.facts.view.cluster_id).map(|run| ctx.with_resume_state(run));
         let ctx = resumed.as_ref().unwrap_or(ctx);
         add_resume_inputs(&mut cluster.facts.view, ctx.resume_state());
+
         let prepare = async {
             let plan = plan_renewal(ctx, &args, &mut cluster).await?;
             warn_of_hard_links(ctx, &cluster).await?;
@@ -81,9 +83,11 @@ impl Operation for CertRenew {
         };
         let (cluster, mut plan, advice) = ctx.run_cancellable(Box::pin(prepare)).await.map_err(Error::mark_not_sent)?;
         complete_plan(&mut plan, &cluster.facts.view, given, &options);
+
         let resumed = ctx.resume_state().map(|run| ctx.with_resume_state(forget_restarts(run)));
         let ctx = resumed.as_ref().unwrap_or(ctx);
         let mut report = Box::pin(run_replacements(ctx, plan, &cluster.facts.view, &options)).await?;
+
         let mut lines = vec![report.summary];
         if report.changed && !cluster.replaced.is_empty() {
             lines.push("The old files are kept beside the new ones, as *.before-*.".to_owned());
@@ -111,16 +115,21 @@ impl Operation for CertRenew {
 fn find_interrupted_run(ctx: &CallContext<'_>, args: &Args, cluster: ClusterId) -> Option<ResumeState> {
     let state = &ctx.caller_dirs().state;
     let mut runs =
-        list_runs(state).into_iter().filter(|it| it.cluster_id == cluster && it.operation == CertRenew::SPEC.name);
-    let last = runs.find(|it| it.resume_args.get("ca") == Some(&true.into()))?;
-    (args.ca && ctx.resume_state().is_none() && last.state.is_resumable()).then(|| ResumeState::load(state, &last))
+        list_runs(state).into_iter().filter(|run| run.cluster_id == cluster && run.operation == CertRenew::SPEC.name);
+    let last = runs.find(|run| run.resume_args.get("ca") == Some(&true.into()))?;
+
+    if !args.ca || ctx.resume_state().is_some() || !last.state.is_resumable() {
+        return None;
+    }
+    Some(ResumeState::load(state, &last))
 }
 
 /// The plan has only the restarts that are needed, so none may be skipped. An earlier one may have loaded another CA.
 fn forget_restarts(run: &ResumeState) -> ResumeState {
     let mut run = run.clone();
     run.steps.retain(|(step, outcome)| {
-        outcome.as_deref() != Some("done") || !ChangeAction::deserialize(step).is_ok_and(|it| it.traits().is_restart())
+        outcome.as_deref() != Some("done")
+            || !ChangeAction::deserialize(step).is_ok_and(|action| action.traits().is_restart())
     });
     run
 }
@@ -129,10 +138,12 @@ fn check_arguments(mut args: Args) -> Result<Args, BadArgument> {
     if args.ca_key.as_ref().is_some_and(|path| path.to_string_lossy().contains("PRIVATE KEY-----")) {
         return Err(BadArgument::invalid("ca_key", "is a private key, not a path", "pass the path of the key's file"));
     }
+
     // A number of days without its unit would be seconds, and stop the cluster.
     if args.valid_for.is_some_and(|span| span.to_duration() < Duration::from_secs(12 * 3600)) {
         return Err(BadArgument::invalid("valid_for", "is less than 12 hours", "pass a duration such as 365d"));
     }
+
     for name in &mut args.add_san {
         let problem = format!("includes {name:?}, which is neither a host name nor an IP address");
         *name = normalize_name(name).ok_or_else(|| {
@@ -146,18 +157,28 @@ fn check_arguments(mut args: Args) -> Result<Args, BadArgument> {
 
 /// Lists the replacements that a run, and those that it resumed, have begun, the newest first.
 pub(super) fn list_replacements(run: Option<&ResumeState>) -> Vec<ReplaceCertificate> {
-    let begun = run.into_iter().flat_map(list_begun);
-    begun
-        .filter_map(|(action, _)| if let ChangeAction::ReplaceCertificate(it) = action { Some(it) } else { None })
-        .collect()
+    let Some(run) = run else { return Vec::new() };
+
+    let mut replacements = Vec::new();
+    for (action, _) in list_begun(run) {
+        if let ChangeAction::ReplaceCertificate(replacement) = action {
+            replacements.push(replacement);
+        }
+    }
+    replacements
 }
 
 async fn plan_renewal(ctx: &CallContext<'_>, args: &Args, cluster: &mut ClusterFiles) -> Result<ChangePlan> {
     let view = &cluster.facts.view.clone();
-    let all = view.members.iter().filter(|it| it.member.has_started()).map(|it| MemberRef(it.member.name.clone()));
+    let all = view
+        .members
+        .iter()
+        .filter(|member| member.member.has_started())
+        .map(|member| MemberRef(member.member.name.clone()));
     let members = order_members(view, Some(&args.members.clone().unwrap_or_else(|| all.collect())))?;
-    let names: Vec<_> = members.iter().map(|it| it.member.name.clone()).collect();
+    let names: Vec<_> = members.iter().map(|member| member.member.name.clone()).collect();
     cluster.check_members(&names)?;
+
     let resumed = list_replacements(ctx.resume_state()).into_iter().map(|step| step.new).collect();
     CertificateSigner::new(ctx, args, cluster, resumed).plan_renewals(&names).await?;
 
@@ -165,23 +186,29 @@ async fn plan_renewal(ctx: &CallContext<'_>, args: &Args, cluster: &mut ClusterF
     if plan.steps.is_empty() && ctx.resume_state().is_none() {
         return Ok(plan);
     }
+
     let restarted: Vec<_> =
-        members.iter().filter(|it| needs_restart(ctx, cluster, it)).map(|it| it.member.id).collect();
+        members.iter().filter(|member| needs_restart(ctx, cluster, member)).map(|member| member.member.id).collect();
     plan.refusals =
-        refuse_by_tls_files(&cluster.predict_facts(), |it| names.contains(&it.name) || !restarted.is_empty());
+        refuse_by_tls_files(&cluster.predict_facts(), |member| names.contains(&member.name) || !restarted.is_empty());
     if restarted.is_empty() {
         // A missing name does no more harm after a renewal than before.
         plan.refusals.retain(|refusal| refusal.code != RefusalCode::CertNameMismatch);
     } else {
         plan.steps.extend(CaOutage::examine(ctx, &cluster.facts).await?.plan_restarts(view, &restarted));
     }
+
     let reloaded: Vec<_> = plan.steps.iter().filter_map(|step| step.action.target_member()).collect();
-    let mut replaced = cluster.replaced.iter().flat_map(|it| &it.file.certificates);
+    let mut replaced = cluster.replaced.iter().flat_map(|placed| &placed.file.certificates);
     let ends_outage = replaced.any(|old| !old.is_valid_at(cluster.facts.now))
         || !reloaded.is_empty()
         || ctx.resume_state().is_some() && !view.has_quorum();
     plan.steps.push(cluster.plan_check(ctx.require_cluster()?, &names, &reloaded, ends_outage));
-    for member in members.iter().filter(|it| restarted.contains(&it.member.id) && !reloaded.contains(&it.member.id)) {
+
+    for member in &members {
+        if !restarted.contains(&member.member.id) || reloaded.contains(&member.member.id) {
+            continue;
+        }
         let restart = RestartMember::new(member.member.id, &member.member.name);
         plan.steps.extend(plan_member_steps(view, member, restart.into(), "etcd reads its CA only at startup"));
     }
@@ -190,26 +217,33 @@ async fn plan_renewal(ctx: &CallContext<'_>, args: &Args, cluster: &mut ClusterF
 
 /// Returns whether a member gets a new CA, or has got one from an interrupted run that did not restart it.
 fn needs_restart(ctx: &CallContext<'_>, cluster: &ClusterFiles, member: &MemberView) -> bool {
-    let is_restart = |it: &ChangeAction| it.traits().is_restart() && it.target_member() == Some(member.member.id);
-    let mut own = cluster.files.iter().filter(|it| it.member.as_ref() == Some(&member.member.name));
-    let has_unloaded_ca = own.clone().any(|it| it.file.is_not_loaded);
-    let is_pending = |run: &ResumeState| {
-        run.planned.iter().filter_map(|it| ChangeAction::deserialize(it).ok()).any(|it| is_restart(&it))
-            && (has_unloaded_ca
-                || !list_begun(run).any(|(action, outcome)| is_restart(&action) && outcome == Some("done")))
-    };
-    own.any(|it| it.file.role.is_ca() && cluster.is_replaced(it)) || ctx.resume_state().is_some_and(is_pending)
+    let own_files = || cluster.files.iter().filter(|placed| placed.member.as_ref() == Some(&member.member.name));
+    if own_files().any(|placed| placed.file.role.is_ca() && cluster.is_replaced(placed)) {
+        return true;
+    }
+
+    let Some(run) = ctx.resume_state() else { return false };
+    let is_restart =
+        |action: &ChangeAction| action.traits().is_restart() && action.target_member() == Some(member.member.id);
+    let was_planned =
+        run.planned.iter().filter_map(|step| ChangeAction::deserialize(step).ok()).any(|action| is_restart(&action));
+    let was_done = list_begun(run).any(|(action, outcome)| is_restart(&action) && outcome == Some("done"));
+    let has_unloaded_ca = own_files().any(|placed| placed.file.is_not_loaded);
+    was_planned && (has_unloaded_ca || !was_done)
 }
 
 /// Warns before the first step, because the links can no longer be found after it.
 async fn warn_of_hard_links(ctx: &CallContext<'_>, cluster: &ClusterFiles) -> Result<()> {
     for file in &cluster.replaced {
-        let mut links = file.host.list_hard_links(ctx, &file.file.path).await?;
-        links.retain(|link| {
-            !link.as_ref().is_some_and(|link| cluster.replaced.iter().any(|it| it.is_at(&file.host, link)))
-        });
-        let names: Vec<_> =
-            links.iter().map(|it| it.as_deref().map_or("one that was not found".into(), escape_word)).collect();
+        let mut names: Vec<String> = Vec::new();
+        for link in file.host.list_hard_links(ctx, &file.file.path).await? {
+            match link {
+                Some(link) if cluster.replaced.iter().any(|placed| placed.is_at(&file.host, &link)) => {}
+                Some(link) => names.push(escape_word(&link)),
+                None => names.push("one that was not found".into()),
+            }
+        }
+
         if !names.is_empty() {
             ctx.warn(format!(
                 "{} has hard links, which keep the old certificate: {}",
@@ -229,22 +263,23 @@ async fn list_advice(
     plan: &ChangePlan,
 ) -> Result<Vec<String>> {
     let mut lines = Vec::new();
-    let is_etcd_leaf = |it: &&PlacedFile| it.file.role.is_leaf();
-    let leaves = cluster.files.iter().filter(is_etcd_leaf).filter_map(|it| it.file.certificates.first());
+    let is_etcd_leaf = |placed: &&PlacedFile| placed.file.role.is_leaf();
+    let leaves = cluster.files.iter().filter(is_etcd_leaf).filter_map(|placed| placed.file.certificates.first());
     let ends =
         leaves.map(|leaf| cluster.find_limiting_ca(leaf).map_or(leaf.not_after, |ca| ca.not_after.min(leaf.not_after)));
-    lines.extend(
-        ends.min()
-            .map(|time| format!("The first expiry of these certificates and their CA is {}.", format_minutes(time.0))),
-    );
-    if cluster.files.iter().any(|it| it.file.is_not_loaded)
-        && !plan.steps.iter().any(|it| it.action.traits().is_restart())
+    if let Some(time) = ends.min() {
+        lines.push(format!("The first expiry of these certificates and their CA is {}.", format_minutes(time.0)));
+    }
+
+    if cluster.files.iter().any(|placed| placed.file.is_not_loaded)
+        && !plan.steps.iter().any(|step| step.action.traits().is_restart())
     {
         lines.push("A CA file was changed after etcd started; `rolling-restart` loads it.".to_owned());
     }
     if plan.steps.is_empty() {
         return Ok(lines);
     }
+
     lines.extend(advise_on_clients(ctx, cluster).await?);
     lines.push(advise_on_kubernetes(cluster).unwrap_or_else(|| OTHER_CLIENTS.to_owned()));
     if !args.add_san.is_empty() {
@@ -260,23 +295,27 @@ async fn list_advice(
 async fn advise_on_clients(ctx: &CallContext<'_>, cluster: &ClusterFiles) -> Result<Option<String>> {
     let earlier = list_replacements(ctx.resume_state());
     let mut ends = Vec::new();
-    for ca in cluster.files.iter().filter(|it| it.file.role == TlsRole::ClientCa) {
-        let before = match cluster.replaced.iter().find(|it| it.is_at(&ca.host, &ca.file.path)) {
+    for ca in cluster.files.iter().filter(|placed| placed.file.role == TlsRole::ClientCa) {
+        let before = match cluster.replaced.iter().find(|placed| placed.is_at(&ca.host, &ca.file.path)) {
             Some(before) => before.file.clone(),
-            None if let Some(step) = earlier.iter().find(|it| it.member == ca.member && it.path == ca.file.path) => {
+            None if let Some(step) =
+                earlier.iter().find(|step| step.member == ca.member && step.path == ca.file.path) =>
+            {
                 ca.host.read_file(ctx, ca.file.role, &step.backup).await?
             }
             None => continue,
         };
-        ends.extend(
-            before.certificates.iter().find(|it| !ca.file.certificates.contains(it)).map(|old| (old.not_after, ca)),
-        );
+        if let Some(old) = before.certificates.iter().find(|old| !ca.file.certificates.contains(old)) {
+            ends.push((old.not_after, ca));
+        }
     }
+
     // Some hosts may have got an extended CA earlier.
     let Some((end, ca)) = ends.into_iter().min_by_key(|(end, _)| *end) else { return Ok(None) };
     let date = format_minutes(end.0);
     let when = if end < cluster.facts.now { "now".to_owned() } else { format!("before {date}") };
-    let has_kubernetes = cluster.files.iter().any(|it| it.file.role == TlsRole::Kubernetes);
+
+    let has_kubernetes = cluster.files.iter().any(|placed| placed.file.role == TlsRole::Kubernetes);
     let clients =
         if has_kubernetes { "each Kubernetes API server and every other client" } else { "every other client" };
     Ok(Some(format!("Give {clients} the new CA {when}, and restart it. The CA is in {}.", ca.describe())))
@@ -284,9 +323,12 @@ async fn advise_on_clients(ctx: &CallContext<'_>, cluster: &ClusterFiles) -> Res
 
 fn advise_on_kubernetes(cluster: &ClusterFiles) -> Option<String> {
     // Only kubeadm's client certificates are on the members' hosts.
-    cluster.files.iter().find(|it| it.member.is_some() && it.file.role == TlsRole::Client)?;
-    let others = cluster.files.iter().filter(|it| it.file.role == TlsRole::Kubernetes);
-    let first = others.filter_map(|it| it.file.certificates.first()).map(|it| it.not_after).min();
+    if !cluster.files.iter().any(|placed| placed.member.is_some() && placed.file.role == TlsRole::Client) {
+        return None;
+    }
+
+    let others = cluster.files.iter().filter(|placed| placed.file.role == TlsRole::Kubernetes);
+    let first = others.filter_map(|placed| placed.file.certificates.first()).map(|leaf| leaf.not_after).min();
     let expiry = first.map(|time| format!(" (valid until {})", format_minutes(time.0))).unwrap_or_default();
     Some(format!(
         "Not renewed: apiserver, apiserver-kubelet-client and front-proxy-client{expiry}, and the kubeconfig files. They need \

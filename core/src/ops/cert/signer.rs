@@ -42,11 +42,12 @@ impl<'s> CertificateSigner<'s> {
 
     /// Plans the replacements in the files of these members and of the profile.
     pub(super) async fn plan_renewals(mut self, members: &[String]) -> Result<()> {
-        let is_selected = |it: &PlacedFile| it.member.as_ref().is_none_or(|name| members.contains(name));
+        let is_selected = |placed: &PlacedFile| placed.member.as_ref().is_none_or(|name| members.contains(name));
         // Any member's list may revoke a certificate.
-        let is_list = |it: &PlacedFile| matches!(it.file.role, TlsRole::ClientCrl | TlsRole::PeerCrl);
+        let is_list = |placed: &PlacedFile| matches!(placed.file.role, TlsRole::ClientCrl | TlsRole::PeerCrl);
         let mut files: Vec<_> =
-            self.cluster.list_files().filter(|it| is_selected(it) || is_list(it)).cloned().collect();
+            self.cluster.list_files().filter(|placed| is_selected(placed) || is_list(placed)).cloned().collect();
+
         for PlacedFile { member, file, .. } in &files {
             if let Some(why) = file.unread.as_ref().or(file.fault.as_ref())
                 && file.certificates.is_empty()
@@ -55,16 +56,19 @@ impl<'s> CertificateSigner<'s> {
                 return Err(RenewalError::Unread { place, why: why.clone() }.into());
             }
         }
+
         if let Some(path) = &self.args.ca_key {
             self.keys = self.read_named_keys(path)?;
         }
         if self.args.ca {
             self.extend_cas(&files).await?;
         }
-        files.retain(|it| it.file.role.is_leaf());
+
+        files.retain(|placed| placed.file.role.is_leaf());
         for file in &files {
             self.renew_leaf(file).await?;
         }
+
         match self.limit {
             // A timer must not report success while the expiry comes closer.
             Some(limit) if self.cluster.steps.is_empty() => return Err(limit.into()),
@@ -76,28 +80,44 @@ impl<'s> CertificateSigner<'s> {
 
     fn is_due(&self, file: &PlacedFile, certificate: &CertificateFacts) -> bool {
         let now = self.cluster.facts.now;
-        let is_left_out = file.member.is_none() && self.args.members.is_some();
-        let within = self.args.within.or(is_left_out.then_some(PROFILE_WITHIN));
+        if !certificate.is_valid_at(now) {
+            return true;
+        }
+
         // The interrupted run may be long ago.
         let is_young = now.0 - certificate.not_before.0 < certificate.not_after.0 - now.0;
-        !certificate.is_valid_at(now)
-            || !(is_young && self.resumed.contains(&certificate.fingerprint()))
-                && within.is_none_or(|within| certificate.not_after.0 <= now.0.saturating_add(within.0))
+        if is_young && self.resumed.contains(&certificate.fingerprint()) {
+            return false;
+        }
+
+        let is_left_out = file.member.is_none() && self.args.members.is_some();
+        let within = match self.args.within {
+            Some(within) => within,
+            None if is_left_out => PROFILE_WITHIN,
+            None => return true,
+        };
+        certificate.not_after.0 <= now.0.saturating_add(within.0)
     }
 
     async fn extend_cas(&mut self, files: &[PlacedFile]) -> Result<()> {
-        let leaves = files.iter().filter(|it| it.file.role.is_leaf()).filter_map(|it| it.file.certificates.first());
+        let leaves = files
+            .iter()
+            .filter(|placed| placed.file.role.is_leaf())
+            .filter_map(|placed| placed.file.certificates.first());
         let mut issuers: Vec<_> = leaves.filter_map(|leaf| self.cluster.find_issuer(leaf)).collect();
         issuers.sort_by_cached_key(CertificateFacts::fingerprint);
         issuers.dedup();
+
         for newest in &issuers {
             for file in files {
-                let versions = file.file.certificates.iter().filter(|it| it.is_version_of(newest));
-                let Some(old) = versions.max_by_key(|it| it.not_after).filter(|it| self.is_due(file, it)) else {
+                let versions = file.file.certificates.iter().filter(|certificate| certificate.is_version_of(newest));
+                let Some(old) = versions.max_by_key(|version| version.not_after) else { continue };
+                if !self.is_due(file, old) {
                     continue;
-                };
+                }
                 self.check_extensible(newest)?;
                 self.check_replaceable(file, old)?;
+
                 // Another host may have the extended CA already.
                 let new = if self.is_due(file, newest) {
                     let lifetime =
@@ -113,9 +133,9 @@ impl<'s> CertificateSigner<'s> {
     }
 
     fn check_extensible(&self, ca: &CertificateFacts) -> Result<(), RenewalError> {
-        let others = self.cluster.files.iter().filter(|it| it.file.role == TlsRole::Kubernetes);
+        let others = self.cluster.files.iter().filter(|placed| placed.file.role == TlsRole::Kubernetes);
         if ca.common_name().as_deref() == Some("kubernetes")
-            || others.flat_map(|it| &it.file.certificates).any(|it| it.is_signed_by(ca))
+            || others.flat_map(|placed| &placed.file.certificates).any(|certificate| certificate.is_signed_by(ca))
         {
             return Err(RenewalError::SharedCa { ca: escape_word(&ca.subject) });
         }
@@ -132,7 +152,7 @@ impl<'s> CertificateSigner<'s> {
         if file.file.is_mount {
             return Err(RenewalError::Mounted { file: file.describe() });
         }
-        if self.cluster.list_files().filter_map(|it| it.file.revoked.as_ref()).any(|list| list.contains(old)) {
+        if self.cluster.list_files().filter_map(|placed| placed.file.revoked.as_ref()).any(|list| list.contains(old)) {
             return Err(RenewalError::Revoked { file: file.describe() });
         }
         Ok(())
@@ -140,23 +160,29 @@ impl<'s> CertificateSigner<'s> {
 
     async fn renew_leaf(&mut self, file: &PlacedFile) -> Result<()> {
         let Some(old) = file.file.certificates.first() else { return Ok(()) };
+
         // etcd checks the source address of a peer only against a certificate that has names.
         let takes_names = matches!(file.file.role, TlsRole::Server | TlsRole::Peer)
             || file.file.role == TlsRole::PeerClient && !old.names.is_empty();
         let mut names = self.args.add_san.clone();
         names.retain(|name| takes_names && !old.names.iter().any(|known| known.eq_ignore_ascii_case(name)));
+
         if names.is_empty() && !self.is_due(file, old) {
             // A certificate ends with its CA, whatever its own date is.
             let due = self.cluster.facts.now.0.saturating_add(self.args.within.unwrap_or_default().0);
-            if let Some(ca) = self.cluster.find_limiting_ca(old).filter(|ca| ca.not_after.0 <= due) {
+            if let Some(ca) = self.cluster.find_limiting_ca(old)
+                && ca.not_after.0 <= due
+            {
                 self.limit = Some(RenewalError::for_expiry_of(&ca));
             }
             return Ok(());
         }
+
         self.check_replaceable(file, old)?;
         let ca = self.cluster.find_issuer(old).ok_or_else(|| RenewalError::UnknownIssuer { file: file.describe() })?;
         let lifetime = self.args.valid_for.map_or(measure_lifetime(old).max(365 * DAY), |span| span.0);
         let mut terms = self.build_terms(lifetime, &names);
+
         let first_to_expire = self.cluster.find_limiting_ca(old).unwrap_or(ca.clone());
         if first_to_expire.not_after < terms.not_after {
             let now = self.cluster.facts.now;
@@ -165,6 +191,7 @@ impl<'s> CertificateSigner<'s> {
             if terms.not_after <= now {
                 return Err(limit.into());
             }
+
             let gains_nothing = names.is_empty() && old.is_valid_at(now) && terms.not_after <= old.not_after;
             let is_skipped = gains_nothing && self.args.within.is_some();
             if is_skipped || self.args.valid_for.is_some() || terms.not_after.0 - now.0 < 365 * DAY {
@@ -174,6 +201,7 @@ impl<'s> CertificateSigner<'s> {
                 return Ok(());
             }
         }
+
         let new = self.sign(file, old, &ca, terms).await?;
         let added = if names.is_empty() { String::new() } else { format!("; it gets the names {}", names.join(", ")) };
         self.cluster.replace(file, old, &new, format!("the certificate {}{added}", describe_dates(old, &new)));
@@ -203,20 +231,20 @@ impl<'s> CertificateSigner<'s> {
         if let Some((_, new)) = self.renewed.iter().find(|(known, _)| known == old) {
             return Ok(new.clone());
         }
-        let problem = match self.find_key(ca).await?.renew(old, ca, terms) {
-            None => "cannot be signed and verified",
-            Some(new) if !self.list_clocks().all(|now| new.is_valid_at(now)) => {
-                "would have expired by the clock of a host"
-            }
-            Some(new) if !terms.added_names.is_empty() && new.violates_constraints(ca) => {
-                "would have a name that the CA's name constraints forbid"
-            }
-            Some(new) => {
-                self.renewed.push((old.clone(), new.clone()));
-                return Ok(new);
-            }
+
+        let unverified = |problem| RenewalError::Unverified { file: file.describe(), problem };
+        let Some(new) = self.find_key(ca).await?.renew(old, ca, terms) else {
+            return Err(unverified("cannot be signed and verified").into());
         };
-        Err(RenewalError::Unverified { file: file.describe(), problem }.into())
+        if !self.list_clocks().all(|now| new.is_valid_at(now)) {
+            return Err(unverified("would have expired by the clock of a host").into());
+        }
+        if !terms.added_names.is_empty() && new.violates_constraints(ca) {
+            return Err(unverified("would have a name that the CA's name constraints forbid").into());
+        }
+
+        self.renewed.push((old.clone(), new.clone()));
+        Ok(new)
     }
 
     fn read_named_keys(&self, path: &Path) -> Result<Vec<PrivateKey>, RenewalError> {
@@ -236,9 +264,12 @@ impl<'s> CertificateSigner<'s> {
         if let Some(key) = self.keys.iter().find(|key| key.belongs_to(ca)) {
             return Ok(key.clone());
         }
-        let has_ca =
-            |it: &&PlacedFile| it.file.role.is_ca() && it.file.certificates.iter().any(|it| it.is_version_of(ca));
+
+        let has_ca = |placed: &&PlacedFile| {
+            placed.file.role.is_ca() && placed.file.certificates.iter().any(|certificate| certificate.is_version_of(ca))
+        };
         let copies: Vec<_> = self.cluster.list_files().filter(has_ca).cloned().collect();
+
         let mut details = String::new();
         for PlacedFile { host, file, .. } in copies.iter().rev() {
             for path in host.list_key_files(self.ctx, file).await? {

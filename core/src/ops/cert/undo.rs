@@ -24,39 +24,47 @@ pub(crate) async fn undo_renewal(
     if run.cluster_id != view.cluster_id {
         return Err(ClusterChanged { planned: run.cluster_id, found: view.cluster_id }.into());
     }
+
     let steps = list_replacements(Some(run));
     let names: Vec<_> = steps.iter().filter_map(|step| step.member.clone()).collect();
     cluster.check_members(&names)?;
+
     let mut plan = ChangePlan::new("change undo", view);
     for step in &steps {
-        let file = cluster.files.iter().find(|it| it.member == step.member && it.file.path == step.path).cloned();
-        let find = |wanted: &str| file.as_ref()?.file.certificates.iter().find(|it| it.fingerprint() == wanted);
-        let Some((file, current)) = file.as_ref().zip(find(&step.new)) else {
+        let file =
+            cluster.files.iter().find(|placed| placed.member == step.member && placed.file.path == step.path).cloned();
+        let find = |wanted: &str| {
+            file.as_ref()?.file.certificates.iter().find(|certificate| certificate.fingerprint() == wanted)
+        };
+        let (Some(file), Some(current)) = (&file, find(&step.new)) else {
             if find(&step.old).is_none() {
                 ctx.warn(format!("{} is left alone, because it was changed after that run", escape_word(&step.path)));
             }
             continue;
         };
+
         let backup = file.host.read_file(ctx, file.file.role, &step.backup).await?;
-        let old = backup.certificates.iter().find(|it| it.fingerprint() == step.old);
-        let old =
-            old.ok_or_else(|| OldFileMissing { path: escape_word(&step.backup), place: file.host.machine_name() })?;
+        let Some(old) = backup.certificates.iter().find(|certificate| certificate.fingerprint() == step.old) else {
+            return Err(OldFileMissing { path: escape_word(&step.backup), place: file.host.machine_name() }.into());
+        };
         if !old.is_valid_at(cluster.facts.now) && plan.refusals.is_empty() {
             let message = format!("the old certificate of {} has expired", file.describe());
             plan.refusals.push(refusal(RefusalCode::CertInvalid, message, "keep the new certificates"));
         }
         cluster.replace(file, current, old, format!("the certificate {}", describe_dates(current, old)));
     }
+
     if !cluster.steps.is_empty() {
         if plan.refusals.is_empty() {
-            plan.refusals = refuse_by_tls_files(&cluster.predict_facts(), |it| names.contains(&it.name));
+            plan.refusals = refuse_by_tls_files(&cluster.predict_facts(), |member| names.contains(&member.name));
         }
         plan.steps.clone_from(&cluster.steps);
         plan.steps.push(cluster.plan_check(ctx.require_cluster()?, &names, &[], false));
     }
+
     complete_plan(&mut plan, view, given, options);
     let mut report = run_replacements(ctx, plan, view, options).await?;
-    if cluster.replaced.iter().any(|it| it.member.is_some() && it.file.role.is_ca()) {
+    if cluster.replaced.iter().any(|placed| placed.member.is_some() && placed.file.role.is_ca()) {
         report.summary += "\nThe members keep the CA that they have loaded until `rolling-restart`.";
     }
     Ok(report)
