@@ -92,29 +92,41 @@ impl ScopeRequest {
             Some(prefix) => (vec![prefix.clone()], Vec::new()),
             None => self.find_prefixes(cluster).await.map_err(name_revision_argument)?,
         };
+
+        let mut definitions = Vec::new();
+        if self.needs_definitions() {
+            definitions = self.read_definitions(cluster, &prefixes).await?;
+        }
+        if self.lacks_definition(&definitions) {
+            for prefix in &prefixes {
+                definitions.extend(self.list_resources(cluster, prefix).await?);
+            }
+        }
+
+        let mut scope = self.choose_scope(prefixes.clone(), &definitions)?;
+        scope.prefixes.retain(|prefix| prefixes.contains(prefix) || !denied.contains(&prefix.as_str()));
+        Ok(scope)
+    }
+
+    /// Reads the definitions of custom resources.
+    async fn read_definitions(&self, cluster: &Arc<Cluster>, prefixes: &[String]) -> Result<Vec<CustomResource>> {
+        let full_name = self.kind.as_deref().and_then(|kind| kind.split_once('.'));
         let mut definitions = DefinitionSink(Vec::new());
-        for prefix in prefixes.iter().filter(|_| self.needs_definitions()) {
+        for prefix in prefixes {
             let mut query = build_prefix_query(format!("{prefix}/{DEFINITION_RESOURCE}/").as_bytes(), self.revision);
             query.consistency = self.consistency;
             let read = read_keys(cluster, query, None, &mut definitions).await.map_err(name_revision_argument);
+
             // The full name of a custom resource determines its keys without a definition.
-            match self.kind.as_deref().and_then(|kind| kind.split_once('.')) {
-                Some((plural, group)) => {
-                    if ignore_denial(read)?.is_none() {
-                        definitions.0.push(CustomResource::from_key(&format!("{group}/{plural}")));
-                    }
+            if let Some((plural, group)) = full_name {
+                if ignore_denial(read)?.is_none() {
+                    definitions.0.push(CustomResource::from_key(&format!("{group}/{plural}")));
                 }
-                None => read.map(drop)?,
+            } else {
+                read?;
             }
         }
-        if self.lacks_definition(&definitions.0) {
-            for prefix in &prefixes {
-                definitions.0.extend(self.list_resources(cluster, prefix).await?);
-            }
-        }
-        let mut scope = self.choose_scope(prefixes.clone(), &definitions.0)?;
-        scope.prefixes.retain(|prefix| prefixes.contains(prefix) || !denied.contains(&prefix.as_str()));
-        Ok(scope)
+        Ok(definitions.0)
     }
 
     /// Returns the known storage prefixes that have objects, and those of which the user may not read everything.
@@ -122,6 +134,7 @@ impl ScopeRequest {
         let node = find_reader(cluster, self.consistency).await?;
         let mut found = Vec::new();
         let mut denied = Vec::new();
+
         for resource in [None].into_iter().chain(self.list_separate_resources().into_iter().map(Some)) {
             for prefix in KNOWN_PREFIXES {
                 let query = match resource {
@@ -130,7 +143,8 @@ impl ScopeRequest {
                 };
                 let query = RangeQuery { limit: 1, keys_only: true, consistency: self.consistency, ..query };
                 match node.read_if_permitted(&query, cluster.call_deadline()).await? {
-                    Some(page) => found.extend(page.items.first().map(|_| prefix.to_owned())),
+                    Some(page) if page.items.is_empty() => {}
+                    Some(_) => found.push(prefix.to_owned()),
                     None => denied.push(prefix),
                 }
             }
@@ -138,8 +152,11 @@ impl ScopeRequest {
                 return Ok((found, denied));
             }
         }
+
         // The user may have access to one namespace only. If not, the later read reports the missing permission.
-        found.extend(denied.contains(&DEFAULT_PREFIX).then(|| DEFAULT_PREFIX.to_owned()));
+        if denied.contains(&DEFAULT_PREFIX) {
+            found.push(DEFAULT_PREFIX.to_owned());
+        }
         Ok((found, denied))
     }
 
@@ -153,6 +170,7 @@ impl ScopeRequest {
         let node = find_reader(cluster, self.consistency).await?;
         let query = build_prefix_query(format!("{prefix}/").as_bytes(), self.revision);
         let mut query = RangeQuery { limit: 1, keys_only: true, consistency: self.consistency, ..query };
+
         let mut resources = Vec::new();
         for _ in 0..MAX_RESOURCES {
             let page = node.read_range(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
@@ -173,9 +191,12 @@ impl ScopeRequest {
     /// # Errors
     /// As in a cluster, or the file is corrupt.
     fn find_in_file(&self, image: &BoltFile) -> Result<ObjectScope> {
-        if let (Some(prefix), false) = (&self.prefix, self.needs_definitions()) {
+        if let Some(prefix) = &self.prefix
+            && !self.needs_definitions()
+        {
             return self.choose_scope(vec![prefix.clone()], &[]);
         }
+
         let mut definitions = Vec::new();
         let found = select_keys(image, self.file_revision(), |pair| self.select_hint(pair))?;
         let mut prefixes: Vec<String> = self.prefix.iter().cloned().collect();
@@ -186,40 +207,55 @@ impl ScopeRequest {
                 ScopeHint::Definition(definition) => definitions.push(definition),
             }
         }
+
         if prefixes.is_empty() {
-            let resources = self.list_separate_resources();
-            let mut found = BTreeSet::new();
-            select_keys(image, self.file_revision(), |pair| {
-                let has_key = |prefix: &&str| {
-                    ObjectKey::parse_below(prefix, pair.key).is_some_and(|key| resources.contains(&key.resource))
-                };
-                found.extend(KNOWN_PREFIXES.into_iter().find(has_key));
-                None::<()>
-            })?;
-            prefixes.extend(found.into_iter().map(str::to_owned));
+            prefixes = self.find_separate_prefixes(image)?;
         }
         if self.lacks_definition(&definitions) {
-            let mut resources = BTreeSet::new();
-            select_keys(image, self.file_revision(), |pair| {
-                let object = prefixes.iter().find_map(|prefix| KubernetesKey::parse_below(prefix, pair.key));
-                if let Some(KubernetesKey::Object(object)) = object
-                    && !resources.contains(object.resource)
-                {
-                    resources.insert(object.resource.to_owned());
-                }
-                None::<()>
-            })?;
-            definitions.extend(resources.iter().map(|resource| CustomResource::from_key(resource)));
+            definitions.extend(self.list_resources_in_file(image, &prefixes)?);
         }
         self.choose_scope(prefixes, &definitions)
+    }
+
+    /// Finds the storage prefixes in a file that has no namespaces.
+    fn find_separate_prefixes(&self, image: &BoltFile) -> Result<Vec<String>> {
+        let resources = self.list_separate_resources();
+        let mut found = BTreeSet::new();
+        select_keys(image, self.file_revision(), |pair| {
+            let has_key = |prefix: &&str| {
+                ObjectKey::parse_below(prefix, pair.key).is_some_and(|key| resources.contains(&key.resource))
+            };
+            if let Some(prefix) = KNOWN_PREFIXES.into_iter().find(has_key) {
+                found.insert(prefix);
+            }
+            None::<()>
+        })?;
+        Ok(found.into_iter().map(str::to_owned).collect())
+    }
+
+    /// Lists the resources that have objects in a file.
+    fn list_resources_in_file(&self, image: &BoltFile, prefixes: &[String]) -> Result<Vec<CustomResource>> {
+        let mut resources = BTreeSet::new();
+        select_keys(image, self.file_revision(), |pair| {
+            let object = prefixes.iter().find_map(|prefix| KubernetesKey::parse_below(prefix, pair.key));
+            if let Some(KubernetesKey::Object(object)) = object
+                && !resources.contains(object.resource)
+            {
+                resources.insert(object.resource.to_owned());
+            }
+            None::<()>
+        })?;
+        Ok(resources.iter().map(|resource| CustomResource::from_key(resource)).collect())
     }
 
     fn select_hint(&self, pair: &StoredKeyValue<'_>) -> Option<ScopeHint> {
         if let Some(prefix) = prefix_of_kube_system(pair.key) {
             return Some(ScopeHint::Prefix(prefix.to_owned()));
         }
-        let is_definition = self.needs_definitions() && has_definition(pair.key);
-        is_definition.then(|| CustomResource::from_definition(pair.value).map(ScopeHint::Definition)).flatten()
+        if self.needs_definitions() && has_definition(pair.key) {
+            return CustomResource::from_definition(pair.value).map(ScopeHint::Definition);
+        }
+        None
     }
 
     fn choose_scope(&self, mut prefixes: Vec<String>, definitions: &[CustomResource]) -> Result<ObjectScope> {
@@ -229,15 +265,23 @@ impl ScopeRequest {
         if is_openshift && first != OPENSHIFT_PREFIX {
             prefixes.push(OPENSHIFT_PREFIX.to_owned());
         }
-        let is_openshift = prefixes.iter().any(|prefix| prefix == OPENSHIFT_PREFIX);
-        let resource = self.kind.as_deref().map(|kind| find_resource(kind, definitions, is_openshift)).transpose()?;
+
+        let has_openshift_kinds = prefixes.iter().any(|prefix| prefix == OPENSHIFT_PREFIX);
+        let resource =
+            self.kind.as_deref().map(|kind| find_resource(kind, definitions, has_openshift_kinds)).transpose()?;
         Ok(ObjectScope { prefixes, resource })
     }
 
     fn build_key_query(&self, key: Vec<u8>) -> RangeQuery {
-        let revision = self.revision;
-        let consistency = self.consistency;
-        RangeQuery { key, end: Vec::new(), revision, limit: 1, keys_only: false, count_only: false, consistency }
+        RangeQuery {
+            key,
+            end: Vec::new(),
+            revision: self.revision,
+            limit: 1,
+            keys_only: false,
+            count_only: false,
+            consistency: self.consistency,
+        }
     }
 }
 
@@ -249,37 +293,39 @@ enum ScopeHint {
 
 /// Returns whether a key is that of a custom resource definition, below any prefix.
 fn has_definition(key: &[u8]) -> bool {
-    let parent = std::str::from_utf8(key).ok().and_then(|key| key.rsplit_once('/')).map(|(parent, _)| parent);
-    parent.and_then(|parent| parent.strip_suffix(DEFINITION_RESOURCE)).is_some_and(|prefix| prefix.ends_with('/'))
+    let Ok(key) = std::str::from_utf8(key) else { return false };
+    let Some((parent, _)) = key.rsplit_once('/') else { return false };
+    parent.strip_suffix(DEFINITION_RESOURCE).is_some_and(|prefix| prefix.ends_with('/'))
 }
 
 fn find_resource(kind: &str, definitions: &[CustomResource], is_openshift: bool) -> Result<String> {
-    if let Some(resource) =
-        find_built_in_resource(kind).or_else(|| find_openshift_resource(kind).filter(|_| is_openshift))
-    {
+    if let Some(resource) = find_built_in_resource(kind) {
         return Ok(resource.to_owned());
     }
-    let mut matching = definitions.iter().filter(|definition| definition.has_name(kind));
-    let first = matching.next();
-    match (first, matching.find(|other| first.is_some_and(|first| first.resource != other.resource))) {
-        (Some(only), None) => Ok(only.resource.clone()),
-        (Some(one), Some(other)) => {
-            let help = format!("add the API group: `{}` or `{}`", one.full_name, other.full_name);
-            Err(BadArgument::invalid("kind", "matches several custom resources", help).into())
-        }
-        // Only API servers of OpenShift know the names of these kinds.
-        (None, _) if is_openshift && !kind.is_empty() => {
-            let word = kind.split('.').next().unwrap_or_default().to_ascii_lowercase();
-            Ok(if word.ends_with('s') { word } else { plural_of_kind(&word) })
-        }
-        (None, _) => {
-            let help = match suggest_kind(kind, definitions) {
-                Some(near) => format!("did you mean {near}?"),
-                None => "use a kind such as `deployments`, or `databases.example.com` for a custom resource".to_owned(),
-            };
-            Err(BadArgument::invalid("kind", "does not match any resource type in this cluster", help).into())
-        }
+    if is_openshift && let Some(resource) = find_openshift_resource(kind) {
+        return Ok(resource.to_owned());
     }
+
+    let mut matching = definitions.iter().filter(|definition| definition.has_name(kind));
+    if let Some(first) = matching.next() {
+        if let Some(other) = matching.find(|other| first.resource != other.resource) {
+            let help = format!("add the API group: `{}` or `{}`", first.full_name, other.full_name);
+            return Err(BadArgument::invalid("kind", "matches several custom resources", help).into());
+        }
+        return Ok(first.resource.clone());
+    }
+
+    // Only API servers of OpenShift know the names of these kinds.
+    if is_openshift && !kind.is_empty() {
+        let word = kind.split('.').next().unwrap_or_default().to_ascii_lowercase();
+        return Ok(if word.ends_with('s') { word } else { plural_of_kind(&word) });
+    }
+
+    let help = match suggest_kind(kind, definitions) {
+        Some(near) => format!("did you mean {near}?"),
+        None => "use a kind such as `deployments`, or `databases.example.com` for a custom resource".to_owned(),
+    };
+    Err(BadArgument::invalid("kind", "does not match any resource type in this cluster", help).into())
 }
 
 impl ObjectScope {

@@ -76,12 +76,16 @@ impl Operation for KubeGet {
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<VariableRecord> {
         let Args { kind, name, namespace, manifest, managed_fields, prefix, revision, at, serializable } = args;
         check_path_part("name", &name)?;
-        namespace.as_deref().map_or(Ok(()), |namespace| check_path_part("namespace", namespace))?;
+        if let Some(namespace) = &namespace {
+            check_path_part("namespace", namespace)?;
+        }
+
         let revision = resolve_revision(ctx, revision, at).await?;
         let request = ScopeRequest::new(Some(kind), prefix.clone(), revision, serializable)?;
         let Some((key, (value, mod_revision))) = find_value(ctx, request, namespace, name).await? else {
             return Ok(VariableRecord(None));
         };
+
         let source = match ctx.read_source()? {
             ReadSource::File(path) => Some(ValueSource::Snapshot(path.to_owned())),
             ReadSource::Cluster(_) => revision.map(|revision| ValueSource::Revision(Revision(revision))),
@@ -102,6 +106,7 @@ impl Operation for KubeGet {
         if let Some(omission) = &object.omission {
             ctx.send_event(&OperationEvent::Warning { message: describe_omission(omission) });
         }
+
         if manifest {
             let mut warnings = remove_server_fields(&mut object.fields);
             if let Some(volume) = find_claimed_volume(&object.fields) {
@@ -109,7 +114,9 @@ impl Operation for KubeGet {
                 let found = ignore_denial(find_value(ctx, request, None, volume.to_owned()).await)?;
                 warnings.push(describe_volume(volume, matches!(found, Some(None))));
             }
-            warnings.into_iter().for_each(|message| ctx.send_event(&OperationEvent::Warning { message }));
+            for message in warnings {
+                ctx.send_event(&OperationEvent::Warning { message });
+            }
         }
         if !managed_fields {
             object.remove_managed_fields();
@@ -138,20 +145,27 @@ async fn find_value(
             .await;
         }
     };
+
     let keys = request.find_in_cluster(cluster).await?.list_object_keys(namespace.as_deref(), &name);
     let node = find_reader(cluster, request.consistency).await?;
+
     // Only one of the keys matches the kind, and the user may lack permission for the others.
     let count = keys.len();
     let mut denied = Vec::new();
     for query in keys.into_iter().map(|key| request.build_key_query(key)) {
         let page = node.read_if_permitted(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
-        match page.map(|page| page.items.into_iter().next()) {
-            Some(Some(item)) => return Ok(Some((item.key, (item.value, item.mod_revision.0)))),
-            Some(None) => {}
-            None => denied.push(query),
+        let Some(page) = page else {
+            denied.push(query);
+            continue;
+        };
+        if let Some(item) = page.items.into_iter().next() {
+            return Ok(Some((item.key, (item.value, item.mod_revision.0))));
         }
     }
-    if let Some(query) = denied.first().filter(|_| denied.len() == count) {
+
+    if denied.len() == count
+        && let Some(query) = denied.first()
+    {
         // This read explains the denial.
         node.read_range(query, cluster.call_deadline()).await?;
     }
@@ -201,15 +215,16 @@ fn describe_omission(omission: &OmittedFields) -> String {
 /// A file or an older revision cannot tell whether the volume is still there when the claim is created.
 fn describe_volume(volume: &str, is_missing: bool) -> String {
     let volume = escape_word(volume);
-    match is_missing {
-        true => format!(
+    if is_missing {
+        format!(
             "the volume {volume} does not exist, so the claim would stay pending: restore the volume from a backup \
              first, or remove spec.volumeName to get a new, empty volume"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "the claim can bind only to the volume {volume}: if the volume was deleted, recreate it from its \
              manifest; if it is Released, remove its spec.claimRef.uid"
-        ),
+        )
     }
 }
 

@@ -99,6 +99,7 @@ impl KubernetesObjectRow {
             name: object.name.to_owned(),
             ..ObjectMetadata::default()
         });
+
         let owner = metadata.find_owner().map(|owner| clean_word(format!("{}/{}", owner.kind, owner.name)));
         let clean_optional = |text: String| Some(clean_word(text)).filter(|text| !text.is_empty());
         let labels: Record =
@@ -168,15 +169,18 @@ impl Operation for KubeList {
         let limit = check_limit(args.limit)?;
         let revision = resolve_revision(ctx, args.revision, args.at).await?;
         let request = ScopeRequest::new(args.kind, args.prefix, revision, args.serializable)?;
-        let namespace = args.namespace;
-        let name = args.name;
         let left = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-        let filter = move |scope| ObjectFilter { scope, namespace, name, left };
-        match ctx.read_source()? {
-            _ if limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
+        let build_filter = move |scope| ObjectFilter { scope, namespace: args.namespace, name: args.name, left };
+
+        let source = ctx.read_source()?;
+        if limit == Some(0) {
+            return ctx.stream_rows(async move |_| Ok(())).await;
+        }
+
+        match source {
             ReadSource::File(path) => {
                 file_source::stream_rows(ctx, "db", path, move |image, send_page| {
-                    let mut filter = filter(request.find_in_file(image)?);
+                    let mut filter = build_filter(request.find_in_file(image)?);
                     for query in filter.scope.build_queries(filter.namespace.as_deref(), &request) {
                         if filter.left > 0 {
                             view::read_keys(image, query.to_file_query(None), |page| {
@@ -192,7 +196,7 @@ impl Operation for KubeList {
             ReadSource::Cluster(cluster) => {
                 let cluster = Arc::clone(cluster);
                 ctx.stream_rows(move |pages| async move {
-                    let filter = filter(request.find_in_cluster(&cluster).await?);
+                    let filter = build_filter(request.find_in_cluster(&cluster).await?);
                     read_rows(&cluster, &request, ObjectRowSink { pages, filter }).await
                 })
                 .await
@@ -234,6 +238,7 @@ impl ObjectFilter {
         let key = item.key.clone();
         let parsed = self.scope.prefixes.iter().find_map(|prefix| KubernetesKey::parse_below(prefix, &key));
         let Some(KubernetesKey::Object(object)) = parsed else { return None };
+
         let is_wanted = |wanted: &Option<String>, found| wanted.is_none() || wanted.as_deref() == found;
         let is_selected = is_wanted(&self.namespace, object.namespace) && is_wanted(&self.name, Some(object.name));
         is_selected.then(|| KubernetesObjectRow::new(item, &object))
@@ -345,6 +350,7 @@ impl Operation for KubeUsage {
                 (scope, sum.0.finish(), false)
             }
         };
+
         let mut groups = BTreeMap::<GroupName, GroupUsage>::new();
         for directory in &usage.prefixes {
             if let Some(name) = name_group(&scope, directory, by) {
@@ -352,6 +358,7 @@ impl Operation for KubeUsage {
             }
         }
         add_remaining(&mut groups, &usage);
+
         let mut rows: Vec<_> =
             groups.into_iter().map(|(name, usage)| build_row(&scope, name, usage, is_file)).collect();
         rows.sort_by_key(|row| Reverse(row.size.0.saturating_add(row.old_size.map_or(0, |size| size.0))));
@@ -385,6 +392,7 @@ impl GroupUsage {
         sum.live_bytes += more.live_bytes;
         sum.old_rows += more.old_rows;
         sum.old_bytes += more.old_bytes;
+
         let size = |largest: &Option<LargeKey>| largest.as_ref().map(|largest| largest.size);
         if size(&directory.largest) > size(&self.largest) {
             self.largest.clone_from(&directory.largest);
@@ -394,6 +402,7 @@ impl GroupUsage {
 
 /// Returns the group of a key prefix, or none if it has no objects.
 fn name_group(scope: &ObjectScope, directory: &PrefixUsage, by: Option<ObjectGrouping>) -> Option<GroupName> {
+    // Any name turns the prefix into the key of an object.
     let key = [&directory.prefix[..], b"x"].concat();
     let object = scope.prefixes.iter().find_map(|prefix| ObjectKey::parse_below(prefix, &key))?;
     let kind = || escape_word(&name_of_resource(object.resource));
@@ -422,11 +431,19 @@ fn build_row(
     let key = largest.and_then(|largest| largest.key).unwrap_or_default();
     let object = scope.prefixes.iter().find_map(|prefix| ObjectKey::parse_below(prefix, &key));
     let largest_name = object.map(|object| {
-        let shown_kind = kind.is_none().then(|| name_of_resource(object.resource));
-        let shown_namespace = object.namespace.filter(|_| namespace.is_none()).map(str::to_owned);
-        let parts: Vec<_> = shown_kind.into_iter().chain(shown_namespace).chain([object.name.to_owned()]).collect();
+        let mut parts = Vec::new();
+        if kind.is_none() {
+            parts.push(name_of_resource(object.resource));
+        }
+        if namespace.is_none()
+            && let Some(own_namespace) = object.namespace
+        {
+            parts.push(own_namespace.to_owned());
+        }
+        parts.push(object.name.to_owned());
         escape_word(&parts.join("/"))
     });
+
     KubernetesUsageRow {
         kind,
         namespace,

@@ -48,6 +48,7 @@ impl ClusterChange for KubeRepair {
         let request = ScopeRequest::new(None, args.prefix.clone(), None, false)?;
         let prefixes = request.find_in_cluster(ctx.require_cluster()?).await?.prefixes;
         args.prefix = Some(find_prefix_of_object(prefixes, &args.key)?);
+
         let (observed, current) = observe_keys(ctx, &keys).await?;
         match current {
             Some(current) if is_corrupt(&current.value) => {
@@ -68,14 +69,20 @@ impl ClusterChange for KubeRepair {
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the key was not read"))?;
         let plan = ChangePlan::new(Self::SPEC.name, view);
-        let Some(unchanged) = observed.mod_revision.filter(|_| observed.count > 0) else { return Ok(plan) };
+        let unchanged = match observed.mod_revision {
+            Some(revision) if observed.count > 0 => revision,
+            _ => return Ok(plan),
+        };
+
         let prefix = args.prefix.as_deref().unwrap_or(DEFAULT_PREFIX);
         let kind = name_kind(prefix, &args.key).ok_or_else(|| Error::internal("the key is not that of an object"))?;
         let key = args.key;
         let revision = observed.revision;
-        let action = SaveSnapshot { path: None, except: None };
-        let mut plan = plan.with_step(action, "keep a copy of the corrupt value");
+
+        let snapshot = SaveSnapshot { path: None, except: None };
+        let mut plan = plan.with_step(snapshot, "keep a copy of the corrupt value");
         plan.new_value.clone_from(&view.inputs.new_value);
+
         let (action, reason) = match &view.inputs.new_value {
             Some(old) => {
                 let size = ByteSize::new(old.value.len() as u64);
@@ -88,6 +95,7 @@ impl ClusterChange for KubeRepair {
                 (ChangeAction::from(DeleteKeys { keys, revision }), reason.to_owned())
             }
         };
+
         let check = CheckObject { key, kind };
         Ok(plan.with_step(action, reason).with_step(check, "confirm that no other client has overwritten the key"))
     }
@@ -127,7 +135,9 @@ async fn find_readable_version(
         if !is_corrupt(&older.value) {
             return Ok(has_valid_lease(ctx, &older).await?.then_some(older));
         }
-        (newer, version) = (older.mod_revision, older.version);
+
+        newer = older.mod_revision;
+        version = older.version;
     }
     Ok(None)
 }
