@@ -199,6 +199,7 @@ impl Operation for MaintainOperation {
         if args.install {
             return Box::pin(install::install_schedule(ctx, &args, profile, &rules)).await;
         }
+
         let name = profile.display_name();
         let dirs = ctx.caller_dirs();
         let file = StateFile::new(dirs, &name);
@@ -206,6 +207,7 @@ impl Operation for MaintainOperation {
         if machine_lock.is_none() && !args.dry_run {
             return Ok(skip_run(ctx, (&name, &rules), &file, "another run is in progress on this host"));
         }
+
         let settings = CallContext { settings: Some(Arc::new(profile.clone())), ..ctx.for_part() };
         let mut run = MaintenanceRun::new(&settings, &rules, args.dry_run, file.read_state());
         let cluster = ctx.run_cancellable(connect_cluster(ctx, profile)).await;
@@ -220,26 +222,31 @@ impl Operation for MaintainOperation {
             Ok(_) if !args.dry_run => run.warn_of_missing_lock("the cluster has no quorum"),
             _ => None,
         };
+
         let done = Box::pin(run.run_parts(cluster)).await;
         if let Some(lock) = lock {
             lock.release().await;
         }
         done?;
-        Ok(finish_run(ctx, &name, run, Some(&file).filter(|_| !args.dry_run)))
+
+        let saved_to = if args.dry_run { None } else { Some(&file) };
+        Ok(finish_run(ctx, &name, run, saved_to))
     }
 
     fn build_screen(report: &MaintainReport, _cluster: &str) -> Option<ResultScreen> {
         if let Some(manifest) = &report.manifest {
             return Some(ResultScreen::default().with_part(ScreenPart::Verbatim(manifest.clone())));
         }
-        let steps = report.steps.iter().map(|it| ScreenItem::new(&[&it.step, it.outcome.word()], &it.detail));
-        let news = report.news.iter().map(|it| ShownFinding {
-            severity: it.severity,
-            code: &it.code,
-            member: it.member.as_deref(),
-            message: &it.message,
-            remedy: &it.remedy,
+
+        let steps = report.steps.iter().map(|step| ScreenItem::new(&[&step.step, step.outcome.word()], &step.detail));
+        let news = report.news.iter().map(|problem| ShownFinding {
+            severity: problem.severity,
+            code: &problem.code,
+            member: problem.member.as_deref(),
+            message: &problem.message,
+            remedy: &problem.remedy,
         });
+
         let screen = ResultScreen::from_summary(&report.summary).with_problems(list_problems(news));
         Some(screen.with_items(steps).with_lines(report.notes.clone()))
     }
@@ -247,27 +254,29 @@ impl Operation for MaintainOperation {
 
 /// Reads and checks the rules of a profile.
 fn read_rules(profile: &Profile) -> Result<MaintainRules> {
-    let read = || {
-        let rules = MaintainRules::read(complete_args(&[MaintainRules::PARAMS], profile.maintain.clone(), &|path| {
-            path.into()
-        })?)?;
-        if let Some((name, _)) = rules.list_keep_rules().into_iter().find(|(_, count)| *count < 0) {
-            return Err(BadArgument::invalid(name, "is negative", "use 0 or more"));
-        }
-        if rules.every.to_duration() < Duration::from_secs(60) {
-            return Err(BadArgument::invalid("every", "is less than one minute", "use a duration such as \"1h\""));
-        }
-        for (name, time) in [("keep_changes", rules.keep_changes), ("base_every", rules.base_every)] {
-            if time.is_some_and(|time| time.to_duration() < Duration::from_secs(1)) {
-                return Err(BadArgument::invalid(name, "is less than one second", "use a duration such as \"1d\""));
-            }
-        }
-        check_sample(rules.sample).map(|_| rules)
-    };
-    read().map_err(|source| {
+    parse_rules(&profile.maintain).map_err(|source| {
         let place = format!("the maintain table of {}", escape_word(&profile.display_name()));
         ProfileError::InvalidLayer { origin: place, source }.into()
     })
+}
+
+fn parse_rules(table: &Record) -> Result<MaintainRules, BadArgument> {
+    let completed = complete_args(&[MaintainRules::PARAMS], table.clone(), &|path| path.into())?;
+    let rules = MaintainRules::read(completed)?;
+
+    if let Some((name, _)) = rules.list_keep_rules().into_iter().find(|(_, count)| *count < 0) {
+        return Err(BadArgument::invalid(name, "is negative", "use 0 or more"));
+    }
+    if rules.every.to_duration() < Duration::from_secs(60) {
+        return Err(BadArgument::invalid("every", "is less than one minute", "use a duration such as \"1h\""));
+    }
+    for (name, time) in [("keep_changes", rules.keep_changes), ("base_every", rules.base_every)] {
+        if time.is_some_and(|time| time.to_duration() < Duration::from_secs(1)) {
+            return Err(BadArgument::invalid(name, "is less than one second", "use a duration such as \"1d\""));
+        }
+    }
+    check_sample(rules.sample)?;
+    Ok(rules)
 }
 
 impl MaintainRules {
@@ -305,9 +314,12 @@ fn skip_run(
 ) -> MaintainReport {
     let state = file.read_state().unwrap_or_default();
     let mut reading = build_reading(name, rules, &state, ClusterReading::default());
-    reading.gauges.extend(state.last_backup.map(|time| describe_backup_time(Some(time))));
+    if let Some(time) = state.last_backup {
+        reading.gauges.push(describe_backup_time(Some(time)));
+    }
     reading.skip = Some(SkippedRun { reason: reason.to_owned(), last_run: state.last_run });
     ctx.send_event(&OperationEvent::Reading(reading));
+
     let summary = format!("{}: {reason}, so this run was skipped", escape_word(name));
     MaintainReport { verdict: MaintainVerdict::Busy, ..MaintainReport::from_steps(summary, Vec::new()) }
 }
@@ -316,27 +328,20 @@ fn skip_run(
 fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: Option<&StateFile>) -> MaintainReport {
     let MaintenanceRun { rules, steps, notes, found, mut state, reading, changed, .. } = run;
     let mut news = state.update_problems(&found, UtcTimestamp::now());
-    if let Some(Err(error)) = file.map(|file| file.write_state(&state)) {
+    if let Some(file) = file
+        && let Err(error) = file.write_state(&state)
+    {
         news.extend(state.add_write_failure(&error));
     }
     ctx.send_event(&OperationEvent::Reading(build_reading(name, rules, &state, reading)));
+
     let verdict = match state.problems.iter().map(|problem| problem.severity).min() {
         Some(ReleaseSeverity::Error) => MaintainVerdict::Error,
         Some(_) => MaintainVerdict::Warning,
         None => MaintainVerdict::Done,
     };
-    let is_old = |row: &&ProblemRow| row.state == ProblemState::Open;
-    let count = |wanted| news.iter().filter(|row| row.state == wanted).count();
-    let states = [ProblemState::New, ProblemState::Worse, ProblemState::Ended].into_iter();
-    let counts: Vec<_> = states.filter(|it| count(*it) > 0).map(|it| format!("{} {it}", count(it))).collect();
-    let old: Vec<_> = state.problems.iter().filter(is_old).map(ProblemRow::describe_subject).collect();
-    let parts = [
-        state.problems.is_empty().then(|| "no problems found".to_owned()),
-        (!counts.is_empty()).then(|| format!("problems: {}", counts.join(", "))),
-        (!old.is_empty()).then(|| format!("still open: {}", old.join(", "))),
-    ];
     let dry = if file.is_some() { "" } else { "dry run on " };
-    let summary = format!("{dry}{}: {}", escape_word(name), parts.into_iter().flatten().collect::<Vec<_>>().join("; "));
+    let summary = format!("{dry}{}: {}", escape_word(name), summarize_problems(&state.problems, &news));
     MaintainReport {
         verdict,
         news,
@@ -347,6 +352,32 @@ fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: 
     }
 }
 
+/// Counts the news, and names the problems that earlier runs have reported.
+fn summarize_problems(open: &[ProblemRow], news: &[ProblemRow]) -> String {
+    let mut parts = Vec::new();
+    if open.is_empty() {
+        parts.push("no problems found".to_owned());
+    }
+
+    let mut counts = Vec::new();
+    for state in [ProblemState::New, ProblemState::Worse, ProblemState::Ended] {
+        let count = news.iter().filter(|row| row.state == state).count();
+        if count > 0 {
+            counts.push(format!("{count} {state}"));
+        }
+    }
+    if !counts.is_empty() {
+        parts.push(format!("problems: {}", counts.join(", ")));
+    }
+
+    let old: Vec<_> =
+        open.iter().filter(|row| row.state == ProblemState::Open).map(ProblemRow::describe_subject).collect();
+    if !old.is_empty() {
+        parts.push(format!("still open: {}", old.join(", ")));
+    }
+    parts.join("; ")
+}
+
 fn build_reading(
     name: &str,
     rules: &MaintainRules,
@@ -355,32 +386,35 @@ fn build_reading(
 ) -> ClusterReading {
     let result = describe_backup_result(!state.problems.iter().any(|problem| problem.code == codes::BACKUP_FAILED));
     let mut gauges: Vec<_> = of_doctor.gauges.into_iter().filter(|gauge| gauge.name != result.name).collect();
-    gauges.extend(state.last_run.map(|_| result));
+    if state.last_run.is_some() {
+        gauges.push(result);
+    }
+
     gauges.push(ReadingGauge::new(
         "run_interval_seconds",
         "Time between two runs.",
         rules.every.to_duration().as_secs(),
     ));
-    gauges.extend(state.last_proof.iter().map(|verification| {
+    if let Some(verification) = &state.last_proof {
         let help = "Time of the last successful restore drill, or of the check that replaced it.";
         let time = ReadingGauge::from_time("drill_last_success_timestamp_seconds", help, Some(verification.time));
-        time.with_label("method", &verification.method)
-    }));
+        gauges.push(time.with_label("method", &verification.method));
+    }
+
     let findings = state.problems.iter().map(ProblemRow::to_finding).collect();
     ClusterReading { cluster: name.to_owned(), findings, gauges, skip: None, is_unreachable: of_doctor.is_unreachable }
 }
 
 impl MaintainReport {
     fn from_steps(summary: String, steps: Vec<MaintainStep>) -> Self {
-        let (news, open, notes) = Default::default();
         let ok = steps.iter().all(|step| step.outcome != StepOutcome::Failed);
         MaintainReport {
             summary,
             verdict: MaintainVerdict::Done,
             steps,
-            news,
-            open,
-            notes,
+            news: Vec::new(),
+            open: Vec::new(),
+            notes: Vec::new(),
             manifest: None,
             changed: false,
             ok,

@@ -59,16 +59,21 @@ pub(super) async fn print_cronjob(
             BadArgument::invalid("cronjob", "is for the etcd of a control plane, not for a StatefulSet", help).into()
         );
     }
+
     let schedule = format_schedule(rules.every)?;
     let name = profile.name.clone().unwrap_or_else(|| "kubernetes".to_owned());
     let has_follow = args.follow || rules.follow;
     let mut pod = PodProfile::from_profile(&profile)?;
     pod.add_rules(&profile, rules, has_follow);
-    pod.directories.extend(args.metrics_file.as_deref().and_then(Path::parent).map(Path::to_owned));
+    if let Some(directory) = args.metrics_file.as_deref().and_then(Path::parent) {
+        pod.directories.insert(directory.to_owned());
+    }
+
     let stores = pod.add_stores(&profile, ctx.caller_dirs())?;
     let profiles = toml::Table::from_iter([(name.clone(), pod.table.clone().into())]);
     let tables = [("profiles", profiles), ("stores", stores)].into_iter().filter(|(_, table)| !table.is_empty());
     let config = toml::to_string(&BTreeMap::from_iter(tables)).map_err(Error::internal)?;
+
     let flag = format!("--profile={name}");
     let step = match pod.files.iter().find(|file| !file.exists()) {
         Some(file) => {
@@ -80,42 +85,75 @@ pub(super) async fn print_cronjob(
         }
         None => try_config(ctx, &config, flag.clone()).await?,
     };
+
     let object = name_object(&name);
     let image = args.image.clone().unwrap_or(concat!("etcdsh:", env!("CARGO_PKG_VERSION")).to_owned());
-    let build_metadata =
-        |name: &str| json!({"name": name, "namespace": "kube-system", "labels": {"app.kubernetes.io/name": "etcdsh"}});
     let words =
         ["maintain", &flag, "--fail-on", "error"].map(str::to_owned).into_iter().chain(list_metrics_flags(args));
-    let job = json!({"backoffLimit": 0, "activeDeadlineSeconds": 7200, "template": {"spec": pod.build_spec(&object, &image, words, "Never")}});
-    // With `Forbid`, a pod on a dead node would block all later jobs. `maintain` has its own lock.
-    let spec = json!({"schedule": schedule, "concurrencyPolicy": "Allow", "startingDeadlineSeconds": 600, "jobTemplate": {"spec": job}});
-    let mut objects = vec![
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": build_metadata(&object), "data": {"config.toml": config}}),
-        json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": build_metadata(&object), "spec": spec}),
-    ];
+    let cronjob = build_cronjob(&object, &schedule, &pod.build_spec(&object, &image, words, "Never"));
+    let mut objects = vec![build_config_map(&object, &config), cronjob];
+
     let mut notes = Vec::new();
     if has_follow {
-        let labels = json!({"app.kubernetes.io/name": "etcdsh", "app.kubernetes.io/instance": object});
         let mut spec =
             pod.build_spec(&object, &image, ["backup", "follow", &flag].map(str::to_owned).into_iter(), "Always");
         if !profile.backups.as_deref().is_some_and(is_bucket_url) {
             notes.push(bind_to_node(&mut spec));
         }
-        let template = json!({"metadata": {"labels": labels}, "spec": spec});
-        let spec = json!({"replicas": 1, "strategy": {"type": "Recreate"}, "selector": {"matchLabels": labels}, "template": template});
-        objects.push(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": build_metadata(&format!("{object}-follow")), "spec": spec}));
+        objects.push(build_follow_deployment(&object, &spec));
     }
+    if !pod.stores.is_empty() {
+        notes.push(format!(
+            "create the Secret {object} in kube-system: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from it"
+        ));
+    }
+
     let manifest = objects.iter().map(|object| format!("---{}\n", format_yaml(object, 0))).collect();
     let summary = format!(
         "nothing was applied; pass the manifest to kubectl apply. Every control plane node needs the image {}. If \
          you import the image, label it io.cri-containerd.pinned=pinned, or the kubelet may delete it between runs",
         escape_word(&image)
     );
-    let secret = format!(
-        "create the Secret {object} in kube-system: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from it"
-    );
-    notes.extend((!pod.stores.is_empty()).then_some(secret));
     Ok(MaintainReport { manifest: Some(manifest), notes, ..MaintainReport::from_steps(summary, vec![step]) })
+}
+
+fn build_metadata(name: &str) -> Json {
+    json!({"name": name, "namespace": "kube-system", "labels": {"app.kubernetes.io/name": "etcdsh"}})
+}
+
+fn build_config_map(name: &str, config: &str) -> Json {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": build_metadata(name), "data": {"config.toml": config}})
+}
+
+fn build_cronjob(name: &str, schedule: &str, pod: &Json) -> Json {
+    let job = json!({"backoffLimit": 0, "activeDeadlineSeconds": 7200, "template": {"spec": pod}});
+    json!({
+        "apiVersion": "batch/v1",
+        "kind": "CronJob",
+        "metadata": build_metadata(name),
+        "spec": {
+            "schedule": schedule,
+            // With `Forbid`, a pod on a dead node would block all later jobs. `maintain` has its own lock.
+            "concurrencyPolicy": "Allow",
+            "startingDeadlineSeconds": 600,
+            "jobTemplate": {"spec": job},
+        },
+    })
+}
+
+fn build_follow_deployment(object: &str, pod: &Json) -> Json {
+    let labels = json!({"app.kubernetes.io/name": "etcdsh", "app.kubernetes.io/instance": object});
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": build_metadata(&format!("{object}-follow")),
+        "spec": {
+            "replicas": 1,
+            "strategy": {"type": "Recreate"},
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+        },
+    })
 }
 
 /// Binds a pod to this node, and returns a note about that. After a drain, a pod that only prefers the node would
@@ -148,6 +186,7 @@ async fn try_config(ctx: &CallContext<'_>, config: &str, flag: String) -> Result
     let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("cronjob"))?;
     let file = staging.path().join("config.toml");
     std::fs::write(&file, config).map_err(|source| FileWriteError::from_io("write", &file, source))?;
+
     let mut command = Command::new(find_etcdsh(ctx.caller_dirs())?);
     command.env_clear().current_dir("/").envs(list_key_variables(ctx.caller_dirs()));
     command.env("ETCDSH_SYSTEM_CONFIG", file).env("HOME", staging.path());
@@ -163,9 +202,12 @@ impl PodProfile {
             let remedy = "store the password in a file on the nodes, and set password_file to its path";
             return Err(refuse_install("a password or token would be readable in the ConfigMap", remedy));
         }
+
         let mut pod = PodProfile::default();
-        for setting in profile.settings.iter().filter(|it| it.name != "profile" && it.origin != SettingOrigin::Default)
-        {
+        for setting in &profile.settings {
+            if setting.name == "profile" || setting.origin == SettingOrigin::Default {
+                continue;
+            }
             match ConnectionSettings::PARAMS.iter().find(|param| param.name == setting.name).map(|param| param.kind) {
                 Some(Kind::Path) => pod.add_file(&setting.name, setting.value.as_ref()),
                 Some(Kind::Bool) => pod.add_setting(&setting.name, setting.value == "true"),
@@ -173,28 +215,45 @@ impl PodProfile {
                 None => {}
             }
         }
+
         if profile.assumed {
             let manifest = std::fs::read_to_string(KUBEADM_MANIFEST).unwrap_or_default();
             pod.add_setting("endpoints", vec![find_kubeadm_endpoint(&manifest)]);
-            KUBEADM_FILES
-                .iter()
-                .filter(|(name, _)| !is_set(name))
-                .for_each(|(name, path)| pod.add_file(name, path.as_ref()));
+            for (name, path) in KUBEADM_FILES {
+                if !is_set(name) {
+                    pod.add_file(name, path.as_ref());
+                }
+            }
         } else if profile.discovery.is_none() {
             pod.add_setting("endpoints", Vec::from_iter(profile.endpoints.iter().map(Endpoint::to_string)));
         }
+
         let backups = profile.backups.clone().unwrap_or_else(|| DEFAULT_BACKUPS.into());
-        let (stores, directories): (Vec<_>, Vec<_>) =
-            [&backups].into_iter().chain(&profile.backups_also).cloned().partition(|it| is_bucket_url(it));
-        (pod.directories, pod.stores) = (directories.into_iter().chain([STATE_DIR.into()]).collect(), stores);
+        pod.directories.insert(STATE_DIR.into());
+        for location in [&backups].into_iter().chain(&profile.backups_also) {
+            if is_bucket_url(location) {
+                pod.stores.push(location.clone());
+            } else {
+                pod.directories.insert(location.clone());
+            }
+        }
+
         pod.add_setting("backups", backups.display().to_string());
-        pod.add_setting("backups_also", Vec::from_iter(profile.backups_also.iter().map(|it| it.display().to_string())));
+        pod.add_setting(
+            "backups_also",
+            Vec::from_iter(profile.backups_also.iter().map(|copy| copy.display().to_string())),
+        );
         pod.add_setting("encrypt_to", profile.encrypt_to.clone());
         if profile.compress {
             pod.add_setting("compress", true);
         }
         pod.files.extend(profile.encrypt_to.iter().filter(|key| key.starts_with('/')).map(PathBuf::from));
-        profile.identity.iter().filter(|path| path.exists()).for_each(|path| pod.add_file("identity", path));
+        if let Some(path) = &profile.identity
+            && path.exists()
+        {
+            pod.add_file("identity", path);
+        }
+
         let metrics = profile.metrics.iter().map(|(member, url)| (member.clone(), url.to_string().into()));
         pod.add_setting("metrics", toml::Table::from_iter(metrics));
         Ok(pod)
@@ -222,8 +281,11 @@ impl PodProfile {
             self.files.extend(settings.cacert.iter().chain(&settings.sse_customer_key_file).cloned());
             // Requests also go to the prefix above a location, so the first entry of a bucket covers all of it.
             let bucket = split_bucket_url(url).map(|(scheme, bucket, _)| format!("{scheme}://{bucket}"));
-            let covered = bucket.filter(|bucket| !stores.contains_key(bucket));
-            stores.insert(covered.unwrap_or_else(|| url.display().to_string()), convert_storage(settings).into());
+            let covered = match bucket {
+                Some(bucket) if !stores.contains_key(&bucket) => bucket,
+                _ => url.display().to_string(),
+            };
+            stores.insert(covered, convert_storage(settings).into());
         }
         Ok(stores)
     }
@@ -249,6 +311,7 @@ impl PodProfile {
             json!({"name": "config", "mountPath": "/etc/etcdsh", "readOnly": true}),
             json!({"name": "tmp", "mountPath": "/tmp"}),
         ];
+
         let paths = self
             .files
             .iter()
@@ -260,29 +323,44 @@ impl PodProfile {
             volumes.push(json!({"name": name, "hostPath": {"path": path, "type": kind}}));
             mounts.push(json!({"name": name, "mountPath": path, "readOnly": kind == "File"}));
         }
+
         // Without this capability, root cannot access files that other users own.
         let has_other_owner = paths.filter_map(|(path, _)| path.metadata().ok()).any(|meta| meta.uid() != 0);
         let capabilities = json!({"drop": ["ALL"], "add": Vec::from_iter(has_other_owner.then_some("DAC_OVERRIDE"))});
+
+        let mut secrets = Vec::new();
+        if !self.stores.is_empty() {
+            secrets.push(json!({"secretRef": {"name": name, "optional": true}}));
+        }
         let container = json!({
             "name": "etcdsh",
             "image": image,
             "imagePullPolicy": "IfNotPresent",
             "args": Vec::from_iter(words.map(|word| word.replace('$', "$$"))),
             "env": [{"name": "XDG_STATE_HOME", "value": "/var/lib"}],
-            "envFrom": Vec::from_iter((!self.stores.is_empty()).then(|| json!({"secretRef": {"name": name, "optional": true}}))),
+            "envFrom": secrets,
             "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}},
             "securityContext": {
-                "runAsUser": 0, "runAsGroup": 0, "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": capabilities,
+                "runAsUser": 0,
+                "runAsGroup": 0,
+                "allowPrivilegeEscalation": false,
+                "readOnlyRootFilesystem": true,
+                "capabilities": capabilities,
             },
             "volumeMounts": mounts,
         });
+
         // The state file and the backups are stored on the node. Another node takes over while this one is down.
         let node = read_node_name();
         let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
         json!({
-            "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}},
+            "affinity": {"nodeAffinity": {
+                "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}],
+            }},
             "nodeSelector": {"node-role.kubernetes.io/control-plane": ""},
-            "tolerations": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"}],
+            "tolerations": [
+                {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists", "effect": "NoSchedule"},
+            ],
             "hostNetwork": true,
             "automountServiceAccountToken": false,
             "restartPolicy": restart,
@@ -312,6 +390,7 @@ fn name_object(profile: &str) -> String {
     if sanitized == profile {
         return format!("etcdsh-{sanitized}");
     }
+
     // Two profiles must not replace each other's objects.
     let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, profile.as_bytes());
     format!("etcdsh-{sanitized}-{}", etcdsh_base::file::to_hex(hash.as_ref().get(..3).unwrap_or_default()))
@@ -319,21 +398,24 @@ fn name_object(profile: &str) -> String {
 
 fn format_schedule(every: ElapsedTime) -> Result<String> {
     let seconds = every.to_duration().as_secs();
-    match (seconds / 60, seconds / 3600) {
-        (60, _) if seconds == 3600 => Ok("17 * * * *".to_owned()),
-        (1440, _) if seconds == 86_400 => Ok("17 2 * * *".to_owned()),
-        (minutes, 0) if seconds.is_multiple_of(60) && 60_u64.is_multiple_of(minutes) => {
-            Ok(format!("*/{minutes} * * * *"))
-        }
-        (_, hours) if seconds.is_multiple_of(3600) && 24_u64.is_multiple_of(hours) => Ok(format!("17 */{hours} * * *")),
-        _ => {
-            let problem = format!("a CronJob cannot run every {}", every.to_words());
-            Err(refuse_install(
-                problem,
-                "in the profile's maintain table, set `every` to a number of minutes that divides an hour, or of \
-                 hours that divides a day",
-            ))
-        }
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+
+    if seconds == 3600 {
+        Ok("17 * * * *".to_owned())
+    } else if seconds == 86_400 {
+        Ok("17 2 * * *".to_owned())
+    } else if hours == 0 && seconds.is_multiple_of(60) && 60_u64.is_multiple_of(minutes) {
+        Ok(format!("*/{minutes} * * * *"))
+    } else if seconds.is_multiple_of(3600) && 24_u64.is_multiple_of(hours) {
+        Ok(format!("17 */{hours} * * *"))
+    } else {
+        let problem = format!("a CronJob cannot run every {}", every.to_words());
+        Err(refuse_install(
+            problem,
+            "in the profile's maintain table, set `every` to a number of minutes that divides an hour, or of \
+             hours that divides a day",
+        ))
     }
 }
 
@@ -351,9 +433,14 @@ fn format_yaml(value: &Json, indent: usize) -> String {
         Json::Array(items) => {
             items.iter().map(|item| format!("{margin}- {}", format_yaml(item, indent + 2).trim_start())).collect()
         }
-        Json::String(text) if text.ends_with('\n') && text.lines().all(is_plain) => text
-            .lines()
-            .fold(" |".to_owned(), |all, line| format!("{all}{}{line}", if line.is_empty() { "\n" } else { &margin })),
+        Json::String(text) if text.ends_with('\n') && text.lines().all(is_plain) => {
+            let mut block = " |".to_owned();
+            for line in text.lines() {
+                block.push_str(if line.is_empty() { "\n" } else { &margin });
+                block.push_str(line);
+            }
+            block
+        }
         other => format!(" {}", escape_json(&other.to_string())),
     }
 }

@@ -8,6 +8,7 @@ use etcdsh_base::caller_dirs::{CallerDirs, is_bucket_url};
 use etcdsh_base::event::StepOutcome::{Done, Skipped};
 use etcdsh_base::file::{FileWriteError, NewFile, StagingDir};
 use etcdsh_client::profile::{ConnectionSettings, Profile, SettingOrigin};
+use itertools::Itertools;
 use tokio::process::Command;
 
 use super::{Args, MaintainReport, MaintainRules, MaintainStep, cronjob};
@@ -40,22 +41,28 @@ pub(super) fn refuse_install(problem: impl Into<String>, remedy: impl Into<Strin
 
 /// Checks that each option of an installation has an effect.
 pub(super) fn check_options(args: &Args) -> Result<(), BadArgument> {
-    let (install, systemd) =
-        ((args.install, "`--install`"), (args.install && !args.cronjob, "`--install` without `--cronjob`"));
-    let options = [
-        ("cronjob", args.cronjob, install),
-        ("follow", args.follow, install),
-        ("metrics_file", args.metrics_file.is_some(), install),
-        ("units", args.units.is_some(), systemd),
-        ("run_as", args.run_as.is_some(), systemd),
-        ("image", args.image.is_some(), (args.cronjob, "`--install --cronjob`")),
-    ];
-    match options.into_iter().find(|(_, is_given, (applies, _))| *is_given && !applies) {
-        Some((name, _, (_, needed))) => {
-            Err(BadArgument::invalid(name, format!("needs {needed}"), "add the required option, or omit this argument"))
+    let refuse_if_given = |name: &str, is_given: bool, needed: &str| {
+        if !is_given {
+            return Ok(());
         }
-        None => Ok(()),
+        Err(BadArgument::invalid(name, format!("needs {needed}"), "add the required option, or omit this argument"))
+    };
+
+    if !args.install {
+        let needed = "`--install`";
+        refuse_if_given("cronjob", args.cronjob, needed)?;
+        refuse_if_given("follow", args.follow, needed)?;
+        refuse_if_given("metrics_file", args.metrics_file.is_some(), needed)?;
     }
+    if !args.install || args.cronjob {
+        let needed = "`--install` without `--cronjob`";
+        refuse_if_given("units", args.units.is_some(), needed)?;
+        refuse_if_given("run_as", args.run_as.is_some(), needed)?;
+    }
+    if !args.cronjob {
+        refuse_if_given("image", args.image.is_some(), "`--install --cronjob`")?;
+    }
+    Ok(())
 }
 
 pub(super) async fn install_schedule(
@@ -70,16 +77,22 @@ pub(super) async fn install_schedule(
     } else {
         install_units(ctx, args, &profile, rules).await?
     };
+
     if rules.list_keep_rules().is_empty() && has_own_dir {
         let warning = "old backups will never be deleted: set retention rules such as keep_hourly = 24 and \
                        keep_daily = 7 in the profile's maintain table";
         report.notes.push(warning.to_owned());
     }
+
     // Standard output has only the manifest, so the rest is sent as events.
     if report.manifest.is_some() {
         let steps = report.steps.iter().map(|step| format!("{} {}: {}", step.step, step.outcome, step.detail));
-        steps.chain([report.summary.clone()]).for_each(|message| ctx.send_event(&OperationEvent::Summary { message }));
-        report.notes.iter().cloned().for_each(|message| ctx.send_event(&OperationEvent::Warning { message }));
+        for message in steps.chain([report.summary.clone()]) {
+            ctx.send_event(&OperationEvent::Summary { message });
+        }
+        for note in &report.notes {
+            ctx.send_event(&OperationEvent::Warning { message: note.clone() });
+        }
     }
     Ok(report)
 }
@@ -95,20 +108,26 @@ async fn install_units(
     if is_live {
         check_systemd()?;
     }
+
     let service = ServiceSetup::new(dirs, args.run_as.clone())?;
     let mut settings = list_setting_flags(profile)?;
     if args.compress {
         settings.push("--compress".to_owned());
     }
-    let backups = args.backups.iter().map(|directory| directory.display().to_string());
-    let maintain: Vec<_> =
-        settings.iter().cloned().chain(backups.clone().flat_map(|it| ["--backups".to_owned(), it])).collect();
-    let mut steps = vec![try_command(ctx, service.build_command(dirs, &service.program)?, &maintain).await?];
+    let backups = args.backups.as_ref().map(|directory| directory.display().to_string());
+    let mut maintain_flags = settings.clone();
+    if let Some(location) = &backups {
+        maintain_flags.extend(["--backups".to_owned(), location.clone()]);
+    }
+
+    let mut steps = vec![try_command(ctx, service.build_command(dirs, &service.program)?, &maintain_flags).await?];
     steps.push(service.check_dirs(ctx, profile, args.metrics_file.as_deref()).await?);
+
     let instance = escape_instance(&profile.display_name());
-    let [unit, timer, follow_unit] = [("maintain", "service"), ("maintain", "timer"), ("follow", "service")]
-        .map(|(name, kind)| format!("etcdsh-{name}@{instance}.{kind}"));
-    let words = ["maintain".to_owned()].into_iter().chain(maintain).chain(list_metrics_flags(args));
+    let name_unit = |name: &str, kind: &str| format!("etcdsh-{name}@{instance}.{kind}");
+    let unit = name_unit("maintain", "service");
+    let timer = name_unit("maintain", "timer");
+    let words = ["maintain".to_owned()].into_iter().chain(maintain_flags).chain(list_metrics_flags(args));
     let interval = format!("OnUnitActiveSec={}s", rules.every.to_duration().as_secs());
     let mut files = vec![
         (unit.clone(), service.fill_service(SERVICE, words)),
@@ -116,12 +135,15 @@ async fn install_units(
     ];
     if args.follow || rules.follow {
         let words = ["backup", "follow"].map(str::to_owned).into_iter().chain(backups).chain(settings);
-        files.push((follow_unit, service.fill_service(FOLLOW_SERVICE, words)));
+        files.push((name_unit("follow", "service"), service.fill_service(FOLLOW_SERVICE, words)));
     }
+
     steps.push(verify_units(ctx, &files).await?);
     let directory = args.units.clone().unwrap_or_else(|| UNIT_DIR.into());
     ctx.check_cancelled()?;
     steps.extend(write_units(&directory, &files, args.dry_run)?);
+
+    // The first unit is started by its timer.
     let started: Vec<_> = files.iter().skip(1).map(|(name, _)| name.as_str()).collect();
     let summary = if is_live {
         steps.push(start_units(ctx, &started).await?);
@@ -165,10 +187,12 @@ fn list_setting_flags(profile: &Profile) -> Result<Vec<String>> {
             "move the profile to /etc/etcdsh/config.toml",
         ));
     }
+
     let mut flags = Vec::new();
     for setting in &profile.settings {
         let is_transient = setting.origin == SettingOrigin::Caller;
-        if !(if setting.name == "profile" { profile.name.is_some() } else { is_transient }) {
+        let needs_flag = if setting.name == "profile" { profile.name.is_some() } else { is_transient };
+        if !needs_flag {
             continue;
         }
         if !ConnectionSettings::PARAMS.iter().any(|param| param.name == setting.name) {
@@ -181,9 +205,11 @@ fn list_setting_flags(profile: &Profile) -> Result<Vec<String>> {
                 "move the setting to a profile in /etc/etcdsh/config.toml; for a password, use password_file",
             ));
         }
+
         let flag = format!("--{}", setting.name.replace('_', "-"));
         match (setting.name.as_str(), setting.value.as_str()) {
-            ("allow_plaintext_credentials", value) => flags.extend((value == "true").then_some(flag)),
+            ("allow_plaintext_credentials", "true") => flags.push(flag),
+            ("allow_plaintext_credentials", _) => {}
             ("endpoints", list) => flags.extend([flag, list.replace(", ", ",")]),
             (_, value) if value.starts_with('-') => flags.push(format!("{flag}={value}")),
             (_, value) => flags.extend([flag, value.to_owned()]),
@@ -204,14 +230,17 @@ impl ServiceSetup {
     /// A service that runs as the caller uses the caller's directories, so that it shares journals and locks with
     /// manual commands.
     fn new(dirs: &CallerDirs, other_user: Option<String>) -> Result<Self> {
-        let is_name = |name: &String| etcdsh_client::profile::is_valid_sandbox_name(name.trim_start_matches('_'));
-        if !other_user.iter().all(is_name) {
+        if let Some(name) = &other_user
+            && !etcdsh_client::profile::is_valid_sandbox_name(name.trim_start_matches('_'))
+        {
             return Err(BadArgument::invalid("run_as", "is not a valid user name", "use a name such as etcd").into());
         }
+
         let show_parent = |directory: &Path| directory.parent().unwrap_or(directory).display().to_string();
-        let state = other_user
-            .as_ref()
-            .map_or_else(|| show_parent(dirs.shared_state()), |user| format!("/var/lib/etcdsh-{user}"));
+        let state = match &other_user {
+            Some(user) => format!("/var/lib/etcdsh-{user}"),
+            None => show_parent(dirs.shared_state()),
+        };
         let mut variables = vec![("XDG_STATE_HOME", state)];
         if other_user.is_none() || dirs.config_file().exists() {
             variables.push(("XDG_CONFIG_HOME", show_parent(&dirs.config)));
@@ -219,14 +248,20 @@ impl ServiceSetup {
         if dirs.system_config != Path::new("/etc/etcdsh/config.toml") {
             variables.push(("ETCDSH_SYSTEM_CONFIG", dirs.system_config.display().to_string()));
         }
+
         if other_user.is_none() {
-            variables.extend(dirs.home.iter().map(|home| ("HOME", home.display().to_string())));
+            if let Some(home) = &dirs.home {
+                variables.push(("HOME", home.display().to_string()));
+            }
+
             let has_etcd = |directory: &&PathBuf| {
                 directory.join("etcd").is_file() || (directory.is_dir() && !dirs.programs.contains(directory))
             };
             let directories: Vec<_> =
                 dirs.etcd.iter().filter(has_etcd).map(|directory| directory.display().to_string()).collect();
-            variables.extend((!directories.is_empty()).then(|| ("ETCDSH_ETCD_DIR", directories.join(":"))));
+            if !directories.is_empty() {
+                variables.push(("ETCDSH_ETCD_DIR", directories.join(":")));
+            }
         }
         Ok(ServiceSetup { program: find_etcdsh(dirs)?, other_user, variables })
     }
@@ -253,6 +288,7 @@ impl ServiceSetup {
         let dirs = ctx.caller_dirs();
         let local = profile.backups.iter().chain(&profile.backups_also).filter(|directory| !is_bucket_url(directory));
         let existing = local.filter_map(|directory| directory.ancestors().find(|directory| directory.exists()));
+
         for directory in existing.chain(metrics.and_then(Path::parent)) {
             let mut command = self.build_command(dirs, &require_program(dirs, "test")?)?;
             if !directory.is_dir() || !run_program(ctx, command.arg("-w").arg(directory)).await?.status.success() {
@@ -268,30 +304,34 @@ impl ServiceSetup {
 
     fn fill_service(&self, template: &str, words: impl Iterator<Item = String>) -> String {
         let words = [self.program.display().to_string()].into_iter().chain(words);
-        let command: Vec<_> = words.map(|word| quote_for_unit(&word.replace('$', "$$"))).collect();
+        let command = words.map(|word| quote_for_unit(&word.replace('$', "$$"))).join(" ");
         let variables = self
             .variables
             .iter()
             .map(|(name, value)| format!("Environment={}", quote_for_unit(&format!("{name}={value}"))));
+
         let own = rustix::process::geteuid();
         let user = match &self.other_user {
             Some(user) => vec![format!("User={user}"), format!("StateDirectory=etcdsh-{user}")],
             None if own.is_root() => Vec::new(),
             None => vec![format!("User={}", own.as_raw())],
         };
-        let start = vec![format!("ExecStart={}", command.join(" "))];
+
+        let start = vec![format!("ExecStart={command}")];
         fill_unit(template, &[("ExecStart=", start), ("Environment=", variables.collect()), ("StateDirectory=", user)])
     }
 }
 
 /// Replaces the first line of a unit, and the lines with these prefixes.
 fn fill_unit(template: &str, changes: &[(&str, Vec<String>)]) -> String {
-    let lines =
-        template.lines().skip(1).flat_map(|line| match changes.iter().find(|(begin, _)| line.starts_with(begin)) {
-            Some((_, lines)) => lines.iter().map(String::as_str).collect(),
-            None => vec![line],
-        });
-    [UNIT_MARK].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect()
+    let mut lines = vec![UNIT_MARK];
+    for line in template.lines().skip(1) {
+        match changes.iter().find(|(prefix, _)| line.starts_with(prefix)) {
+            Some((_, replacement)) => lines.extend(replacement.iter().map(String::as_str)),
+            None => lines.push(line),
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 /// Quotes a word so that systemd reads it literally.
@@ -299,6 +339,7 @@ fn quote_for_unit(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "/_.,:=@+-".contains(c)) {
         return word.to_owned();
     }
+
     let escape = |c: char| match c {
         '%' => "%%".to_owned(),
         '"' | '\\' => format!("\\{c}"),
@@ -329,8 +370,13 @@ fn require_program(dirs: &CallerDirs, name: &str) -> Result<PathBuf> {
 
 /// Finds the etcdsh binary. In Nushell, the current executable is the plugin.
 pub(super) fn find_etcdsh(dirs: &CallerDirs) -> Result<PathBuf> {
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("etcdsh")).filter(|path| path.is_file());
-    beside.map_or_else(|| require_program(dirs, "etcdsh"), Ok)
+    if let Ok(own) = std::env::current_exe() {
+        let beside = own.with_file_name("etcdsh");
+        if beside.is_file() {
+            return Ok(beside);
+        }
+    }
+    require_program(dirs, "etcdsh")
 }
 
 async fn run_program(ctx: &CallContext<'_>, command: &mut Command) -> Result<std::process::Output> {
@@ -338,14 +384,17 @@ async fn run_program(ctx: &CallContext<'_>, command: &mut Command) -> Result<std
     let failed = |why: String| {
         refuse_install(format!("could not run {name}: {why}"), "run the binary manually to find the cause")
     };
-    let run = tokio::time::timeout(CHECK_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
-    let run =
-        async { run.await.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string())) };
+
+    let timed = tokio::time::timeout(CHECK_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
+    let run = async {
+        let output = timed.await.map_err(|timeout| failed(timeout.to_string()))?;
+        output.map_err(|error| failed(error.to_string()))
+    };
     ctx.run_cancellable(etcdsh_base::wait::await_response(ctx, "the command has finished", &name, run)).await
 }
 
 fn join_error_lines(output: &std::process::Output) -> String {
-    String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ")
+    String::from_utf8_lossy(&output.stderr).split_whitespace().join(" ")
 }
 
 /// Performs a dry run with a command that runs etcdsh, which reads the settings and certificates and contacts the
@@ -353,6 +402,7 @@ fn join_error_lines(output: &std::process::Output) -> String {
 pub(super) async fn try_command(ctx: &CallContext<'_>, mut etcdsh: Command, flags: &[String]) -> Result<MaintainStep> {
     let start = Instant::now();
     let output = run_program(ctx, etcdsh.arg("maintain").args(flags).args(["--dry-run", "-o", "json"])).await?;
+
     let refuse = |why: &str, remedy: &str| {
         let advice = "a service does not inherit your environment variables, and must be able to read the files that \
                       the profile refers to";
@@ -361,6 +411,7 @@ pub(super) async fn try_command(ctx: &CallContext<'_>, mut etcdsh: Command, flag
     let Ok(report) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else {
         return Err(refuse(&join_error_lines(&output), "fix the error, and repeat the installation"));
     };
+
     let read = |row: &serde_json::Value, name: &str| {
         row.get(name).and_then(|text| text.as_str()).unwrap_or_default().to_owned()
     };
@@ -382,6 +433,7 @@ async fn verify_units(ctx: &CallContext<'_>, files: &[(String, String)]) -> Resu
     let Some(program) = find_program(dirs, "systemd-analyze") else {
         return Ok(MaintainStep::new("verify", Skipped, "systemd-analyze is not installed", start));
     };
+
     let staging = StagingDir::create_beside(&dirs.state.join("units"))?;
     write_units(staging.path(), files, false)?;
     let paths = files.iter().map(|(name, _)| staging.path().join(name));
@@ -406,18 +458,23 @@ fn write_units(directory: &Path, files: &[(String, String)], is_dry: bool) -> Re
             "move or delete the unit file, and repeat the installation; nothing was installed",
         ));
     }
-    let write = |(name, text): &(String, String)| {
+
+    let outcome = if is_dry { Skipped } else { Done };
+    let mut steps = Vec::new();
+    for (name, text) in files {
         let start = Instant::now();
         let path = directory.join(name);
         if !is_dry {
             std::fs::create_dir_all(directory)
                 .map_err(|source| FileWriteError::from_io("create", directory, source))?;
             let mut file = NewFile::create(&path, true)?;
-            file.allow_reading().and_then(|()| file.write(text.as_bytes())).and_then(|()| file.finish())?;
+            file.allow_reading()?;
+            file.write(text.as_bytes())?;
+            file.finish()?;
         }
-        Ok(MaintainStep::new("write", if is_dry { Skipped } else { Done }, path.display().to_string(), start))
-    };
-    files.iter().map(write).collect()
+        steps.push(MaintainStep::new("write", outcome, path.display().to_string(), start));
+    }
+    Ok(steps)
 }
 
 /// Starts units now and at each boot. A restart applies the new settings to units that are already running.

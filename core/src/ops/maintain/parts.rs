@@ -64,10 +64,22 @@ impl<'r> MaintenanceRun<'r> {
         is_dry: bool,
         state: Result<MaintenanceState, String>,
     ) -> Self {
-        let notes = RefCell::new(state.as_ref().err().cloned().into_iter().collect());
-        let (steps, found, reading) = Default::default();
-        let state = state.unwrap_or_default();
-        MaintenanceRun { ctx, is_dry, lock_error: None, rules, steps, notes, found, state, reading, changed: false }
+        let (state, notes) = match state {
+            Ok(state) => (state, Vec::new()),
+            Err(problem) => (MaintenanceState::default(), vec![problem]),
+        };
+        MaintenanceRun {
+            ctx,
+            is_dry,
+            lock_error: None,
+            rules,
+            steps: Vec::new(),
+            notes: RefCell::new(notes),
+            found: FoundProblems::default(),
+            state,
+            reading: ClusterReading::default(),
+            changed: false,
+        }
     }
 
     /// Warns that the run holds no lock in the cluster. At worst this causes a duplicate backup: changes have their own
@@ -92,6 +104,7 @@ impl<'r> MaintenanceRun<'r> {
         };
         let is_planned = self.is_dry && outcome.0 != Failed;
         self.add_step("backup", outcome, start);
+
         let start = self.begin_step()?;
         let mut exam = self.examine_cluster().await;
         let newest = find_newest_backup(&exam);
@@ -100,15 +113,19 @@ impl<'r> MaintenanceRun<'r> {
         let saved = saved.or_else(|| newest.filter(|newest| newest.time >= begun).cloned());
         self.changed = !self.is_dry && saved.is_some();
         let took = start.elapsed().into();
+
         let start = self.begin_step()?;
-        let defrag =
-            self.defragment(cluster.ok().map(|(cluster, _)| cluster), &exam, saved.is_some() || is_planned).await;
+        let has_backup = saved.is_some() || is_planned;
+        let defrag = self.defragment(cluster.ok().map(|(cluster, _)| cluster), &exam, has_backup).await;
         if defrag.0 == Done {
             exam = self.examine_cluster().await;
         }
+
+        // The findings are added only now, because the defragmentation may have resolved some.
         let (outcome, detail) = self.add_findings(exam, is_planned);
         self.steps.push(MaintainStep { step: "doctor".to_owned(), outcome, detail, took });
         self.add_step("defrag", defrag, start);
+
         let start = self.begin_step()?;
         let (method, outcome) = self.verify_backup(saved.as_ref()).await;
         self.add_step(method, outcome, start);
@@ -117,11 +134,12 @@ impl<'r> MaintenanceRun<'r> {
 
     /// Records that no snapshot could be requested from the cluster.
     fn fail_backup(&mut self, error: &Error) -> PartOutcome {
-        let directory = self.ctx.require_settings().ok().and_then(|profile| profile.backups.as_deref());
-        directory
-            .iter()
-            .filter(|_| !self.is_dry)
-            .for_each(|it| record_attempt(self.ctx.caller_dirs(), it, Some(error)));
+        if !self.is_dry
+            && let Ok(profile) = self.ctx.require_settings()
+            && let Some(location) = &profile.backups
+        {
+            record_attempt(self.ctx.caller_dirs(), location, Some(error));
+        }
         self.fail_part(ReleaseSeverity::Error, ErrorCode::BACKUP_FAILED, "no backup was saved", error)
     }
 
@@ -133,6 +151,7 @@ impl<'r> MaintenanceRun<'r> {
         if self.is_dry || newest.is_some_and(|newest| begun.0.saturating_sub(newest.time.0) <= max_age) {
             return;
         }
+
         self.found.add_problem(
             ReleaseSeverity::Error,
             ErrorCode::BACKUP_FAILED,
@@ -145,7 +164,8 @@ impl<'r> MaintenanceRun<'r> {
     }
 
     fn begin_step(&self) -> Result<Instant> {
-        self.ctx.check_cancelled().map(|()| Instant::now())
+        self.ctx.check_cancelled()?;
+        Ok(Instant::now())
     }
 
     fn add_step(&mut self, step: &str, (outcome, detail): PartOutcome, start: Instant) {
@@ -153,10 +173,8 @@ impl<'r> MaintenanceRun<'r> {
     }
 
     fn fail_part(&mut self, severity: ReleaseSeverity, code: ErrorCode, effect: &str, error: &Error) -> PartOutcome {
-        let (cause, remedy) = (
-            error.to_single_line(),
-            error.help().unwrap_or_else(|| "run `maintain` manually to see the cause".to_owned()),
-        );
+        let cause = error.to_single_line();
+        let remedy = error.help().unwrap_or_else(|| "run `maintain` manually to see the cause".to_owned());
         self.found.add_problem(severity, code, format!("{effect}: {cause}"), remedy);
         (Failed, cause)
     }
@@ -180,6 +198,7 @@ impl<'r> MaintenanceRun<'r> {
         if O::SPEC.checks_backup {
             ctx.bypass_cache();
         }
+
         let params = [O::Args::PARAMS, O::Args::SHARED_PARAMS];
         let args = O::Args::read(complete_args(&params, given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
         let work = Box::pin(O::run(&ctx, args));
@@ -207,13 +226,18 @@ impl<'r> MaintenanceRun<'r> {
         {
             return (self.fail_backup(&refusal), None);
         }
+
         let mut args: Record =
             [("dry_run", self.is_dry.into()), ("compress", cluster.profile().compress.into())].into_iter().collect();
         // A member without a quorum may be behind the others, so no older backup is deleted.
-        match find_member_without_quorum(view) {
-            Some(member) => args.insert("member", member.to_string()),
-            None => self.rules.list_keep_rules().into_iter().for_each(|(name, count)| args.insert(name, count)),
+        if let Some(member) = find_member_without_quorum(view) {
+            args.insert("member", member.to_string());
+        } else {
+            for (name, count) in self.rules.list_keep_rules() {
+                args.insert(name, count);
+            }
         }
+
         let earlier_notes = self.notes.borrow().len();
         let report = match self.call_operation::<BackupRun>(Some(cluster), args).await {
             Ok(report) => report,
@@ -229,11 +253,13 @@ impl<'r> MaintenanceRun<'r> {
                 );
             }
         };
+
         let kept = report.kept.iter().filter(|row| row.error.is_none()).count();
         let removed = report.removed.len();
         let Some(saved) = report.saved else {
             return ((Skipped, format!("would save a backup and delete {removed} old ones")), None);
         };
+
         self.found.checked.extend([codes::BACKUP_FAILED, codes::BACKUP_WARNING]);
         // The earlier backups are gone, as with a share that is no longer mounted.
         let is_alone =
@@ -247,14 +273,18 @@ impl<'r> MaintenanceRun<'r> {
                 "check the backups with `backup list`",
             );
         }
+
         self.state.last_backup = saved.time;
-        let backup = saved.time.zip(saved.revision).map(|(time, revision)| ValidBackup {
-            lacks_revisions: saved.lacks_revisions,
-            started: None,
-            path: saved.path.clone(),
-            time,
-            revision,
-        });
+        let backup = match (saved.time, saved.revision) {
+            (Some(time), Some(revision)) => Some(ValidBackup {
+                lacks_revisions: saved.lacks_revisions,
+                started: None,
+                path: saved.path.clone(),
+                time,
+                revision,
+            }),
+            _ => None,
+        };
         let rule = if self.rules.list_keep_rules().is_empty() { " (no retention rule is set)" } else { "" };
         ((Done, format!("saved {}; {kept} kept, {removed} deleted{rule}", saved.path)), backup)
     }
@@ -277,6 +307,7 @@ impl<'r> MaintenanceRun<'r> {
                 );
             }
         };
+
         // The findings about an unreachable cluster cannot be ignored.
         let is_ignored = |code| facts.is_some() && self.rules.ignore.contains(&code);
         // The run reports the failure of its own backup.
@@ -284,6 +315,7 @@ impl<'r> MaintenanceRun<'r> {
         findings.retain(|found| {
             found.severity != ReleaseSeverity::Info && !is_ignored(found.code) && !is_resolved(found.code)
         });
+
         let errors = findings.iter().filter(|found| found.severity == ReleaseSeverity::Error).count();
         let detail = format!("errors: {errors}, warnings: {}", findings.len() - errors);
         self.found.checked.push(codes::DOCTOR_FAILED);
@@ -305,6 +337,7 @@ impl<'r> MaintenanceRun<'r> {
         let (Some(cluster), Ok(ClusterExamination { findings, facts: Some(facts), .. })) = (&cluster, exam) else {
             return (Skipped, "the cluster could not be checked".to_owned());
         };
+
         let blocks_defrag = |found: &&ClusterFinding| {
             found.severity == ReleaseSeverity::Error
                 && !HARMLESS_FOR_DEFRAG.contains(&found.code)
@@ -316,12 +349,12 @@ impl<'r> MaintenanceRun<'r> {
         if !has_backup {
             return (Skipped, "no new backup was saved".to_owned());
         }
+
         let mut args: Record = [("rule", rule.to_string().into())].into_iter().collect();
         args.insert("allow", Value::List(self.rules.defrag_allow.iter().map(|code| code.word().into()).collect()));
-        args.insert(
-            "quota",
-            self.rules.quota.map(|quota| quota.0).or_else(|| find_quota(facts)).map_or(Value::Null, Value::Size),
-        );
+        let quota = self.rules.quota.map(|quota| quota.0).or_else(|| find_quota(facts));
+        args.insert("quota", quota.map_or(Value::Null, Value::Size));
+
         match self.run_defrag(cluster, args).await {
             Ok(outcome) => {
                 self.found.checked.push(codes::DEFRAG_FAILED);
@@ -358,24 +391,19 @@ impl<'r> MaintenanceRun<'r> {
         let now = UtcTimestamp::now();
         let has_failed = self.state.problems.iter().any(|problem| problem.code == codes::DRILL_FAILED);
         // A time in the future comes from a wrong clock, and must not postpone drills.
-        let is_recent = |verification: &&BackupVerification| {
-            (0..self.rules.drill_every.0).contains(&now.0.saturating_sub(verification.time.0))
-        };
-        if let Some(verification) = self.state.last_proof.as_ref().filter(is_recent).filter(|_| !has_failed) {
-            return (
-                "drill",
-                (
-                    Skipped,
-                    format!("not due; the last {} was on {}", verification.method, format_minutes(verification.time.0)),
-                ),
-            );
+        let is_recent = |time: UtcTimestamp| (0..self.rules.drill_every.0).contains(&now.0.saturating_sub(time.0));
+        if !has_failed
+            && let Some(last) = &self.state.last_proof
+            && is_recent(last.time)
+        {
+            let detail = format!("not due; the last {} was on {}", last.method, format_minutes(last.time.0));
+            return ("drill", (Skipped, detail));
         }
         let Some(saved) = saved else {
-            return (
-                "drill",
-                (Skipped, if self.is_dry { "a drill is due" } else { "no new backup was saved" }.to_owned()),
-            );
+            let detail = if self.is_dry { "a drill is due" } else { "no new backup was saved" };
+            return ("drill", (Skipped, detail.to_owned()));
         };
+
         let (method, checked) = self.check_stored_backup(saved).await;
         let outcome = match checked {
             Ok(Ok(detail)) => {
@@ -413,6 +441,7 @@ impl<'r> MaintenanceRun<'r> {
         let has_identity = self.ctx.require_settings().is_ok_and(|profile| profile.identity.is_some());
         let mut args = file.clone();
         args.insert("etcd", self.rules.etcd.clone().map_or(Value::Null, Value::Text));
+
         match self.call_operation::<SnapshotDrill>(None, args).await {
             Err(error)
                 if error.code() == codes::IDENTITY_MISSING
@@ -423,7 +452,7 @@ impl<'r> MaintenanceRun<'r> {
             Err(error) if error.code() == codes::ETCD_NOT_FOUND && self.rules.etcd.is_none() => {
                 let report = self.call_operation::<SnapshotVerify>(None, file).await;
                 let result = report.map(|report| {
-                    match report.findings.into_iter().find(|it| it.severity == VerifySeverity::Error) {
+                    match report.findings.into_iter().find(|finding| finding.severity == VerifySeverity::Error) {
                         Some(corruption) => Err(corruption.message),
                         None => Ok(format!("`snapshot verify` found no corruption; the drill was skipped: {error}")),
                     }
@@ -473,9 +502,13 @@ fn is_about_backups(code: FindingCode) -> bool {
 
 /// Returns the voter with the newest data, if no voter is healthy. `backup run` accepts such a member only by name.
 fn find_member_without_quorum(view: &ClusterView) -> Option<MemberId> {
+    if !view.list_serving_voters().is_empty() {
+        return None;
+    }
+
     let intact = view.voters().filter(|member| !view.has_alarm(member.member.id, AlarmKind::Corrupt));
     let newest = intact.filter_map(|member| Some((member.known_status()?.revision, member.member.id))).max();
-    newest.map(|(_, id)| id).filter(|_| view.list_serving_voters().is_empty())
+    newest.map(|(_, id)| id)
 }
 
 /// Returns the refusal that a request for a snapshot would get. The list of users needs the same role, and costs nothing.

@@ -27,6 +27,7 @@ pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) 
              the access keys that the Secret will contain",
         ));
     }
+
     let settings = ObjectStorageSettings {
         endpoint: own.endpoint.or_else(|| variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])),
         region: own.region.or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])),
@@ -34,6 +35,7 @@ pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) 
         allow_http: own.allow_http || variable(&["AWS_ALLOW_HTTP"]).is_some_and(|text| text == "true"),
         ..own
     };
+
     check_default_aws_profile(&settings, dirs)?;
     dirs.variables.check_reads()?;
     Ok(settings)
@@ -48,6 +50,7 @@ fn check_default_aws_profile(settings: &ObjectStorageSettings, dirs: &CallerDirs
         ("ca_bundle", "cacert", settings.cacert.is_none()),
         ("addressing_style", "addressing_style", settings.addressing_style.is_none()),
     ];
+
     for path in [CONFIG_FILE, CREDENTIALS_FILE].map(|file| locate_aws_file(file, dirs)) {
         let names = list_default_names(&std::fs::read_to_string(&path).unwrap_or_default());
         for (aws_name, own_name, is_missing) in candidates {
@@ -107,6 +110,7 @@ pub(super) fn convert_storage(settings: ObjectStorageSettings) -> toml::Table {
         skip_checksum_header,
         timeout,
     } = settings;
+
     let texts = [
         ("endpoint", endpoint),
         ("region", region),
@@ -119,6 +123,7 @@ pub(super) fn convert_storage(settings: ObjectStorageSettings) -> toml::Table {
         ("sse_customer_key_file", sse_customer_key_file.map(|path| path.display().to_string())),
         ("timeout", Some(format!("{}ms", timeout.to_duration().as_millis().max(1)))),
     ];
+
     let mut table: toml::Table =
         texts.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text?.into()))).collect();
     for (name, is_set) in [("allow_http", allow_http), ("skip_checksum_header", skip_checksum_header)] {

@@ -77,10 +77,15 @@ record! {
 
 impl ProblemRow {
     fn new(severity: ReleaseSeverity, code: &str, message: String, remedy: String) -> Self {
-        let state = ProblemState::New;
-        let code = code.to_owned();
-        let since = UtcTimestamp::now();
-        ProblemRow { state, severity, member: None, message, remedy, code, since }
+        ProblemRow {
+            state: ProblemState::New,
+            severity,
+            member: None,
+            message,
+            remedy,
+            code: code.to_owned(),
+            since: UtcTimestamp::now(),
+        }
     }
 
     /// Messages have numbers and causes that change from run to run, so they do not tell problems apart. Clock skew is
@@ -90,7 +95,10 @@ impl ProblemRow {
     }
 
     pub(super) fn describe_subject(&self) -> String {
-        self.member.as_ref().map_or_else(|| self.code.clone(), |member| format!("{} of {member}", self.code))
+        match &self.member {
+            Some(member) => format!("{} of {member}", self.code),
+            None => self.code.clone(),
+        }
     }
 
     pub(super) fn to_finding(&self) -> ReadingFinding {
@@ -128,18 +136,11 @@ impl FoundProblems {
             member: found.member,
             ..ProblemRow::new(found.severity, found.code.word(), found.message, found.remedy)
         }));
+
         let unmeasured =
             facts.into_iter().flat_map(ClusterFacts::each_member).filter(|(_, known)| known.both_metrics().is_none());
         self.unmeasured_members = unmeasured.map(|(member, _)| member.member.display_name()).collect();
-        self.unreachable_members =
-            facts.filter(|facts| facts.view.accepts_writes() || facts.newest_view().accepts_writes()).map(|facts| {
-                let unreachable = facts.view.members.iter().filter(|member| member.known_status().is_none());
-                // Behind one forwarded port, the other members never respond.
-                unreachable
-                    .filter(|member| !facts.view.is_not_reached(member))
-                    .map(|member| member.member.display_name())
-                    .collect()
-            });
+        self.unreachable_members = facts.and_then(list_unreachable_members);
     }
 
     /// Returns whether the run would have found a problem, if it was still there.
@@ -147,6 +148,7 @@ impl FoundProblems {
         let Some(code) = FindingCode::list_all().find(|code| code.word() == problem.code) else {
             return self.checked.contains(&problem.code.as_str());
         };
+
         let lacks_dir = self.problems.iter().any(|found| found.code == FindingCode::BACKUP_FOLDER_MISSING.word());
         let is_hidden = lacks_dir && [FindingCode::BACKUP_OLD, FindingCode::REVISION_LOST].contains(&code);
         let is_seen =
@@ -154,6 +156,21 @@ impl FoundProblems {
         let is_unmeasured = FROM_METRICS.contains(&code) && !is_seen(&self.unmeasured_members);
         !is_hidden && !is_unmeasured && self.unreachable_members.as_ref().is_some_and(is_seen)
     }
+}
+
+/// Lists the members that did not respond; `None` if the cluster had no quorum.
+fn list_unreachable_members(facts: &ClusterFacts) -> Option<Vec<String>> {
+    if !facts.view.accepts_writes() && !facts.newest_view().accepts_writes() {
+        return None;
+    }
+
+    // Behind one forwarded port, the other members never respond.
+    let unreachable = facts
+        .view
+        .members
+        .iter()
+        .filter(|member| member.known_status().is_none() && !facts.view.is_not_reached(member));
+    Some(unreachable.map(|member| member.member.display_name()).collect())
 }
 
 /// The last successful drill, or the check that replaced it.
@@ -178,7 +195,6 @@ impl MaintenanceState {
     /// Replaces the problems by those of a run, and returns what has changed.
     pub(super) fn update_problems(&mut self, found: &FoundProblems, now: UtcTimestamp) -> Vec<ProblemRow> {
         let earlier = std::mem::take(&mut self.problems);
-        let mut ended = Vec::new();
         for problem in &found.problems {
             let (state, since) = match earlier.iter().find(|known| known.is_same(problem)) {
                 Some(known) if problem.severity < known.severity => (ProblemState::Worse, known.since),
@@ -189,16 +205,18 @@ impl MaintenanceState {
                 self.problems.push(ProblemRow { state, since, ..problem.clone() });
             }
         }
+
+        let mut ended = Vec::new();
         for known in earlier.into_iter().filter(|known| !found.problems.iter().any(|problem| problem.is_same(known))) {
             if found.has_checked(&known) {
                 // A clock may have jumped back.
-                let span = Some(now.0.saturating_sub(known.since.0)).filter(|span| *span >= 0);
-                let span = span.map(|span| format!(" after {}", ElapsedTime(span).to_words())).unwrap_or_default();
+                let elapsed = now.0.saturating_sub(known.since.0);
+                let span =
+                    if elapsed >= 0 { format!(" after {}", ElapsedTime(elapsed).to_words()) } else { String::new() };
                 let message = format!("resolved{span}: {}", known.message);
-                let severity = ReleaseSeverity::Info;
                 ended.push(ProblemRow {
                     state: ProblemState::Ended,
-                    severity,
+                    severity: ReleaseSeverity::Info,
                     message,
                     remedy: "no action is needed".to_owned(),
                     ..known
@@ -207,8 +225,10 @@ impl MaintenanceState {
                 self.problems.push(ProblemRow { state: ProblemState::Open, ..known });
             }
         }
+
         self.problems.sort_by_key(|problem| problem.severity);
-        (self.form, self.last_run) = (STATE_FORMAT, Some(now));
+        self.form = STATE_FORMAT;
+        self.last_run = Some(now);
         self.problems.iter().filter(|problem| problem.state != ProblemState::Open).cloned().chain(ended).collect()
     }
 
@@ -246,22 +266,24 @@ impl StateFile {
 
     /// Reads the state. The error is a warning for the report.
     pub(super) fn read_state(&self) -> Result<MaintenanceState, String> {
-        let read = match std::fs::read(self.path()) {
+        let explain = |why: String| {
+            format!("all problems are reported as new, because {} cannot be read: {why}", self.path().display())
+        };
+        let bytes = match std::fs::read(self.path()) {
+            Ok(bytes) => bytes,
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
                 return Ok(MaintenanceState::default());
             }
-            Err(error) => Err(error.to_string()),
-            Ok(bytes) => serde_json::from_slice::<MaintenanceState>(&bytes).map_err(|error| error.to_string()),
+            Err(error) => return Err(explain(error.to_string())),
         };
-        let known = read.and_then(|state| match state.form {
+
+        let state: MaintenanceState = serde_json::from_slice(&bytes).map_err(|error| explain(error.to_string()))?;
+        match state.form {
             STATE_FORMAT => Ok(state),
-            form => {
-                Err(format!("the file has format version {form}, but this etcdsh supports only version {STATE_FORMAT}"))
-            }
-        });
-        known.map_err(|why| {
-            format!("all problems are reported as new, because {} cannot be read: {why}", self.path().display())
-        })
+            form => Err(explain(format!(
+                "the file has format version {form}, but this etcdsh supports only version {STATE_FORMAT}"
+            ))),
+        }
     }
 
     /// Replaces the file atomically. On a full disk it is overwritten in place, because that is when new problems must
@@ -270,20 +292,31 @@ impl StateFile {
         let path = self.path();
         let mut bytes = serde_json::to_vec(state).map_err(Error::internal)?;
         let length = bytes.len();
-        let had = path.metadata().map_or(0, |meta| usize::try_from(meta.len()).unwrap_or(0));
-        bytes.resize((2 * length).next_multiple_of(RESERVED_BYTES).max(had), b' ');
-        let replace = || {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
-            created.map_err(|source| FileWriteError::from_io("create", &self.directory, source))?;
-            let mut file = NewFile::create(&path, true)?;
-            file.write(&bytes)?;
-            file.finish()
-        };
-        replace().or_else(|error| {
-            let Some(fitting) = bytes.get(..had).filter(|_| length <= had) else { return Err(error) };
-            let file = OpenOptions::new().write(true).open(&path);
-            file.and_then(|mut file| file.write_all(fitting).and_then(|()| file.sync_data())).map_err(|_| error)
-        })
+        let old_length = path.metadata().map_or(0, |meta| usize::try_from(meta.len()).unwrap_or(0));
+        bytes.resize((2 * length).next_multiple_of(RESERVED_BYTES).max(old_length), b' ');
+
+        let Err(error) = self.replace_file(&bytes) else { return Ok(()) };
+        if length <= old_length
+            && let Some(fitting) = bytes.get(..old_length)
+        {
+            return self.overwrite_file(fitting).map_err(|_| error);
+        }
+        Err(error)
+    }
+
+    fn replace_file(&self, bytes: &[u8]) -> Result<()> {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
+        created.map_err(|source| FileWriteError::from_io("create", &self.directory, source))?;
+
+        let mut file = NewFile::create(&self.path(), true)?;
+        file.write(bytes)?;
+        file.finish()
+    }
+
+    fn overwrite_file(&self, bytes: &[u8]) -> std::io::Result<()> {
+        let mut file = OpenOptions::new().write(true).open(self.path())?;
+        file.write_all(bytes)?;
+        file.sync_data()
     }
 }
 
