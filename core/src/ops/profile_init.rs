@@ -148,17 +148,20 @@ async fn draft_for_nodes(ctx: &CallContext<'_>, args: &Args, target: &ProfileTar
     // The first node in `--ssh` may be the one that was reinstalled.
     nodes.sort_by_key(NodeEtcds::is_empty);
     let first = nodes.first().ok_or(DiscoveryError::Disabled)?.choose(args.member.as_deref())?;
+
     let mut connection = target.build_connection(ctx, args)?;
     let directory = target.file.with_file_name(format!("{}.tls", target.name));
     let tls = ProfileTls::prepare(ctx, args, first, connection.tls, &directory).await?;
     connection.tls = tls.current.clone();
+
     let login = args.ssh.first().and_then(|host| Some(host.trim_start_matches("ssh://").rsplit_once('@')?.0));
     let ssh_user = args.ssh_user.as_deref().or(login);
     let survey = MemberSearch { ctx, nodes: &nodes, first, ssh_user, connection: &connection }.survey_cluster().await?;
 
     let (mut members, hosts): (Vec<_>, Vec<_>) =
         survey.members.iter().map(|member| describe_member(&survey, first, member)).unzip();
-    let is_omitted = members.iter().zip(&hosts).any(|(row, it)| row.state == HostCheck::OtherCluster && it.is_none());
+    let is_omitted =
+        members.iter().zip(&hosts).any(|(row, entry)| row.state == HostCheck::OtherCluster && entry.is_none());
     let mut advice = Vec::new();
     for ((member, finding), entry) in survey.members.iter().zip(&hosts) {
         if entry.is_none() {
@@ -178,13 +181,16 @@ async fn draft_for_nodes(ctx: &CallContext<'_>, args: &Args, target: &ProfileTar
         profile.tls = connection.tls;
     }
     add_given_password(ctx, &mut profile)?;
-    let connected = match tls.lacks_key {
-        true if args.copy_key => Ok("a dry run copies no key, so the connection was not tested".to_owned()),
-        true => Err("etcd requires a client certificate: repeat the command with `--force`, and with `--copy-key` or \
-                     your own `--cert` and `--key`"
-            .to_owned()),
-        false => test_connection(&profile, survey.cluster_id, &members).await,
+    let connected = if !tls.lacks_key {
+        test_connection(&profile, survey.cluster_id, &members).await
+    } else if args.copy_key {
+        Ok("a dry run copies no key, so the connection was not tested".to_owned())
+    } else {
+        Err("etcd requires a client certificate: repeat the command with `--force`, and with `--copy-key` or \
+             your own `--cert` and `--key`"
+            .to_owned())
     };
+
     advice.extend(list_advice(first, &survey, &members));
     Ok(TestedProfile { draft, members, connected, is_omitted, advice, tls: Some(tls) })
 }
@@ -193,7 +199,8 @@ async fn draft_for_nodes(ctx: &CallContext<'_>, args: &Args, target: &ProfileTar
 fn add_given_password(ctx: &CallContext<'_>, profile: &mut Profile) -> Result<()> {
     let caller = ctx.require_settings()?;
     if caller.find_flag("user").is_some() && caller.user.is_some() && profile.lacks_password {
-        (profile.user, profile.lacks_password) = (caller.user.clone(), false);
+        profile.user.clone_from(&caller.user);
+        profile.lacks_password = false;
         ctx.warn(
             "the password is not written to the profile; set ETCDCTL_PASSWORD, or use `--password-file`".to_owned(),
         );
@@ -204,27 +211,41 @@ fn add_given_password(ctx: &CallContext<'_>, profile: &mut Profile) -> Result<()
 fn save_profile(ctx: &CallContext<'_>, args: &Args, tested: TestedProfile) -> Result<ProfileInitReport> {
     let TestedProfile { mut draft, members, connected, is_omitted, advice, tls } = tested;
     let caller = ctx.require_settings()?;
+
     // The file may have changed while the hosts were examined.
     let target = ProfileTarget::choose(ctx, args)?;
     draft.is_default = target.is_first;
     if !args.dry_run {
         let edited = draft.edit_file(&target.file)?;
-        tls.map(|tls| tls.save_copies()).transpose()?;
+        if let Some(tls) = tls {
+            tls.save_copies()?;
+        }
         edited.save()?;
         target.warn_of_hidden_settings(ctx, caller);
     }
+
     let is_incomplete = |row: &InitMemberRow| matches!(row.state, HostCheck::Unreachable | HostCheck::Failed);
     let ok = connected.is_ok() && !is_omitted && !members.iter().any(is_incomplete);
+
     let place = format!("the profile {} to {}", target.name, target.file.display());
-    let written = match args.dry_run {
-        true if target.exists && !args.force => format!("dry run: only `--force` would write {place}"),
-        true => format!("dry run: would write {place}"),
-        false => format!("wrote {place}; {}", target.describe_use(caller)),
+    let written = if !args.dry_run {
+        format!("wrote {place}; {}", target.describe_use(caller))
+    } else if target.exists && !args.force {
+        format!("dry run: only `--force` would write {place}")
+    } else {
+        format!("dry run: would write {place}")
     };
-    let lines = [written, connected.unwrap_or_else(|problem| problem)].into_iter().chain(advice);
-    let lines = lines.chain(["to be asked before destructive changes, add confirm = true to the profile".to_owned()]);
-    let summary =
-        lines.chain(target.suggest_default(caller).filter(|_| !draft.hosts.is_empty())).collect::<Vec<_>>().join("\n");
+
+    let mut lines = vec![written, connected.unwrap_or_else(|problem| problem)];
+    lines.extend(advice);
+    lines.push("to be asked before destructive changes, add confirm = true to the profile".to_owned());
+    if !draft.hosts.is_empty()
+        && let Some(suggestion) = target.suggest_default(caller)
+    {
+        lines.push(suggestion);
+    }
+
+    let summary = lines.join("\n");
     let value = args.dry_run.then(|| draft.to_text());
     Ok(ProfileInitReport { summary, ok, name: target.name, file: target.file, value, members, changed: !args.dry_run })
 }
@@ -243,8 +264,13 @@ async fn examine_nodes(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<NodeEtc
             BadArgument::invalid("copy_key", "needs `--ssh`", "omit it: on a node, the key is used in place").into()
         );
     }
-    let local = (hosts.is_empty() && is_enabled(ctx.caller_dirs())).then_some(None);
-    try_join_all(hosts.into_iter().map(Some).chain(local).map(|host| NodeEtcds::examine(ctx, host, ctx.limits()))).await
+
+    let destinations = if hosts.is_empty() && is_enabled(ctx.caller_dirs()) {
+        vec![None]
+    } else {
+        hosts.into_iter().map(Some).collect()
+    };
+    try_join_all(destinations.into_iter().map(|host| NodeEtcds::examine(ctx, host, ctx.limits()))).await
 }
 
 /// Returns the caller's flags, with the endpoints and the cluster ID where those do not give them.
@@ -263,6 +289,7 @@ fn list_cluster_settings(
         }
         settings.insert(0, ("endpoints", endpoints.into()));
     }
+
     if args.pin_cluster_id && caller.find_flag("cluster_id").is_none() {
         let unknown = BadArgument::invalid("pin_cluster_id", "needs a member that has data", "omit this argument");
         settings.push(("cluster_id", survey.cluster_id.ok_or(unknown)?.to_string().into()));
@@ -297,6 +324,7 @@ async fn test_connection(
             Err(error) => return Err(ClusterFailure::from_error(&error).message),
         }
     }
+
     let count = format!("{responding} of {} endpoints responded", profile.endpoints.len());
     if responding == profile.endpoints.len() {
         return Ok(count);
@@ -305,25 +333,28 @@ async fn test_connection(
 }
 
 fn list_advice(first: &FoundEtcd, survey: &ClusterSurvey, members: &[InitMemberRow]) -> impl Iterator<Item = String> {
-    let advice = [
-        (
-            matches!(first.starter, EtcdStarter::K3s { .. }),
+    let mut advice = Vec::new();
+    if matches!(first.starter, EtcdStarter::K3s { .. }) {
+        advice.push(
             "k3s embeds etcd in its own process, so only checks use `hosts`; for a repair, `cluster recover --dry-run` lists the steps",
-        ),
-        (
-            members.iter().any(|row| row.state == HostCheck::Unreachable),
+        );
+    }
+    if members.iter().any(|row| row.state == HostCheck::Unreachable) {
+        advice.push(
             "unreachable hosts are assumed to be set up like the first node; make ssh work without a prompt, if \
              needed with `--ssh-user`, and repeat the command with `--force`",
-        ),
-        (
-            survey.cluster_id.is_none(),
+        );
+    }
+
+    if survey.cluster_id.is_none() {
+        advice.push(
             "no data of the cluster could be read, so the members come from --initial-cluster; if one is missing, use \
              a node that still has the cluster's data",
-        ),
-        (
-            survey.cluster_id.is_some() && members.len() == 1,
+        );
+    } else if members.len() == 1 {
+        advice.push(
             "this etcd knows no other member; if it has lost its data, use a node that still has the cluster's data",
-        ),
-    ];
-    advice.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+        );
+    }
+    advice.into_iter().map(str::to_owned)
 }

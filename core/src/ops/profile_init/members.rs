@@ -51,44 +51,51 @@ pub(super) fn describe_member(
     let mut row =
         InitMemberRow { name: member.display_name(), endpoint, host: None, state: HostCheck::Unmanaged, error: None };
     let mut entry = None;
+
     match finding {
         // Only checks use the hosts of k3s, so its profile is complete without them.
         HostFinding::Unreachable { host, problem } if matches!(first.starter, EtcdStarter::K3s { .. }) => {
-            row = InitMemberRow { host: Some(host.clone()), error: Some(problem.clone()), ..row };
+            row.host = Some(host.clone());
+            row.error = Some(problem.clone());
         }
         HostFinding::Unusable { host, error } => {
-            row = InitMemberRow {
-                host: Some(host.clone()),
-                state: HostCheck::Failed,
-                error: Some(error.to_string()),
-                ..row
-            };
+            row.host = Some(host.clone());
+            row.state = HostCheck::Failed;
+            row.error = Some(error.to_string());
         }
         HostFinding::Missing { host, problem } => {
-            row = InitMemberRow { host: host.clone(), state: HostCheck::Failed, error: Some(problem.clone()), ..row };
+            row.host.clone_from(host);
+            row.state = HostCheck::Failed;
+            row.error = Some(problem.clone());
         }
         HostFinding::Foreign { host, name } => {
-            let error = Some(format!("its host runs {name}, a member of another cluster, so the profile omits it"));
-            row = InitMemberRow {
-                endpoint: None,
-                host: Some(host.clone()),
-                state: HostCheck::OtherCluster,
-                error,
-                ..row
-            };
+            row.endpoint = None;
+            row.host = Some(host.clone());
+            row.state = HostCheck::OtherCluster;
+            row.error = Some(format!("its host runs {name}, a member of another cluster, so the profile omits it"));
         }
         HostFinding::Unreachable { host, problem } => {
-            let error = Some(problem.clone());
-            row = InitMemberRow { host: Some(host.clone()), state: HostCheck::Unreachable, error, ..row };
-            let needs_sudo = host.rsplit_once('@').map_or(first.needs_sudo(), |(user, _)| user != "root");
-            let comment = Some("not verified: the host was unreachable");
-            let settings = list_settings(first, member, Some(host), needs_sudo).filter(|_| member.has_started());
-            entry = settings.map(|settings| HostDraft { member: member.name.clone(), comment, settings });
+            row.host = Some(host.clone());
+            row.state = HostCheck::Unreachable;
+            row.error = Some(problem.clone());
+
+            let needs_sudo = match host.rsplit_once('@') {
+                Some((user, _)) => user != "root",
+                None => first.needs_sudo(),
+            };
+            if member.has_started()
+                && let Some(settings) = list_settings(first, member, Some(host), needs_sudo)
+            {
+                let comment = Some("not verified: the host was unreachable");
+                entry = Some(HostDraft { member: member.name.clone(), comment, settings });
+            }
         }
         HostFinding::Found(found) => entry = describe_found(survey, member, found, &mut row),
     }
+
     let namesakes = survey.members.iter().filter(|(other, _)| member.has_started() && other.name == member.name);
-    if namesakes.count() > 1 && entry.take().is_some() {
+    if namesakes.count() > 1 && entry.is_some() {
+        entry = None;
         row.state = HostCheck::Failed;
         row.error = Some("several members have this name; give each its own --name".to_owned());
     }
@@ -105,12 +112,15 @@ fn describe_found(
     row.name = escape_word(name);
     row.host = etcd.ssh_destination().map(str::to_owned);
     row.endpoint.clone_from(endpoint);
+
     let settings = list_settings(etcd, member, etcd.ssh_destination(), etcd.needs_sudo());
-    if let Some(other) = known.as_ref().filter(|known| Some(known.cluster_id) != survey.cluster_id) {
+    if let Some(other) = known
+        && Some(other.cluster_id) != survey.cluster_id
+    {
         row.state = HostCheck::OtherCluster;
         let problem = format!("its etcd belongs to another cluster, {}", other.cluster_id);
         // `cluster recover` needs the host of a member that has bootstrapped a cluster after losing its data.
-        let is_ours = |it: &Member| survey.members.iter().any(|(own, _)| own.peer_urls == it.peer_urls);
+        let is_ours = |listed: &Member| survey.members.iter().any(|(own, _)| own.peer_urls == listed.peer_urls);
         if etcd.name() != name || !other.members.iter().all(is_ours) {
             row.endpoint = None;
             row.error =
@@ -121,10 +131,14 @@ fn describe_found(
     } else if settings.is_some() {
         row.state = HostCheck::Verified;
         let configured: Vec<_> = etcd.list_peer_urls().iter().map(ToString::to_string).collect();
-        row.error = list_routable(&configured).next().filter(|_| !etcd.has_peer_url(member)).map(|url| {
+        if !etcd.has_peer_url(member)
+            && let Some(url) = list_routable(&configured).next()
+        {
             let stored = escape_word(&member.peer_urls.join(","));
-            format!("its host is configured with the peer URL {url}, but the cluster and this profile have {stored}")
-        });
+            row.error = Some(format!(
+                "its host is configured with the peer URL {url}, but the cluster and this profile have {stored}"
+            ));
+        }
     } else if let EtcdStarter::Caller { .. } = etcd.starter {
         row.error = Some("no unit or static pod starts it; add it under `hosts` with the command driver".to_owned());
     } else if let EtcdStarter::K3s { .. } = etcd.starter {
@@ -136,14 +150,19 @@ fn describe_found(
         row.state = HostCheck::Failed;
         row.error = Some("its data directory is not mounted from the host, so a restart loses it; run `snapshot save FILE`, and then mount a volume there".to_owned());
     }
+
     Some(HostDraft { member: name.to_owned(), comment: None, settings: settings? })
 }
 
 fn list_settings(etcd: &FoundEtcd, member: &Member, host: Option<&str>, needs_sudo: bool) -> Option<SettingList> {
     let texts = host.map(|host| ("host", host)).into_iter().chain(etcd.list_host_settings()?);
     let mut settings: SettingList = texts.map(|(name, text)| (name, text.into())).collect();
-    settings.extend(parse_peer_urls(&member.peer_urls).map(|urls| ("peer_urls", urls.into())));
-    settings.extend(needs_sudo.then(|| ("sudo", true.into())));
+    if let Ok(urls) = parse_peer_urls(&member.peer_urls) {
+        settings.push(("peer_urls", urls.into()));
+    }
+    if needs_sudo {
+        settings.push(("sudo", true.into()));
+    }
     Some(settings)
 }
 
@@ -154,12 +173,23 @@ pub(super) async fn test_host(
     survey: &ClusterSurvey,
     row: &mut InitMemberRow,
 ) -> Result<()> {
-    let driver = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &row.name)?;
-    let Some(driver) = driver.filter(|_| row.state == HostCheck::Verified) else { return Ok(()) };
-    match driver.check_profile_dirs(ctx).await.and(driver.inspect_member(ctx).await).map(|view| view.data) {
+    let Some(driver) = MemberDriver::find_in_profile(profile, ctx.caller_dirs(), &row.name)? else { return Ok(()) };
+    if row.state != HostCheck::Verified {
+        return Ok(());
+    }
+
+    let checked = driver.check_profile_dirs(ctx).await;
+    let inspected = driver.inspect_member(ctx).await;
+    match checked.and(inspected).map(|view| view.data) {
         Ok(DataOwner::Member { member, .. }) => {
-            let owner = survey.members.iter().map(|(it, _)| it).find(|it| it.id == member && it.has_started());
-            if let Some(other) = owner.map(|it| escape_word(&it.name)).filter(|name| *name != row.name) {
+            let owner = survey
+                .members
+                .iter()
+                .map(|(listed, _)| listed)
+                .find(|listed| listed.id == member && listed.has_started());
+            if let Some(other) = owner.map(|owner| escape_word(&owner.name))
+                && other != row.name
+            {
                 row.state = HostCheck::Failed;
                 row.error = Some(format!("its host has the data of {other}; check etcd's name and peer URL there"));
             }

@@ -15,10 +15,10 @@ use crate::ops::prelude::*;
 /// Refuses arguments for a StatefulSet without one, and those for nodes with one.
 pub(super) fn check_arguments(ctx: &CallContext<'_>, args: &Args) -> Result<()> {
     let for_sets = [
-        ("context", &args.context),
-        ("access_image", &args.access_image),
-        ("tls_secret", &args.tls_secret),
-        ("password_secret", &args.password_secret),
+        ("context", args.context.is_some()),
+        ("access_image", args.access_image.is_some()),
+        ("tls_secret", args.tls_secret.is_some()),
+        ("password_secret", args.password_secret.is_some()),
     ];
     let for_nodes = [
         ("ssh", !args.ssh.is_empty()),
@@ -28,14 +28,20 @@ pub(super) fn check_arguments(ctx: &CallContext<'_>, args: &Args) -> Result<()> 
         ("pin_cluster_id", args.pin_cluster_id),
         ("endpoints", ctx.require_settings()?.find_flag("endpoints").is_some()),
     ];
-    let wrong = match args.statefulset {
-        Some(_) => for_nodes
-            .iter()
-            .find(|(_, is_given)| *is_given)
-            .map(|(name, _)| (name, "cannot be combined with `--statefulset`")),
-        None => for_sets.iter().find(|(_, value)| value.is_some()).map(|(name, _)| (name, "needs `--statefulset`")),
-    };
-    wrong.map_or(Ok(()), |(name, problem)| Err(BadArgument::invalid(name, problem, "omit this argument").into()))
+
+    if args.statefulset.is_some() {
+        refuse_given(&for_nodes, "cannot be combined with `--statefulset`")
+    } else {
+        refuse_given(&for_sets, "needs `--statefulset`")
+    }
+}
+
+/// Refuses the first of these arguments that is given.
+fn refuse_given(arguments: &[(&str, bool)], problem: &str) -> Result<()> {
+    match arguments.iter().find(|(_, is_given)| *is_given) {
+        Some((name, _)) => Err(BadArgument::invalid(name, problem, "omit this argument").into()),
+        None => Ok(()),
+    }
 }
 
 pub(super) async fn draft_profile(
@@ -58,33 +64,41 @@ pub(super) async fn draft_profile(
 
     let mut members = Vec::new();
     for pod in &pods {
+        let (state, error) = match objects.find_pod(pod.name()) {
+            Some(existing) => (HostCheck::Verified, existing.describe_problem()),
+            None => (HostCheck::Unmanaged, Some("its pod is missing".to_owned())),
+        };
         members.push(InitMemberRow {
             name: pod.name_member().to_owned(),
             endpoint: Some(choose_endpoint(&objects, pod)?),
             host: Some(pod.name().to_owned()),
-            state: if objects.find_pod(pod.name()).is_some() { HostCheck::Verified } else { HostCheck::Unmanaged },
-            error: objects
-                .find_pod(pod.name())
-                .map_or(Some("its pod is missing".to_owned()), EtcdPod::describe_problem),
+            state,
+            error,
         });
     }
+
     let endpoints: Vec<_> = members.iter().filter_map(|row| Some(row.endpoint.as_ref()?.to_string())).collect();
     let mut settings = list_flag_settings(ctx.require_settings()?);
     settings.insert(0, ("endpoints", endpoints.into()));
+
     let mut common: SettingList = vec![
         ("driver", "statefulset".into()),
         ("statefulset", set.into()),
         ("context", kubectl.context.clone().into()),
     ];
-    common.extend(kubectl.kubeconfig.clone().map(|files| ("kubeconfig", files.into())));
+    if let Some(files) = &kubectl.kubeconfig {
+        common.push(("kubeconfig", files.clone().into()));
+    }
     common.push(("access_image", args.access_image.as_deref().unwrap_or(DEFAULT_ACCESS_IMAGE).into()));
     common.extend(list_secrets(args, &kubectl, first).await?);
+
     let hosts = pods.iter().map(describe_host).collect();
     let draft = ProfileDraft { name: target.name.clone(), is_default: false, settings, common, hosts };
 
     let mut profile = draft.edit_file(&target.file)?.resolve_profile(ctx.caller_dirs())?;
     add_given_password(ctx, &mut profile)?;
     let advice = describe_obstacle(&profile, &objects, first).into_iter().collect();
+
     let profile = prepare_with_hosts(profile).await?;
     let (connected, ()) =
         join(test_connection(&profile, None, &members), warn_of_missing_replicas(ctx, &profile)).await;
@@ -95,7 +109,8 @@ pub(super) async fn draft_profile(
 }
 
 async fn warn_of_missing_replicas(ctx: &CallContext<'_>, profile: &Profile) {
-    let Some((layout, endpoint)) = profile.find_layout().zip(profile.endpoints.first()) else { return };
+    let Some(layout) = profile.find_layout() else { return };
+    let Some(endpoint) = profile.endpoints.first() else { return };
     let replicas = layout.describe_replicas();
 
     if let Ok(list) = ask_endpoint(profile, endpoint).await {
@@ -144,9 +159,11 @@ fn choose_endpoint(objects: &SetObjects, pod: &EtcdPod) -> Result<Endpoint, BadA
     if let Some(own) = list_urls("advertise-client-urls").find(|url| url.host().split('.').next() == Some(pod.name())) {
         return Ok(own);
     }
-    let by_default = (2379, pod.find_setting("cert-file").is_some());
-    let (port, uses_tls) =
-        list_urls("listen-client-urls").next().map_or(by_default, |url| (url.port(), url.uses_tls()));
+
+    let (port, uses_tls) = match list_urls("listen-client-urls").next() {
+        Some(url) => (url.port(), url.uses_tls()),
+        None => (2379, pod.find_setting("cert-file").is_some()),
+    };
     Endpoint::parse(&format!("{}:{port}", objects.name_host(pod.name())), uses_tls)
 }
 
@@ -159,17 +176,20 @@ async fn list_secrets(args: &Args, kubectl: &Kubectl, pod: &EtcdPod) -> Result<S
         None if pod.find_setting("trusted-ca-file").is_some() => (server.clone(), pod.find_secret("key-file")),
         None => (None, None),
     };
+
     // The CA that etcd trusts is that of its clients, and need not have issued its own certificate.
     let beside = server.iter().chain(&cert).map(|secret| name_key(&secret.name, "ca.crt"));
     let authorities: Vec<_> = beside.chain(trusted).chain(server.clone()).collect();
     let secrets = kubectl.read_secrets(&authorities.iter().collect::<Vec<_>>()).await?;
-    let cacert = authorities.into_iter().find(|it| it.find_value(&secrets).is_ok());
+    let cacert = authorities.into_iter().find(|authority| authority.find_value(&secrets).is_ok());
+
     let password = match &args.password_secret {
         Some(text) => {
             Some(split_object_path("password_secret", text, "NAME/KEY").map(|(name, key)| SecretKey { name, key })?)
         }
         None => pod.find_password_secret(),
     };
+
     let all = [("cacert_secret", cacert), ("cert_secret", cert), ("key_secret", key), ("password_secret", password)];
     Ok(all.into_iter().filter_map(|(setting, secret)| Some((setting, secret?.to_string().into()))).collect())
 }
@@ -177,9 +197,15 @@ async fn list_secrets(args: &Args, kubectl: &Kubectl, pod: &EtcdPod) -> Result<S
 fn describe_host(pod: &EtcdPod) -> HostDraft {
     let member = pod.describe_member();
     let mut settings: SettingList = vec![("pod", member.pod.into())];
-    settings.extend(member.data_dir.map(|path| ("data_dir", path.into())));
-    settings.extend(member.wal_dir.map(|path| ("wal_dir", path.into())));
-    settings.extend(member.peer_urls.map(|urls| ("peer_urls", urls.into())));
+    if let Some(path) = member.data_dir {
+        settings.push(("data_dir", path.into()));
+    }
+    if let Some(path) = member.wal_dir {
+        settings.push(("wal_dir", path.into()));
+    }
+    if let Some(urls) = member.peer_urls {
+        settings.push(("peer_urls", urls.into()));
+    }
     HostDraft { member: pod.name_member().to_owned(), comment: None, settings }
 }
 

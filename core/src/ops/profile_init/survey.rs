@@ -81,31 +81,36 @@ impl MemberSearch<'_> {
         for etcd in self.nodes.iter().skip(1).flat_map(|node| &node.etcds).filter(|etcd| etcd.problem.is_none()) {
             examined.push(self.examine_etcd(etcd).await?);
         }
+
         // A member that is alone may have lost its data, and bootstrapped a cluster of its own.
-        let mut members = match &first.known {
+        let mut unvisited = match &first.known {
             Some(known) if known.members.len() > 1 => known.members.clone(),
             _ => self.first.list_initial_members(),
         };
-        let mut listed = members.clone();
+        let mut listed = unvisited.clone();
         let mut visited: Vec<(Member, HostFinding)> = Vec::new();
+
+        // A host may have a newer member list, which leads to further hosts.
         loop {
-            let findings = join_all(members.iter().map(|member| self.find_host(member, &listed, &first))).await;
+            let findings = join_all(unvisited.iter().map(|member| self.find_host(member, &listed, &first))).await;
             self.ctx.check_cancelled()?;
-            for (member, finding) in members.into_iter().zip(findings) {
+            for (member, finding) in unvisited.into_iter().zip(findings) {
                 let finding = finding?;
                 if let HostFinding::Found(found) = &finding {
                     examined.push(ExaminedEtcd::clone(found));
                 }
                 visited.push((member, finding));
             }
+
             let (cluster_id, mut best) = choose_members(&first, &examined);
             let find_visit = |member: &Member| {
                 visited.iter().find(|(known, _)| known.peer_urls == member.peer_urls && known.name == member.name)
             };
-            members = best.iter().filter(|member| find_visit(member).is_none()).cloned().collect();
-            if members.is_empty() {
+            unvisited = best.iter().filter(|member| find_visit(member).is_none()).cloned().collect();
+            if unvisited.is_empty() {
                 best.sort_by(Member::compare_by_name);
-                let members = best.iter().filter_map(|it| Some((it.clone(), find_visit(it)?.1.clone()))).collect();
+                let members =
+                    best.iter().filter_map(|member| Some((member.clone(), find_visit(member)?.1.clone()))).collect();
                 return Ok(ClusterSurvey { cluster_id, members });
             }
             listed = best;
@@ -114,25 +119,31 @@ impl MemberSearch<'_> {
 
     async fn find_host(&self, member: &Member, all: &[Member], first: &ExaminedEtcd) -> Result<HostFinding> {
         // Members without --name all have the same name.
-        let namesakes = first.known.iter().flat_map(|it| &it.members).filter(|it| it.name == member.name).count();
+        let namesakes =
+            first.known.iter().flat_map(|known| &known.members).filter(|other| other.name == member.name).count();
         // Another member may have got this one's old address.
-        let is_other = |etcd: &FoundEtcd| etcd.name() != member.name && all.iter().any(|it| it.name == etcd.name());
+        let is_other =
+            |etcd: &FoundEtcd| etcd.name() != member.name && all.iter().any(|other| other.name == etcd.name());
         let has_url = |etcd: &FoundEtcd| etcd.has_peer_url(member) && !is_other(etcd);
         let is_same = |etcd: &FoundEtcd| is_member(etcd, member) && !is_other(etcd);
+
         if has_url(self.first) || (is_same(self.first) && namesakes < 2) {
             return Ok(HostFinding::Found(Box::new(first.clone())));
         }
+
         // A node that the user has named may have another address than the member list has for it.
         let by_url = self.nodes.iter().flat_map(|node| &node.etcds).find(|etcd| has_url(etcd));
         let mut named = self.nodes.iter().skip(1).flat_map(|node| &node.etcds);
         if let Some(etcd) = by_url.or_else(|| named.find(|etcd| namesakes < 2 && is_same(etcd))) {
             return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
         }
+
         let user = self.ssh_user.map(|user| format!("{user}@")).unwrap_or_default();
         let urls = list_routable(&member.peer_urls).chain(list_routable(&member.client_urls));
         let mut hosts: Vec<_> =
             urls.filter_map(|url| check_ssh_destination(format!("{user}{}", url.host())).ok()).collect();
         hosts.dedup();
+
         let mut failure = None;
         for host in hosts {
             let node = match NodeEtcds::examine(self.ctx, Some(&host), self.ctx.limits()).await {
@@ -142,6 +153,7 @@ impl MemberSearch<'_> {
                     continue;
                 }
             };
+
             let etcds = node.etcds.iter().filter(|etcd| is_same(etcd));
             if let Some(etcd) = etcds.max_by_key(|etcd| (etcd.has_peer_url(member), etcd.name() == member.name)) {
                 return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
@@ -159,18 +171,21 @@ impl MemberSearch<'_> {
                 Err(error) => HostFinding::Unusable { host, error },
             });
         }
+
         let problem = "no etcd with its peer URL was found".to_owned();
         Ok(failure.unwrap_or(HostFinding::Missing { host: None, problem }))
     }
 
     async fn examine_etcd(&self, etcd: &FoundEtcd) -> Result<ExaminedEtcd> {
         let endpoint = etcd.choose_endpoint(self.ctx).await?;
+
         // Only the disk tells how recent a list is, whatever the user is allowed to ask.
         let mut known = etcd.read_stored(self.ctx).await.map(|(cluster_id, state)| KnownMembers {
             cluster_id,
             members: state.members,
             applied_index: state.applied_index,
         });
+
         if let Some(endpoint) = &endpoint
             && let Ok(list) = ask_endpoint(self.connection, endpoint).await
             && known.as_ref().is_none_or(|stored| stored.cluster_id == list.cluster_id)
@@ -200,14 +215,25 @@ fn is_member(etcd: &FoundEtcd, member: &Member) -> bool {
 /// `--initial-cluster` counts: kubeadm lists only the members that had joined before.
 fn choose_members(first: &ExaminedEtcd, examined: &[ExaminedEtcd]) -> (Option<ClusterId>, Vec<Member>) {
     let has_first = |members: &[Member]| members.iter().any(|member| first.etcd.has_peer_url(member));
-    let lists = || examined.iter().filter_map(|it| it.known.as_ref());
+    let lists = || examined.iter().filter_map(|found| found.known.as_ref());
+
     let own = first.known.as_ref();
-    let largest = lists().filter(|it| has_first(&it.members)).max_by_key(|it| (it.members.len(), it.applied_index));
+    let largest =
+        lists().filter(|list| has_first(&list.members)).max_by_key(|list| (list.members.len(), list.applied_index));
     // The first etcd may have been removed from its cluster.
-    let of_peers = lists().find(|it| it.members.len() > 1);
-    let cluster_id = own.filter(|own| own.members.len() > 1).or(largest).or(own).or(of_peers).map(|it| it.cluster_id);
-    let newest = lists().filter(|it| Some(it.cluster_id) == cluster_id).max_by_key(|it| it.applied_index);
-    let initial = examined.iter().map(|it| it.etcd.list_initial_members()).filter(|members| has_first(members));
-    let members = newest.map(|it| it.members.clone()).or_else(|| initial.max_by_key(Vec::len));
-    (cluster_id, members.unwrap_or_else(|| first.etcd.list_initial_members()))
+    let of_peers = lists().find(|list| list.members.len() > 1);
+    let chosen = match own {
+        Some(own) if own.members.len() > 1 => Some(own),
+        _ => largest.or(own).or(of_peers),
+    };
+    let cluster_id = chosen.map(|list| list.cluster_id);
+
+    if let Some(newest) =
+        lists().filter(|list| Some(list.cluster_id) == cluster_id).max_by_key(|list| list.applied_index)
+    {
+        return (cluster_id, newest.members.clone());
+    }
+
+    let initial = examined.iter().map(|found| found.etcd.list_initial_members()).filter(|members| has_first(members));
+    (cluster_id, initial.max_by_key(Vec::len).unwrap_or_else(|| first.etcd.list_initial_members()))
 }

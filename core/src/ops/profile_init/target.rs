@@ -47,13 +47,16 @@ impl ProfileTarget {
     pub(super) fn choose(ctx: &CallContext<'_>, args: &Args) -> Result<Self> {
         let dirs = ctx.caller_dirs();
         let caller = ctx.require_settings()?;
+
         let host = args.ssh.first().and_then(|host| host.rsplit(['@', '/']).next());
-        let host = host.or_else(|| args.statefulset.as_ref()?.split('/').next());
-        let name = normalize_name(args.name.as_deref().or(caller.find_flag("profile")).or(host).unwrap_or("local"));
+        let namespace = args.statefulset.as_ref().and_then(|set| set.split('/').next());
+        let given = args.name.as_deref().or(caller.find_flag("profile"));
+        let name = normalize_name(given.or(host).or(namespace).unwrap_or("local"));
         if name.trim().is_empty() || name.contains(|letter: char| letter == '/' || letter.is_control()) {
             let problem = "is empty, or contains a slash or a control character";
             return Err(BadArgument::invalid("name", problem, "use a name such as prod").into());
         }
+
         let files = read_config_files(dirs)?;
         let mut file = dirs.config_file();
         let existing = describe_profiles(&caller.shell_profiles, dirs)?.into_iter().find(|known| known.name == name);
@@ -64,11 +67,13 @@ impl ProfileTarget {
                 return Err(ProfileExists { name, origin: existing.source.clone(), is_in_file }.into());
             }
         }
+
         let names_cluster = |(setting, value): (&str, &Value)| match setting {
             "profiles" => value.as_record().is_some_and(|profiles| !profiles.is_empty()),
             _ => ["profile", "endpoints", "discovery_srv", "hosts", "cacert", "cert"].contains(&setting),
         };
-        let is_first = caller.shell_profiles.is_empty() && !files.iter().any(|(_, it)| it.iter().any(names_cluster));
+        let is_first =
+            caller.shell_profiles.is_empty() && !files.iter().any(|(_, table)| table.iter().any(names_cluster));
         Ok(ProfileTarget { name, file, is_first, exists: existing.is_some() })
     }
 
@@ -79,24 +84,26 @@ impl ProfileTarget {
         let [cacert, cert, key] = ["cacert", "cert", "key"].map(|name| caller.find_flag(name).map(PathBuf::from));
         let [server_name, pin] = ["server_name", "tls_pin"].map(|name| caller.find_flag(name).map(str::to_owned));
         let mut tls = TlsSettings { cacert, cert, key, server_name, pin, ..TlsSettings::default() };
+
         if self.exists && tls.cert.is_none() && !args.ssh.is_empty() && !args.copy_key {
             let flags = [("profile", Value::from(self.name.as_str()))].into_iter().collect();
             let old = resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, ctx.caller_dirs());
             let TlsSettings { cert, key, .. } = old.unwrap_or_default().tls;
             tls = TlsSettings { cert, key, ..tls };
         }
-        let user = caller.find_flag("user").and(caller.user.clone());
+
+        let user = if caller.find_flag("user").is_some() { caller.user.clone() } else { None };
         Ok(Profile { tls, user, limits: caller.limits, ..Profile::default() })
     }
 
     /// The remedy for missing `hosts` names no profile, so the one in use may have been meant.
     pub(super) fn suggest_default(&self, caller: &Profile) -> Option<String> {
-        let name = etcdsh_base::units::quote_argument(
-            caller
-                .name
-                .as_ref()
-                .filter(|name| **name != self.name && caller.hosts.is_none() && !caller.has_k3s_hosts())?,
-        );
+        let in_use = caller.name.as_ref()?;
+        if *in_use == self.name || caller.hosts.is_some() || caller.has_k3s_hosts() {
+            return None;
+        }
+
+        let name = quote_argument(in_use);
         Some(format!(
             "the profile {name} still has no `hosts`; if it is for this cluster, repeat the command as `profile init {name} --force`"
         ))
@@ -106,8 +113,10 @@ impl ProfileTarget {
     pub(super) fn warn_of_hidden_settings(&self, ctx: &CallContext<'_>, before: &Profile) {
         let layers = SettingLayers { flags: Record::new(), env: &|_| None, shell: None };
         let Ok(after) = resolve_profile(layers, ctx.caller_dirs()) else { return };
-        let is_kept =
-            |name: &str| after.settings.iter().any(|it| it.name == name && it.origin == SettingOrigin::Stored);
+        let is_kept = |name: &str| {
+            after.settings.iter().any(|setting| setting.name == name && setting.origin == SettingOrigin::Stored)
+        };
+
         for old in &before.settings {
             if self.is_first && before.name.is_none() && old.origin == SettingOrigin::Stored && !is_kept(&old.name) {
                 ctx.warn(format!(
@@ -121,9 +130,12 @@ impl ProfileTarget {
     /// Says how later commands select the profile.
     pub(super) fn describe_use(&self, caller: &Profile) -> String {
         let name = quote_argument(&self.name);
-        let selecting = caller.settings.iter().find(|it| {
-            ["profile", "endpoints"].contains(&&*it.name) && it.origin != SettingOrigin::Default && !it.is_flag()
+        let selecting = caller.settings.iter().find(|setting| {
+            ["profile", "endpoints"].contains(&&*setting.name)
+                && setting.origin != SettingOrigin::Default
+                && !setting.is_flag()
         });
+
         match selecting {
             None if self.is_first => "it is the default".to_owned(),
             Some(_) if caller.name.as_ref() == Some(&self.name) && caller.find_flag("profile").is_none() => {

@@ -29,8 +29,11 @@ impl ProfileTls {
         directory: &Path,
     ) -> Result<Self> {
         let files = etcd.find_client_files(ctx, &current).await?;
-        let stage = |_| StagingDir::create_beside(&ctx.caller_dirs().state.join("tls"));
-        let staged = etcd.ssh_destination().map(stage).transpose()?;
+        let staged = match etcd.ssh_destination() {
+            Some(_) => Some(StagingDir::create_beside(&ctx.caller_dirs().state.join("tls"))?),
+            None => None,
+        };
+
         let mut settings = SettingList::new();
         let mut copies = Vec::new();
         let mut lacks_key = false;
@@ -45,6 +48,7 @@ impl ProfileTls {
                 settings.push((setting, found.into()));
                 continue;
             };
+
             let path = directory.join(name);
             let is_public = setting == "cacert";
             if is_public || args.copy_key {
@@ -57,16 +61,22 @@ impl ProfileTls {
             if !args.force && !args.dry_run && path.symlink_metadata().is_ok() {
                 return Err(FileWriteError::Exists { path }.into());
             }
+
             let text = Zeroizing::new(etcd.read_client_file(ctx, &found).await?);
             let text = if setting == "key" { text } else { Zeroizing::new(extract_certificates(&text)) };
-            create_private_file(in_use.insert(staged.path().join(name)), &text)?.finish()?;
+            let staged_path = staged.path().join(name);
+            create_private_file(&staged_path, &text)?.finish()?;
+            *in_use = Some(staged_path);
             copies.push((path, text));
         }
         Ok(ProfileTls { settings, current, lacks_key, copies, _staged: staged })
     }
 
     pub(super) fn save_copies(&self) -> Result<()> {
-        self.copies.iter().try_for_each(|(path, text)| create_private_file(path, text)?.finish())
+        for (path, text) in &self.copies {
+            create_private_file(path, text)?.finish()?;
+        }
+        Ok(())
     }
 }
 
