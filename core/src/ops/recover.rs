@@ -91,6 +91,7 @@ impl Operation for ClusterRecover {
             return Err(certificates::explain_handshake(ctx, error).await);
         }
         etcdsh_host::statefulset::check_has_replicas(ctx.require_cluster()?.profile())?;
+
         let mut hosts =
             etcdsh_host::MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
         hosts.retain(|host| args.lost.iter().all(|lost| lost != host.member_name()));
@@ -99,6 +100,7 @@ impl Operation for ClusterRecover {
             host.check_recoverable(ctx).await
         };
         run_on_all(&hosts, check_host).await.map_err(Error::mark_not_sent)?;
+
         let mut run = RecoveryRun {
             args,
             given,
@@ -115,10 +117,16 @@ impl Operation for ClusterRecover {
             depth: EvidenceDepth::Full,
         };
         loop {
-            let round = Box::pin(run.run_round(ctx)).await;
-            // Another run would not know what the earlier rounds have done.
-            if let Some(report) = round.inspect_err(|_| run.advice.drain(..).for_each(|line| ctx.warn(line)))? {
-                return Ok(report);
+            match Box::pin(run.run_round(ctx)).await {
+                Ok(Some(report)) => return Ok(report),
+                Ok(None) => {}
+                Err(error) => {
+                    // Another run would not know what the earlier rounds have done.
+                    for line in run.advice.drain(..) {
+                        ctx.warn(line);
+                    }
+                    return Err(error);
+                }
             }
         }
     }

@@ -46,6 +46,7 @@ impl Args {
         pinned: Option<ClusterId>,
     ) -> Result<()> {
         self.check_lost(evidence, interrupted)?;
+
         for name in &self.rejoin {
             if let Some(help) = suggest_for_pod(evidence, name) {
                 return Err(
@@ -62,24 +63,29 @@ impl Args {
                 )
                 .into());
             }
-            if let (None, Err(why)) = (&host.view, &host.disk) {
+            if host.view.is_none()
+                && let Err(why) = &host.disk
+            {
                 let help = "repair the access to its host, or its entry under `hosts` in the profile";
                 let error = BadArgument::invalid("rejoin", format!("names {name}, which cannot be read: {why}"), help);
                 return Err(add_join_help(evidence, error));
             }
         }
+
         if let Some(name) = &self.source {
             return Ok(self.check_source_readable(evidence, name, interrupted.is_some())?);
         }
+
         let found = evidence.view.cluster_id;
         let seen = evidence.doubted.map_or(found, |doubted| doubted.id);
         let holds_data = evidence.members.iter().any(|member| member.copy().is_some_and(|copy| !copy.holds_nothing()));
-        match pinned {
-            Some(planned) if holds_data && !evidence.lineage.descends_from(seen, planned) => {
-                Err(ClusterChanged { planned, found: seen }.into())
-            }
-            _ => Ok(()),
+        if let Some(planned) = pinned
+            && holds_data
+            && !evidence.lineage.descends_from(seen, planned)
+        {
+            return Err(ClusterChanged { planned, found: seen }.into());
         }
+        Ok(())
     }
 
     fn check_lost(&self, evidence: &ClusterEvidence, interrupted: Option<&RunRecord>) -> Result<(), BadArgument> {
@@ -91,6 +97,7 @@ impl Args {
             if was_lost && evidence.find(name).is_none() {
                 continue;
             }
+
             let member = find_named(evidence, "lost", name)?;
             let responds = |view: &MemberView| view.known_status().is_some() || evidence.view.is_not_reached(view);
             if member.process == ProcessFact::Running
@@ -115,6 +122,7 @@ impl Args {
             let help = "to keep its data, leave it out of `--lost`";
             return Err(BadArgument::invalid("source", format!("names {name}, which is declared lost"), help));
         }
+
         let help = match source.disk {
             Ok(Some(_)) => return Ok(()),
             // The interrupted run may have archived its data.
@@ -128,12 +136,12 @@ impl Args {
 }
 
 pub fn check_source_usable(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Result<()> {
-    let Some(source) = request.source.as_ref().and_then(|name| diagnosis.get(diagnosis.evidence.find(name))) else {
-        return Ok(());
-    };
+    let Some(name) = &request.source else { return Ok(()) };
+    let Some(source) = diagnosis.get(diagnosis.evidence.find(name)) else { return Ok(()) };
     if source.copy.is_some_and(|copy| copy.database.is_ok()) || request.repairable.is_some() {
         return Ok(());
     }
+
     let problem = format!("names {}, whose data cannot be used: {}", source.name, source.reason);
     Err(BadArgument::invalid("source", problem, "`cluster recover --dry-run` shows what each member has").into())
 }

@@ -54,25 +54,27 @@ impl RoundInput<'_> {
         if let Some(path) = named {
             return self.compare_backup(path, true, request).await.map_err(rename);
         }
+
         let Some(path) = &self.ctx.require_settings()?.backups else { return Ok(()) };
         let is_serving = self.gathered.evidence.view.accepts_writes();
         let has_choice = self.diagnosis.best.is_some() || self.diagnosis.conflict.is_some();
-        let own = match self.find_best_database() {
+        let own = match self.best_database() {
             Some(_) if is_serving => return Ok(()),
             None if self.diagnosis.best.is_some() && request.source.is_some() => return Ok(()),
             Some(own) if self.diagnosis.find_orphaned_log().is_none() => Some(own.revision),
             _ => is_serving.then_some(Revision(1)),
         };
+
         // A backup that was given up is still better than no data.
-        let takes_any =
-            self.find_best_database().is_none() && (self.diagnosis.best.is_none() || request.allows_serving);
-        let is_ahead = listing
-            .states
-            .iter()
-            .any(|it| Some(it.revision) > own && (takes_any || !it.is_given_up && !self.is_given_up(it.time)));
+        let takes_any = self.best_database().is_none() && (self.diagnosis.best.is_none() || request.allows_serving);
+        let is_ahead = listing.states.iter().any(|state| {
+            let is_given_up = state.is_given_up || self.is_given_up(state.time);
+            Some(state.revision) > own && (takes_any || !is_given_up)
+        });
         if !is_ahead && (listing.problem.is_none() || has_choice) {
             return Ok(());
         }
+
         match self.compare_backup(path, false, request).await {
             // The metadata decide then whether the recovery may go on without it.
             Err(error) if has_choice && self.ctx.check_cancelled().is_ok() => {
@@ -87,7 +89,7 @@ impl RoundInput<'_> {
         }
     }
 
-    fn find_best_database(&self) -> Option<&DatabaseFacts> {
+    fn best_database(&self) -> Option<&DatabaseFacts> {
         self.diagnosis.find_best_with_data()?.copy?.database.as_ref().ok()
     }
 
@@ -98,24 +100,35 @@ impl RoundInput<'_> {
         if !is_named && is_foreign {
             return Err(ForeignBackup { path: file }.into());
         }
+
         let mut backup = BackupCopy { is_named, ..BackupCopy::new(file.clone(), facts.revision, facts.applied) };
         let is_preferred = is_named && request.allows_dropped_log;
-        let own = self.find_best_database();
-        let mut is_missing =
-            request.history.missing.iter().any(|it| it.file.as_deref().is_some_and(|it| it == path || it == file));
-        if let Some((best, own)) = diagnosis.best.zip(own)
+        let own = self.best_database();
+        let mut is_missing = request
+            .history
+            .missing
+            .iter()
+            .filter_map(|state| state.file.as_deref())
+            .any(|known| known == path || known == file);
+
+        if let Some(best) = diagnosis.best
+            && let Some(own) = own
             && (facts.revision > own.revision || is_preferred)
         {
             let is_same = compare_with_member(ctx, (&file, &facts), gathered, best).await;
-            let doubt = match is_same {
-                _ if is_preferred => None,
-                Some(true) => find_doubt(ctx, (&file, &facts), own, (gathered, diagnosis)).await?,
-                Some(false) => None,
-                None if is_foreign => Some("it has none of these members, so it may be of another cluster"),
-                None => Some("a compaction has left nothing to compare"),
+            let doubt = if is_preferred {
+                None
+            } else {
+                match is_same {
+                    Some(true) => find_doubt(ctx, (&file, &facts), own, (gathered, diagnosis)).await?,
+                    Some(false) => None,
+                    None if is_foreign => Some("it has none of these members, so it may be of another cluster"),
+                    None => Some("a compaction has left nothing to compare"),
+                }
             };
             backup.doubt = doubt.map(str::to_owned);
             backup.continues_best = facts.revision > own.revision && is_same != Some(false) && doubt.is_none();
+
             // A plain snapshot has no metadata that would have shown it.
             if is_same == Some(false) && is_named && !is_foreign && !is_missing {
                 request.history.missing.push(KnownState {
@@ -126,14 +139,16 @@ impl RoundInput<'_> {
                 is_missing = true;
             }
         }
+
         backup.is_chosen = is_preferred && is_missing && request.source.is_none();
         if own.is_none() || backup.is_chosen {
             self.adopt_members(&facts, request);
         }
         if own.is_none() || diagnosis.find_orphaned_log().is_some() && backup.continues_best {
-            add_later_writes(ctx, &mut backup, (facts, split_point_in_time(path).is_none()), (gathered, diagnosis))
-                .await?;
+            let is_newest = split_point_in_time(path).is_none();
+            add_later_writes(ctx, &mut backup, (facts, is_newest), (gathered, diagnosis)).await?;
         }
+
         request.backup = Some(backup);
         Ok(())
     }
@@ -142,15 +157,20 @@ impl RoundInput<'_> {
     fn adopt_members(&self, backup: &DatabaseFacts, request: &mut RecoveryRequest) {
         let evidence = &self.gathered.evidence;
         let profile = &self.gathered.facts.profile;
-        let listed: Vec<_> = evidence.view.members.iter().map(|it| it.member.clone()).collect();
+        let listed: Vec<_> = evidence.view.members.iter().map(|view| view.member.clone()).collect();
         let mut copies = self.diagnosis.members.iter().filter_map(|member| member.copy);
         let is_bootstrapped = NewCluster::compute_id(&listed) == evidence.view.cluster_id
             && copies.all(|copy| copy.list_removed().is_empty() && !copy.is_raised())
             && !evidence.lineage.is_rebuilt(evidence.view.cluster_id);
+
         let mut matched = 0;
         let mut spare = Vec::new();
-        for host in evidence.members.iter().filter(|it| it.has_host) {
-            match backup.members.iter().find(|it| it.name == host.name || same_urls(&it.peer_urls, &host.peer_urls)) {
+        for host in evidence.members.iter().filter(|member| member.has_host) {
+            let in_backup = backup
+                .members
+                .iter()
+                .find(|stored| stored.name == host.name || same_urls(&stored.peer_urls, &host.peer_urls));
+            match in_backup {
                 Some(stored) if host.view.is_none() && is_bootstrapped && !stored.is_learner => {
                     request.joining.push(JoiningMember {
                         name: host.name.clone(),
@@ -159,14 +179,18 @@ impl RoundInput<'_> {
                     });
                 }
                 Some(_) => matched += 1,
-                None if host.disk == Ok(None)
-                    && profile.all_members.iter().all(|it| it.name != host.name || backup.removed.contains(&it.id)) =>
-                {
-                    spare.push(host.name.clone())
+                None => {
+                    let is_known_member = profile
+                        .all_members
+                        .iter()
+                        .any(|known| known.name == host.name && !backup.removed.contains(&known.id));
+                    if host.disk == Ok(None) && !is_known_member {
+                        spare.push(host.name.clone());
+                    }
                 }
-                None => {}
             }
         }
+
         // A host with an endpoint has joined after the backup, unless its member was removed before.
         if self.diagnosis.best.is_none() && matched > 0 && matched + backup.removed.len() >= profile.endpoints {
             request.spare_hosts = spare;
@@ -187,16 +211,22 @@ pub(super) async fn explain_choice(
         }
         return;
     }
-    let Some((name, Ok(own))) = diagnosis.get(diagnosis.best).and_then(|it| Some((&it.name, &it.copy?.database)))
-    else {
+
+    let Some(best) = diagnosis.get(diagnosis.best) else { return };
+    let Some(Ok(own)) = best.copy.map(|copy| &copy.database) else { return };
+    if !plan.refusals.is_empty() {
+        return;
+    }
+
+    let name = &best.name;
+    let reason = if backup.revision > own.revision && !backup.continues_best {
+        format!("is not shown to continue revision {} of {name}", own.revision)
+    } else if backup.is_named {
+        format!("is not ahead of {name}")
+    } else {
         return;
     };
-    let reason = match backup.revision > own.revision && !backup.continues_best {
-        _ if !plan.refusals.is_empty() => return,
-        true => format!("is not shown to continue revision {} of {name}", own.revision),
-        false if backup.is_named => format!("is not ahead of {name}"),
-        false => return,
-    };
+
     let file = backup.file.display();
     let revision = backup.revision;
     ctx.warn(format!("{file} (revision {revision}) {reason}, so it is not used; `restore cluster` restores it"));

@@ -21,7 +21,7 @@ async fn read_files(round: &PlannedRound<'_>) -> Result<ClusterFacts> {
     let is_wanted = |view: &MemberView| {
         let name = &view.member.name;
         !round.request.left_out.contains_key(name)
-            && diagnosis.members.iter().any(|it| it.name == *name && it.process != ProcessFact::Unknown)
+            && diagnosis.members.iter().any(|member| member.name == *name && member.process != ProcessFact::Unknown)
     };
     round.input.ctx.run_cancellable(gather_tls_files_of(round.input.ctx, &diagnosis.evidence.view, is_wanted)).await
 }
@@ -32,7 +32,9 @@ pub(super) async fn refuse_starts(round: &PlannedRound<'_>) -> Result<Vec<StepRe
         ChangeAction::Recovery(RecoveryStep::StartWithData { members, .. }) => members.contains(name),
         _ => action.traits().starts_process && action.host_name() == Some(name),
     };
-    Ok(refuse_futile_starts(&read_files(round).await?, |member| {
+
+    let facts = read_files(round).await?;
+    Ok(refuse_futile_starts(&facts, |member| {
         round.recovery.new_cluster.is_some()
             || round.recovery.steps.iter().any(|step| starts(&step.action, &member.name))
     }))
@@ -61,6 +63,8 @@ pub(super) fn describe_faults(findings: Vec<ClusterFinding>, members: usize) -> 
 pub(super) async fn explain_handshake(ctx: &CallContext<'_>, error: Error) -> Error {
     let mut findings = examine_tls_files(ctx).await.unwrap_or_default();
     findings.retain(|found| found.severity == ReleaseSeverity::Error);
-    describe_faults(findings, 0).into_iter().for_each(|line| ctx.warn(line));
+    for line in describe_faults(findings, 0) {
+        ctx.warn(line);
+    }
     error
 }

@@ -24,28 +24,45 @@ pub(super) async fn find_doubt(
     own: &DatabaseFacts,
     (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
 ) -> Result<Option<&'static str>> {
-    let Some((at, copy)) = diagnosis.choose_log().and_then(|it| Some((it.at, it.copy?))) else { return Ok(None) };
-    // A WAL that does not continue its database is compared with the backup on its own.
+    let Some(member) = diagnosis.choose_log() else { return Ok(None) };
+    let Some(copy) = member.copy else { return Ok(None) };
     let log = &copy.log;
-    let is_continued = copy.later_log.is_none();
     let database = diagnosis.best.and_then(|best| gathered.files.get(best)?.database.as_deref());
-    let wal = gathered.files.get(at).and_then(|files| files.wal.as_deref()).filter(|_| is_continued);
+
+    // A WAL that does not continue its database is compared with the backup on its own.
+    let mut wal = None;
+    let mut last_write = None;
+    if copy.later_log.is_none() {
+        wal = gathered.files.get(member.at).and_then(|files| files.wal.as_deref());
+        last_write = log.list_writes().next().and_then(|index| log.get(index));
+    }
+
     let is_known = |id| backup.members.iter().any(|member| member.id == id);
     let mut is_restored = !own.members.is_empty() && !own.members.iter().any(|member| is_known(member.id));
     // A restore may keep the IDs. It begins a new WAL, which lacks the last put of the database until there is another one.
-    if let Some((database, wal)) = database.zip(wal).filter(|_| log.start == 0 && log.last_index() >= own.applied) {
+    if let Some(database) = database
+        && let Some(wal) = wal
+        && log.start == 0
+        && log.last_index() >= own.applied
+    {
         let signs = file_source::read_file(ctx, "db", database, SnapshotSigns::read).await?;
-        is_restored |= signs.last_put.is_some() && !signs.find_last_put(wal, (0, own.applied))?.0;
+        let (has_last_put, _) = signs.find_last_put(wal, (0, own.applied))?;
+        is_restored |= signs.last_put.is_some() && !has_last_put;
     }
     if is_restored {
         return Ok(Some("a restore may have rolled back its later writes on purpose"));
     }
+
     // A state from a change log has the term of its base snapshot.
-    let term = backup.term.filter(|_| split_point_in_time(file).is_none());
-    let last_write = log.list_writes().next().and_then(|index| log.get(index)).filter(|_| is_continued);
-    let has_writes = term.zip(last_write).is_none_or(|(term, write)| term >= write.term)
-        && has_disk_writes(ctx, file, (own, database), wal).await?;
-    Ok((!has_writes).then_some("it may lack the last writes or users of that disk"))
+    let has_own_term = split_point_in_time(file).is_none();
+    let is_of_earlier_term = match (backup.term, last_write) {
+        (Some(term), Some(write)) => has_own_term && term < write.term,
+        _ => false,
+    };
+    if is_of_earlier_term || !has_disk_writes(ctx, file, (own, database), wal).await? {
+        return Ok(Some("it may lack the last writes or users of that disk"));
+    }
+    Ok(None)
 }
 
 /// Returns whether a backup lacks nothing of a database and a WAL, or else has only changes that the WAL has too.
@@ -58,14 +75,25 @@ async fn has_disk_writes(
     (own, database): (&DatabaseFacts, Option<&Path>),
     wal: Option<&Path>,
 ) -> Result<bool> {
-    let requests = wal.map(|wal| read_store_requests(wal, own.applied)).transpose()?.unwrap_or_default();
+    let requests = match wal {
+        Some(wal) => read_store_requests(wal, own.applied)?,
+        None => Vec::new(),
+    };
     let is_auth_change = |name: &str| name.starts_with("auth_user") || name.starts_with("auth_role");
     let auth_changes = requests.iter().filter(|request| is_auth_change(request_name(request))).count() as u64;
+
     let after = own.revision;
     let read =
         move |image: &BoltFile| Ok((match_requests(image, after, &requests)?, ClusterRecords::read_unchecked(image)?));
     let ((is_older, is_complete), theirs) = file_source::read_file(ctx, "backup", backup, read).await?;
-    let Some(database) = database.filter(|_| is_complete && !is_older) else { return Ok(is_older || is_complete) };
+    if is_older {
+        return Ok(true);
+    }
+    if !is_complete {
+        return Ok(false);
+    }
+
+    let Some(database) = database else { return Ok(true) };
     let ours = file_source::read_file(ctx, "db", database, ClusterRecords::read_unchecked).await?;
     let [needed, reached] = [&ours, &theirs].map(|records| records.auth_revision.unwrap_or(0).max(1));
     Ok(reached >= needed + auth_changes)
@@ -81,18 +109,26 @@ fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> st
         if change.rev.main <= after.0 {
             return true;
         }
-        let is_cause = |request: &Vec<u8>| match change.is_tombstone {
-            true => matches!(request_name(request), "delete_range" | "txn" | "lease_revoke"),
-            false => may_put(request, pair.key, pair.value),
+
+        let is_cause = |request: &Vec<u8>| {
+            if change.is_tombstone {
+                matches!(request_name(request), "delete_range" | "txn" | "lease_revoke")
+            } else {
+                may_put(request, pair.key, pair.value)
+            }
         };
         // All changes of a revision come from one request.
         let first = next - usize::from(change.rev.main == revision);
         match requests.iter().skip(first).position(is_cause) {
-            Some(skipped) => (next, revision) = (first + skipped + 1, change.rev.main),
+            Some(skipped) => {
+                next = first + skipped + 1;
+                revision = change.rev.main;
+            }
             None => has_all = false,
         }
         has_all
     })?;
+
     let may_change_key = |request: &Vec<u8>| matches!(request_name(request), "put" | "delete_range" | "txn");
     Ok((has_all && next > 0, !requests.iter().skip(next).any(may_change_key)))
 }

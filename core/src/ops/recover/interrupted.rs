@@ -29,13 +29,14 @@ pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Res
     let found = evidence.view.cluster_id;
     let is_own = |id: ClusterId| descends_from(ctx.caller_dirs(), found, id);
     // Between the archive and the new data, no disk may tell the cluster.
-    if let Some(planned) = ctx
-        .resume_state()
-        .map(|state| state.cluster_id)
-        .filter(|id| !is_own(*id) && !evidence.fits_plan_for(*id) && found != UNKNOWN_CLUSTER)
+    if let Some(planned) = ctx.resume_state().map(|state| state.cluster_id)
+        && !is_own(planned)
+        && !evidence.fits_plan_for(planned)
+        && found != UNKNOWN_CLUSTER
     {
         return Err(ClusterChanged { planned, found }.into());
     }
+
     let is_resumed = |run: &RunRecord| ctx.resume_state().is_some_and(|state| state.cluster_id == run.cluster_id);
     let last = runs.into_iter().find(|run| !run.steps.is_empty() && is_own(run.cluster_id) || is_resumed(run));
     Ok(last.filter(|run| run.operation == ClusterRecover::SPEC.name && run.state.is_resumable()))
@@ -44,22 +45,27 @@ pub(super) fn find_run(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Res
 /// Returns true if a run has declared a member lost.
 pub(super) fn has_declared_lost(run: &RunRecord, name: &str) -> bool {
     let lost = run.resume_args.get("lost").and_then(|names| names.as_array());
-    lost.is_some_and(|names| names.iter().any(|it| it == name))
+    lost.is_some_and(|names| names.iter().any(|declared| declared == name))
 }
 
 /// Lists the members that a run has planned to let join.
 pub(super) fn list_joining(run: &ResumeState) -> Vec<JoiningMember> {
     let actions: Vec<_> = run.planned.iter().filter_map(|step| ChangeAction::deserialize(step).ok()).collect();
-    let describe = |action: &ChangeAction| match action {
-        ChangeAction::AwaitHealthy(AwaitHealthy { who: who @ MemberSelector::At { name, peer_urls } }) => {
+    let mut joining = Vec::new();
+    for action in &actions {
+        if let ChangeAction::AwaitHealthy(AwaitHealthy { who }) = action
+            && let MemberSelector::At { name, peer_urls } = who
+        {
             let is_voter = actions.contains(&PromoteMember { who: who.clone() }.into());
-            Some(JoiningMember { name: name.clone(), peer_urls: peer_urls.clone(), is_voter })
+            joining.push(JoiningMember { name: name.clone(), peer_urls: peer_urls.clone(), is_voter });
         }
-        _ => None,
-    };
+    }
+
     // A rebuild has no steps for them.
-    let of_rebuild = find_source(&run.planned).into_iter().flat_map(|(request, _)| request.joining);
-    actions.iter().filter_map(describe).chain(of_rebuild).collect()
+    if let Some((request, _)) = find_source(&run.planned) {
+        joining.extend(request.joining);
+    }
+    joining
 }
 
 /// Finds the request and the snapshot with which a run has planned a new cluster.
@@ -87,12 +93,25 @@ fn has_installed(run: &RunRecord) -> bool {
 
 /// Finds the snapshot that a run has begun to install. The disk that it came from may be archived by now.
 pub(super) fn find_installed(run: &RunRecord) -> Option<(PathBuf, ReplacedData)> {
-    let (install, (request, file)) = (find_install(run), find_source(&run.planned).filter(|_| !has_installed(run))?);
-    let own = run
-        .steps
-        .iter()
-        .filter(|_| install.is_some())
-        .find_map(|step| serde_json::from_str(step.result.get(REPLACED_DATA)?.as_str()?).ok());
-    let earlier = request.backup.filter(|backup| backup.file == file).and_then(|backup| backup.installed_over);
-    Some((file, own.or(earlier)?))
+    let (request, file) = find_source(&run.planned)?;
+    if has_installed(run) {
+        return None;
+    }
+
+    if find_install(run).is_some()
+        && let Some(replaced) = run.steps.iter().find_map(parse_replaced_data)
+    {
+        return Some((file, replaced));
+    }
+
+    // The run may itself have continued the installation of an earlier one.
+    let backup = request.backup?;
+    if backup.file != file {
+        return None;
+    }
+    Some((file, backup.installed_over?))
+}
+
+fn parse_replaced_data(step: &StepRecord) -> Option<ReplacedData> {
+    serde_json::from_str(step.result.get(REPLACED_DATA)?.as_str()?).ok()
 }

@@ -28,7 +28,7 @@ pub(super) struct BackupListing {
 
 impl RoundInput<'_> {
     /// Returns the cluster whose backups count. Only a member list that has served has the client URLs.
-    fn find_backed_up_cluster(&self) -> ClusterView {
+    fn backed_up_cluster(&self) -> ClusterView {
         let evidence = &self.gathered.evidence;
         let observed = &self.gathered.facts.view;
         let view = if observed.members.is_empty() { &evidence.view } else { observed };
@@ -50,13 +50,15 @@ impl RoundInput<'_> {
         {
             paths.push(named);
         }
-        let view = self.find_backed_up_cluster();
+
+        let view = self.backed_up_cluster();
         let revision = self.diagnosis.estimate_revision().unwrap_or(Revision(i64::MAX));
         let limit = if view.accepts_writes() && self.diagnosis.find_best_with_data().is_some() {
             ctx.limits().at_least(LISTING_TIMEOUT)
         } else {
             Duration::MAX
         };
+
         let mut listing = BackupListing::default();
         for path in paths {
             match tokio::time::timeout(limit, list_last_states(ctx, path, &view, revision)).await {
@@ -65,7 +67,8 @@ impl RoundInput<'_> {
                 Err(_) => listing.problem = Some(format!("{} does not respond in time", path.display())),
             }
         }
-        ctx.check_cancelled().map(|()| listing)
+        ctx.check_cancelled()?;
+        Ok(listing)
     }
 
     /// Finds the states that data at a revision lack.
@@ -77,13 +80,14 @@ impl RoundInput<'_> {
             revision: state.revision,
             needs_identity: state.is_encrypted && !has_key,
         };
+
         // A serving cluster has gone on since it was observed, and so has its change log.
-        let own = listing
-            .states
-            .iter()
-            .filter(|it| it.is_of_cluster && !self.is_given_up(it.time) && !(is_serving && it.time > self.observed_at));
+        let own = listing.states.iter().filter(|state| {
+            state.is_of_cluster && !self.is_given_up(state.time) && !(is_serving && state.time > self.observed_at)
+        });
         let highest = own.clone().max_by_key(|state| state.revision).map(describe);
         let mut history = KnownHistory { missing: Vec::new(), highest, problem: listing.problem.clone() };
+
         for state in own {
             let is_missing = if state.revision > revision { Ok(true) } else { self.contradicts(state).await };
             match is_missing {
@@ -92,6 +96,7 @@ impl RoundInput<'_> {
                 Err(error) => history.problem = Some(error.to_single_line()),
             }
         }
+
         if is_serving && history.missing.is_empty() {
             history.missing = self.list_losses_of_doctor(listing, has_key).await?;
         }
@@ -100,24 +105,30 @@ impl RoundInput<'_> {
             && history.missing.is_empty()
             && self.is_first
             && self.interrupted.is_none()
-            && let Some(revision) = self.gathered.evidence.find_successor_of_serving().and_then(|it| it.revision)
+            && let Some(revision) =
+                self.gathered.evidence.find_successor_of_serving().and_then(|successor| successor.revision)
         {
             history.missing.push(KnownState { file: None, revision, needs_identity: false });
         }
+
         history.missing.sort_by_key(|state| std::cmp::Reverse(state.revision));
         history.missing.dedup();
-        self.ctx.check_cancelled().map(|()| history)
+        self.ctx.check_cancelled()?;
+        Ok(history)
     }
 
     /// Returns true if the best copy has passed the revision of a backup with other writes, as a wiped cluster does in time.
     async fn contradicts(&self, state: &LastState) -> Result<bool> {
         let Some((digest, revision)) = state.digest.clone() else { return Ok(false) };
         let Some(best) = self.diagnosis.get(self.diagnosis.best) else { return Ok(false) };
-        let Some((copy, Ok(own))) = best.copy.map(|copy| (copy, &copy.database)) else { return Ok(false) };
+        let Some(copy) = best.copy else { return Ok(false) };
+        let Ok(own) = &copy.database else { return Ok(false) };
+
         let was_restored_since = copy.is_raised() && own.revision.0 - revision.0 >= MIN_REVISION_BUMP;
         if own.revision < revision || was_restored_since || !self.is_first {
             return Ok(false);
         }
+
         let path = match (self.gathered.files.get(best.at).and_then(|files| files.database.clone()), &best.view) {
             (Some(path), _) => path,
             (None, Some(view)) if best.is_serving => {
@@ -130,22 +141,27 @@ impl RoundInput<'_> {
             }
             _ => return Ok(false),
         };
-        Ok(file_source::read_file(self.ctx, "db", &path, move |image| digest.compare_with(image)).await?
-            == HistoryMatch::Differs)
+
+        let compared = file_source::read_file(self.ctx, "db", &path, move |image| digest.compare_with(image)).await?;
+        Ok(compared == HistoryMatch::Differs)
     }
 
     /// Lists the states for which `doctor` reports `revision_lost`.
     async fn list_losses_of_doctor(&self, listing: &BackupListing, has_key: bool) -> Result<Vec<KnownState>> {
         let view = &self.gathered.evidence.view;
         let mut facts = ClusterFacts { now: self.observed_at, ..ClusterFacts::from_view(view) };
-        if let (Some(path), None) = (&self.ctx.require_settings()?.backups, &listing.problem) {
+        if let Some(path) = &self.ctx.require_settings()?.backups
+            && listing.problem.is_none()
+        {
             facts.backups = Box::pin(read_backup_facts(self.ctx, &BackupLocation::parse(path), view)).await;
         }
+
         let needs_identity = !has_key && listing.states.iter().any(|state| state.is_encrypted);
         let mut lost = Vec::new();
         for backup in list_lost_backups(&facts).into_iter().filter(|backup| !self.is_given_up(backup.time)) {
             lost.push(KnownState { file: Some(backup.path.clone().into()), revision: backup.revision, needs_identity });
         }
+
         if lost.is_empty()
             && let Some((time, revision)) = find_last_sample(self.ctx.caller_dirs(), view.cluster_id)
             && view.newest_revision() < Some(revision)

@@ -25,59 +25,78 @@ pub(super) async fn add_later_writes(
     (facts, is_newest): (DatabaseFacts, bool),
     (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
 ) -> Result<()> {
-    let of_state = split_point_in_time(&backup.file).map(|(base, _)| base);
-    let (file, facts) = match of_state.clone().filter(|_| is_newest) {
-        Some(base) => read_database(ctx, &base).await?.map_or((None, facts), |facts| (Some(base), facts)),
-        None => (of_state.is_none().then(|| backup.file.clone()), facts),
+    let (file, facts) = match split_point_in_time(&backup.file) {
+        None => (Some(backup.file.clone()), facts),
+        Some((base, _)) if is_newest => match read_database(ctx, &base).await? {
+            Ok(base_facts) => (Some(base), base_facts),
+            Err(_) => (None, facts),
+        },
+        Some(_) => (None, facts),
     };
+
     let logged = usize::try_from(backup.revision.0 - facts.revision.0).unwrap_or(0);
-    let (ids, base): (Vec<_>, _) =
-        (facts.members.iter().map(|member| member.id).collect(), DataCopy::of_snapshot(facts));
+    let ids: Vec<_> = facts.members.iter().map(|member| member.id).collect();
+    let base = DataCopy::of_snapshot(facts);
+    let base_index = base.position().1;
     let signs = match &file {
         Some(file) => file_source::read_file(ctx, "backup", file, SnapshotSigns::read).await?,
         None => SnapshotSigns { is_built: true, is_encrypted: false, last_put: None },
     };
+
     let mut later = Vec::new();
-    for (member, copy) in diagnosis.members.iter().filter_map(|member| Some((member, member.log_copy()?))) {
-        let (Some(last), Some(wal)) =
-            (copy.log.list_writes().next(), gathered.files.get(member.at).and_then(|it| it.wal.as_deref()))
-        else {
-            continue;
-        };
-        let (is_before, is_after) = signs.find_last_put(wal, (copy.log.start, base.position().1))?;
+    for member in &diagnosis.members {
+        let Some(copy) = member.log_copy() else { continue };
+        let Some(last_write) = copy.log.list_writes().next() else { continue };
+        let Some(wal) = gathered.files.get(member.at).and_then(|files| files.wal.as_deref()) else { continue };
+        let (is_before, is_after) = signs.find_last_put(wal, (copy.log.start, base_index))?;
+
         // A restored cluster counts its entries from 1 again, and may have the same IDs. A complete WAL shows that.
         let is_complete = copy.log.start == 0;
-        let has_other_start = is_complete
-            && !signs.is_built
-            && !is_before
-            && copy.log.list_writes().any(|index| index <= base.position().1);
-        let obstacle = match () {
-            () if member.owner.is_none_or(|owner| !ids.contains(&owner.member)) => {
-                Some("the cluster was restored or rebuilt since that backup")
-            }
-            () if signs.is_built || is_after && !is_before => {
-                Some("a state from a change log has no Raft index of its own; pass its base snapshot as `--backup`")
-            }
-            () if has_other_start && signs.last_put.is_some() => {
-                Some("that WAL lacks the last write of the backup, so the cluster may have been restored since")
-            }
-            () => (!copy.continues(&base)).then_some("that WAL does not reach back to the backup"),
+        let has_other_start =
+            is_complete && !signs.is_built && !is_before && copy.log.list_writes().any(|index| index <= base_index);
+        let has_other_id = member.owner.is_none_or(|owner| !ids.contains(&owner.member));
+        let obstacle = if has_other_id {
+            Some("the cluster was restored or rebuilt since that backup")
+        } else if signs.is_built || (is_after && !is_before) {
+            Some("a state from a change log has no Raft index of its own; pass its base snapshot as `--backup`")
+        } else if has_other_start && signs.last_put.is_some() {
+            Some("that WAL lacks the last write of the backup, so the cluster may have been restored since")
+        } else if !copy.continues(&base) {
+            Some("that WAL does not reach back to the backup")
+        } else {
+            None
         };
-        let is_foreign = has_other_start || member.owner.is_none_or(|owner| !ids.contains(&owner.member));
+
+        let is_foreign = has_other_start || has_other_id;
         // Each revision in the change log has taken one write.
         let has_more =
-            if copy.continues(&base) { copy.count_writes_after(&base) > logged } else { last > base.position().1 };
-        later.extend((has_more || is_foreign && obstacle.is_some()).then_some((obstacle, copy, &member.name)));
+            if copy.continues(&base) { copy.count_writes_after(&base) > logged } else { last_write > base_index };
+        if has_more || (is_foreign && obstacle.is_some()) {
+            later.push(LaterLog { member: &member.name, copy, obstacle });
+        }
     }
-    let applied = later.iter().filter(|(obstacle, ..)| obstacle.is_none()).max_by_key(|(_, copy, _)| copy.position());
-    let dropped = later.iter().filter(|(_, copy, _)| applied.is_none_or(|(_, applied, _)| !applied.covers(copy)));
-    let dropped =
-        dropped.filter_map(|(obstacle, copy, name)| Some((copy.position(), (*name).clone(), (*obstacle)?))).max();
-    backup.dropped_log = dropped.map(|(_, name, obstacle)| (name, obstacle.to_owned()));
-    if let Some(((.., name), file)) = applied.zip(file) {
-        (backup.file, backup.later_log, backup.needs_decrypting) = (file, Some((*name).clone()), signs.is_encrypted);
+
+    let applied = later.iter().filter(|log| log.obstacle.is_none()).max_by_key(|log| log.copy.position());
+    let uncovered = later.iter().filter(|log| applied.is_none_or(|applied| !applied.copy.covers(log.copy)));
+    let dropped = uncovered.filter_map(|log| Some((log.copy.position(), log.member, log.obstacle?))).max();
+    backup.dropped_log = dropped.map(|(_, member, obstacle)| (member.to_owned(), obstacle.to_owned()));
+
+    if let Some(applied) = applied
+        && let Some(file) = file
+    {
+        backup.file = file;
+        backup.later_log = Some(applied.member.to_owned());
+        backup.needs_decrypting = signs.is_encrypted;
     }
     Ok(())
+}
+
+/// A WAL that may have writes that a backup lacks.
+struct LaterLog<'l> {
+    member: &'l str,
+    copy: &'l DataCopy,
+    /// Why it cannot be applied to the backup.
+    obstacle: Option<&'static str>,
 }
 
 /// What shows whether a WAL continues a snapshot. Its Raft index alone does not.

@@ -38,11 +38,12 @@ pub(super) async fn add_steps(
     let Some((data, members)) = &round.recovery.new_cluster else { return Ok(None) };
     let ctx = round.input.ctx;
     let view = &round.input.gathered.evidence.view;
+
     // The plan stops all members.
-    for member in
-        round.input.diagnosis.members.iter().filter(|member| member.view.is_some() || members.contains(&member.at))
-    {
-        ctx.hosts.open_disks.insert(&member.name);
+    for member in &round.input.diagnosis.members {
+        if member.view.is_some() || members.contains(&member.at) {
+            ctx.hosts.open_disks.insert(&member.name);
+        }
     }
 
     let PlannedSnapshot { member, revision, size, lacks_checksum, reason } = match data {
@@ -54,11 +55,13 @@ pub(super) async fn add_steps(
         NewData::Backup(backup) if member.is_none() => backup.file.clone(),
         _ => new_snapshot_path(&ctx.caller_dirs().state, view.cluster_id),
     };
+
     let initial_cluster = list_initial_cluster(round, data, members).await?;
     warn_of_blocked_ports(&round.input, &initial_cluster).await?;
-    let data =
+    let recovered =
         RecoveredData { file: &file, revision, size, lacks_checksum, initial_cluster, replaces: list_replaced(round) };
-    let new = prepare_cluster(ctx, data, view).await.map_err(Error::mark_not_sent)?;
+    let new = prepare_cluster(ctx, recovered, view).await.map_err(Error::mark_not_sent)?;
+
     let source = member.unwrap_or_else(|| "the backup".to_owned());
     let choose = RecoveryStep::ChooseSource { source, request: Box::new(round.request.clone()), file, etcd };
     // The journal stays under the old cluster, which the hosts have until the new data are installed.
@@ -72,6 +75,7 @@ pub(super) async fn check_leases(round: &PlannedRound<'_>, allow: &[RefusalCode]
     if backup.later_log.is_some() || backup.installed_over.is_some() {
         return Ok(None);
     }
+
     let ctx = round.input.ctx;
     let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
     let replaced = ReplacedCluster { view: Some(&round.input.gathered.evidence.view), hosts: &hosts };
@@ -89,6 +93,7 @@ async fn plan_from_backup(ctx: &CallContext<'_>, backup: &BackupCopy) -> Result<
     if is_plain {
         ctx.warn(format!("{file} has no checksum, so only its structure was checked"));
     }
+
     let reason = match &backup.later_log {
         Some(name) => format!("no disk has a valid database; the WAL of {name} has later writes for {file}"),
         None if backup.is_chosen => {
@@ -107,16 +112,21 @@ async fn plan_from_disk(
     etcd: &mut Option<String>,
 ) -> Result<PlannedSnapshot> {
     let missing = || Error::internal("the best copy has no database");
-    let (best, log) = input.diagnosis.get(Some(database)).zip(input.diagnosis.get(Some(log))).ok_or_else(missing)?;
-    let (own, tail) = best.copy.zip(log.copy).ok_or_else(missing)?;
+    let best = input.diagnosis.get(Some(database)).ok_or_else(missing)?;
+    let log_owner = input.diagnosis.get(Some(log)).ok_or_else(missing)?;
+    let own = best.copy.ok_or_else(missing)?;
+    let tail = log_owner.copy.ok_or_else(missing)?;
     let facts = own.database.as_ref().map_err(|_| missing())?;
+
+    // A missing etcd is an error only if there are writes to apply.
     let found = remember_program(input.ctx, &best.name, facts.version, etcd).await;
     if tail.count_writes_after(own) > 0 {
         found?;
     }
+
     let mut reason = format!("the members cannot form a quorum as they are, and the best copy has {}", own.describe());
-    if log.at != best.at {
-        reason += &format!("; the WAL of {} has later writes", log.name);
+    if log_owner.at != best.at {
+        reason += &format!("; the WAL of {} has later writes", log_owner.name);
     }
     let size = measure_database(input, database);
     Ok(PlannedSnapshot {
@@ -171,20 +181,26 @@ async fn list_initial_cluster(
     let ctx = round.input.ctx;
     let mut initial_cluster = Vec::new();
     for member in members.iter().filter_map(|at| round.input.diagnosis.members.get(*at)) {
-        let joining = round.request.joining.iter().find(|it| it.name == member.name && member.peer_urls.is_empty());
+        let known_urls = match round.request.joining.iter().find(|joining| joining.name == member.name) {
+            Some(joining) if member.peer_urls.is_empty() => &joining.peer_urls,
+            _ => &member.peer_urls,
+        };
         let mut peer_urls = match &member.new_peer_urls {
             Some(urls) if round.request.allows_new_addresses => urls.clone(),
-            _ => choose_peer_urls(ctx, &member.name, joining.map_or(&member.peer_urls, |it| &it.peer_urls)).await?,
+            _ => choose_peer_urls(ctx, &member.name, known_urls).await?,
         };
+
         if peer_urls.is_empty()
             && let NewData::Backup(backup) = data
         {
             let stored = read_database(ctx, &backup.file).await?.into_iter().flat_map(|facts| facts.members);
-            peer_urls = stored.filter(|it| it.name == member.name).flat_map(|it| it.peer_urls).collect();
+            peer_urls =
+                stored.filter(|listed| listed.name == member.name).flat_map(|listed| listed.peer_urls).collect();
         }
         if peer_urls.is_empty() {
             peer_urls = round.input.find_peer_urls(member)?;
         }
+
         initial_cluster.extend(peer_urls.into_iter().map(|url| (member.name.clone(), url)));
     }
     Ok(initial_cluster)
@@ -194,12 +210,22 @@ async fn list_initial_cluster(
 fn list_replaced(round: &PlannedRound<'_>) -> Vec<ClusterId> {
     let evidence = &round.input.gathered.evidence;
     let mut clusters = std::collections::BTreeSet::from([evidence.view.cluster_id]);
-    clusters.extend(round.input.ctx.resume_state().map(|run| run.cluster_id));
-    clusters.extend(round.request.backup.iter().flat_map(|backup| &backup.installed_over).flat_map(|it| &it.clusters));
+    if let Some(run) = round.input.ctx.resume_state() {
+        clusters.insert(run.cluster_id);
+    }
+    if let Some(backup) = &round.request.backup
+        && let Some(replaced) = &backup.installed_over
+    {
+        clusters.extend(&replaced.clusters);
+    }
+
     for member in &evidence.members {
         if let Some(owner) = member.owner {
             clusters.insert(owner.cluster);
-        } else if let (None, Some(Ok(database))) = (&member.view, member.copy().map(|copy| &copy.database)) {
+        } else if member.view.is_none()
+            && let Some(copy) = member.copy()
+            && let Ok(database) = &copy.database
+        {
             // A database without a WAL that stays outside gets this ID once the other members have new ones.
             clusters.insert(NewCluster::compute_id(&database.members));
         }
@@ -211,13 +237,16 @@ fn list_replaced(round: &PlannedRound<'_>) -> Vec<ClusterId> {
 /// the member's settings show that the profile is outdated.
 async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) -> Result<Vec<String>> {
     let Some(driver) = find_driver(ctx, name)? else { return Ok(stored.to_vec()) };
-    let Some(new) = driver.peer_urls().filter(|urls| !stored.is_empty() && !same_urls(urls, stored)) else {
+    let Some(new) = driver.peer_urls() else { return Ok(stored.to_vec()) };
+    if stored.is_empty() || same_urls(&new, stored) {
         return Ok(stored.to_vec());
-    };
+    }
+
     if driver.read_peer_urls(ctx).await.is_some_and(|urls| same_urls(&urls, stored)) {
         ctx.warn(format!("{name} keeps the peer URLs {}; correct its `peer_urls` in the profile", stored.join(",")));
         return Ok(stored.to_vec());
     }
+
     let to = new.join(",");
     let from = stored.join(",");
     ctx.warn(format!(

@@ -46,9 +46,12 @@ impl RecoveryRun {
             self.done = Some(report);
             return;
         };
+
         done.steps.extend(report.steps);
         done.plan.extend(report.plan);
-        done.plan.iter_mut().zip(1..).for_each(|(step, number)| step.number = number);
+        for (step, number) in done.plan.iter_mut().zip(1..) {
+            step.number = number;
+        }
         done.changed |= report.changed;
         done.change_id = report.change_id.or(done.change_id.take());
         done.journal = report.journal.or(done.journal.take());
@@ -59,23 +62,22 @@ impl RecoveryRun {
         let PlannedRound { input: RoundInput { ctx, diagnosis, .. }, request, recovery } = round;
         let view = &diagnosis.evidence.view;
         let problems = self.list_problems(round).await;
+
         let is_new =
             recovery.new_cluster.is_none() && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
         if is_new && self.built != Some(view.cluster_id) {
             let origin = "an interrupted run has built a new cluster from a single copy, which may lack later writes";
-            self.advice.extend([origin.to_owned()].into_iter().chain(describe_new_ids(
-                request.pinned,
-                view.cluster_id,
-                None,
-            )));
+            self.advice.push(origin.to_owned());
+            self.advice.extend(describe_new_ids(request.pinned, view.cluster_id, None));
         } else if self.has_begun_rebuild && self.built.is_none() {
             self.advice.push(REBUILD_DROPPED.to_owned());
         }
         self.free_space(round, is_new, &mut last).await?;
+
         let cluster = ctx.name_source();
         let healthy = last.describe_voters();
         let has_changed = self.done.is_some();
-        let (first, mut report) = match self.done.take() {
+        let (headline, mut report) = match self.done.take() {
             Some(done) => {
                 let done = ChangeReport { after: last.after, ok: true, ..done };
                 (self.describe_work(&cluster, &done, problems.is_empty()), done)
@@ -86,38 +88,35 @@ impl RecoveryRun {
             None if last.plan.is_empty() => (format!("On {cluster}, there is nothing to do: {healthy}."), last),
             None => (last.clone().with_summary(&cluster).summary, last),
         };
+
         // A round that has failed has no report.
         report.changed |= self.plans.iter().any(|(_, error)| error.is_some());
-        (report.cluster_id, report.ok) = (view.cluster_id, report.ok && problems.is_empty());
-        let states = if self.options.dry_run { describe_states(diagnosis, &recovery.left_alone) } else { Vec::new() };
+        report.cluster_id = view.cluster_id;
+        report.ok &= problems.is_empty();
         if is_new && view.has_quorum() && !self.options.dry_run {
             record_lost(ctx.caller_dirs(), view.cluster_id, None)?;
         }
-        let mut others = warn_of_other_clusters(diagnosis, request);
-        others.extend(list_outsiders(round));
-        others.extend(warn_of_old_peer_urls(diagnosis));
-        let learners = diagnosis.members.iter().filter(|it| it.is_serving && !it.is_voter() && problems.is_empty());
-        let learners = learners.filter(|_| recovery.steps.is_empty()).map(|it| {
-            let name = &it.name;
-            let argument = quote_argument(&it.name);
-            format!(
-                "{name} is a learner, whose data were not compared. If it should vote, run `member promote {argument}`, and at once \
-                 `cluster recover`, which compares them"
-            )
-        });
-        let lines = [
-            vec![first],
-            states,
-            others,
-            learners.collect(),
-            problems,
-            std::mem::take(&mut self.advice),
-            report.list_kept_files(),
-        ]
-        .concat();
-        let lines = lines.into_iter().chain(warn_of_lost(&request.left_out)).chain(describe_new_nodes(round));
-        let lines = lines.chain(etcdsh_change::hosts::advise_on_kubernetes(ctx).filter(|_| has_changed));
-        Ok(ChangeReport { summary: lines.collect::<Vec<_>>().join("\n"), ..report })
+
+        let mut lines = vec![headline];
+        if self.options.dry_run {
+            lines.extend(describe_states(diagnosis, &recovery.left_alone));
+        }
+        lines.extend(warn_of_other_clusters(diagnosis, request));
+        lines.extend(list_outsiders(round));
+        lines.extend(warn_of_old_peer_urls(diagnosis));
+        if problems.is_empty() && recovery.steps.is_empty() {
+            lines.extend(describe_learners(diagnosis));
+        }
+        lines.extend(problems);
+
+        lines.append(&mut self.advice);
+        lines.extend(report.list_kept_files());
+        lines.extend(warn_of_lost(&request.left_out));
+        lines.extend(describe_new_nodes(round));
+        if has_changed && let Some(advice) = etcdsh_change::hosts::advise_on_kubernetes(ctx) {
+            lines.push(advice);
+        }
+        Ok(ChangeReport { summary: lines.join("\n"), ..report })
     }
 
     /// Says in one sentence what the rounds have done.
@@ -127,6 +126,7 @@ impl RecoveryRun {
         if let Some(choice) = done.steps.iter().rfind(|step| step.step == "choose_source") {
             return format!("Rebuilt {cluster} from the data of {} in {took}: {healthy}.", choice.target);
         }
+
         let verb = if is_complete { "Recovered" } else { "Partly recovered" };
         let effects = done.describe_effects().map(|effects| effects + "; ").unwrap_or_default();
         format!("{verb} {cluster} in {took}: {effects}{healthy}.")
@@ -134,20 +134,26 @@ impl RecoveryRun {
 
     async fn list_problems(&self, round: &PlannedRound<'_>) -> Vec<String> {
         let PlannedRound { input: RoundInput { ctx, diagnosis, .. }, request, recovery } = round;
-        let left_alone = || recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at)));
-        let describe = |member: &DiagnosedMember<'_>| {
-            let remedy = advise_on_member(diagnosis, member, request);
-            format!("{} is not repaired, because {}: {remedy}", member.name, member.reason)
-        };
+
         // Before the steps, the refusals have these faults.
         let faults = if recovery.steps.is_empty() { certificates::list_faults(round).await } else { Vec::new() };
-        // A known fault replaces the guesses about the network.
         let has_cause = faults.iter().any(|found| found.refusal.is_some());
         let mut problems = certificates::describe_faults(faults, diagnosis.evidence.view.members.len());
         if recovery.left_alone.is_empty() {
-            problems.drain(..).for_each(|line| ctx.warn(line));
+            for line in problems.drain(..) {
+                ctx.warn(line);
+            }
         }
-        problems.extend(left_alone().filter(|it| !has_cause || it.state != MemberState::Waiting).map(describe));
+
+        for member in recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at))) {
+            // A known fault replaces the guesses about the network.
+            if has_cause && member.state == MemberState::Waiting {
+                continue;
+            }
+            let remedy = advise_on_member(diagnosis, member, request);
+            problems.push(format!("{} is not repaired, because {}: {remedy}", member.name, member.reason));
+        }
+
         problems.extend(describe_steps_by_hand(round));
         problems.extend(endpoints::warn_of_other_servers(ctx, diagnosis.evidence).await);
         problems.extend(self.loops.list_problems(ctx, diagnosis).await);
@@ -155,9 +161,10 @@ impl RecoveryRun {
         if recovery.steps.is_empty() && !has_cause {
             problems.extend(describe_one_way_links(&round.input).await);
         }
+
         for member in diagnosis.members.iter().filter(|member| member.state.is_serving()) {
-            if let Some(problem) =
-                member.view.as_ref().and_then(|view| round.input.gathered.hasher.find_corruption(view.member.id))
+            if let Some(view) = &member.view
+                && let Some(problem) = round.input.gathered.hasher.find_corruption(view.member.id)
             {
                 problems.push(format!(
                     "{} serves, but its database is corrupt ({problem}): stop it, and run `cluster recover`",
@@ -165,6 +172,7 @@ impl RecoveryRun {
                 ));
             }
         }
+
         if keeps_alarm(round, AlarmKind::Corrupt) && recovery.steps.is_empty() {
             problems.push(
                 "the CORRUPT alarm stays, because the members are not shown to have the same data; see `hash`"
@@ -173,6 +181,7 @@ impl RecoveryRun {
         } else if recovery.steps.is_empty() && self.depth == EvidenceDepth::Full {
             problems.extend(warn_of_uncompared(diagnosis.evidence));
         }
+
         if request.has_open_loss()
             && recovery.new_cluster.is_none()
             && let Some(best) = diagnosis.get(diagnosis.best)
@@ -187,8 +196,10 @@ impl RecoveryRun {
     async fn free_space(&mut self, round: &PlannedRound<'_>, is_new: bool, last: &mut ChangeReport) -> Result<()> {
         let ctx = round.input.ctx;
         let view = &round.input.gathered.evidence.view;
+
         // A new cluster has none of the old one's alarms.
         let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
+
         if keeps_alarm(round, AlarmKind::NoSpace) && self.options.dry_run {
             let number = etcdsh_observe::view::to_i64(last.plan.len() + 1);
             let reason = "the quota is full; `space recover` follows";
@@ -199,18 +210,9 @@ impl RecoveryRun {
                 reason: reason.to_owned(),
             });
         } else if view.has_quorum() && (keeps_alarm(round, AlarmKind::NoSpace) || quota.is_some()) {
-            let free_space = async || {
-                let quota = quota.map(|quota| ("quota", Value::Size(quota)));
-                let given = [("wait", Value::Elapsed(self.options.wait.0))].into_iter().chain(quota).collect();
-                let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
-                let mut args: ChangeArgs<_> =
-                    ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
-                args.options.allow.clone_from(&self.options.allow);
-                Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
-            };
-            let space = match free_space().await {
+            let space = match self.run_space_recover(ctx, quota).await {
                 // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
-                Err(error) if error.code() == codes::NOSPACE && is_new => free_space().await?,
+                Err(error) if error.code() == codes::NOSPACE && is_new => self.run_space_recover(ctx, quota).await?,
                 space => space?,
             };
             last.after = space.after.clone();
@@ -218,6 +220,32 @@ impl RecoveryRun {
         }
         Ok(())
     }
+
+    async fn run_space_recover(&self, ctx: &CallContext<'_>, quota: Option<i64>) -> Result<ChangeReport> {
+        let mut given = Record::new();
+        given.insert("wait", Value::Elapsed(self.options.wait.0));
+        if let Some(quota) = quota {
+            given.insert("quota", Value::Size(quota));
+        }
+
+        let params = [<SpaceRecover as ClusterChange>::Args::PARAMS, ChangeOptions::PARAMS];
+        let mut args: ChangeArgs<_> = ChangeArgs::read(complete_args(&params, given, &|path| PathBuf::from(path))?)?;
+        args.options.allow.clone_from(&self.options.allow);
+        Box::pin(ChangeOperation::<SpaceRecover>::run(&ctx.for_part(), args)).await
+    }
+}
+
+fn describe_learners(diagnosis: &ClusterDiagnosis<'_>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for learner in diagnosis.members.iter().filter(|member| member.is_serving && !member.is_voter()) {
+        let name = &learner.name;
+        let argument = quote_argument(name);
+        lines.push(format!(
+            "{name} is a learner, whose data were not compared. If it should vote, run `member promote {argument}`, \
+             and at once `cluster recover`, which compares them"
+        ));
+    }
+    lines
 }
 
 /// Describes the hosts that stay outside the cluster, and in a StatefulSet also the claims.
@@ -238,11 +266,13 @@ fn keeps_alarm(round: &PlannedRound<'_>, kind: AlarmKind) -> bool {
 
 /// Names the serving voters that could be compared with none of the others.
 fn warn_of_uncompared(evidence: &ClusterEvidence) -> Option<String> {
-    let serving = || evidence.members.iter().enumerate().filter(|(_, it)| it.is_serving && it.is_voter());
+    let serving = || evidence.members.iter().enumerate().filter(|(_, member)| member.is_serving && member.is_voter());
     let is_compared = |at| serving().any(|(other, _)| other != at && evidence.is_same(at, other).is_some());
-    let names: Vec<_> = serving().filter(|(at, _)| !is_compared(*at)).map(|(_, it)| &*it.name).collect();
-    (serving().count() > 1 && !names.is_empty())
-        .then(|| format!("the data of {} could not be compared with the others; `hash` shows why", names.join(" and ")))
+    let names: Vec<_> = serving().filter(|(at, _)| !is_compared(*at)).map(|(_, member)| &*member.name).collect();
+    if serving().count() < 2 || names.is_empty() {
+        return None;
+    }
+    Some(format!("the data of {} could not be compared with the others; `hash` shows why", names.join(" and ")))
 }
 
 /// Names the serving members whose data end with their processes. Their disks are not read otherwise.
@@ -251,7 +281,7 @@ async fn warn_of_deleted_databases(ctx: &CallContext<'_>, diagnosis: &ClusterDia
         let error = find_driver(ctx, &member.name).ok()??.check_database_not_deleted(ctx).await.err()?;
         Some(format!("{}: {}", error.to_single_line(), error.help()?))
     };
-    let serving = diagnosis.members.iter().filter(|it| it.state.is_serving());
+    let serving = diagnosis.members.iter().filter(|member| member.state.is_serving());
     join_all(serving.map(check)).await.into_iter().flatten().collect()
 }
 
@@ -263,15 +293,24 @@ async fn find_full_quota(ctx: &CallContext<'_>, view: &ClusterView) -> Option<i6
 
 /// Describes each member that is not healthy, except those at some positions.
 fn describe_states(diagnosis: &ClusterDiagnosis<'_>, except: &[usize]) -> Vec<String> {
-    let shown =
-        diagnosis.members.iter().filter(|it| it.may_be_member() && !it.reason.is_empty() && !except.contains(&it.at));
-    let states = shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason));
+    let shown = diagnosis
+        .members
+        .iter()
+        .filter(|member| member.may_be_member() && !member.reason.is_empty() && !except.contains(&member.at));
+    let mut lines: Vec<_> =
+        shown.map(|member| format!("{} ({}): {}", member.name, member.state, member.reason)).collect();
+
     let is_all_read = diagnosis.members.iter().all(|member| !member.may_be_member() || member.disk.is_ok());
     // Revisions do not tell it: a deposed leader can have the most writes, none of which was acknowledged.
-    let best =
-        diagnosis.get(diagnosis.best).filter(|best| !best.is_serving && diagnosis.conflict.is_none() && is_all_read);
-    let best = best.filter(|best| !best.copy.is_some_and(DataCopy::is_blank));
-    states.chain(best.map(|best| format!("the best copy of the data is on {}", best.name))).collect()
+    if let Some(best) = diagnosis.get(diagnosis.best)
+        && !best.is_serving
+        && diagnosis.conflict.is_none()
+        && is_all_read
+        && !best.copy.is_some_and(DataCopy::is_blank)
+    {
+        lines.push(format!("the best copy of the data is on {}", best.name));
+    }
+    lines
 }
 
 fn describe_steps_by_hand(round: &PlannedRound<'_>) -> Option<String> {
@@ -297,11 +336,14 @@ pub(super) fn report_refusal(round: &PlannedRound<'_>) -> ChangeReport {
 /// Returns the result of a dry run whose plan depends on disks that only the real run may read.
 pub(super) fn report_unread_disks(ctx: &CallContext<'_>, diagnosis: &ClusterDiagnosis<'_>) -> Option<ChangeReport> {
     let view = &diagnosis.evidence.view;
-    let is_open = |it: &&DiagnosedMember<'_>| it.details.is_disk_skipped && (it.state == Unknown || !view.has_quorum());
-    let names: Vec<_> = diagnosis.members.iter().filter(is_open).map(|it| escape_word(&it.name)).collect();
+    let is_open = |member: &&DiagnosedMember<'_>| {
+        member.details.is_disk_skipped && (member.state == Unknown || !view.has_quorum())
+    };
+    let names: Vec<_> = diagnosis.members.iter().filter(is_open).map(|member| escape_word(&member.name)).collect();
     if names.is_empty() {
         return None;
     }
+
     let reason = if view.has_quorum() {
         "a member with intact data is then started, and any other is replaced"
     } else {
@@ -309,6 +351,7 @@ pub(super) fn report_unread_disks(ctx: &CallContext<'_>, diagnosis: &ClusterDiag
     };
     let step =
         PlannedStep { number: 1, step: "read_disks".to_owned(), target: names.join(", "), reason: reason.to_owned() };
+
     let report = report_dry_run(ChangePlan::new(ClusterRecover::SPEC.name, view), view, &[]);
     let mut lines = vec![format!("Dry run on {}: the recovery depends on the disks.", ctx.name_source())];
     lines.extend(describe_states(diagnosis, &[]));
@@ -338,9 +381,11 @@ pub(super) fn report_silence(ctx: &CallContext<'_>, error: Error, run: &Recovery
     if run.args.source.is_some() || run.args.backup.is_some() || !run.args.lost.is_empty() {
         ctx.warn("no member is known, so the steps do not consider `--source`, `--lost` or `--backup`".to_owned());
     }
+
     let urls: Vec<_> = ctx.require_cluster()?.profile().endpoints.iter().map(ToString::to_string).collect();
     let message = format!("no member responds, and no disk can be read without `hosts`: {}", error.to_single_line());
     let remedy = format!("check the endpoints with `profile show`. Then {}", suggest_hosts_or(&setup, FOLLOW_STEPS));
+
     let view = ClusterView::without_members(UNKNOWN_CLUSTER);
     let report = report_dry_run(ChangePlan::new(ClusterRecover::SPEC.name, &view), &view, &[]);
     let steps = format_steps(setup.platform, &list_endpoint_steps(setup.platform, None, &urls, None));
@@ -354,8 +399,6 @@ pub(super) fn describe_new_cluster(
     recovery: &RecoveryPlan<'_>,
 ) -> Vec<String> {
     let path = find_final_path(&new.file);
-    let id = new.cluster_id;
-    let revision = new.revision.get();
     let file = path.display();
     let origin = match &recovery.new_cluster {
         Some((NewData::Backup(backup), _)) if backup.installed_over.is_none() && backup.later_log.is_none() => {
@@ -367,9 +410,11 @@ pub(super) fn describe_new_cluster(
         }
         _ => format!("a single copy may lack later writes; it is saved in {file}"),
     };
-    let checks = new.progress.checks.borrow();
-    let failures = checks.iter().filter_map(ClusterCheck::describe_failure);
-    [origin].into_iter().chain(describe_new_ids(pinned, id, Some(revision))).chain(failures).collect()
+
+    let mut lines = vec![origin];
+    lines.extend(describe_new_ids(pinned, new.cluster_id, Some(new.revision.get())));
+    lines.extend(new.progress.checks.borrow().iter().filter_map(ClusterCheck::describe_failure));
+    lines
 }
 
 fn describe_new_ids(pinned: Option<ClusterId>, id: ClusterId, revision: Option<Revision>) -> Vec<String> {
@@ -377,9 +422,14 @@ fn describe_new_ids(pinned: Option<ClusterId>, id: ClusterId, revision: Option<R
     let mut lines = vec![format!(
         "the cluster has the new ID {id}, new member IDs, and {revision}; restart clients that cache data or have logged in"
     )];
-    lines.extend(pinned.filter(|old| *old != id).map(|old| {
-        format!("change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new cluster")
-    }));
+    if let Some(old) = pinned
+        && old != id
+    {
+        lines.push(format!(
+            "change `cluster_id` in the profile from {old} to {id}: otherwise etcdsh refuses to work with the new \
+             cluster"
+        ));
+    }
     lines
 }
 

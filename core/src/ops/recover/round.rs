@@ -73,14 +73,11 @@ impl PlannedRound<'_> {
         if self.keeps_disks() && *is_first {
             lines.extend(warnings::warn_of_return(diagnosis, request));
             lines.extend(warnings::warn_of_unused_backups(request));
-            lines.extend(
-                request
-                    .history
-                    .problem
-                    .iter()
-                    .map(|problem| format!("the backups were not compared with the members: {problem}")),
-            );
+            if let Some(problem) = &request.history.problem {
+                lines.push(format!("the backups were not compared with the members: {problem}"));
+            }
         }
+
         lines.extend(warnings::warn_of_given_up(diagnosis, request));
         lines.extend(warnings::warn_of_dropped_tail(diagnosis, recovery));
         lines.extend(warnings::warn_of_truncated_logs(diagnosis, recovery));
@@ -96,6 +93,7 @@ impl PlannedRound<'_> {
         if self.keeps_disks() && self.request.successor.is_some() {
             record_return(dirs, view, self.recovery.steps.is_empty() && view.has_quorum())?;
         }
+
         // A new cluster has the record of a restore.
         if self.recovery.new_cluster.is_none()
             && self.request.accepts_missing_writes()
@@ -124,6 +122,7 @@ impl RecoveryRun {
                 gathered => gathered?,
             };
         let evidence = &gathered.evidence;
+
         // A repeated or resumed command must not undo what its source was chosen for.
         if let Some(name) = choice.source
             && let Some(built) = evidence.find_built_from(name)
@@ -135,22 +134,26 @@ impl RecoveryRun {
             self.args.source = None;
             return Ok(None);
         }
+
         let connected = outer.with_cluster(Arc::clone(&gathered.cluster));
         let interrupted = interrupted::find_run(outer, evidence)?;
         let interrupted = interrupted.as_ref();
         let resumed =
             interrupted.map(|run| connected.with_resume_state(ResumeState::load(&outer.caller_dirs().state, run)));
         let ctx = resumed.as_ref().unwrap_or(&connected);
+
         // `change resume` knows them also after another change, such as the removal of the new member.
         let joining = ctx.resume_state().or(outer.resume_state()).map(interrupted::list_joining).unwrap_or_default();
-        if joining != self.joining && evidence.members.iter().any(|it| it.is_unstarted() && !it.has_host) {
+        if joining != self.joining && evidence.members.iter().any(|member| member.is_unstarted() && !member.has_host) {
             self.joining = joining;
             return Ok(None);
         }
+
         let is_first = self.plans.is_empty();
         if is_first {
             self.args.check(evidence, interrupted, pinned)?;
         }
+
         let served_as = interrupted.and_then(interrupted::find_request).and_then(|earlier| earlier.served_as);
         let diagnosis = &ClusterDiagnosis::new(evidence, DataChoice { served_as, ..choice });
         let allows_claims = self.options.allow.contains(&RefusalCode::ClaimsRemain);
@@ -159,11 +162,13 @@ impl RecoveryRun {
         {
             return Ok(Some(report));
         }
+
         let input = RoundInput { ctx, gathered: &gathered, diagnosis, interrupted, observed_at, is_first };
         let request = &self.build_request(&input, joining).await?;
         if is_first && interrupted.is_none() {
             check_source_usable(diagnosis, request)?;
         }
+
         let recovery = match endpoints::refuse_other_servers(ctx, &gathered, request).await {
             Some(refusal) => refusal.into(),
             None => plan_recovery(diagnosis, request),
@@ -171,6 +176,7 @@ impl RecoveryRun {
         if let Some(backup) = &request.backup {
             backups::explain_choice(ctx, backup, diagnosis, &recovery).await;
         }
+
         self.missing.clone_from(&request.history.missing);
         Box::pin(self.follow_plan(&PlannedRound { input, request, recovery })).await
     }
@@ -180,12 +186,13 @@ impl RecoveryRun {
         let view = &diagnosis.evidence.view;
         let steps = self.check_progress(recovery, diagnosis)?;
         self.loops.remember(diagnosis);
+
         // After a repair, a loss that is left is a part of the result.
         let is_loss_left =
             self.done.is_some() && matches!(recovery.refusals[..], [RecoveryRefusal::MissingWrites { .. }]);
         if !recovery.refusals.is_empty() && !is_loss_left {
-            if let Some(names) =
-                diagnosis.evidence.lineage.find_unfinished_rebuild(view).and_then(|lost| join_lost(&lost, "and"))
+            if let Some(lost) = diagnosis.evidence.lineage.find_unfinished_rebuild(view)
+                && let Some(names) = join_lost(&lost, "and")
             {
                 ctx.warn(format!(
                     "cluster {} was rebuilt without {names}, and that recovery is unfinished",
@@ -201,6 +208,7 @@ impl RecoveryRun {
             }
             .into());
         }
+
         for line in warnings::warn_of_former_members(diagnosis, request).into_iter().chain(round.list_warnings()) {
             if !self.advice.contains(&line) {
                 self.advice.push(line);
@@ -209,6 +217,7 @@ impl RecoveryRun {
         if let Some(line) = warnings::warn_of_new_addresses(diagnosis, recovery, request) {
             ctx.warn(line);
         }
+
         // Only the journal of the interrupted run knows which members still have to join.
         let stays_open = !request.joining.is_empty() && !recovery.left_alone.is_empty();
         if steps.is_empty() && (interrupted.is_none() || stays_open || self.options.dry_run) {
@@ -225,30 +234,37 @@ impl RecoveryRun {
         let RoundInput { ctx, diagnosis, is_first, .. } = round.input;
         let view = &diagnosis.evidence.view;
         let is_dry = self.options.dry_run;
+
         // Another restore or recovery would change the hosts meanwhile.
-        let _lock = round.recovery.new_cluster.as_ref().map(|_| lock_for_restore(ctx)).transpose()?;
+        let _lock = if round.recovery.new_cluster.is_some() { Some(lock_for_restore(ctx)?) } else { None };
         self.advice.extend(new_cluster::check_leases(round, &self.options.allow).await?);
+
         let mut plan = round.to_change_plan();
         let new = new_cluster::add_steps(round, &mut plan, self.args.etcd.clone()).await?;
         complete_plan(&mut plan, view, self.given.clone(), &self.options);
         plan.choose_snapshot_files(false, None, ctx.caller_dirs())?;
+
         if new.is_none() {
             ctx.run_cancellable(add_refusals(ctx, view, &mut plan, is_dry)).await?;
         }
         plan.refusals.extend(certificates::refuse_starts(round).await?);
         check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
+
         // A run that fails or is killed has no result.
         if !is_dry {
             let is_rebuild =
                 new.is_some() || is_first && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
-            let lost = if is_rebuild { warn_of_lost(&round.request.left_out) } else { None };
-            for line in lost.into_iter().chain(round.list_warnings()) {
+            if is_rebuild && let Some(line) = warn_of_lost(&round.request.left_out) {
+                ctx.warn(line);
+            }
+            for line in round.list_warnings() {
                 ctx.warn(line);
             }
             confirm_plan(ctx, &plan, view)?;
             round.record_choices()?;
             self.has_begun_rebuild |= new.is_some();
         }
+
         self.depth = EvidenceDepth::Full;
         match run_on_hosts(ctx, plan, view, &self.options, new.as_ref()).await {
             Ok(report) if is_dry => return self.finish(round, report).await.map(Some),
@@ -259,18 +275,14 @@ impl RecoveryRun {
                 self.add_report(report);
                 self.plans.push((steps, None));
             }
-            Err(error)
-                if REVEALING_CODES.contains(&error.code())
-                    // A diverged leader can raise an alarm for another member until it is stopped.
-                    || error.code() == RefusalCode::CorruptAlarm.word()
-                    || error.code() == codes::WAIT_TIMEOUT && new.is_none() && !list_moved_voters(diagnosis).is_empty() =>
-            {
+            Err(error) if needs_new_diagnosis(&error, diagnosis, new.is_some()) => {
                 ctx.warn(format!("the members are diagnosed again, because {}", error.to_single_line()));
                 self.plans.push((steps, Some(error)));
             }
             Err(error) if error.code() == codes::WAIT_TIMEOUT => return Err(error.with_help(CHECK_PEER_LINKS)),
             Err(error) => return Err(error),
         }
+
         if new.is_some() {
             self.missing.clear();
         }
@@ -284,8 +296,9 @@ impl RecoveryRun {
         if new.progress.checks.borrow().iter().all(|check| check.describe_failure().is_none()) {
             self.depth = EvidenceDepth::Compared;
         }
+
         let mut learners = Vec::new();
-        for left_out in round.input.diagnosis.members.iter().filter(|it| !members.contains(&it.at)) {
+        for left_out in round.input.diagnosis.members.iter().filter(|member| !members.contains(&member.at)) {
             if left_out.view.as_ref().is_some_and(|view| view.member.is_learner) {
                 learners.push(escape_word(&left_out.name));
             }
@@ -305,21 +318,40 @@ impl RecoveryRun {
             ChangeAction::RemoveMember(_) => action.word().to_owned(),
             _ => format!("{} {}", action.word(), action.target_label(&evidence.view)).trim_end().to_owned(),
         };
-        let rebuild = recovery.new_cluster.as_ref().map(|_| "a new cluster".to_owned());
-        let steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).chain(rebuild).collect();
+        let mut steps: Vec<_> = recovery.steps.iter().map(|step| describe(&step.action)).collect();
+        if recovery.new_cluster.is_some() {
+            steps.push("a new cluster".to_owned());
+        }
+        if steps.is_empty() {
+            return Ok(steps);
+        }
+
         let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
         // Disks that have changed can need the same steps.
-        let stale =
-            self.plans.iter().position(|(_, error)| error.as_ref().is_some_and(|it| it.code() == codes::STALE_PLAN));
+        let stale = self
+            .plans
+            .iter()
+            .position(|(_, error)| error.as_ref().is_some_and(|error| error.code() == codes::STALE_PLAN));
         let mut tried = self.plans.iter_mut().enumerate().filter(|(at, _)| Some(*at) != stale).map(|(_, plan)| plan);
-        match tried.rfind(|(planned, _)| !steps.is_empty() && (is_last || *planned == steps)) {
-            Some((planned, error)) => {
-                let error = error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into());
-                Err(add_next_step(diagnosis, error))
-            }
-            None => Ok(steps),
-        }
+        let Some((planned, error)) = tried.rfind(|(planned, _)| is_last || *planned == steps) else { return Ok(steps) };
+
+        let error = error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into());
+        Err(add_next_step(diagnosis, error))
     }
+}
+
+/// Returns true if another round may know more after the steps have failed with this error.
+fn needs_new_diagnosis(error: &Error, diagnosis: &ClusterDiagnosis<'_>, is_rebuild: bool) -> bool {
+    if REVEALING_CODES.contains(&error.code()) {
+        return true;
+    }
+
+    // A diverged leader can raise an alarm for another member until it is stopped.
+    if error.code() == RefusalCode::CorruptAlarm.word() {
+        return true;
+    }
+
+    error.code() == codes::WAIT_TIMEOUT && !is_rebuild && !list_moved_voters(diagnosis).is_empty()
 }
 
 /// Adds what is left to try to the error of steps that another round would only repeat.
