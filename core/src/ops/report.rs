@@ -108,11 +108,13 @@ impl Operation for ReportOperation {
         let sample = check_sample(args.sample)?;
         build_grouping(args.depth, "/".to_owned())?;
         check_replaceable(&args.path)?;
+
         let mut file = NewFile::create(&args.path, true)?;
         let content = gather_content(ctx, sample, &args).await?;
         let (text, unread) = page::render_page(&content);
         file.write(text.as_bytes())?;
         file.finish()?;
+
         let path = args.path.to_string_lossy().into_owned();
         let missing =
             if unread.is_empty() { String::new() } else { format!("; missing sections: {}", unread.join(", ")) };
@@ -126,9 +128,13 @@ impl Operation for ReportOperation {
 }
 
 fn check_replaceable(path: &Path) -> Result<(), BadArgument> {
+    if !path.is_file() {
+        return Ok(());
+    }
+
     let mut head = Vec::new();
-    let is_readable = |head| std::fs::File::open(path).and_then(|file| file.take(400).read_to_end(head)).is_ok();
-    if !path.is_file() || (is_readable(&mut head) && (head.is_empty() || page::is_own_page(&head))) {
+    let read = std::fs::File::open(path).and_then(|file| file.take(400).read_to_end(&mut head));
+    if read.is_ok() && (head.is_empty() || page::is_own_page(&head)) {
         return Ok(());
     }
     Err(BadArgument::invalid(
@@ -141,7 +147,9 @@ fn check_replaceable(path: &Path) -> Result<(), BadArgument> {
 async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) -> Result<PageContent> {
     let profile = ctx.require_settings()?;
     let directory = args.backups.clone().or_else(|| profile.backups.clone());
-    let backup_location = directory.as_ref().map(|it| quote_argument(&it.to_string_lossy())).unwrap_or_default();
+    let backup_location =
+        directory.as_ref().map(|location| quote_argument(&location.to_string_lossy())).unwrap_or_default();
+
     let members = async {
         let live = connect(ctx, profile).await.map_err(|error| error.to_single_line())?;
         Ok((read_members(&live).await, live))
@@ -156,23 +164,26 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
     let listing = ctx.for_part().with_events(&keep_note);
     let (exam, members, backups) =
         join3(examine_cluster(ctx, sample, args.backups.clone()), members, read_backups(&listing, directory)).await;
+
     let (findings, facts) = split_exam(exam);
     let (members, prefixes) = match members {
         // The keys are read last, so that this load does not affect the findings.
         Ok((Ok(members), live)) => (Ok(members), read_prefixes(&live, facts.as_ref().ok(), args.depth).await),
         Ok((Err(why), _)) | Err(why) => (Err(why), Err("no member could be queried".to_owned())),
     };
+
     let remembered = || Some(read_remembered_members(&ctx.caller_dirs().state, profile)?.cluster_id);
     let cluster_id = facts.as_ref().ok().map(|facts| facts.view.cluster_id).or(profile.cluster_id).or_else(remembered);
     let changes = match cluster_id {
         Some(id) => keep_rows(run_part::<ChangeList>(ctx, Record::new()).await, |run| run.cluster_id == id),
         None => Err("the cluster ID is unknown".to_owned()),
     };
-    let is_own = |backup: &BackupRow| backup.cluster_id.zip(cluster_id).is_none_or(|(its, own)| its == own);
-    let name = profile.display_name();
+
+    let is_own =
+        |backup: &BackupRow| cluster_id.is_none() || backup.cluster_id.is_none() || backup.cluster_id == cluster_id;
     let backups = backups.map(|backups| keep_rows(backups, is_own));
     Ok(PageContent {
-        name,
+        name: profile.display_name(),
         cluster_id,
         cluster_options: commands::format_cluster_options(profile),
         time: UtcTimestamp::now(),
@@ -213,10 +224,8 @@ fn split_exam(exam: Result<ClusterExamination>) -> (Fact<Vec<DoctorRow>>, Fact<C
     match exam {
         Ok(ClusterExamination { mut findings, facts, .. }) => {
             findings.retain(|finding| finding.code != FindingCode::CORRUPTION_CHECKS_OFF);
-            (
-                Ok(build_rows(findings, facts.as_ref().map_or(0, |facts| facts.members.len()))),
-                facts.ok_or_else(no_facts),
-            )
+            let members = facts.as_ref().map_or(0, |facts| facts.members.len());
+            (Ok(build_rows(findings, members)), facts.ok_or_else(no_facts))
         }
         Err(error) => (Err(error.to_single_line()), Err(no_facts())),
     }
@@ -230,6 +239,7 @@ async fn read_prefixes(ctx: &CallContext<'_>, facts: Option<&ClusterFacts>, dept
             "the keys are not read while the cluster tolerates no failure; `usage` reads them anyway".to_owned()
         );
     }
+
     let usage = run_part::<UsageOperation>(ctx, [("depth", depth.into())].into_iter().collect());
     await_response(ctx, "all keys are read", "adding up key sizes", usage).await
 }
@@ -238,6 +248,7 @@ async fn read_members(ctx: &CallContext<'_>) -> Fact<Vec<(HealthRow, Option<Stat
     let (health, status) =
         join(run_part::<HealthOperation>(ctx, Record::new()), run_part::<StatusOperation>(ctx, Record::new())).await;
     let status = status.unwrap_or_default();
+
     let add_status = |row: HealthRow| {
         let own = status.iter().find(|status| status.member_id == row.member_id).cloned();
         (row, own)

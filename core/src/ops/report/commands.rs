@@ -20,6 +20,7 @@ pub(super) fn format_cluster_options(profile: &Profile) -> String {
     if let Some(name) = &profile.name {
         options += &format!(" --profile {}", quote_argument(name));
     }
+
     for setting in &profile.settings {
         if setting.origin == SettingOrigin::Caller && SHOWN_SETTINGS.contains(&setting.name.as_str()) {
             let value =
@@ -35,6 +36,7 @@ pub(super) fn complete_command(text: &str, cluster_options: &str) -> String {
     if !FIRST_WORDS.split(' ').any(|word| text.split(' ').next() == Some(word)) {
         return text.to_owned();
     }
+
     let is_offline =
         OFFLINE_COMMANDS.iter().any(|name| text.starts_with(name)) && !text.starts_with("snapshot restore plan");
     let has_source = text.split(' ').any(|word| ["--profile", "--endpoints", "--db"].contains(&word));

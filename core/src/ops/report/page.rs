@@ -8,6 +8,7 @@ use etcdsh_observe::call::operation::Operation;
 use etcdsh_observe::diagnosis::DoctorRow;
 use etcdsh_observe::diagnosis::checks::list_used_cas;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
+use itertools::Itertools;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::PageContent;
@@ -41,16 +42,20 @@ fn render_generator() -> Markup {
 pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
     let PageContent { name, cluster_id, time, findings, facts, members, prefixes, changes, backups, .. } = content;
     let options = content.cluster_options.as_str();
-    let no_backups = || Ok(html! { p.note { "No backup location is configured in the profile." } });
+    let backup_section = match backups {
+        Some(listed) => listed.as_deref().map(|rows| render_backups(rows, content)),
+        None => Ok(html! { p.note { "No backup location is configured in the profile." } }),
+    };
     let parts = [
-        ("Findings", findings.as_deref().map(|it| render_findings(it, options))),
-        ("Members", members.as_deref().map(|it| render_members(it, options))),
+        ("Findings", findings.as_deref().map(|rows| render_findings(rows, options))),
+        ("Members", members.as_deref().map(|rows| render_members(rows, options))),
         ("Space", prefixes.as_deref().map(render_space)),
-        ("Growth", facts.as_ref().map(|it| render_growth(it, options))),
+        ("Growth", facts.as_ref().map(|facts| render_growth(facts, options))),
         ("Certificates", facts.as_ref().map(render_certificates)),
         ("Changes", changes.as_deref().map(render_changes)),
-        ("Backups", backups.as_ref().map_or_else(no_backups, |it| it.as_deref().map(|it| render_backups(it, content)))),
+        ("Backups", backup_section),
     ];
+
     let (class, state) = describe_state(findings);
     let page = html! {
         (DOCTYPE)
@@ -78,13 +83,17 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
                         h2 { (title) }
                         @match part {
                             Ok(part) => (part),
-                            Err(why) => p.unread { strong { "The data for this section could not be read: " } (render_message(why, options)) },
+                            Err(why) => p.unread {
+                                strong { "The data for this section could not be read: " }
+                                (render_message(why, options))
+                            },
                         }
                     }
                 }
             }
         }
     };
+
     let unread = parts.iter().filter(|(_, part)| part.is_err()).map(|(title, _)| title.to_lowercase());
     // Escapes control and bidirectional characters in all sections at once.
     (escape_text(&page.0) + "\n", unread.collect())
@@ -97,6 +106,7 @@ pub(super) fn describe_state(findings: &Fact<Vec<DoctorRow>>) -> (&'static str, 
         let count = findings.iter().filter(|finding| finding.severity == severity).count();
         (count > 0).then(|| format!("{count} {severity}{}", if count == 1 { "" } else { "s" }))
     });
+
     match (errors, warnings) {
         (Some(errors), Some(warnings)) => ("bad", format!("{errors}, {warnings}")),
         (Some(errors), None) => ("bad", errors),
@@ -121,11 +131,12 @@ fn render_message(text: &str, cluster_options: &str) -> Markup {
 }
 
 fn render_word(word: &str) -> Markup {
-    let class = ResultLevel::of_word(word).map_or("plain", |result_level| match result_level {
-        ResultLevel::Good => "good",
-        ResultLevel::Warning => "risky",
-        ResultLevel::Error => "bad",
-    });
+    let class = match ResultLevel::of_word(word) {
+        Some(ResultLevel::Good) => "good",
+        Some(ResultLevel::Warning) => "risky",
+        Some(ResultLevel::Error) => "bad",
+        None => "plain",
+    };
     html! { span.word.(class) { (word.replace('_', " ")) } }
 }
 
@@ -140,7 +151,13 @@ fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [M
     let is_used = |at: usize| rows.iter().any(|row| row.get(at).is_some_and(|cell| !cell.0.is_empty()));
     html! {
         table {
-            thead { tr { @for (at, title) in titles.iter().enumerate() { @if is_used(at) { th scope="col" { (title) } } } } }
+            thead {
+                tr {
+                    @for (at, title) in titles.iter().enumerate() {
+                        @if is_used(at) { th scope="col" { (title) } }
+                    }
+                }
+            }
             tbody {
                 @for row in &rows {
                     tr {
@@ -174,7 +191,8 @@ fn render_members(members: &[(HealthRow, Option<StatusRow>)], options: &str) -> 
     let name = |row: &HealthRow| render_name(&row.name.clone().unwrap_or_else(|| row.member_id.to_string()));
     let render_row = |(row, status): &(HealthRow, Option<StatusRow>)| {
         let status = status.as_ref();
-        let quota = status.and_then(|it| Some(format!("{:.0} % of {}", it.quota_usage?.0 * 100.0, it.db_quota?)));
+        let quota =
+            status.and_then(|status| Some(format!("{:.0} % of {}", status.quota_usage?.0 * 100.0, status.db_quota?)));
         [
             name(row),
             render_word(row.verdict.word()),
@@ -187,6 +205,7 @@ fn render_members(members: &[(HealthRow, Option<StatusRow>)], options: &str) -> 
             html! { @if let Some(endpoint) = &row.endpoint { (endpoint) } },
         ]
     };
+
     let titles = ["Member", "Health", "Role", "Version", "Database", "Free", "Quota", "Lag", "Endpoint"];
     html! {
         (render_table(titles, members.iter().map(render_row)))
@@ -211,38 +230,56 @@ fn format_change(bytes: i64) -> String {
 }
 
 /// The keys, the size and the growth of some prefixes.
-type PrefixSums = (i64, i64, Option<i64>);
+struct PrefixSums {
+    keys: i64,
+    size: i64,
+    growth: Option<i64>,
+}
+
+fn sum_prefixes(rows: &[UsageRow]) -> PrefixSums {
+    PrefixSums {
+        keys: rows.iter().map(|row| row.keys).sum(),
+        size: rows.iter().map(|row| row.size.0).sum(),
+        growth: rows.iter().filter_map(|row| row.growth).map(|growth| growth.0).reduce(i64::saturating_add),
+    }
+}
 
 fn render_space(prefixes: &[UsageRow]) -> Markup {
-    let sum = |rows: &[UsageRow]| {
-        let growth = rows.iter().filter_map(|row| row.growth).map(|growth| growth.0).reduce(i64::saturating_add);
-        (rows.iter().map(|row| row.keys).sum::<i64>(), rows.iter().map(|row| row.size.0).sum::<i64>(), growth)
-    };
-    let ((keys, total, _), (large, small)) = (
-        sum(prefixes),
-        prefixes.split_at(if prefixes.len() > MAX_PREFIXES + 1 { MAX_PREFIXES } else { prefixes.len() }),
-    );
-    let mut groups: Vec<_> = large.iter().map(|row| (render_prefix(row), sum(std::slice::from_ref(row)))).collect();
-    groups.extend((!small.is_empty()).then(|| (html! { (small.len()) " others" }, sum(small))));
+    let PrefixSums { keys, size: total, .. } = sum_prefixes(prefixes);
     let percent = |size: i64| ShareOfWhole::of(size, total).map_or(0.0, |share| share.0 * 100.0);
-    let starts =
-        groups.iter().scan(0, |start, (_, (_, size, _))| Some((std::mem::replace(start, *start + size), *size)));
-    let render_row = |(number, (prefix, (keys, size, growth))): (usize, &(Markup, PrefixSums))| {
+
+    let shown = if prefixes.len() > MAX_PREFIXES + 1 { MAX_PREFIXES } else { prefixes.len() };
+    let (large, small) = prefixes.split_at(shown);
+    let mut groups: Vec<_> =
+        large.iter().map(|row| (render_prefix(row), sum_prefixes(std::slice::from_ref(row)))).collect();
+    if !small.is_empty() {
+        groups.push((html! { (small.len()) " others" }, sum_prefixes(small)));
+    }
+
+    let mut bars = Vec::new();
+    let mut start = 0;
+    for (number, (_, sums)) in groups.iter().enumerate() {
+        let left = format!("{:.2}%", percent(start));
+        let width = format!("{:.2}%", percent(sums.size));
+        bars.push(html! { rect class={ "c" (number) } x=(left) width=(width) height="100%" {} });
+        start += sums.size;
+    }
+
+    let render_row = |(number, (prefix, sums)): (usize, &(Markup, PrefixSums))| {
         [
             html! { span class={ "swatch c" (number) } {} (prefix) },
-            render_value(Some(ByteSize(*size))),
-            render_value(Some(format!("{:.1} %", percent(*size)))),
-            render_value(Some(keys)),
-            render_value(growth.map(format_change)),
+            render_value(Some(ByteSize(sums.size))),
+            render_value(Some(format!("{:.1} %", percent(sums.size)))),
+            render_value(Some(sums.keys)),
+            render_value(sums.growth.map(format_change)),
         ]
     };
+
     html! {
         p { "Keys: " (keys) ". Total size of their latest revisions: " (ByteSize(total)) "." }
         @if !groups.is_empty() {
             svg.shares role="img" aria-label="The share of each prefix, as in the table below" {
-                @for (number, (start, size)) in starts.enumerate() {
-                    rect class={ "c" (number) } x=(format!("{:.2}%", percent(start))) width=(format!("{:.2}%", percent(size))) height="100%" {}
-                }
+                @for bar in &bars { (bar) }
             }
             (render_table(["Prefix", "Size", "Share", "Keys", "Growth"], groups.iter().enumerate().map(render_row)))
         }
@@ -253,8 +290,10 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
 }
 
 fn render_growth(facts: &ClusterFacts, options: &str) -> Markup {
-    let samples =
-        facts.earlier_runs.iter().filter_map(|it| Some((it.time, it.members.values().map(|m| m.db_in_use).max()?)));
+    let samples = facts
+        .earlier_runs
+        .iter()
+        .filter_map(|run| Some((run.time, run.members.values().map(|member| member.db_in_use).max()?)));
     let current = facts.view.members.iter().filter_map(|member| Some(member.known_status()?.db_in_use)).max();
     let points: Vec<(i64, i64)> = samples.chain(current.map(|size| (facts.now.0, size))).collect();
     let [(start, first), .., (end, last)] = points.as_slice() else {
@@ -262,12 +301,14 @@ fn render_growth(facts: &ClusterFacts, options: &str) -> Markup {
                     the size, at most once an hour.";
         return html! { p.note { (render_message(note, options)) } };
     };
+
     let highest = points.iter().map(|(_, size)| *size).max().unwrap_or_default();
     let scale = |part, whole| ShareOfWhole::of(part, whole).map_or(0.0, |share| share.0 * 100.0);
     let format_point = |(time, size): &(i64, i64)| {
         format!("{:.2},{:.2}", scale(time - start, end - start), 100.0 - scale(*size, highest))
     };
-    let line = points.iter().map(format_point).collect::<Vec<_>>().join(" ");
+    let line = points.iter().map(format_point).join(" ");
+
     html! {
         p { (describe_growth(*first, *last, ElapsedTime(end - start))) }
         p.note { (ByteSize(highest)) }
@@ -296,31 +337,38 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
         let name = render_name(&member.member.display_name());
         let ports = [("client", known.client_port.iter().flatten().next()), ("peer", known.peer_certificates())];
         for (port, presented) in ports {
-            all.extend(
-                presented.and_then(|it| it.chain.first()).map(|leaf| (html! { (name) ", " (port) " port" }, leaf)),
-            );
+            if let Some(presented) = presented
+                && let Some(leaf) = presented.chain.first()
+            {
+                all.push((html! { (name) ", " (port) " port" }, leaf));
+            }
         }
+
         let has_tls = member.member.client_urls.iter().any(|url| url.starts_with("https"));
-        unread.extend((has_tls && !matches!(known.client_port, Some(Ok(_)))).then_some(name));
+        if has_tls && !matches!(known.client_port, Some(Ok(_))) {
+            unread.push(name);
+        }
     }
-    all.extend(facts.own_certificates.first().map(|own| (html! { "this client" }, own)));
-    all.extend(
-        facts
-            .authorities
-            .iter()
-            .filter(|it| list_used_cas(facts).contains(it))
-            .map(|authority| (html! { "CA" }, authority)),
-    );
+
+    if let Some(own) = facts.own_certificates.first() {
+        all.push((html! { "this client" }, own));
+    }
+    for authority in facts.authorities.iter().filter(|authority| list_used_cas(facts).contains(authority)) {
+        all.push((html! { "CA" }, authority));
+    }
     all.sort_by_key(|(_, certificate)| certificate.not_after);
+
     let render_row = |(owner, certificate): &(Markup, &CertificateFacts)| {
         let days = certificate.not_after.0.saturating_sub(facts.now.0) / 86_400_000_000_000;
-        let left = match days {
-            _ if certificate.not_after < facts.now => html! { span.word.bad { "expired" } },
-            _ => render_value(Some(days)),
+        let left = if certificate.not_after < facts.now {
+            html! { span.word.bad { "expired" } }
+        } else {
+            render_value(Some(days))
         };
         let end = render_value(Some(format_minutes(certificate.not_after.0)));
         [owner.clone(), render_name(&certificate.subject), render_name(&certificate.issuer), end, left]
     };
+
     html! {
         @if all.is_empty() && unread.is_empty() { p.note { "No certificates were found." } }
         @if !all.is_empty() {
@@ -360,6 +408,7 @@ fn render_backups(backups: &[BackupRow], content: &PageContent) -> Markup {
         format!("The files were not read. To check them, run `backup list {} --check`.", content.backup_location);
     let is_valid = |backup: &&BackupRow| backup.verified && backup.error.is_none();
     let valid = || backups.iter().filter(is_valid);
+
     let render_row = |backup: &BackupRow| {
         let state = match &backup.error {
             Some(error) => html! { span.word.bad { "unusable" } " " (render_message(error, options)) },
@@ -370,6 +419,7 @@ fn render_backups(backups: &[BackupRow], content: &PageContent) -> Markup {
         let time = render_value(backup.time.map(|time| format_minutes(time.0)));
         [time, state, render_value(backup.revision), render_value(backup.size), html! { code { (backup.path) } }]
     };
+
     html! {
         @match valid().find_map(|backup| backup.time) {
             Some(time) => p {
