@@ -59,6 +59,7 @@ impl Operation for SnapshotSave {
         SaveArgs { path, member, force, compress, idle }: SaveArgs,
     ) -> Result<SavedSnapshot> {
         let start = Instant::now();
+
         // The file is created first, so that missing space or permissions are reported before a member has to work.
         let (file, path) = match ctx.output {
             Some(stream) => (NewFile::for_stream(stream)?, PathBuf::from("-")),
@@ -66,13 +67,15 @@ impl Operation for SnapshotSave {
         };
         let compress = choose_compression(ctx, compress);
         let file = if compress { file.with_compression()? } else { file };
-        let end = path.extension().and_then(|end| end.to_str()).unwrap_or_default();
-        if !compress && ["gz", "tgz", "zst", "zip", "xz", "bz2"].contains(&end) {
+
+        let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
+        if !compress && ["gz", "tgz", "zst", "zip", "xz", "bz2"].contains(&extension) {
             let remedy = "`snapshot save FILE --compress` writes it with zstd";
             ctx.warn(format!("the file is not compressed, despite its extension; {remedy}"));
-        } else if compress && end != "zst" && ctx.output.is_none() {
+        } else if compress && extension != "zst" && ctx.output.is_none() {
             ctx.warn("the file is compressed with zstd, despite its extension; unpack it for etcdutl".to_owned());
         }
+
         let view = observe_servers(ctx, ObserveDepth::Reads).await?.require_access()?;
         check_not_replaced(ctx.require_cluster()?, &view)?;
         if let Some(difference) = describe_differing(ctx, &view).await {
@@ -81,7 +84,10 @@ impl Operation for SnapshotSave {
         if let Platform::Rancher(product) = Platform::read(ctx, &view).await {
             ctx.notify(product.describe_token());
         }
-        Ok(save_to_file(ctx, file, &path, choose_member(&view, member.as_ref(), None)?, idle, start).await?.0)
+
+        let source = choose_member(&view, member.as_ref(), None)?;
+        let (saved, _) = save_to_file(ctx, file, &path, source, idle, start).await?;
+        Ok(saved)
     }
 
     fn build_screen(report: &Self::Report, cluster: &str) -> Option<ResultScreen> {

@@ -122,6 +122,7 @@ impl Operation for SnapshotDiff {
         let options = args.parse_query()?;
         let other = args.choose_target()?;
         args.warn_of_logs(ctx).await;
+
         match other {
             DiffTarget::File(b) => {
                 let b = file_source::locate_database(ctx, "b", &b).await?;
@@ -164,29 +165,32 @@ impl Args {
 
     /// Warns if a member's WAL has entries that its database lacks.
     async fn warn_of_logs(&self, ctx: &CallContext<'_>) {
-        for side in [Some(&self.a), self.b.as_ref()].into_iter().flatten() {
-            file_source::warn_of_unapplied(ctx, side).await;
+        file_source::warn_of_unapplied(ctx, &self.a).await;
+        if let Some(b) = &self.b {
+            file_source::warn_of_unapplied(ctx, b).await;
         }
     }
 
     fn choose_target(&self) -> Result<DiffTarget> {
-        match (&self.b, self.live) {
-            (Some(_), true) => {
+        if let Some(b) = &self.b {
+            if self.live {
                 let help = "pass either a second file or `--live`";
-                Err(BadArgument::invalid("b", "cannot be combined with `--live`", help).into())
+                return Err(BadArgument::invalid("b", "cannot be combined with `--live`", help).into());
             }
-            (Some(b), false) => Ok(DiffTarget::File(b.clone())),
-            (None, true) => Ok(DiffTarget::Cluster),
-            // Two revisions of one file.
-            (None, false) if self.revision_a.is_some() || self.revision_b.is_some() => {
-                Ok(DiffTarget::File(self.a.clone()))
-            }
-            (None, false) => {
-                let help = "pass a second file, `--live` to compare with the cluster, or `--revision-a` or \
-                            `--revision-b` to compare two revisions of one file";
-                Err(BadArgument::invalid("b", "is missing", help).into())
-            }
+            return Ok(DiffTarget::File(b.clone()));
         }
+        if self.live {
+            return Ok(DiffTarget::Cluster);
+        }
+
+        // Two revisions of one file.
+        if self.revision_a.is_some() || self.revision_b.is_some() {
+            return Ok(DiffTarget::File(self.a.clone()));
+        }
+
+        let help = "pass a second file, `--live` to compare with the cluster, or `--revision-a` or \
+                    `--revision-b` to compare two revisions of one file";
+        Err(BadArgument::invalid("b", "is missing", help).into())
     }
 }
 
@@ -226,6 +230,7 @@ fn compare_files(
         };
         name_argument(if is_b { "b" } else { "a" }, problem.into())
     };
+
     open_store(b.clone(), Arc::clone(a.read_control()))
         .and_then(|b| compare_stores(a, &b, options, take))
         .map_err(add_argument)
@@ -267,14 +272,16 @@ pub(super) async fn compare_with_cluster(
     let (sender, items) = mpsc::channel(2);
     let stopping = file_source::StopOnDrop::default();
     let control = stopping.read_control();
-    let merged = tokio::task::spawn_blocking(move || merge_sides(&open_store(file, control)?, &options, items, list));
+    let thread = tokio::task::spawn_blocking(move || merge_sides(&open_store(file, control)?, &options, items, list));
+
     let mut to_thread = KeySender(sender);
     let read = match read_keys(&cluster, query, None, &mut to_thread).await {
         Ok(revision) => to_thread.send(None).await.map(|()| revision),
         Err(error) => Err(error),
     };
     drop(to_thread);
-    let merged = merged.await.map_err(Error::internal)?;
+
+    let merged = thread.await.map_err(Error::internal)?;
     let diffed = merged.map_err(|problem| name_argument("a", problem.into()))?;
     let revision = read.map_err(|error| match error.code() {
         // Other errors of the cluster do not belong to an argument.
@@ -297,11 +304,13 @@ fn merge_sides(
     let first = view.next_page()?.unwrap_or_default();
     let a = view.revision_range();
     let mut merge = KeyComparer::new(first.into_iter().map(Ok).chain(view.into_keys()));
+
     let mut summary = DifferenceCounter::new(options.grouping.clone());
     let mut add = |difference: KeyDifference| {
         summary.add_difference(&difference);
         list.add_difference(difference)
     };
+
     let mut continues = true;
     while continues && let Some(page) = items.blocking_recv() {
         let Some(page) = page else {
@@ -312,6 +321,7 @@ fn merge_sides(
             continues = continues && merge.add_key(StoredKey::from(item), &mut add)?;
         }
     }
+
     list.finish();
     Ok(DiffResult { a, b: StoreRevisionRange::default(), history: Default::default(), summary: summary.finish() })
 }
@@ -400,6 +410,7 @@ impl From<KeyDifference> for KeyDiffRow {
             diff::DifferenceKind::Changed => KeyDiffKind::Changed,
             diff::DifferenceKind::Touched => KeyDiffKind::Touched,
         };
+
         let key = KeyBytes(difference.key_name().to_vec());
         let revision = |item: &Option<StoredKey>| item.as_ref().map(|item| Revision(item.modified));
         let size = |item: &Option<StoredKey>| {
@@ -408,6 +419,7 @@ impl From<KeyDifference> for KeyDiffRow {
         let lease = |item: &Option<StoredKey>| {
             item.as_ref().map(|item| LeaseId(item.lease.cast_unsigned())).filter(|lease| lease.0 != 0)
         };
+
         let KeyDifference { a, b, .. } = difference;
         KeyDiffRow {
             key,
@@ -456,6 +468,7 @@ impl Operation for SnapshotDiffKeys {
         let options = args.parse_query()?;
         let other = args.choose_target()?;
         args.warn_of_logs(ctx).await;
+
         match other {
             DiffTarget::File(b) => {
                 let b = file_source::locate_database(ctx, "b", &b).await?;
@@ -489,7 +502,10 @@ struct PagedKeyDiffs<F> {
 impl<F: FnMut(Vec<KeyDiffRow>) -> bool + Send> DifferenceSink for PagedKeyDiffs<F> {
     fn add_difference(&mut self, difference: KeyDifference) -> bool {
         self.page.push(difference.into());
-        self.page.len() < ROWS_PER_PAGE || (self.take)(std::mem::take(&mut self.page))
+        if self.page.len() < ROWS_PER_PAGE {
+            return true;
+        }
+        (self.take)(std::mem::take(&mut self.page))
     }
 
     fn finish(&mut self) {

@@ -22,6 +22,7 @@ use etcdsh_storage::format::snapshot_stats::{SnapshotStats, read_snapshot_stats}
 use etcdsh_storage::format::store::open_store;
 use etcdsh_storage::format::view::read_key_history;
 use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, restore_data_dir};
+use itertools::Itertools;
 
 use crate::ops::keys::build_prefix_query;
 use crate::ops::prelude::*;
@@ -111,15 +112,21 @@ impl Operation for SnapshotDrill {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<DrillReport> {
         let start = Instant::now();
+
         // Invalid arguments are reported before a large file is read.
         check_members(args.members)?;
         check_wait(args.wait)?;
         let named_version =
             args.etcd.as_deref().map(|etcd| Sandbox::version_of(ctx.caller_dirs(), Some(etcd))).transpose()?;
+
         let (stats, records) = file_source::read_file(ctx, "file", &args.file, read_snapshot_stats).await?;
         let etcd = args.etcd.clone().or_else(|| parse_minor_version(records.applied.detect_storage_version()));
-        let version = named_version.map_or_else(|| Sandbox::version_of(ctx.caller_dirs(), etcd.as_deref()), Ok)?;
+        let version = match named_version {
+            Some(version) => version,
+            None => Sandbox::version_of(ctx.caller_dirs(), etcd.as_deref())?,
+        };
         let target = find_target_version(&version, records.applied.detect_storage_version());
+
         let file = file_source::locate_database(ctx, "file", &args.file).await?;
         let stopping = StopOnDrop::default();
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
@@ -132,6 +139,7 @@ impl Operation for SnapshotDrill {
         if stats.keys == 0 {
             ctx.send_event(&warn_no_keys(&args.file));
         }
+
         let seeding = DrillSeeder::new(&image, target);
         let options = SandboxOptions {
             members: usize::try_from(args.members).unwrap_or(usize::MAX),
@@ -142,24 +150,28 @@ impl Operation for SnapshotDrill {
             flags: vec!["--quota-backend-bytes=-1".to_owned()],
             ..SandboxOptions::default()
         };
+
         let ephemeral = reserve_sandbox(ctx, &dirs).await?;
         let result = run_on_sandbox(&ctx.with_dirs(&dirs), ephemeral.name(), async |sandbox| {
             let started_at = Instant::now();
             let start_result = seeding.report_progress(ctx, stats.size, sandbox.start_cluster(&options)).await;
             let recovery = started_at.elapsed();
             start_result.map_err(|error| DrillFailed::from_start_error(&version, error))?;
+
             let file = DrillSource { image: &image, stats: &stats, records: &records };
             let members = args.members.unsigned_abs();
             let checks = ctx.run_cancellable(compare_with_snapshot(ctx, &sandbox, file, members, started_at)).await?;
             Ok((checks, recovery))
         })
         .await;
+
         // Copies in progress must end before their directory is removed.
         drop((options, seeding));
         stopping.read_control().stop_reading();
         while Arc::strong_count(&image) > 1 {
             sleep(MAX_PAUSE).await;
         }
+
         let name = ephemeral.name().to_owned();
         if let Err(error) = ephemeral.stop_and_delete().await {
             ctx.send_event(&warn_sandbox_left(&name, &error));
@@ -167,6 +179,7 @@ impl Operation for SnapshotDrill {
                 return Err(error);
             }
         }
+
         let (checks, recovery) = result?;
         Ok(DrillReport {
             ok: checks.iter().all(|check| check.ok == Some(true)),
@@ -190,9 +203,11 @@ impl Operation for SnapshotDrill {
         } else {
             format!("{path} has failed the drill with etcd {etcd}.")
         };
+
         let open = report.checks.iter().filter(|check| check.ok != Some(true));
-        let items =
-            open.map(|it| ScreenItem::new(&[&it.check], format!("expected {}, found {}", it.expected, it.found)));
+        let items = open.map(|check| {
+            ScreenItem::new(&[&check.check], format!("expected {}, found {}", check.expected, check.found))
+        });
         Some(ResultScreen::new(answer).with_items(items))
     }
 }
@@ -291,6 +306,7 @@ impl DrillSeeder {
                 without_auth: true,
                 skip_hash_check: image.hash_offset().is_none(),
             };
+
             running.fetch_add(1, Ordering::Relaxed);
             let result = restore_data_dir(&image, &spec);
             running.fetch_sub(1, Ordering::Relaxed);
@@ -309,7 +325,8 @@ impl DrillSeeder {
                     if self.running.load(Ordering::Relaxed) > 0 {
                         let what = "creating data directories".to_owned();
                         let done = self.image.read_control().bytes_read().min(size);
-                        ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total: Some(ByteSize::new(size)) });
+                        let total = Some(ByteSize::new(size));
+                        ctx.send_event(&OperationEvent::Progress { what, done: ByteSize::new(done), total });
                     }
                 }
             }
@@ -371,20 +388,26 @@ async fn compare_with_snapshot(
     let cluster = Arc::new(Cluster::new(sandbox.profile()?)?);
     let view = observe_cluster(&cluster, ObserveDepth::Reads).await?;
     let mut checks = vec![ClusterCheck::compare("healthy", members, view.healthy_voters() as u64)];
+
     let hashed = compare_hashes(ctx, &cluster, &view, file).await?;
     let has_hash = hashed.is_some();
     checks.push(match hashed {
         Some(check) => check,
         None => compare_contents(&cluster, file).await?,
     });
+
     let node = find_reader(&cluster, rpc::ReadConsistency::Linearizable).await?;
     let deadline = || Instant::now() + REQUEST_TIMEOUT;
     checks.push(compare_key_count(&node, file).await?);
     checks.push(ClusterCheck::compare("users", file.records.users.len(), node.user_names(deadline()).await?.len()));
     checks.push(ClusterCheck::compare("roles", file.records.roles.len(), node.role_names(deadline()).await?.len()));
     checks.push(compare_leases(node.lease_ids(deadline()).await?, file, started_at).await?);
+
     let written = sandbox.write_test_key(TEST_KEY, deadline()).await;
-    let outcome = written.as_ref().map_or_else(|error| error.to_single_line(), |()| "accepted".to_owned());
+    let outcome = match &written {
+        Ok(()) => "accepted".to_owned(),
+        Err(error) => error.to_single_line(),
+    };
     checks.push(ClusterCheck::new("write", Some(written.is_ok()), "accepted", outcome));
     if written.is_ok() && !has_hash && members > 1 {
         checks.push(compare_members(ctx, &cluster).await?);
@@ -400,7 +423,10 @@ async fn compare_members(ctx: &CallContext<'_>, cluster: &Arc<Cluster>) -> Resul
         hash::compare_members(ctx, cluster, &view, None, REQUEST_TIMEOUT, &MemberHasher::new(NeededMember::Ask))
             .await?;
     let check = ClusterCheck::compare("hash", DataConsistency::Consistent.to_string(), report.verdict.to_string());
-    Ok(ClusterCheck { ok: check.ok.filter(|_| report.verdict != DataConsistency::NotComparable), ..check })
+    if report.verdict == DataConsistency::NotComparable {
+        return Ok(ClusterCheck { ok: None, ..check });
+    }
+    Ok(check)
 }
 
 /// Compares the hash of every member with that of the file at the same compacted revision. Returns `None` if the newest
@@ -412,7 +438,7 @@ async fn compare_hashes(
     file: DrillSource<'_>,
 ) -> Result<Option<ClusterCheck>> {
     let revision = file.revision();
-    let report = match hash::compare_members(
+    let compared = hash::compare_members(
         ctx,
         cluster,
         view,
@@ -420,20 +446,23 @@ async fn compare_hashes(
         REQUEST_TIMEOUT,
         &MemberHasher::new(NeededMember::Ask),
     )
-    .await
-    {
+    .await;
+    let report = match compared {
         Err(error) if error.code() == codes::COMPACTED => return Ok(None),
         report => report?,
     };
+
     let of_members: Vec<_> = report.members.iter().filter_map(|row| Some((row.hash?, row.compact_revision))).collect();
     let compacted = of_members.iter().find_map(|(_, compacted)| compacted.map(|revision| revision.0));
     if report.verdict == DataConsistency::NotComparable || compacted.is_some_and(|compacted| compacted >= revision) {
         return Ok(None);
     }
+
     let image = Arc::clone(file.image);
-    let own = tokio::task::spawn_blocking(move || compute_hashkv(&image, Some(revision), compacted));
-    let own = own.await.map_err(Error::internal)??;
-    let found = of_members.iter().map(|(hash, _)| format!("{hash:08x}")).collect::<Vec<_>>().join(", ");
+    let hashing = tokio::task::spawn_blocking(move || compute_hashkv(&image, Some(revision), compacted));
+    let own = hashing.await.map_err(Error::internal)??;
+
+    let found = of_members.iter().map(|(hash, _)| format!("{hash:08x}")).join(", ");
     let ok = of_members.len() == view.voters().count() && of_members.iter().all(|(hash, _)| *hash == own.hash);
     let expected = format!("{:08x} at revision {revision}", own.hash);
     Ok(Some(ClusterCheck::new("hash", Some(ok), expected, found)))
@@ -462,8 +491,9 @@ async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<Cluster
     if found + 1 != all {
         return Ok(ClusterCheck::compare("keys", all, found));
     }
+
     let image = Arc::clone(file.image);
-    let has_bump = tokio::task::spawn_blocking(move || {
+    let search = tokio::task::spawn_blocking(move || {
         let mut has_bump = false;
         read_key_history(&image, b"", |_, _| {
             has_bump = true;
@@ -471,7 +501,7 @@ async fn compare_key_count(node: &Node, file: DrillSource<'_>) -> Result<Cluster
         })?;
         Ok::<_, Error>(has_bump)
     });
-    let has_bump = has_bump.await.map_err(Error::internal)??;
+    let has_bump = search.await.map_err(Error::internal)??;
     Ok(ClusterCheck::compare("keys", all - u64::from(has_bump), found))
 }
 
@@ -482,9 +512,10 @@ async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: I
     if found == all {
         return Ok(ClusterCheck::compare("leases", all, found));
     }
+
     let passed = started_at.elapsed().as_secs_f64();
     let image = Arc::clone(file.image);
-    let of_file = tokio::task::spawn_blocking(move || {
+    let reading = tokio::task::spawn_blocking(move || {
         let mut lives = BTreeMap::new();
         read_leases(&image, |part| {
             let life = |lease: &etcdsh_storage::format::schema::LeaseRecord| {
@@ -495,10 +526,16 @@ async fn compare_leases(live: Vec<LeaseId>, file: DrillSource<'_>, started_at: I
         })?;
         Ok::<_, Error>(lives)
     });
-    let mut of_file = of_file.await.map_err(Error::internal)??;
-    let unknown = live.iter().filter(|id| of_file.remove(id).is_none()).count();
+    let mut of_file = reading.await.map_err(Error::internal)??;
+
+    // Afterwards, only the leases that the cluster lacks are left.
+    let mut has_unknown = false;
+    for id in &live {
+        has_unknown |= of_file.remove(id).is_none();
+    }
+
     let expired = of_file.values().filter(|life| may_have_expired(**life, passed)).count();
-    let ok = unknown == 0 && expired == of_file.len();
+    let ok = !has_unknown && expired == of_file.len();
     let found = if expired > 0 { format!("{found}, and {expired} that have expired") } else { found.to_string() };
     Ok(ClusterCheck::new("leases", Some(ok), all, found))
 }

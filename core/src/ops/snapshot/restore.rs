@@ -21,6 +21,7 @@ use etcdsh_change::actions::restore_cluster::check_urls_free;
 use etcdsh_observe::call::context::PointInTime;
 use etcdsh_observe::revision_samples::record_restore;
 use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
+use itertools::Itertools;
 
 use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
@@ -164,6 +165,7 @@ impl Operation for SnapshotRestore {
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RestoredDataDir> {
         let start = std::time::Instant::now();
         let spec = build_spec(&args, &ctx.caller_dirs().cwd)?;
+
         // Invalid arguments are reported before any connection is made.
         let cluster = plan_cluster(&spec)?;
         if !args.allow.contains(&MemberRestoreRefusalCode::MemberAnswers) {
@@ -172,10 +174,16 @@ impl Operation for SnapshotRestore {
         if !args.allow.contains(&MemberRestoreRefusalCode::WritesMissing) {
             file_source::check_not_outdated(&args.file)?;
         }
+
         file_source::warn_of_unapplied(ctx, &args.file).await;
         let point = ctx.find_point_in_time(&args.file);
         let source = warn_of_losses(ctx, &args.file).await;
-        point.iter().filter_map(|point| warn_of_low_revision(point, &spec)).for_each(|it| ctx.send_event(&it));
+        if let Some(point) = &point
+            && let Some(warning) = warn_of_low_revision(point, &spec)
+        {
+            ctx.send_event(&warning);
+        }
+
         let wanted_spec = spec.clone();
         let restored =
             file_source::create_from_file(ctx, "file", &args.file, move |image| restore_data_dir(image, &wanted_spec))
@@ -184,8 +192,11 @@ impl Operation for SnapshotRestore {
         if let Err(error) = record_restore(ctx.caller_dirs(), origins, restored.cluster, Revision(restored.revision)) {
             ctx.send_event(&revision::warn_not_recorded(&error));
         }
-        if args.initial_cluster.is_empty() {
-            warn_of_single_member(restored.members_before).iter().for_each(|warning| ctx.send_event(warning));
+
+        if args.initial_cluster.is_empty()
+            && let Some(warning) = warn_of_single_member(restored.members_before)
+        {
+            ctx.send_event(&warning);
         }
         let moment = point.map(|point| format_with_local_time(point.time.0));
         let review = LeaseReview::read(ctx, &args.file, &ReplacedCluster::default()).await.unwrap_or_default();
@@ -214,21 +225,29 @@ impl Operation for SnapshotRestore {
 /// default bump: all members need the same one, and `backup follow` may still be running.
 fn warn_of_low_revision(point: &PointInTime, spec: &RestoreSpec) -> Option<OperationEvent> {
     let (newest, _) = point.newest;
-    let ahead = u64::try_from(newest.0.saturating_sub(point.revision.0)).ok().filter(|ahead| *ahead > 0)?;
+    let ahead = u64::try_from(newest.0.saturating_sub(point.revision.0)).unwrap_or(0);
+    if ahead == 0 || spec.bump_revision.unwrap_or(0) > ahead {
+        return None;
+    }
+
     let message = format!(
         "clients have seen revisions up to {newest}: add `--bump-revision {} --mark-compacted`, or use `snapshot restore plan`",
         ahead.saturating_add(revision::MIN_BUMP)
     );
-    (spec.bump_revision.unwrap_or(0) <= ahead).then_some(OperationEvent::Warning { message })
+    Some(OperationEvent::Warning { message })
 }
 
 /// Returns a warning if the snapshot's cluster had several members: the default is a single-member cluster.
 fn warn_of_single_member(members_before: usize) -> Option<OperationEvent> {
+    if members_before <= 1 {
+        return None;
+    }
+
     let message = format!(
         "this starts a single-member cluster, but the snapshot has {members_before} members; `snapshot restore plan` restores all, and \
          `member replace` repairs one"
     );
-    (members_before > 1).then_some(OperationEvent::Warning { message })
+    Some(OperationEvent::Warning { message })
 }
 
 /// Converts the arguments to a restore specification.
@@ -245,11 +264,12 @@ fn build_spec(args: &Args, directory: &std::path::Path) -> Result<RestoreSpec> {
         let own = initial_cluster.iter().filter(|(name, _)| *name == args.name);
         advertised = own.map(|(_, url)| url.clone()).collect();
     }
+
     let is_alone = initial_cluster.iter().all(|(name, _)| *name == args.name);
-    let token = match (&args.initial_cluster_token, is_alone) {
-        (Some(token), _) => token.clone(),
-        (None, true) => generate_token(),
-        (None, false) => {
+    let token = match &args.initial_cluster_token {
+        Some(token) => token.clone(),
+        None if is_alone => generate_token(),
+        None => {
             let help = format!(
                 "restore every member with the same token, for example `--initial-cluster-token {}`",
                 generate_token()
@@ -262,6 +282,7 @@ fn build_spec(args: &Args, directory: &std::path::Path) -> Result<RestoreSpec> {
             .into());
         }
     };
+
     let data_dir = choose_data_dir(args, directory)?;
     // The default WAL path does not count as a separate directory.
     let wal_dir = args.wal_dir.clone().filter(|wal_dir| *wal_dir != data_dir.join("member/wal"));
@@ -303,19 +324,19 @@ fn parse_bump(value: Option<i64>) -> Result<Option<u64>, BadArgument> {
 
 /// Parses a list of NAME=URL.
 fn parse_initial_cluster(entries: &[String]) -> Result<Vec<(String, String)>, BadArgument> {
-    let entries = entries.iter().flat_map(|entry| entry.split(',')).map(str::trim);
-    let pair = |entry: &str| {
+    let mut pairs = Vec::new();
+    for entry in entries.iter().flat_map(|entry| entry.split(',')).map(str::trim) {
         if entry.is_empty() {
             let help = "check for an unset shell variable, or omit the argument for a single-member cluster";
             return Err(BadArgument::invalid("initial_cluster", "has an empty item", help));
         }
-        let problem = || {
+        let Some((name, url)) = entry.split_once('=') else {
             let help = "write each member as NAME=URL, such as infra1=https://10.0.0.1:2380";
-            BadArgument::invalid("initial_cluster", format!("has {entry:?}, which is not NAME=URL"), help)
+            return Err(BadArgument::invalid("initial_cluster", format!("has {entry:?}, which is not NAME=URL"), help));
         };
-        entry.split_once('=').map(|(name, url)| (name.to_owned(), url.to_owned())).ok_or_else(problem)
-    };
-    entries.map(pair).collect()
+        pairs.push((name.to_owned(), url.to_owned()));
+    }
+    Ok(pairs)
 }
 
 /// The default peer URL of a single member, as in etcdutl.
@@ -336,6 +357,7 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
     let mut advice =
         list_recommendations(spec.bump_revision, restored.alarms_kept, restored.was_full, spec.wal_dir.as_deref());
     advice.extend(suggest_chown(&restored.data_dir, spec.wal_dir.as_deref(), read_owner));
+
     RestoredDataDir {
         data_dir: path(&restored.data_dir),
         wal_dir: path(&restored.wal_dir),
@@ -347,7 +369,7 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
         moment: None,
         snapshot_revision: Revision(restored.revision_before),
         revision: Revision(restored.revision),
-        sha256: Some(restored.sha256).filter(|_| !spec.skip_hash_check),
+        sha256: if spec.skip_hash_check { None } else { Some(restored.sha256) },
         size: ByteSize::new(restored.size),
         alarms_dropped: restored.alarms_dropped.try_into().unwrap_or(i64::MAX),
         advice,
@@ -398,13 +420,30 @@ fn read_owner(path: &Path) -> Option<OwnerIds> {
 fn suggest_chown(data_dir: &Path, wal_dir: Option<&Path>, owner: impl Fn(&Path) -> Option<OwnerIds>) -> Option<String> {
     const ROOT: u32 = 0;
     let member = data_dir.join("member");
-    owner(&member).filter(|(user, _)| *user == ROOT)?;
-    let parts = [(&*member, data_dir), (data_dir, data_dir.parent()?)];
-    let others = |(_, within): &(&Path, &Path)| owner(within).is_some_and(|(user, _)| user != ROOT);
-    let (created, within) = parts.into_iter().find(others)?;
+    let (creator, _) = owner(&member)?;
+    if creator != ROOT {
+        return None;
+    }
+
+    let parent = data_dir.parent()?;
+    let is_of_other_user = |path: &Path| owner(path).is_some_and(|(user, _)| user != ROOT);
+    let (created, within) = if is_of_other_user(data_dir) {
+        (member.as_path(), data_dir)
+    } else if is_of_other_user(parent) {
+        (data_dir, parent)
+    } else {
+        return None;
+    };
     let (user, group) = owner(within)?;
-    let paths = [Some(created), wal_dir.filter(|wal_dir| !wal_dir.starts_with(created))].into_iter().flatten();
-    let paths = paths.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" ");
+
+    let mut directories = vec![created];
+    if let Some(wal_dir) = wal_dir
+        && !wal_dir.starts_with(created)
+    {
+        directories.push(wal_dir);
+    }
+    let paths = directories.iter().map(|path| path.display()).join(" ");
+
     Some(format!(
         "the data directory belongs to root, but {} belongs to another user. If etcd runs as that user, run \
          `chown -R {user}:{group} {paths}` first",

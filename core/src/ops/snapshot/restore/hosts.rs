@@ -49,6 +49,7 @@ impl PlannedRestore {
         self.prepare_pods(ctx)?;
         self.check_platform(ctx, operation)?;
         self.check_old_cluster(ctx).await?;
+
         // Another restore would change the hosts while they are checked.
         let _lock = lock_for_restore(ctx)?;
         self.check_hosts(ctx).await?;
@@ -59,15 +60,18 @@ impl PlannedRestore {
                 "the data of the v2 API are in no snapshot, and stay only in the archived data".to_owned(),
             );
         }
+
         let file = file_source::locate_database(ctx, "file", &self.args.file).await?;
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
         let staging = create_staging_dir(&dirs, self.new.list_pending().count(), self.size())?;
         self.new.progress.staging.replace(Some(staging));
+
         let view = self.old.clone().unwrap_or_else(|| ClusterView::without_members(self.new.cluster_id));
         let plan = ChangePlan { resume_args: self.list_resume_args(ctx), ..ChangePlan::new(operation, &view) };
         let is_allowed = |code: &RefusalCode| self.args.allow.iter().any(|check| check.word() == code.word());
         let allow = RefusalCode::ALL.iter().copied().filter(is_allowed).collect();
         let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait, yes: self.args.yes };
+
         let resumed = self.find_interrupted_run(ctx).map(|state| ctx.with_resume_state(state));
         run_on_hosts(resumed.as_ref().unwrap_or(ctx), self.new.plan_steps(plan), &view, &options, Some(&self.new)).await
     }
@@ -79,6 +83,7 @@ impl PlannedRestore {
         if running.or(stored) >= Some(FIRST_WITHOUT_V2_API) {
             return false;
         }
+
         for host in self.new.list_pending().filter_map(|member| member.host.as_ref()) {
             if let Ok(has_data) = has_v2_data(ctx, host).await {
                 return has_data;
@@ -112,7 +117,10 @@ impl PlannedRestore {
         let mut runs = list_runs(state).into_iter();
         // The cluster ID follows from the token.
         let run = runs.find(|run| run.cluster_id == self.new.cluster_id && is_restore(run))?;
-        (ctx.resume_state().is_none() && run.state.is_resumable()).then(|| ResumeState::load(state, &run))
+        if ctx.resume_state().is_some() || !run.state.is_resumable() {
+            return None;
+        }
+        Some(ResumeState::load(state, &run))
     }
 
     pub(super) fn is_resumed(&self) -> bool {
@@ -124,18 +132,24 @@ impl PlannedRestore {
         if ctx.resume_state().is_some() && !self.is_resumed() {
             return Err(RestoreRefusal::SnapshotChanged { path: self.args.file.clone() }.into());
         }
-        if let Some(old) = self.old.as_ref().filter(|old| old.cluster_id != self.new.cluster_id) {
+        if let Some(old) = &self.old
+            && old.cluster_id != self.new.cluster_id
+        {
             check_replaceable(old, &self.args)?;
             if self.args.initial_cluster.is_empty() {
                 self.check_peer_urls_unchanged(old)?;
             }
         }
+
         self.check_login(ctx)?;
         check_wait(self.args.wait)?;
         if !self.allows(RestoreRefusalCode::MemberAnswers) {
             self.check_old_members_stopped(ctx).await?;
         }
-        if let Some((revision, member)) = self.find_newer_member().filter(|_| !self.args.dry_run) {
+
+        if !self.args.dry_run
+            && let Some((revision, member)) = self.find_newer_member()
+        {
             ctx.warn(format!("the restore discards later writes; {member} has revision {revision}"));
         }
         Ok(())
@@ -144,14 +158,12 @@ impl PlannedRestore {
     /// Checks that members with the same name have the same peer URLs as in the snapshot. Otherwise the others would use outdated URLs.
     fn check_peer_urls_unchanged(&self, old: &ClusterView) -> Result<(), RestoreRefusal> {
         for new in &self.new.members {
-            let current = find_by_name(old, &new.spec.name).map(|view| &view.member.peer_urls);
-            if let Some(current) = current.filter(|urls| !same_urls(urls, &new.peer_urls)) {
-                let snapshot_urls = new.peer_urls.join(", ");
-                let current_urls = current.join(", ");
+            let Some(current) = find_by_name(old, &new.spec.name) else { continue };
+            if !same_urls(&current.member.peer_urls, &new.peer_urls) {
                 return Err(RestoreRefusal::PeerUrlsChanged {
                     member: new.spec.name.clone(),
-                    snapshot_urls,
-                    current_urls,
+                    snapshot_urls: new.peer_urls.join(", "),
+                    current_urls: current.member.peer_urls.join(", "),
                 });
             }
         }
@@ -163,27 +175,39 @@ impl PlannedRestore {
     fn check_login(&self, ctx: &CallContext<'_>) -> Result<()> {
         let profile = ctx.require_cluster()?.profile();
         let records = &self.checked.records;
+        if records.auth_enabled != Some(true) {
+            return Ok(());
+        }
+
         let is_root = |name: &str| {
             let user = records.users.iter().find(|user| user.name == name);
             user.is_some_and(|user| user.roles.iter().any(|role| role == "root"))
         };
         match &profile.user {
-            _ if records.auth_enabled != Some(true) => Ok(()),
             Some(user) if !is_root(&user.name) => Err(RestoreRefusal::NotRoot { user: user.name.clone() }.into()),
             None if profile.tls.cert.is_none() && profile.token.is_none() => Err(RestoreRefusal::NoUser.into()),
             _ => Ok(()),
         }
     }
 
+    /// Lists the members of the old cluster, or those in the snapshot if none responds.
+    pub(super) fn list_old_members(&self) -> Vec<Member> {
+        match &self.old {
+            Some(old) => list_members(old),
+            None => self.checked.records.members.clone(),
+        }
+    }
+
     /// Checks that no old member still runs that is not part of the new cluster. If none responds, the old members are those in the
     /// snapshot, unless the new cluster shares no peer URL with them: then it is a copy, and replaces none.
     async fn check_old_members_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
-        let members = self.old.as_ref().map_or_else(|| self.checked.records.members.clone(), list_members);
+        let members = self.list_old_members();
         let urls = members.iter().flat_map(|member| &member.peer_urls);
         let (shared, others): (Vec<_>, Vec<_>) = urls.partition(|url| self.new.peer_urls().any(|new| new == *url));
         if self.old.is_none() && shared.is_empty() {
             return Ok(());
         }
+
         // That a URL cannot be reached from here says nothing if it lies in another network, so its host is asked.
         let profile = ctx.require_cluster()?.profile();
         let is_hidden = |url: &String| Endpoint::parse(url, false).is_ok_and(|url| !profile.connects_directly(&url));
@@ -195,9 +219,11 @@ impl PlannedRestore {
                 return Err(RestoreRefusal::OldMemberRuns { url }.into());
             }
         }
-        find_url_in_use(ctx, others.into_iter())
-            .await
-            .map_or(Ok(()), |url| Err(RestoreRefusal::OldMemberRuns { url }.into()))
+
+        if let Some(url) = find_url_in_use(ctx, others.into_iter()).await {
+            return Err(RestoreRefusal::OldMemberRuns { url }.into());
+        }
+        Ok(())
     }
 
     /// Runs the checks on the hosts, and finds the members that are already restored.
@@ -208,26 +234,37 @@ impl PlannedRestore {
         for (new, host) in self.new.members.iter_mut().zip(&hosts) {
             let DataOwner::Member { member, cluster } = host.data else { continue };
             new.is_restored = (member, cluster) == (new.id, cluster_id);
-            replaced.extend((!new.is_restored).then_some((member, cluster)));
+            if !new.is_restored {
+                replaced.push((member, cluster));
+            }
         }
+
         let on_disk: Vec<ClusterId> = replaced.iter().map(|(_, cluster)| *cluster).collect();
         self.check_same_as_first_run(ctx, &on_disk)?;
-        if let Some(unreachable_error) =
-            self.unreachable_error.take().filter(|_| !self.allows(RestoreRefusalCode::ClusterServes))
+        if let Some(unreachable_error) = self.unreachable_error.take()
+            && !self.allows(RestoreRefusalCode::ClusterServes)
         {
             self.check_no_quorum_running(ctx, &hosts, unreachable_error).await?;
         }
         self.check_same_cluster(ctx, &replaced)?;
+
         let lost: Vec<&str> = self.new.list_pending().map(|member| &*member.spec.name).collect();
         let is_running = self.old.as_ref().is_some_and(|old| old.cluster_id == cluster_id);
         if !lost.is_empty() && (is_running || revision_samples::has_run(ctx.caller_dirs(), cluster_id)) {
             return Err(RestoreRefusal::RestoredClusterHasRun { cluster_id, lost: lost.join(", ") }.into());
         }
+
         self.check_newer_data(ctx).await?;
         run_on_all(self.new.list_pending(), async |member| self.check_can_restore(ctx, member).await).await?;
+        self.add_replaced_clusters(ctx, on_disk).await
+    }
+
+    /// Completes the list of the clusters whose place the new one takes.
+    async fn add_replaced_clusters(&mut self, ctx: &CallContext<'_>, on_disk: Vec<ClusterId>) -> Result<()> {
         // The old cluster may be on other hosts of the profile.
         let names: Vec<_> = self.new.members.iter().map(|member| &*member.spec.name).collect();
         self.new.replaces.extend(on_disk.into_iter().chain(list_other_clusters(ctx, &names).await?));
+
         let stored = &self.checked.records.members;
         let profile = ctx.require_cluster()?.profile();
         let all = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
@@ -241,6 +278,7 @@ impl PlannedRestore {
             let known = self.new.origins.iter().find_map(|origin| origin.parse().ok());
             self.new.replaces.push(known.unwrap_or_else(|| etcdsh_storage::restore::NewCluster::compute_id(stored)));
         }
+
         self.new.replaces.sort();
         self.new.replaces.dedup();
         Ok(())
@@ -252,21 +290,33 @@ impl PlannedRestore {
         for (at, new) in members.iter().enumerate() {
             let host = new.require_host()?;
             let member = new.spec.name.clone();
-            if let Some(known) = host.peer_urls().filter(|urls| !same_urls(urls, &new.peer_urls)) {
+            if let Some(known) = host.peer_urls()
+                && !same_urls(&known, &new.peer_urls)
+            {
                 let new_urls = new.peer_urls.join(", ");
                 let host_urls = known.join(", ");
                 return Err(RestoreRefusal::PeerUrlsDiffer { member, new_urls, host_urls }.into());
             }
+
             let locate = |host: &MemberDriver| (host.machine_name(), host.data_dir());
             let is_same = |other: &&RestoreMember| other.host.as_ref().map(locate) == Some(locate(host));
             if let Some(other) = members.iter().take(at).find(is_same) {
-                let ((host_name, data_dir), other) = (locate(host), other.spec.name.clone());
-                return Err(HostMismatch::SharedDataDir { member, other, data_dir, host_name }.into());
+                let (host_name, data_dir) = locate(host);
+                return Err(HostMismatch::SharedDataDir {
+                    member,
+                    other: other.spec.name.clone(),
+                    data_dir,
+                    host_name,
+                }
+                .into());
             }
         }
+
         let old = self.old.iter().flat_map(|old| &old.members).map(|view| &view.member);
-        let known = old.chain(&self.checked.records.members).map(|member| (member.id, &*member.name));
-        let known: Vec<_> = known.chain(members.iter().map(|new| (new.id, &*new.spec.name))).collect();
+        let mut known: Vec<_> =
+            old.chain(&self.checked.records.members).map(|member| (member.id, &*member.name)).collect();
+        known.extend(members.iter().map(|new| (new.id, &*new.spec.name)));
+
         run_on_all(members, async |new| {
             let host = new.require_host()?;
             let view = host.inspect_member(ctx).await.map_err(|error| match error.code() {
@@ -284,11 +334,14 @@ impl PlannedRestore {
     /// overrides were not meant for the cluster of a later restore, or for that of another profile.
     fn check_same_as_first_run(&self, ctx: &CallContext<'_>, on_disk: &[ClusterId]) -> Result<(), RestoreRefusal> {
         let Some(resumed) = ctx.resume_state() else { return Ok(()) };
-        let planned = resumed.planned.iter().flat_map(|step| match RestoreStep::deserialize(step) {
-            Ok(RestoreStep::InstallDataDirs { replaces, .. }) => replaces,
-            _ => Vec::new(),
-        });
-        let planned: Vec<ClusterId> = planned.chain([self.new.cluster_id]).collect();
+
+        let mut planned = vec![self.new.cluster_id];
+        for step in &resumed.planned {
+            if let Ok(RestoreStep::InstallDataDirs { replaces, .. }) = RestoreStep::deserialize(step) {
+                planned.extend(replaces);
+            }
+        }
+
         let Some(&cluster_id) = on_disk.iter().find(|cluster| !planned.contains(cluster)) else { return Ok(()) };
         Err(RestoreRefusal::ClusterChanged { cluster_id, run: resumed.run.clone(), token: self.new.token.clone() })
     }
@@ -302,10 +355,12 @@ impl PlannedRestore {
             // This member is omitted, perhaps because its host is lost.
             None => Ok(host.process_id(ctx).await.unwrap_or_default()),
         };
+
         let before = run_on_all(&hosts, &read_process_id).await?;
         sleep_cancellable(ctx, STABLE_PERIOD).await?;
         let after = run_on_all(&hosts, &read_process_id).await?;
         let running = before.iter().zip(&after).filter(|(before, after)| before.is_some() && before == after).count();
+
         // The endpoints may belong to another cluster than the hosts.
         let is_on_hosts = |old: &&ClusterView| {
             views.iter().any(|view| matches!(view.data, DataOwner::Member { cluster, .. } if cluster == old.cluster_id))
@@ -329,14 +384,14 @@ impl PlannedRestore {
         let is_related = |(member, cluster): &(MemberId, ClusterId)| {
             related.contains(&cluster.to_string()) || self.is_in_snapshot(*member)
         };
-        match replaced.first() {
-            Some(&(_, cluster_id))
-                if !self.allows(RestoreRefusalCode::OtherCluster) && !replaced.iter().any(is_related) =>
-            {
-                Err(RestoreRefusal::OtherCluster { cluster_id })
-            }
-            _ => Ok(()),
+
+        if let Some(&(_, cluster_id)) = replaced.first()
+            && !self.allows(RestoreRefusalCode::OtherCluster)
+            && !replaced.iter().any(is_related)
+        {
+            return Err(RestoreRefusal::OtherCluster { cluster_id });
         }
+        Ok(())
     }
 
     pub(super) fn is_in_snapshot(&self, id: MemberId) -> bool {
@@ -351,6 +406,7 @@ impl PlannedRestore {
         host.check_profile_dirs(ctx).await?;
         host.check_can_receive_data(ctx, self.size()).await?;
         host.precheck_work(ctx, HostWork::Restore).await?;
+
         let find_reported = || Some(find_by_name(self.old.as_ref()?, &member)?.known_status()?.version.clone());
         let Some(etcd) = host.etcd_version(ctx).await?.or_else(find_reported) else { return Ok(()) };
         let wanted = new.spec.target_version.map(|version| version.to_string());
@@ -369,6 +425,7 @@ pub(super) async fn observe_old_cluster(
     if !args.live && !args.hosts {
         return Ok((None, None));
     }
+
     // A cached auth token of a previous cluster would delay the members' responses.
     ctx.require_cluster()?.drop_token();
     // With a token, this may be the new cluster of an interrupted restore.
@@ -412,12 +469,16 @@ pub(super) fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -
 /// Returns an error if the voters with unknown state could be a quorum, so that the cluster may still serve other clients.
 fn find_unreachable_quorum(old: &ClusterView) -> Option<Error> {
     // etcd 3.4 returns its status without authentication, but not reads.
-    let is_known = |m: &&MemberView| {
-        m.known_status().is_some() && m.first_failure().is_none_or(|f| f.code != codes::UNAUTHENTICATED)
+    let is_known = |voter: &&MemberView| {
+        voter.known_status().is_some()
+            && voter.first_failure().is_none_or(|failure| failure.code != codes::UNAUTHENTICATED)
     };
-    let mut unreachable = old.voters().filter(|m| m.member.has_started() && !is_known(m));
+    let mut unreachable = old.voters().filter(|voter| voter.member.has_started() && !is_known(voter));
     let first = unreachable.next()?.first_failure()?.clone();
-    (unreachable.count() + 1 >= old.quorum_size()).then(|| first.into())
+    if unreachable.count() + 1 < old.quorum_size() {
+        return None;
+    }
+    Some(first.into())
 }
 
 /// Checks that a host belongs to its member. The name of its process decides if it is a member's name, otherwise the
@@ -428,31 +489,35 @@ fn check_host_identity(
     called: Option<&str>,
     known: &[(MemberId, &str)],
 ) -> Result<(), HostMismatch> {
-    let member = || name.to_owned();
-    if let Some(called) = called.filter(|called| known.iter().any(|(_, known)| known == called)) {
-        return if called == name {
-            Ok(())
-        } else {
-            Err(HostMismatch::OtherProcess { member: member(), called: called.to_owned() })
-        };
+    if let Some(called) = called
+        && known.iter().any(|(_, known)| *known == called)
+    {
+        if called != name {
+            return Err(HostMismatch::OtherProcess { member: name.to_owned(), called: called.to_owned() });
+        }
+        return Ok(());
     }
+
     let DataOwner::Member { member: owner, .. } = data else { return Ok(()) };
     let names = || known.iter().filter(|(id, name)| id == owner && !name.is_empty()).map(|(_, name)| *name);
-    match names().next() {
-        Some(owner) if names().all(|known| known != name) => {
-            Err(HostMismatch::OtherData { member: member(), owner: owner.to_owned() })
-        }
-        _ => Ok(()),
+    if let Some(owner_name) = names().next()
+        && names().all(|known| known != name)
+    {
+        return Err(HostMismatch::OtherData { member: name.to_owned(), owner: owner_name.to_owned() });
     }
+    Ok(())
 }
 
 /// Returns the number of voters of the old cluster. If none responds, it is estimated from the snapshot, and limited to the number of
 /// hosts: members may have been removed since, and etcd 3.4 keeps members from before a restore.
 fn count_old_voters(old: Option<&ClusterView>, snapshot: &[Member], hosts: usize) -> usize {
-    match (old, snapshot.iter().filter(|member| !member.is_learner).count()) {
-        (Some(old), _) => old.voters().count(),
-        (None, 0) => hosts,
-        (None, voters) => voters.min(hosts),
+    if let Some(old) = old {
+        return old.voters().count();
+    }
+
+    match snapshot.iter().filter(|member| !member.is_learner).count() {
+        0 => hosts,
+        voters => voters.min(hosts),
     }
 }
 

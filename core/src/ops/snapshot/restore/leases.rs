@@ -72,22 +72,30 @@ impl LeaseReview {
         if leased.is_empty() {
             return Ok(LeaseReview::default());
         }
-        let mut is_newest = None;
+
+        let mut is_compared = false;
+        let mut is_newest = false;
         if let Some((copy, _staging)) = replaced.copy_data(ctx, file).await {
-            let compared = copy.look_up(ctx, leased).await;
-            is_newest = compared.is_ok().then_some(copy.is_newest);
-            leased = match compared {
-                Ok(compared) => compared,
-                Err(_) => read_file(ctx, "file", file, LeasedKeys::read).await?,
-            };
+            match copy.look_up(ctx, leased).await {
+                Ok(compared) => {
+                    leased = compared;
+                    is_compared = true;
+                    is_newest = copy.is_newest;
+                }
+                Err(_) => leased = read_file(ctx, "file", file, LeasedKeys::read).await?,
+            }
         }
+
         let mut leaders = std::mem::take(&mut leased.leaders);
-        leaders.retain(|_, names| is_newest != Some(true) || names.current.as_ref() != Some(&names.restored));
+        if is_newest {
+            leaders.retain(|_, names| names.current.as_ref() != Some(&names.restored));
+        }
+
         let build_row = |(prefix, group): (Vec<u8>, PrefixChanges)| LeasedPrefix {
             prefix: String::from_utf8_lossy(&prefix).into_owned(),
             keys: group.revived + group.changed,
-            revived: is_newest.and(Some(group.revived)),
-            changed: is_newest.and(Some(group.changed)),
+            revived: is_compared.then_some(group.revived),
+            changed: is_compared.then_some(group.changed),
             examples: group.first_keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect(),
         };
         let groups = read_file(ctx, "file", file, move |image| leased.group_changes(image)).await?;
@@ -103,15 +111,19 @@ impl LeaseReview {
         let mut moves = Vec::new();
         let mut differs = false;
         for (key, names) in &self.leaders {
-            let current = names.current.as_ref().filter(|current| **current != names.restored);
-            differs |= current.is_some();
-            let now = current
-                .map_or_else(|| "which may no longer lead".to_owned(), |name| format!("but {} leads", show(name)));
+            let now = match &names.current {
+                Some(current) if *current != names.restored => {
+                    differs = true;
+                    format!("but {} leads", show(current))
+                }
+                _ => "which may no longer lead".to_owned(),
+            };
             moves.push(format!("{} back to {}, {now}", show(key), show(&names.restored)));
         }
         if moves.is_empty() {
             return Ok(None);
         }
+
         let problem = LeaderReturns { moves: moves.join(", and ") };
         if differs && !is_allowed {
             return Err(problem.into());
@@ -122,11 +134,14 @@ impl LeaseReview {
 
 /// Names the first prefixes in one line.
 pub(crate) fn describe_prefixes(prefixes: &[LeasedPrefix]) -> Option<String> {
+    if prefixes.is_empty() {
+        return None;
+    }
+
     let describe = |row: &LeasedPrefix| format!("{} ({})", escape_word(&row.prefix), row.keys);
     let named: Vec<_> = prefixes.iter().take(5).map(describe).collect();
     let more = if prefixes.len() > named.len() { ", …" } else { "" };
-    (!named.is_empty())
-        .then(|| format!("leased keys that the restore brings back or changes: {}{more}", named.join(", ")))
+    Some(format!("leased keys that the restore brings back or changes: {}{more}", named.join(", ")))
 }
 
 impl ReplacedCluster<'_> {
@@ -136,10 +151,13 @@ impl ReplacedCluster<'_> {
         if serving.is_none() && self.hosts.is_empty() {
             return None;
         }
-        let dirs =
-            file_source::choose_dirs_for_copies(ctx, &file_source::locate_database(ctx, "file", file).await.ok()?)
-                .ok()?;
+
+        let dirs = {
+            let snapshot = file_source::locate_database(ctx, "file", file).await.ok()?;
+            file_source::choose_dirs_for_copies(ctx, &snapshot).ok()?
+        };
         let staging = StagingDir::create_beside(&dirs.state.join("stored")).ok()?;
+
         let database = staging.path().join("live.db");
         if let Some(view) = serving
             && save_from_member(ctx, view, NewFile::create(&database, false).ok()?, None).await.is_ok()
@@ -154,11 +172,13 @@ impl ReplacedCluster<'_> {
         let disks: Vec<_> =
             self.hosts.iter().zip(states).filter_map(|(host, state)| Some((host, state.ok()?))).collect();
         let (host, newest) = disks.iter().max_by_key(|(_, state)| (state.revision, state.applied_index))?;
+
         let range =
             read_file(ctx, "file", file, |image| read_revision_range(image, &read_applied_state(image)?)).await.ok()?;
         if newest.revision.0 < range.newest_revision() {
             return None;
         }
+
         let copy = host.copy_disk(ctx, CopiedPart::All(u64::MAX), directory).await.ok()?;
         let with_data = disks.iter().filter(|(_, state)| state.revision.0 > 1).count();
         Some(CurrentCopy {
@@ -171,12 +191,14 @@ impl ReplacedCluster<'_> {
 
 impl CurrentCopy {
     async fn look_up(&self, ctx: &CallContext<'_>, leased: LeasedKeys) -> Result<LeasedKeys> {
-        let wal = self.wal.clone().filter(|_| !leased.leaders.is_empty());
+        let wal = if leased.leaders.is_empty() { None } else { self.wal.clone() };
         let compare = move |image: &BoltFile| {
             let mut leased = leased.compare_with(image)?;
             let applied = read_applied_state(image)?.consistent_index.unwrap_or(0);
+            let Some(wal) = wal else { return Ok(leased) };
+
             // The database still tells the leader if the WAL is corrupt.
-            for request in wal.and_then(|wal| read_store_requests(&wal, applied).ok()).unwrap_or_default() {
+            for request in read_store_requests(&wal, applied).unwrap_or_default() {
                 for (key, value) in list_puts(&request) {
                     leased.add_pending(key, value);
                 }

@@ -42,32 +42,31 @@ impl PlannedRestore {
         let is_allowed = self.allows(RestoreRefusalCode::NewerData)
             || self.allows(RestoreRefusalCode::ClusterServes)
             || self.is_resumed();
+
         let members = self.old.iter().flat_map(|old| &old.members);
-        let running: Vec<_> = members.filter_map(|it| Some((it.member.command_name(), it.known_status()?))).collect();
+        let running: Vec<_> =
+            members.filter_map(|view| Some((view.member.command_name(), view.known_status()?))).collect();
         let mut found = Vec::new();
-        for (member, status) in running.iter().filter(|_| !is_allowed) {
-            let member = member.clone();
-            let revision = status.revision;
-            let limit = self.find_limit(ctx, status.member_id, status.cluster_id);
-            found.extend(limit.map(|limit| MemberData {
-                coverage: CopyDifference { lacks_committed: revision > limit, ..CopyDifference::default() }.into(),
-                revision,
-                pending: 0,
-                member,
-                limit,
-            }));
+        if !is_allowed {
+            for (member, status) in &running {
+                let Some(limit) = self.find_limit(ctx, status.member_id, status.cluster_id) else { continue };
+                let revision = status.revision;
+                let coverage = CopyDifference { lacks_committed: revision > limit, ..CopyDifference::default() }.into();
+                found.push(MemberData { coverage, revision, pending: 0, member: member.clone(), limit });
+            }
         }
+
         let mut unread = None;
         for host in list_hosts(ctx)? {
             let name = host.member_name();
-            if is_allowed && running.iter().any(|(member, _)| member == name)
-                || self.new.find_member(name).is_some_and(|member| member.is_restored)
-                || host.is_disk_skipped(ctx).await
-            {
+            let responds = running.iter().any(|(member, _)| member == name);
+            let is_restored = self.new.find_member(name).is_some_and(|member| member.is_restored);
+            if (is_allowed && responds) || is_restored || host.is_disk_skipped(ctx).await {
                 continue;
             }
+
             // A member that responds has told its revision, and its files change while they are read.
-            let needs_proof = !is_allowed && running.iter().all(|(member, _)| member != name);
+            let needs_proof = !is_allowed && !responds;
             match self.read_disk_data(ctx, &host, needs_proof).await {
                 Ok(None) => {}
                 Ok(Some(data)) => {
@@ -89,16 +88,21 @@ impl PlannedRestore {
                 }
             }
         }
+
         found.retain(|data| !data.coverage.allows_discarding(DiscardPurpose::Restore));
-        let refusal = match found.into_iter().max_by_key(|data| (data.revision, data.pending)) {
-            None => return unread.map_or(Ok(()), |refusal| Err(refusal.into())),
-            Some(MemberData { coverage: Coverage::Forked, member, revision, .. }) => {
-                RestoreRefusal::OtherHistory { member, revision }
-            }
-            Some(MemberData { revision, pending, member, limit, .. }) => {
-                RestoreRefusal::NewerData { member, revision, pending, snapshot: limit }
-            }
+        let Some(newest) = found.into_iter().max_by_key(|data| (data.revision, data.pending)) else {
+            return match unread {
+                Some(refusal) => Err(refusal.into()),
+                None => Ok(()),
+            };
         };
+
+        let MemberData { coverage, revision, pending, member, limit } = newest;
+        let refusal = match coverage {
+            Coverage::Forked => RestoreRefusal::OtherHistory { member, revision },
+            _ => RestoreRefusal::NewerData { member, revision, pending, snapshot: limit },
+        };
+
         if !is_allowed {
             return Err(refusal.into());
         }
@@ -136,34 +140,38 @@ impl PlannedRestore {
             DataOwner::Unknown(_) => (Some(Revision(self.checked.span.newest_revision())), false),
         };
         let Some(limit) = limit else { return Ok(None) };
+
         let member = host.member_name().to_owned();
-        let mut pending = 0;
         let stored = match host.read_stored_state(ctx).await {
             Ok(stored) => stored,
-            // The WAL beside a corrupt database continues the snapshot. A state from a change log has no Raft index.
-            Err(error) => {
-                let is_snapshot = ctx.find_point_in_time(&self.args.file).is_none();
-                let index = self.checked.records.applied.consistent_index.filter(|_| is_own_log && is_snapshot);
-                // A cluster that was restored from it has only later writes.
-                let Some(index) = index.or((has_log && !is_own_log).then_some(0)) else { return Err(error) };
-                let writes = host.list_pending_writes(ctx, index, &OWN_KEYS).await.unwrap_or_default();
-                return match writes.into_iter().filter(|is_other| *is_other).count() {
-                    0 => Err(error),
-                    pending => {
-                        Ok(Some(MemberData { coverage: Coverage::Replayable, revision: limit, pending, member, limit }))
-                    }
-                };
+            Err(error) if has_log => {
+                let pending = self.count_writes_in_wal(ctx, host, is_own_log).await;
+                if pending == 0 {
+                    return Err(error);
+                }
+                return Ok(Some(MemberData {
+                    coverage: Coverage::Replayable,
+                    revision: limit,
+                    pending,
+                    member,
+                    limit,
+                }));
             }
+            Err(error) => return Err(error),
         };
+
         let ahead = stored.revision.0 - limit.0;
         // A database that cannot be copied has its revision all the same.
         let is_ahead = ahead > MAX_OWN_REVISIONS
             || ahead > 0 && count_own_revisions(ctx, host, limit).await.ok() != usize::try_from(ahead).ok();
+
+        let mut pending = 0;
         if !is_ahead && has_log {
             let writes = host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?;
             let behind = -ahead;
             pending = writes.into_iter().skip(behind.try_into().unwrap_or(0)).filter(|is_other| *is_other).count();
         }
+
         // Users and roles change without a revision.
         let has_newer_users = stored.auth_revision > self.checked.records.auth_revision.max(Some(1));
         let is_forked = compares_hashes
@@ -171,6 +179,7 @@ impl PlannedRestore {
             && !is_ahead
             && stored.revision.0 > 1
             && self.has_other_history(ctx, host).await?;
+
         let difference = CopyDifference {
             lacks_committed: is_ahead || has_newer_users || is_forked,
             lacks_tail: pending > 0,
@@ -180,16 +189,33 @@ impl PlannedRestore {
         Ok(Some(MemberData { coverage: difference.into(), revision: stored.revision, pending, member, limit }))
     }
 
+    /// Counts the writes that the WAL beside a corrupt database has after the snapshot; 0 if that is unknown.
+    async fn count_writes_in_wal(&self, ctx: &CallContext<'_>, host: &MemberDriver, is_own_log: bool) -> usize {
+        let applied = if !is_own_log {
+            // A cluster that was restored from the snapshot has only later writes.
+            Some(0)
+        } else if ctx.find_point_in_time(&self.args.file).is_some() {
+            // A state from a change log has no Raft index.
+            None
+        } else {
+            self.checked.records.applied.consistent_index
+        };
+        let Some(index) = applied else { return 0 };
+
+        let writes = host.list_pending_writes(ctx, index, &OWN_KEYS).await.unwrap_or_default();
+        writes.into_iter().filter(|is_other| *is_other).count()
+    }
+
     /// Returns true if the database of a stopped member differs from the snapshot at a revision that both have.
     async fn has_other_history(&self, ctx: &CallContext<'_>, host: &MemberDriver) -> Result<bool> {
         let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
         let Some(path) = host.copy_disk(ctx, CopiedPart::All(u64::MAX), staging.path()).await?.database else {
             return Ok(false);
         };
-        let (Ok(own), Ok(snapshot)) = (read_database(ctx, &path).await?, read_database(ctx, &self.args.file).await?)
-        else {
-            return Ok(false);
-        };
+
+        let own = read_database(ctx, &path).await?;
+        let snapshot = read_database(ctx, &self.args.file).await?;
+        let (Ok(own), Ok(snapshot)) = (own, snapshot) else { return Ok(false) };
         Ok(compare_files(ctx, [(&path, &own), (&self.args.file, &snapshot)]).await == Some(false))
     }
 }
@@ -200,18 +226,22 @@ async fn count_own_revisions(ctx: &CallContext<'_>, host: &MemberDriver, limit: 
     let Some(database) = host.copy_disk(ctx, CopiedPart::All(u64::MAX), staging.path()).await?.database else {
         return Ok(0);
     };
+
     let count = move |image: &BoltFile| {
         let mut own = std::collections::BTreeSet::new();
-        for_each_row(image, None, |_, change, pair| match change.rev.main {
-            revision if revision <= limit.0 => true,
-            revision if OWN_KEYS.iter().any(|key| key.as_bytes() == pair.key) => {
+        for_each_row(image, None, |_, change, pair| {
+            let revision = change.rev.main;
+            if revision <= limit.0 {
+                return true;
+            }
+
+            let is_own_key = OWN_KEYS.iter().any(|key| key.as_bytes() == pair.key);
+            if is_own_key {
                 own.insert(revision);
-                true
-            }
-            revision => {
+            } else {
                 own.remove(&revision);
-                false
             }
+            is_own_key
         })?;
         Ok(own.len())
     };

@@ -1,5 +1,7 @@
 //! `snapshot restore plan` and `restore cluster`: the parts of a cluster restore that need no access to the hosts.
 
+use std::cell::OnceCell;
+
 use etcdsh_backup::hints::{find_backup, read_stored_members, warn_of_losses};
 use etcdsh_base::args::{self, Args as _, Param};
 use etcdsh_base::codes;
@@ -282,38 +284,55 @@ pub(super) struct PlannedRestore {
 /// Runs a restore under the name of an operation. A refused dry run has the plan in its error.
 async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args) -> Result<RestorePlan> {
     // The plan of a refused dry run is made without the hosts, which know the current keys.
-    let compared = std::cell::OnceCell::new();
-    let run = async |args: Args| {
-        let start = Instant::now();
-        let mut planned = PlannedRestore::new(ctx, args).await?;
-        if planned.is_executed() {
-            planned.losses.drain(..).for_each(|loss| ctx.warn(loss));
-        }
-        let done = planned.carry_out(ctx, operation).await;
-        if done.as_ref().is_err_and(|error| error.code() == RestoreRefusalCode::LeaderDiffers.word()) {
-            compared.get_or_init(|| planned.leased_keys.clone());
-        }
-        done?;
-        if let Some(keys) = compared.get() {
-            planned.leased_keys.clone_from(keys);
-        }
-        let mode = planned.find_own_procedure().map_or(RestoreMode::of(&planned.args), RestoreMode::ByPlatform);
-        planned.into_report(ctx, start).map(|report| show_restore(ctx, report, mode))
-    };
-    let refusal = match Box::pin(run(args.clone())).await {
+    let compared = OnceCell::new();
+    let refusal = match Box::pin(attempt_restore(ctx, operation, args.clone(), &compared)).await {
         Err(error) if args.dry_run && is_refusal(&error) => error,
         done => return done,
     };
+
     warn_of_losses(ctx, &args.file).await;
     let allow =
         [args.allow.as_slice(), &[RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers]].concat();
-    let plan = Box::pin(run(Args { hosts: false, data_dirs: None, allow, ..args })).await;
+    let without_hosts = Args { hosts: false, data_dirs: None, allow, ..args };
+    let Ok(plan) = Box::pin(attempt_restore(ctx, operation, without_hosts, &compared)).await else {
+        return Err(refusal.with_refused_plan(None));
+    };
+
     // The advice is for a manual restore.
-    let plan = plan.ok().and_then(|plan| {
-        to_value(&show_restore(ctx, RestorePlan { ok: Some(false), advice: Vec::new(), ..plan }, RestoreMode::Refused))
-            .ok()
-    });
-    Err(refusal.with_refused_plan(plan))
+    let refused = RestorePlan { ok: Some(false), advice: Vec::new(), ..plan };
+    let shown = show_restore(ctx, refused, RestoreMode::Refused);
+    Err(refusal.with_refused_plan(to_value(&shown).ok()))
+}
+
+/// Plans a restore, and carries it out. If its leased keys cause a refusal, `compared` keeps them for the next attempt.
+async fn attempt_restore(
+    ctx: &CallContext<'_>,
+    operation: &'static str,
+    args: Args,
+    compared: &OnceCell<Vec<LeasedPrefix>>,
+) -> Result<RestorePlan> {
+    let start = Instant::now();
+    let mut planned = PlannedRestore::new(ctx, args).await?;
+    if planned.is_executed() {
+        for loss in planned.losses.drain(..) {
+            ctx.warn(loss);
+        }
+    }
+
+    let done = planned.carry_out(ctx, operation).await;
+    if done.as_ref().is_err_and(|error| error.code() == RestoreRefusalCode::LeaderDiffers.word()) {
+        compared.get_or_init(|| planned.leased_keys.clone());
+    }
+    done?;
+
+    if let Some(keys) = compared.get() {
+        planned.leased_keys.clone_from(keys);
+    }
+    let mode = match planned.own_procedure() {
+        Some(product) => RestoreMode::ByPlatform(product),
+        None => RestoreMode::of(&planned.args),
+    };
+    Ok(show_restore(ctx, planned.into_report(ctx, start)?, mode))
 }
 
 /// Returns true if a run of the journal is a restore on hosts.
@@ -333,9 +352,11 @@ pub(crate) async fn resume_restore(
     }
     given.insert("hosts", true);
     let args = Args::read(args::complete_args(&[Args::PARAMS], given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
+
     let mut planned = PlannedRestore::new(ctx, args).await?;
     let report = planned.restore_on_hosts(ctx, operation).await?.with_summary(&ctx.name_source());
     let result = planned.into_report(ctx, Instant::now())?;
+
     let failed = result.checks.iter().filter_map(ClusterCheck::describe_failure);
     let lines: Vec<String> = [report.summary.clone()].into_iter().chain(failed).chain(result.advice).collect();
     Ok(ChangeReport { ok: report.ok && result.ok != Some(false), summary: lines.join("\n"), ..report })
@@ -343,10 +364,10 @@ pub(crate) async fn resume_restore(
 
 /// Refuses a corrupt snapshot, or with `--skip-hash-check` warns of its first error. Also warns of lost revisions.
 fn check_corruption(ctx: &CallContext<'_>, args: &Args, checked: &FileCheckReport) -> Result<()> {
-    checked
-        .describe_lost_revisions("the member that sent the snapshot")
-        .into_iter()
-        .for_each(|warning| ctx.warn(warning));
+    if let Some(warning) = checked.describe_lost_revisions("the member that sent the snapshot") {
+        ctx.warn(warning);
+    }
+
     let Some(first) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) else {
         return Ok(());
     };
@@ -372,34 +393,41 @@ impl PlannedRestore {
         let given_bump = parse_bump(args.bump_revision)?;
         let named_members = parse_initial_cluster(&args.initial_cluster)?;
         let (old, unreachable_error) = observe_old_cluster(ctx, &args).await?;
+
         if !args.allow.contains(&RestoreRefusalCode::WritesMissing) && ctx.resume_state().is_none() {
             file_source::check_not_outdated(&args.file)?;
         }
         let mut checked = check_snapshot(ctx, &args).await?;
         file_source::warn_of_unapplied(ctx, &args.file).await;
         check_corruption(ctx, &args, &checked)?;
-        let sha256 = checked.stats.sha256.clone();
-        // Clients have seen the newest revision even if its row is already compacted.
-        let snapshot = checked.span.newest_revision();
+
         let backup = find_backup(ctx, &args.file).await;
         if backup.is_some()
             && let Some(listed) = read_stored_members(ctx, &args.file).await
         {
             checked.records.members = correct_members(&checked.records.members, listed);
         }
+
+        let sha256 = checked.stats.sha256.clone();
+        // Clients have seen the newest revision even if its row is already compacted.
+        let snapshot = checked.span.newest_revision();
         let losses = backup.iter().flat_map(|backup| backup.losses.clone()).collect();
         let origins = list_origin_names(&args.file, backup.as_ref(), &sha256);
         let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot), &origins, old.as_ref());
         let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &sha256);
-        let initial_cluster = match &old {
-            _ if !named_members.is_empty() => named_members,
-            Some(old) if args.live => list_voter_urls(&list_members(old), "the cluster")?,
-            _ => {
-                let members = add_member_names(ctx, &args, old.as_ref(), &checked.records.members).await?;
-                list_voter_urls(&members, "the snapshot")?
-            }
+
+        let initial_cluster = if !named_members.is_empty() {
+            named_members
+        } else if args.live
+            && let Some(old) = &old
+        {
+            list_voter_urls(&list_members(old), "the cluster")?
+        } else {
+            let members = add_member_names(ctx, &args, old.as_ref(), &checked.records.members).await?;
+            list_voter_urls(&members, "the snapshot")?
         };
         let (cluster_id, members) = build_members(ctx, &args, &initial_cluster, &token, bump)?;
+
         let new = ClusterRestore {
             file: args.file.clone(),
             sha256: Some(sha256),
@@ -411,6 +439,7 @@ impl PlannedRestore {
             replaces: old.iter().map(|view| view.cluster_id).collect(),
             progress: RestoreProgress::default(),
         };
+
         Ok(PlannedRestore {
             args,
             checked,
@@ -428,6 +457,7 @@ impl PlannedRestore {
         if self.args.hosts {
             return self.restore_on_hosts(ctx, operation).await.map(drop);
         }
+
         self.check_leases(ctx, &[]).await?;
         match &self.args.data_dirs {
             Some(directory) => self.create_in_dir(ctx, directory).await,
@@ -447,6 +477,7 @@ impl PlannedRestore {
         let replaced =
             if has_begun { ReplacedCluster::default() } else { ReplacedCluster { view: self.old.as_ref(), hosts } };
         let review = LeaseReview::read(ctx, &self.args.file, &replaced).await?;
+
         let warning = review.check_leaders(self.allows(RestoreRefusalCode::LeaderDiffers));
         self.leased_keys = review.prefixes;
         if let Some(warning) = warning? {
@@ -470,6 +501,7 @@ impl PlannedRestore {
         if !self.allows(RestoreRefusalCode::MemberAnswers) {
             check_urls_free(ctx, self.new.peer_urls()).await?;
         }
+
         // An existing directory is not replaced: it may be a mount point or a link.
         let exists = directory.symlink_metadata().is_ok();
         let target_dir = if exists { directory.join(STAGING_NAME) } else { directory.to_owned() };
@@ -477,6 +509,7 @@ impl PlannedRestore {
         if exists && !directory.is_dir() {
             return not_empty();
         }
+
         let staging = StagingDir::create_beside(&target_dir).map_err(|error| error.for_argument("data_dirs"))?;
         let staged = staging.path();
         if exists && !is_empty_dir(directory, staged) {
@@ -487,6 +520,7 @@ impl PlannedRestore {
         if self.args.dry_run {
             return Ok(());
         }
+
         self.new.create_data_dirs(ctx, staged).await?;
         let failed =
             |source| Error::from(FileWriteError::from_io("rename", directory, source)).for_argument("data_dirs");
@@ -497,9 +531,12 @@ impl PlannedRestore {
         } else {
             std::fs::rename(staged, directory).map_err(failed)?;
         }
+
         let parent = target_dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         sync_dir(parent).map_err(failed)?;
-        self.new.record_origins(ctx).unwrap_or_else(|error| ctx.send_event(&warn_not_recorded(&error)));
+        if let Err(error) = self.new.record_origins(ctx) {
+            ctx.send_event(&warn_not_recorded(&error));
+        }
         Ok(())
     }
 }
@@ -512,19 +549,21 @@ pub(super) fn build_members(
     token: &str,
     bump: u64,
 ) -> Result<(ClusterId, Vec<RestoreMember>)> {
-    let mut cluster_id = ClusterId(0);
-    let mut members = Vec::<RestoreMember>::new();
     let is_path = |name: &&String| name.contains('/') || Path::new(name).components().count() != 1;
     if let Some(name) = initial.iter().map(|(name, _)| name).find(is_path) {
         let problem = format!("contains the member name {name:?}, which is not a valid directory name");
         let help = "choose another name with `--initial-cluster`";
         return Err(BadArgument::invalid("initial_cluster", problem, help).into());
     }
+
+    let mut cluster_id = ClusterId(0);
+    let mut members = Vec::<RestoreMember>::new();
     let directory = args.data_dirs.as_ref().unwrap_or(&ctx.caller_dirs().cwd);
     for (name, _) in initial {
         if members.iter().any(|member| member.spec.name == *name) {
             continue;
         }
+
         let own_urls = initial.iter().filter(|(owner, _)| owner == name).map(|(_, url)| url.clone());
         let spec = RestoreSpec {
             name: name.clone(),
@@ -542,21 +581,29 @@ pub(super) fn build_members(
             without_auth: args.scrub_auth,
             skip_hash_check: args.skip_hash_check,
         };
+
         let new = restore::plan_cluster(&spec)?;
         cluster_id = new.id;
         let own = new.members.into_iter().find(|member| member.id == new.local);
         let peer_urls = own.map(|member| member.peer_urls).unwrap_or_default();
         let host = if ctx.cluster.is_some() { find_driver(ctx, name)? } else { None };
-        let (copy, archive) = Default::default();
-        members.push(RestoreMember { id: new.local, peer_urls, host, spec, is_restored: false, copy, archive });
+        members.push(RestoreMember {
+            id: new.local,
+            peer_urls,
+            host,
+            spec,
+            is_restored: false,
+            copy: Default::default(),
+            archive: Default::default(),
+        });
     }
     Ok((cluster_id, members))
 }
 
 /// Returns true if a directory contains only the staging directory and lost+found.
 fn is_empty_dir(directory: &Path, own: &Path) -> bool {
-    let entries = std::fs::read_dir(directory).map(|entries| entries.flatten().map(|entry| entry.path()));
-    entries.is_ok_and(|mut paths| paths.all(|path| path == own || path.ends_with(LOST_AND_FOUND)))
+    let Ok(entries) = std::fs::read_dir(directory) else { return false };
+    entries.flatten().map(|entry| entry.path()).all(|path| path == own || path.ends_with(LOST_AND_FOUND))
 }
 
 /// Reads and checks the snapshot.
@@ -566,7 +613,9 @@ async fn check_snapshot(ctx: &CallContext<'_>, args: &Args) -> Result<FileCheckR
     file_source::create_from_file(ctx, "file", &args.file, move |image| {
         restore::check_has_hash(image, skip)?;
         let mut checked = check_file(image)?;
-        checked.records.auth_enabled.take_if(|_| scrub_auth);
+        if scrub_auth {
+            checked.records.auth_enabled = None;
+        }
         Ok(checked)
     })
     .await
@@ -589,19 +638,24 @@ fn check_arguments(args: &Args) -> Result<(), BadArgument> {
 fn choose_bump_and_token(args: &Args, given: Option<u64>, bump: &mut RevisionBump, sha256: &str) -> (u64, String) {
     let target_version = args.target_version.map(VersionSpec::cluster_version);
     let content = TokenInputs { sha256, target_version, scrub_alarms: args.scrub_alarms, scrub_auth: args.scrub_auth };
-    let token = args.initial_cluster_token.as_ref();
-    if let Some(resumed) = token.filter(|_| args.hosts)
+    if args.hosts
+        && let Some(resumed) = &args.initial_cluster_token
         && let Some(by) = content.find_bump(resumed, given)
     {
         // Revisions seen since then may be those of the restored cluster itself.
         *bump = RevisionBump { by, reason: "the interrupted restore used this revision bump".to_owned(), ahead: 0 };
         return (by, resumed.clone());
     }
+
     let by = given.unwrap_or(bump.by);
-    let generate = || content.generate_token(token.map_or("etcdsh", String::as_str), by);
-    // An empty token is kept, and refused later: it is often an unset variable.
-    let is_generated = args.hosts && token.is_none_or(|token| !token.is_empty());
-    (by, if is_generated { generate() } else { token.cloned().unwrap_or_else(generate_token) })
+    let token = match &args.initial_cluster_token {
+        // An empty token is kept, and refused later: it is often an unset variable.
+        Some(base) if args.hosts && !base.is_empty() => content.generate_token(base, by),
+        Some(token) => token.clone(),
+        None if args.hosts => content.generate_token("etcdsh", by),
+        None => generate_token(),
+    };
+    (by, token)
 }
 
 /// Returns the members of the snapshot with their names. etcd before 3.5.20 does not save the names of added members, so missing names come
@@ -618,6 +672,7 @@ async fn add_member_names(
     if let Some(old) = old {
         return Ok(fill_in_names(known, &list_members(old)));
     }
+
     let hosts = if args.hosts { list_hosts(ctx)? } else { Vec::new() };
     let read_member = async |host: &MemberDriver| {
         let id = match host.inspect_member(ctx).await {
@@ -638,7 +693,7 @@ pub(super) fn list_members(view: &ClusterView) -> Vec<Member> {
 /// Prefers the member list in the metadata of a backup, unless a member was added or removed before the snapshot began.
 fn correct_members(stored: &[Member], listed: Vec<Member>) -> Vec<Member> {
     let is_same =
-        stored.len() == listed.len() && listed.iter().all(|member| stored.iter().any(|it| it.id == member.id));
+        stored.len() == listed.len() && listed.iter().all(|member| stored.iter().any(|other| other.id == member.id));
     if is_same { fill_in_names(&listed, stored) } else { fill_in_names(stored, &listed) }
 }
 
@@ -664,6 +719,7 @@ fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<
     if voters().next().is_none() {
         return Err(UnusableMembers { source_name, reason: "there are no voters".to_owned() }.into());
     }
+
     // etcd 3.5.0 to 3.5.19 does not save changed peer URLs, such as those of a member that started with etcd's defaults.
     if let Some(local) = find_local_only(voters()) {
         let reason = format!(
@@ -673,6 +729,7 @@ fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<
         );
         return Err(UnusableMembers { source_name, reason }.into());
     }
+
     let mut pairs: Vec<(String, String)> = Vec::new();
     for member in voters() {
         let unusable = |reason: String| Err(UnusableMembers { source_name, reason }.into());
@@ -694,6 +751,7 @@ fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<
         }
         pairs.extend(member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
     }
+
     pairs.sort();
     Ok(pairs)
 }

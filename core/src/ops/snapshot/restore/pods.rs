@@ -1,6 +1,6 @@
 //! What a restore has to respect in a StatefulSet.
 
-use super::plan::{PlannedRestore, RestoreRefusalCode, list_members};
+use super::plan::{PlannedRestore, RestoreRefusalCode};
 use crate::ops::prelude::*;
 
 impl PlannedRestore {
@@ -9,7 +9,7 @@ impl PlannedRestore {
         if let Some(layout) = ctx.require_cluster()?.profile().find_layout()
             && !self.allows(RestoreRefusalCode::ClaimsRemain)
         {
-            let old = self.old.as_ref().map_or_else(|| self.checked.records.members.clone(), list_members);
+            let old = self.list_old_members();
             let with_claims = old.iter().filter(|member| {
                 layout
                     .locate_member(&member.name, &member.peer_urls)

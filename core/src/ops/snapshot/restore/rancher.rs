@@ -34,9 +34,12 @@ impl PlannedRestore {
     }
 
     /// Returns the platform whose steps take the place of the commands for etcd. Other members mean a copy on plain etcd.
-    pub(super) fn find_own_procedure(&self) -> Option<RancherProduct> {
+    pub(super) fn own_procedure(&self) -> Option<RancherProduct> {
         let is_by_hand = !self.args.hosts && self.args.data_dirs.is_none();
-        self.checked.stats.rancher.filter(|_| is_by_hand && self.args.initial_cluster.is_empty())
+        if !is_by_hand || !self.args.initial_cluster.is_empty() {
+            return None;
+        }
+        self.checked.stats.rancher
     }
 
     pub(super) fn list_own_steps(&self, ctx: &CallContext<'_>, product: RancherProduct) -> Vec<String> {
@@ -70,7 +73,11 @@ impl PlannedRestore {
 
     /// Warns that new data directories do not fit the platform of the snapshot.
     pub(super) fn warn_of_platform(&self, ctx: &CallContext<'_>) -> Option<String> {
-        let product = self.checked.stats.rancher.filter(|_| !self.args.hosts)?;
+        if self.args.hosts {
+            return None;
+        }
+
+        let product = self.checked.stats.rancher?;
         Some(format!(
             "these data directories fit only a plain etcd. For the servers of {}, which also need the server token, follow \
              `snapshot restore plan {}`",

@@ -37,18 +37,22 @@ pub(crate) async fn prepare_cluster(
     old: &ClusterView,
 ) -> Result<ClusterRestore> {
     let RecoveredData { file, revision, size, lacks_checksum, initial_cluster, replaces } = data;
+
     // The alarms name members that no longer exist. A full database raises NOSPACE again.
-    let given = [("file", Value::from(&*file.to_string_lossy())), ("scrub_alarms", true.into())];
-    let given = given.into_iter().chain([("skip_hash_check", lacks_checksum.into())]).collect();
+    let mut given = Record::new();
+    given.insert("file", &*file.to_string_lossy());
+    given.insert("scrub_alarms", true);
+    given.insert("skip_hash_check", lacks_checksum);
     let args = Args::read(complete_args(&[Args::PARAMS], given, &|path| PathBuf::from(path))?)?;
+
     let backup = find_backup(ctx, file).await;
-    let origins = replaces.iter().map(ClusterId::to_string).collect::<Vec<_>>();
-    let mut sources: Vec<_> = backup.iter().map(|backup| backup.cluster_id.to_string()).collect();
-    sources.extend(origins);
-    let bump = recommend_for_snapshot(ctx, backup, revision, &sources, Some(old)).by;
+    let mut origins: Vec<_> = backup.iter().map(|backup| backup.cluster_id.to_string()).collect();
+    origins.extend(replaces.iter().map(ClusterId::to_string));
+    let bump = recommend_for_snapshot(ctx, backup, revision, &origins, Some(old)).by;
     let token = format!("{RECOVERY_TOKEN}{}", random_suffix());
     let (cluster_id, mut members) = build_members(ctx, &args, &initial_cluster, &token, bump)?;
-    let versions = run_on_all(&members, async |member| {
+
+    let checks = run_on_all(&members, async |member| {
         let host = member.require_host()?;
         host.check_unit_loaded(ctx).await?;
         host.check_profile_dirs(ctx).await?;
@@ -56,30 +60,36 @@ pub(crate) async fn prepare_cluster(
         host.precheck_work(ctx, HostWork::Restore).await?;
         host.etcd_version(ctx).await
     });
-    let mut versions: Vec<_> = versions.await?.into_iter().flatten().collect();
+    let mut versions: Vec<_> = checks.await?.into_iter().flatten().collect();
     versions.sort_by_key(|version| Version::parse(version));
+
     // In the middle of an upgrade, the data must stay readable for the oldest member.
-    let target = versions.first().zip(versions.last()).and_then(|(oldest, newest)| find_target_version(oldest, newest));
-    members.iter_mut().for_each(|member| member.spec.target_version = target);
-    let dirs = match file.exists()
-        || etcdsh_base::caller_dirs::is_bucket_url(file)
-        || ctx.find_point_in_time(file).is_some()
-    {
-        true => file_source::choose_dirs_for_copies(ctx, &file_source::locate_database(ctx, "backup", file).await?)?,
-        false => ctx.caller_dirs().clone(),
+    let target = match (versions.first(), versions.last()) {
+        (Some(oldest), Some(newest)) => find_target_version(oldest, newest),
+        _ => None,
+    };
+    for member in &mut members {
+        member.spec.target_version = target;
+    }
+
+    let exists =
+        file.exists() || etcdsh_base::caller_dirs::is_bucket_url(file) || ctx.find_point_in_time(file).is_some();
+    let dirs = if exists {
+        file_source::choose_dirs_for_copies(ctx, &file_source::locate_database(ctx, "backup", file).await?)?
+    } else {
+        ctx.caller_dirs().clone()
     };
     let progress = RestoreProgress::default();
     progress.staging.replace(Some(create_staging_dir(&dirs, members.len(), size)?));
-    let file = file.to_owned();
-    let first = revision.into();
+
     let new = ClusterRestore {
-        file,
+        file: file.to_owned(),
         sha256: None,
         token,
         cluster_id,
-        revision: first,
+        revision: revision.into(),
         members,
-        origins: sources,
+        origins,
         replaces,
         progress,
     };

@@ -21,6 +21,7 @@ use etcdsh_observe::file_source;
 use etcdsh_observe::view::same_urls;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::restore::{KeptAlarms, RestoreSpec};
+use itertools::Itertools;
 
 use super::list_recommendations;
 use super::plan::{PlannedMember, PlannedRestore, RestorePlan, RestoreRefusalCode};
@@ -34,12 +35,15 @@ impl PlannedRestore {
             database.clone_from(&point.pinned);
         }
         advice.splice(..0, self.losses.iter().cloned());
+
         let checks = self.new.progress.checks.take();
+        let has_verdict = self.args.dry_run || !checks.is_empty();
+        let has_failure = checks.iter().any(|check| check.ok == Some(false));
         let options = self.list_etcdsh_options(ctx);
         Ok(RestorePlan {
             executed: self.is_executed(),
             changed: self.is_executed(),
-            ok: (self.args.dry_run || !checks.is_empty()).then(|| checks.iter().all(|check| check.ok != Some(false))),
+            ok: has_verdict.then_some(!has_failure),
             path: self.args.file.to_string_lossy().into_owned(),
             members: self.new.members.iter().map(|member| self.build_member_row(member, &database, &options)).collect(),
             moment: point.map(|point| format_with_local_time(point.time.0)),
@@ -67,7 +71,11 @@ impl PlannedRestore {
         let mut options = Vec::new();
         let identity = ctx.identity.get().map(|path| path.to_string_lossy().into_owned());
         // A private key that was passed by mistake is not printed.
-        options.extend(identity.filter(|path| !path.contains("AGE-SECRET-KEY-")).map(|path| ("identity", path)));
+        if let Some(path) = identity
+            && !path.contains("AGE-SECRET-KEY-")
+        {
+            options.push(("identity", path));
+        }
         if self.allows(RestoreRefusalCode::MemberAnswers) {
             options.push(("allow", RestoreRefusalCode::MemberAnswers.word().to_owned()));
         }
@@ -87,13 +95,17 @@ impl PlannedRestore {
             ("initial-advertise-peer-urls", peer_urls.join(",")),
             ("listen-peer-urls", join_listen_urls(peer_urls)),
         ];
+
         let old = self.checked.records.members.iter().find(|old| same_urls(&old.peer_urls, peer_urls));
-        if let Some(old) = old.filter(|old| !old.client_urls.is_empty()) {
+        if let Some(old) = old
+            && !old.client_urls.is_empty()
+        {
             flags.push(("advertise-client-urls", old.client_urls.join(",")));
             flags.push(("listen-client-urls", join_listen_urls(&old.client_urls)));
         }
-        let words = flags.into_iter().map(|(flag, value)| format!("--{flag} {}", quote_for_shell(&value)));
-        format!("etcd {}", words.collect::<Vec<_>>().join(" "))
+
+        let words = flags.into_iter().map(|(flag, value)| format!("--{flag} {}", quote_for_shell(&value))).join(" ");
+        format!("etcd {words}")
     }
 
     fn has_made_data_dirs(&self) -> bool {
@@ -108,26 +120,29 @@ impl PlannedRestore {
     ) -> PlannedMember {
         let host = member.host.as_ref();
         let spec = &member.spec;
-        let span = &self.checked.span;
-        let data_dir = host.map_or_else(|| spec.data_dir.to_string_lossy().into_owned(), MemberDriver::data_dir);
+        let data_dir = match host {
+            Some(host) => host.data_dir(),
+            None => spec.data_dir.to_string_lossy().into_owned(),
+        };
         let wal_dir = host.and_then(MemberDriver::wal_dir).map(Into::into);
         let on_host = RestoreSpec { data_dir: data_dir.clone().into(), wal_dir, ..spec.clone() };
+
         let name = spec.name.clone();
         let peer_urls = member.peer_urls.clone();
         let mut start = StartConfiguration { name, initial_cluster: join_initial_cluster(spec), peer_urls }.to_record();
         start.insert("ETCD_INITIAL_CLUSTER_TOKEN", self.new.token.clone());
-        let outcome = match member.is_restored {
-            true => "already",
-            false if self.args.hosts => "restored",
-            false => "made",
+
+        let span = &self.checked.span;
+        let has_newest = span.last.is_some_and(|last| last.main == span.newest_revision());
+        let outcome = if member.is_restored {
+            "already"
+        } else if self.args.hosts {
+            "restored"
+        } else {
+            "made"
         };
         PlannedMember {
-            command: build_command(
-                &on_host,
-                database,
-                span.last.is_some_and(|last| last.main == span.newest_revision()),
-                options,
-            ),
+            command: build_command(&on_host, database, has_newest, options),
             start_command: self.has_made_data_dirs().then(|| self.build_start_command(member)),
             name: spec.name.clone(),
             member_id: member.id,
@@ -144,10 +159,31 @@ impl PlannedRestore {
     /// cluster are raised, and cannot be compared with the snapshot's.
     pub(super) fn find_newer_member(&self) -> Option<(Revision, String)> {
         // A point-in-time recovery discards newer data on purpose.
-        let old = self.old.as_ref().filter(|_| split_point_in_time(&self.args.file).is_none())?;
-        let known = old.members.iter().filter(|view| self.is_in_snapshot(view.member.id));
-        let known = known.filter_map(|view| Some((view.known_status()?.revision, view.member.display_name())));
-        known.filter(|(revision, _)| revision.0 > self.checked.span.newest_revision()).max()
+        if split_point_in_time(&self.args.file).is_some() {
+            return None;
+        }
+
+        let known = self.old.as_ref()?.members.iter().filter(|view| self.is_in_snapshot(view.member.id));
+        let revisions = known.filter_map(|view| Some((view.known_status()?.revision, view.member.display_name())));
+        revisions.filter(|(revision, _)| revision.0 > self.checked.span.newest_revision()).max()
+    }
+
+    /// Says how to get the data of a member that had more than the snapshot.
+    fn suggest_for_newer_member(&self, name: &str) -> String {
+        if let Some(new) = self.new.find_member(name)
+            && let Some(archive) = new.archive.get()
+            && let Some(host) = &new.host
+        {
+            let host_name = host.machine_name();
+            // The cluster ID is in the WAL.
+            let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };
+            return format!(
+                "to go back, restore {} of {host_name} with `--skip-hash-check` and `--allow cluster_serves`{more}; \
+                 its WAL and the other archives may have more",
+                archive.data
+            );
+        }
+        "to keep it, run `cluster recover` instead".to_owned()
     }
 
     fn list_advice(&self, ctx: &CallContext<'_>) -> Vec<String> {
@@ -157,36 +193,28 @@ impl PlannedRestore {
         let ahead = self.recommended.ahead;
         let alarms = if self.args.scrub_alarms { 0 } else { checked.records.alarms.len() };
         let was_full = checked.records.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
+
         let mut advice = list_recommendations(Some(by).filter(|by| *by > 0), alarms, was_full, None);
         if by > 0 && by <= ahead {
             advice.push(format!("`--bump-revision {by}` is too low: the old cluster was {ahead} revisions ahead"));
         }
         if let Some((revision, member)) = self.find_newer_member() {
-            let new = self.new.find_member(&member);
-            let remedy = match new.and_then(|new| Some((new.archive.get()?, new.host.as_ref()?.machine_name()))) {
-                None => "to keep it, run `cluster recover` instead".to_owned(),
-                Some((archive, host_name)) => {
-                    // The cluster ID is in the WAL.
-                    let more = if archive.wal.is_some() { " and `--allow other_cluster`" } else { "" };
-                    format!(
-                        "to go back, restore {} of {host_name} with `--skip-hash-check` and `--allow cluster_serves`{more}; \
-                         its WAL and the other archives may have more",
-                        archive.data
-                    )
-                }
-            };
+            let remedy = self.suggest_for_newer_member(&member);
             advice.push(format!("{member} had revision {revision}, which is newer than the snapshot: {remedy}"));
         }
-        if let Some(product) = self.find_own_procedure() {
+
+        if let Some(product) = self.own_procedure() {
             advice.extend(self.list_own_steps(ctx, product));
             return advice;
         }
+
         let is_left = |name: &&String| !name.is_empty() && self.new.find_member(name).is_none();
-        let left: Vec<_> = checked.records.members.iter().map(|member| &member.name).filter(is_left).collect();
-        if !left.is_empty() {
-            let left = left.iter().map(|name| escape_word(name)).collect::<Vec<_>>().join(", ");
+        let former: Vec<_> = checked.records.members.iter().map(|member| &member.name).filter(is_left).collect();
+        if !former.is_empty() {
+            let left = former.iter().map(|name| escape_word(name)).join(", ");
             advice.push(format!("never start these former members on their old data: {left}"));
         }
+
         let is_in_snapshot =
             |new: &RestoreMember| checked.records.members.iter().any(|member| member.name == new.spec.name);
         if checked.records.applied.detect_storage_version() == "3.4"
@@ -197,6 +225,7 @@ impl PlannedRestore {
                 "a snapshot of etcd 3.4 can list former members; if this one does, pass `--initial-cluster`".to_owned(),
             );
         }
+
         if checked.records.auth_enabled == Some(true) {
             advice.push("restart clients that have logged in: their old auth tokens get no response".to_owned());
         }
@@ -209,6 +238,7 @@ impl PlannedRestore {
                 quote_argument(&self.new.token)
             ));
         }
+
         advice.extend(self.list_next_steps(ctx));
         advice
     }
@@ -222,6 +252,7 @@ impl PlannedRestore {
                     .to_owned(),
             );
         }
+
         if self.has_made_data_dirs() {
             advice.push(
                 "copy each data directory to its host, and start all members with their other settings, such as TLS and the quota"
@@ -238,9 +269,11 @@ impl PlannedRestore {
         if self.args.hosts && self.is_executed() {
             advice.extend(etcdsh_change::hosts::advise_on_kubernetes(ctx));
         }
+
         let new = self.new.cluster_id;
-        if let Some(old) =
-            ctx.cluster.as_ref().and_then(|cluster| cluster.profile().cluster_id).filter(|old| *old != new)
+        if let Some(cluster) = &ctx.cluster
+            && let Some(old) = cluster.profile().cluster_id
+            && old != new
         {
             advice.push(format!("change `cluster_id` in the profile from {old} to {new}"));
         }
@@ -272,7 +305,7 @@ fn join_listen_urls(advertised: &[String]) -> String {
 }
 
 fn join_initial_cluster(spec: &RestoreSpec) -> String {
-    spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+    spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).join(",")
 }
 
 /// Returns the command that creates the same data directory. It uses etcdutl unless that lacks an option, or would
@@ -283,9 +316,6 @@ fn build_command(
     has_newest: bool,
     etcdsh_options: &[(&'static str, String)],
 ) -> String {
-    let is_local = !is_bucket_url(file) && !file.ends_with(etcdsh_base::file::INPUT_COPY);
-    let is_plain = is_local && split_point_in_time(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
-    let file = file.to_string_lossy().into_owned();
     let mut flags = vec![
         ("name", spec.name.clone()),
         ("initial-cluster", join_initial_cluster(spec)),
@@ -293,7 +323,10 @@ fn build_command(
         ("initial-advertise-peer-urls", spec.initial_advertise_peer_urls.join(",")),
         ("data-dir", spec.data_dir.to_string_lossy().into_owned()),
     ];
-    flags.extend(spec.wal_dir.as_ref().map(|wal_dir| ("wal-dir", wal_dir.to_string_lossy().into_owned())));
+    if let Some(wal_dir) = &spec.wal_dir {
+        flags.push(("wal-dir", wal_dir.to_string_lossy().into_owned()));
+    }
+
     let mut switches = Vec::new();
     if let Some(bump) = spec.bump_revision {
         flags.push(("bump-revision", bump.to_string()));
@@ -302,25 +335,38 @@ fn build_command(
     if spec.skip_hash_check {
         switches.push("skip-hash-check");
     }
-    let extras = [
-        ("rewrite", spec.rewrite),
-        ("scrub-alarms", spec.kept_alarms == KeptAlarms::None),
-        ("scrub-auth", spec.without_auth),
-    ];
-    switches.extend(extras.iter().filter(|(_, on)| *on).map(|(switch, _)| *switch));
+
+    let mut etcdsh_switches = Vec::new();
+    if spec.rewrite {
+        etcdsh_switches.push("rewrite");
+    }
+    if spec.kept_alarms == KeptAlarms::None {
+        etcdsh_switches.push("scrub-alarms");
+    }
+    if spec.without_auth {
+        etcdsh_switches.push("scrub-auth");
+    }
     if let Some(version) = &spec.target_version {
         flags.push(("target-version", format!("{}.{}", version.major, version.minor)));
     }
-    let is_common = spec.target_version.is_none() && extras.iter().all(|(_, on)| !on);
-    let program =
-        if is_plain && is_common && (has_newest || spec.bump_revision.is_none()) { "etcdutl" } else { "etcdsh" };
-    if program == "etcdsh" {
+
+    let is_local = !is_bucket_url(file) && !file.ends_with(etcdsh_base::file::INPUT_COPY);
+    let is_plain = is_local && split_point_in_time(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
+    let is_common = spec.target_version.is_none() && etcdsh_switches.is_empty();
+    let fits_etcdutl = is_plain && is_common && (has_newest || spec.bump_revision.is_none());
+    if !fits_etcdutl {
         flags.extend_from_slice(etcdsh_options);
+        switches.extend(etcdsh_switches);
     }
-    let words = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
-    let words = words.chain(switches.iter().map(|switch| format!("--{switch}")));
-    let words = [program, "snapshot", "restore"].map(str::to_owned).into_iter().chain([file]).chain(words);
-    words.map(|word| quote_for_shell(&word)).collect::<Vec<_>>().join(" ")
+
+    let program = if fits_etcdutl { "etcdutl" } else { "etcdsh" };
+    let mut words = Vec::from([program, "snapshot", "restore"].map(str::to_owned));
+    words.push(file.to_string_lossy().into_owned());
+    for (flag, value) in flags {
+        words.extend([format!("--{flag}"), value]);
+    }
+    words.extend(switches.iter().map(|switch| format!("--{switch}")));
+    words.iter().map(|word| quote_for_shell(word)).join(" ")
 }
 
 /// Quotes a word for a shell.

@@ -63,10 +63,12 @@ fn recommend_bump(
         );
         return RevisionBump { by: MIN_BUMP, reason, ahead: 0 };
     };
+
     let ahead = u64::try_from(newest.revision.0.saturating_sub(snapshot.0)).unwrap_or(0);
     let since = |from: UtcTimestamp, to: UtcTimestamp| u64::try_from(to.0.saturating_sub(from.0)).unwrap_or(0);
     let span = snapshot_time.map_or(0, |snapshot_time| since(snapshot_time, newest.time));
     let unseen = since(newest.time, now);
+
     // Assumes the same write rate as before, if that is known.
     let missed = match span {
         0 => None,
@@ -75,6 +77,7 @@ fn recommend_bump(
             Some(missed.min((unseen / SECOND).saturating_mul(MAX_WRITE_RATE)))
         }
     };
+
     let doubled = |count: u64| count.saturating_mul(SAFETY_FACTOR);
     let guess = missed.unwrap_or(0);
     let by = if doubled(ahead.saturating_add(guess)) <= MIN_BUMP {
@@ -82,6 +85,7 @@ fn recommend_bump(
     } else {
         ahead.saturating_add(doubled(guess).max(MIN_BUMP)).min(MAX_BUMP)
     };
+
     let missed = missed.map_or_else(String::new, |missed| format!(" (about {missed} at the previous write rate)"));
     let KnownRevision { revision, time, by: source } = newest;
     let reason = if unseen < SECOND {
@@ -105,7 +109,13 @@ pub(super) fn list_origin_names(file: &Path, backup: Option<&RestoreSource>, sha
         DataOwner::Member { cluster, .. } => Some(cluster),
         _ => None,
     };
-    from_metadata.or_else(from_wal).map(|cluster| cluster.to_string()).into_iter().chain([sha256.to_owned()]).collect()
+
+    let mut names = Vec::new();
+    if let Some(cluster) = from_metadata.or_else(from_wal) {
+        names.push(cluster.to_string());
+    }
+    names.push(sha256.to_owned());
+    names
 }
 
 /// Warns that the restore could not be recorded. The restored data is complete.
@@ -134,6 +144,7 @@ pub(crate) fn recommend_for_snapshot(
     if let Some(revision) = old.and_then(ClusterView::newest_revision) {
         known.push(KnownRevision { revision, time: now, by: "reported by a running member".to_owned() });
     }
+
     let snapshot_time = backup.as_ref().map(|backup| backup.time);
     if let Some(backup) = backup {
         let (path, time, revision) = backup.newest;
@@ -182,7 +193,10 @@ impl TokenInputs<'_> {
     pub(super) fn find_bump(&self, token: &str, given: Option<u64>) -> Option<u64> {
         let (rest, fingerprint) = token.rsplit_once('-')?;
         let bump = rest.rsplit_once('-')?.1.parse().ok()?;
-        (fingerprint == self.compute_fingerprint(bump) && given.is_none_or(|given| given == bump)).then_some(bump)
+        if fingerprint != self.compute_fingerprint(bump) || given.is_some_and(|given| given != bump) {
+            return None;
+        }
+        Some(bump)
     }
 }
 

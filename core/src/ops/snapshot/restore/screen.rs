@@ -2,6 +2,7 @@
 
 use etcdsh_change::actions::restore_cluster::ClusterCheck;
 use etcdsh_observe::platform::RancherProduct;
+use itertools::Itertools;
 
 use super::leases::describe_prefixes;
 use super::plan::{Args, RestorePlan};
@@ -31,6 +32,7 @@ impl RestoreMode {
 pub(super) fn show_restore(ctx: &CallContext<'_>, mut report: RestorePlan, mode: RestoreMode) -> RestorePlan {
     report.summary = summarize(&report, &ctx.name_source(), mode);
     let mut screen = ResultScreen::from_summary(&report.summary);
+
     for (number, member) in (1..).zip(&report.members) {
         let name = escape_word(&member.name);
         let (title, command) = match (mode, &member.start_command) {
@@ -40,11 +42,13 @@ pub(super) fn show_restore(ctx: &CallContext<'_>, mut report: RestorePlan, mode:
         };
         screen = screen.with_lines([title]).with_part(ScreenPart::Verbatim(format!("   {command}")));
     }
-    let mut archives = report.members.iter().filter_map(|it| Some((&it.name, it.data_dir_aside.as_ref()?)));
+
+    let mut archives = report.members.iter().filter_map(|member| Some((&member.name, member.data_dir_aside.as_ref()?)));
     let is_named = archives.clone().any(|(_, path)| report.advice.iter().any(|line| line.contains(path)));
-    if let Some((name, path)) = archives.next().filter(|_| !is_named) {
+    if !is_named && let Some((name, path)) = archives.next() {
         screen = screen.with_lines([format!("The old data is archived, that of {} in {path}", escape_word(name))]);
     }
+
     ctx.show(screen.with_lines(describe_prefixes(&report.leased_keys)).with_lines(report.advice.clone()));
     report
 }
@@ -54,37 +58,39 @@ fn summarize(report: &RestorePlan, cluster: &str, mode: RestoreMode) -> String {
         Some(moment) => format!("{moment}, revision {}", report.snapshot_revision),
         None => format!("revision {}", report.snapshot_revision),
     };
-    let names = report.members.iter().map(|member| escape_word(&member.name)).collect::<Vec<_>>().join(", ");
+    let names = report.members.iter().map(|member| escape_word(&member.name)).join(", ");
     let new = format!("the new ID {} and revision {}", report.cluster_id, report.revision);
-    match (mode, report.executed) {
-        (RestoreMode::Refused, _) => {
+
+    match mode {
+        RestoreMode::Refused => {
             format!("Dry run: the restore of {cluster} ({names}) to {state} would be refused.")
         }
-        (RestoreMode::ByHand, _) => {
+        RestoreMode::ByHand => {
             format!("Nothing was changed. These commands restore {state}, as a cluster with {new}.")
         }
-        (RestoreMode::ByPlatform(product), _) => {
+        RestoreMode::ByPlatform(product) => {
             format!("Nothing was changed. These steps restore {state} on {}.", product.name())
         }
-        (RestoreMode::IntoDirectories, false) => {
+        RestoreMode::IntoDirectories if !report.executed => {
             format!("Dry run: the data directories of {names} would be created from {state}.")
         }
-        (RestoreMode::IntoDirectories, true) => {
+        RestoreMode::IntoDirectories => {
             format!("Created the data directories of {names} from {state}, with {new}.")
         }
-        (RestoreMode::OnHosts, false) => format!(
+        RestoreMode::OnHosts if !report.executed => format!(
             "Dry run: {cluster} would be restored to {state}, without later writes.\n1. copy the data to the hosts of {names}\n\
              2. stop all members, and archive their data\n3. start them as a new cluster at revision {}, and compare them",
             report.revision
         ),
-        (RestoreMode::OnHosts, true) => {
+        RestoreMode::OnHosts => {
             let failures: Vec<_> = report.checks.iter().filter_map(ClusterCheck::describe_failure).collect();
-            let checked = match report.members.len() {
-                _ if !failures.is_empty() => format!(", but {}", failures.join(", and ")),
-                count @ 2.. if report.checks.iter().all(|check| check.ok.is_some()) => {
-                    format!("; all {count} members agree")
-                }
-                _ => String::new(),
+            let count = report.members.len();
+            let checked = if !failures.is_empty() {
+                format!(", but {}", failures.join(", and "))
+            } else if count > 1 && report.checks.iter().all(|check| check.ok.is_some()) {
+                format!("; all {count} members agree")
+            } else {
+                String::new()
             };
             format!(
                 "Restored {cluster} to {state} in {}{checked}.\nIt has {new}.\nRestart the clients that cache its data.",

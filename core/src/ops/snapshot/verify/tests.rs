@@ -11,6 +11,9 @@ use etcdsh_storage::format::bolt::fixture::{self, FixtureRows};
 use etcdsh_storage::format::mvcc::{MvccRevision, StoredKeyValue};
 use etcdsh_storage::format::schema::ClusterRecords;
 
+use super::comparison::{
+    StoreRevisions, mark_other_cluster, report_compacted, report_different, report_not_comparable, report_same_history,
+};
 use super::*;
 
 fn row(key: &[u8], value: &[u8]) -> (Vec<u8>, Vec<u8>) {

@@ -9,6 +9,7 @@ use etcdsh_storage::format::schema::{ClusterRecords, ConfState};
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::wal::{self, ConfChangeKind};
 
+use super::super::data_dir::{check_first_entry, check_positions, check_v2_store};
 use super::super::*;
 use super::{assert_mentions, checked, format_findings, odd};
 
