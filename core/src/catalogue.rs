@@ -270,22 +270,30 @@ pub fn suggest_operation(words: &str) -> Option<&'static OperationSpec> {
     if let Some((_, name)) = SYNONYMS.iter().find(|(known, _)| *known == spaced) {
         return find_entry((*name)?).map(|entry| &entry.spec);
     }
+
     find_by_words(&words).or_else(|| find_misspelled(&spaced))
 }
 
 /// Finds the one operation that best matches all of the words by its name and search words.
 fn find_by_words(words: &[&str]) -> Option<&'static OperationSpec> {
-    let rank = |spec: &OperationSpec| {
-        let own: Vec<&str> = spec.name.split([' ', '-']).collect();
-        let fits = |word: &&str| own.contains(word) || spec.search.contains(word);
-        let in_name = words.iter().filter(|word| own.contains(word)).count();
-        words.iter().all(fits).then(|| (spec.capability != Capability::Sandbox, in_name, Reverse(own.len())))
-    };
-    let ranked = || CATALOGUE.iter().filter_map(|entry| Some((rank(&entry.spec)?, &entry.spec)));
+    let ranked = || CATALOGUE.iter().filter_map(|entry| Some((rank_by_words(&entry.spec, words)?, &entry.spec)));
     let (best, spec) = ranked().max_by_key(|(rank, _)| *rank)?;
     let is_alone = ranked().filter(|(rank, _)| *rank == best).count() == 1;
+
     // One word is not enough to suggest a change: `update` and `delete` may refer to keys, not to members.
-    (is_alone && (words.len() > 1 || spec.effect == OperationEffect::Reads)).then_some(spec)
+    let is_clear = words.len() > 1 || spec.effect == OperationEffect::Reads;
+    if is_alone && is_clear { Some(spec) } else { None }
+}
+
+/// Ranks an operation that all words fit: first real clusters, then more of the words in its name, then a shorter name.
+fn rank_by_words(spec: &OperationSpec, words: &[&str]) -> Option<(bool, usize, Reverse<usize>)> {
+    let name_words: Vec<&str> = spec.name.split([' ', '-']).collect();
+    if !words.iter().all(|word| name_words.contains(word) || spec.search.contains(word)) {
+        return None;
+    }
+
+    let in_name = words.iter().filter(|word| name_words.contains(word)).count();
+    Some((spec.capability != Capability::Sandbox, in_name, Reverse(name_words.len())))
 }
 
 /// Finds the operation whose name is almost the same.
@@ -293,9 +301,10 @@ fn find_misspelled(words: &str) -> Option<&'static OperationSpec> {
     let names: Vec<String> = CATALOGUE.iter().map(|entry| entry.spec.name.replace('-', " ")).collect();
     let near = find_similar_name(words, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
     let spec = CATALOGUE.iter().map(|entry| &entry.spec).find(|spec| spec.name.replace('-', " ") == near)?;
+
     // The beginning of a name is not a misspelling of the whole name.
     let is_misspelled = near.len().abs_diff(words.len()) < 3;
-    (is_misspelled || spec.effect == OperationEffect::Reads).then_some(spec)
+    if is_misspelled || spec.effect == OperationEffect::Reads { Some(spec) } else { None }
 }
 
 #[cfg(test)]

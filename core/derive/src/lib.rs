@@ -78,6 +78,7 @@ impl Declaration {
                 None if key == "retryable" => quote!(true),
                 None => quote!(#key.to_string()),
             };
+
             let is_known = list_methods().iter().any(|(known, ..)| key == known);
             if !is_known || self.values.insert(key.to_string(), value).is_some() {
                 return Err(syn::Error::new(key.span(), "unknown or duplicate key"));
@@ -91,11 +92,13 @@ impl Declaration {
         if self.remedies.last().is_some_and(|(condition, _)| condition.is_none()) {
             return Err(input.error("this help is never used, because the one before it has no condition"));
         }
+
         let mut condition = None;
         if input.parse::<Option<Token![if]>>()?.is_some() {
             condition = Some(input.parse()?);
             input.parse::<Token![,]>()?;
         }
+
         let is_template = input.peek(LitStr);
         let text: TokenStream = input.parse()?;
         self.remedies.push((condition, if is_template { quote!(format!(#text)) } else { text }));
@@ -139,7 +142,8 @@ fn bind_fields(path: &TokenStream, fields: &Fields) -> TokenStream {
     let bindings = fields.iter().enumerate().map(|(index, field)| match &field.ident {
         Some(name) => quote!(#name),
         None => {
-            let (index, name) = (syn::Index::from(index), format_ident!("_{index}"));
+            let name = format_ident!("_{index}");
+            let index = syn::Index::from(index);
             quote!(#index: #name)
         }
     });
@@ -157,6 +161,7 @@ fn list_cases(input: &DeriveInput) -> syn::Result<Vec<(TokenStream, Declaration)
         })),
         Data::Union(_) => return Err(syn::Error::new(input.ident.span(), "an error must be a struct or an enum")),
     };
+
     let mut cases = Vec::new();
     for (name, pattern, attributes) in parts {
         let mut declaration = Declaration::parse(attributes)?;
@@ -173,6 +178,7 @@ fn implement_trait(input: &DeriveInput) -> syn::Result<TokenStream> {
     let name = &input.ident;
     let cases = list_cases(input)?;
     let patterns: Vec<_> = cases.iter().map(|(pattern, _)| pattern).collect();
+
     let mut methods = Vec::new();
     for (key, method, result) in list_methods() {
         if cases.iter().any(|(_, case)| case.values.contains_key(key)) {
@@ -186,14 +192,19 @@ fn implement_trait(input: &DeriveInput) -> syn::Result<TokenStream> {
         }
     }
     let remedies = cases.iter().map(|(_, case)| case.choose_remedy());
+
     let code = cases.first().and_then(|(_, case)| syn::parse2::<LitStr>(case.values.get("code")?.clone()).ok());
-    let constant = code.filter(|_| matches!(input.data, Data::Struct(_))).map(|code| {
+    let mut constant = TokenStream::new();
+    if let Some(code) = code
+        && matches!(input.data, Data::Struct(_))
+    {
         let visibility = &input.vis;
-        quote! {
+        constant = quote! {
             #[allow(dead_code, reason = "few codes are compared")]
             impl #name { #visibility const CODE: &'static str = #code; }
-        }
-    });
+        };
+    }
+
     Ok(quote! {
         #constant
         #[automatically_derived]

@@ -9,8 +9,8 @@ pub use watching::WATCH;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use etcdsh_base::args::{BadArgument, Kind};
 use etcdsh_base::caller_dirs::{CallerDirs, SCOPED_STATES};
@@ -36,6 +36,7 @@ use etcdsh_observe::replaced_cluster::warn_if_replaced;
 use etcdsh_observe::replay::Replay;
 use etcdsh_observe::unreachable_cluster::{advise_start, find_other_members, is_no_response};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -64,18 +65,22 @@ fn add_settings_help(error: Error, profile: &Profile) -> Error {
         let password = user.password.expose_secret();
         password.trim().len() != password.len()
     });
-    let advice = match error.code() {
-        codes::UNAUTHENTICATED if has_blanks => PASSWORD_HELP,
+
+    let is_certificate_rejected = matches!(
+        error.code(),
         codes::TLS_UNKNOWN_AUTHORITY | codes::TLS_EXPIRED | codes::TLS_NAME | codes::TLS_CERTIFICATE
-            if profile.wants_no_verify =>
-        {
-            VERIFY_HELP
-        }
-        _ if profile.assumed && error.send_state() == Some(SendState::Never) => {
-            &format!("{DEFAULT_ENDPOINT_HELP}, or {NAME_A_CLUSTER}")
-        }
-        _ if profile.allows_discovery && !profile.assumed && is_no_response(&error) => DISCOVERED_HELP,
-        _ => return error,
+    );
+
+    let advice = if error.code() == codes::UNAUTHENTICATED && has_blanks {
+        PASSWORD_HELP
+    } else if is_certificate_rejected && profile.wants_no_verify {
+        VERIFY_HELP
+    } else if profile.assumed && error.send_state() == Some(SendState::Never) {
+        &format!("{DEFAULT_ENDPOINT_HELP}, or {NAME_A_CLUSTER}")
+    } else if profile.allows_discovery && !profile.assumed && is_no_response(&error) {
+        DISCOVERED_HELP
+    } else {
+        return error;
     };
     error.with_help(advice)
 }
@@ -83,8 +88,9 @@ fn add_settings_help(error: Error, profile: &Profile) -> Error {
 /// Replaces each duration that denotes a point in time, so that it is relative to the clock of a replay.
 fn resolve_times(entry: &CatalogueEntry, args: &mut Record, now: UtcTimestamp) {
     for param in entry.all_params().filter(|param| param.kind == Kind::Time) {
-        let given = args.get(param.name).filter(|value| matches!(value, Value::Text(_) | Value::Elapsed(_)));
-        if let Some(span) = given.and_then(parse_elapsed) {
+        if let Some(given @ (Value::Text(_) | Value::Elapsed(_))) = args.get(param.name)
+            && let Some(span) = parse_elapsed(given)
+        {
             args.insert(param.name, Value::Time(now.0.saturating_sub(span)));
         }
     }
@@ -133,8 +139,10 @@ async fn run_guarded(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record
     } else {
         work.await
     };
+
     let mut done = done.unwrap_or_else(|panic| Err(panic_error(&*panic)));
     Box::pin(etcdsh_host::end_call(ctx, done.is_ok())).await;
+
     if is_dry_run
         && entry.spec.capability.may_replace_data()
         && ctx.hosts.has_skipped_disk.load(Ordering::Relaxed)
@@ -145,6 +153,7 @@ async fn run_guarded(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record
             report.insert("summary", format!("{summary} ({PROVISIONAL})"));
         }
     }
+
     done.map_err(|error| advise_start(ctx, error))
 }
 
@@ -156,7 +165,11 @@ fn require_confirmation<'a>(
     ask: Option<AskFn<'a>>,
 ) -> Option<PendingConfirmation<'a>> {
     let Some(DataSource::Cluster(profile)) = source else { return None };
-    (profile.confirm && entry.has_param(YES) && !entry.is_switched_on(args, YES)).then(|| PendingConfirmation {
+    if !profile.confirm || !entry.has_param(YES) || entry.is_switched_on(args, YES) {
+        return None;
+    }
+
+    Some(PendingConfirmation {
         profile: etcdsh_base::units::escape_word(&profile.display_name()),
         is_destructive: entry.spec.effect == OperationEffect::Destroys,
         ask,
@@ -166,13 +179,15 @@ fn require_confirmation<'a>(
 
 /// Returns the caller's directories, with the state directory of a call.
 fn choose_dirs(dirs: &CallerDirs, source: Option<&DataSource>, is_replay: bool) -> CallerDirs {
-    let state = match source {
+    let state = if is_replay {
         // Below this path nothing can be read or written.
-        _ if is_replay => "/dev/null".into(),
-        Some(DataSource::Cluster(profile)) if let Some(set) = profile.find_statefulset() => {
-            dirs.shared_state().join(SCOPED_STATES).join(set.name_scope())
-        }
-        _ => dirs.state.clone(),
+        "/dev/null".into()
+    } else if let Some(DataSource::Cluster(profile)) = source
+        && let Some(set) = profile.find_statefulset()
+    {
+        dirs.shared_state().join(SCOPED_STATES).join(set.name_scope())
+    } else {
+        dirs.state.clone()
     };
     CallerDirs { state, ..dirs.clone() }
 }
@@ -298,6 +313,7 @@ impl OperationRunner {
             (None, Some(DataSource::Recording(path))) => Replay::load(path)?,
             (None, _) => return Ok(None),
         };
+
         // An operation on a cluster first requires the cluster, which fails in a replay. The others would write files
         // or start processes.
         let asks_first = spec.target == OperationTarget::Cluster && spec.capability != Capability::Restore;
@@ -308,7 +324,8 @@ impl OperationRunner {
             ))
             .into());
         }
-        Ok(Some(replay).filter(|_| !matches!(source, Some(DataSource::File(_)))))
+
+        if matches!(source, Some(DataSource::File(_))) { Ok(None) } else { Ok(Some(replay)) }
     }
 
     /// Runs a call to its end on the caller's thread. Ctrl-C drops a reading operation at once. A changing operation continues to
@@ -323,6 +340,7 @@ impl OperationRunner {
         if call.entry.is_switched_on(&call.args, WATCH) {
             return watching::watch_call(self, call);
         }
+
         match (&call.source, call.entry.spec.multi_cluster) {
             (Some(DataSource::Clusters(_)), _) if self.replay.is_some() => {
                 Err(NotRecorded("a recording contains only one cluster".to_owned()).into())
@@ -339,28 +357,40 @@ impl OperationRunner {
         let OperationCall { entry, mut args, source, dirs, events, cancel, .. } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
         let dirs = &choose_dirs(dirs, source.as_ref(), replay.is_some());
-        replay.iter().for_each(|replay| resolve_times(entry, &mut args, replay.now()));
-        let source = source.filter(|_| replay.is_none() && entry.spec.target.needs_source(&args));
-        source.iter().try_for_each(|source| source.check_supported(&entry.spec))?;
+        if let Some(replay) = &replay {
+            resolve_times(entry, &mut args, replay.now());
+        }
+
+        let needs_source = source.is_some() && replay.is_none() && entry.spec.target.needs_source(&args);
+        let source = if needs_source { source } else { None };
+        if let Some(source) = &source {
+            source.check_supported(&entry.spec)?;
+        }
+
         let ask = call.terminal.map(|terminal| move |plan: &_, question: &_| terminal.ask_about(plan, question));
         let confirmation =
             require_confirmation(entry, &args, source.as_ref(), ask.as_ref().map(|ask| ask as AskFn<'_>));
-        let (cluster, settings, file) = match source {
+
+        let mut cluster = None;
+        let mut settings = None;
+        let mut file = None;
+        match source {
             Some(DataSource::Cluster(profile)) if !entry.spec.target.connects() => {
-                (None, Some(Arc::new(choose_hosts(&entry.spec, profile))), None)
+                settings = Some(Arc::new(choose_hosts(&entry.spec, profile)));
             }
             Some(DataSource::Cluster(profile)) => {
-                let cluster = self.connect_for(&entry.spec, profile, usage)?;
-                if let Some(message) =
-                    cluster.profile().describe_plaintext().filter(|message| self.is_new_warning(message))
+                let connected = self.connect_for(&entry.spec, profile, usage)?;
+                if let Some(message) = connected.profile().describe_plaintext()
+                    && self.is_new_warning(&message)
                 {
                     events(&OperationEvent::Warning { message });
                 }
-                (Some(cluster), None, None)
+                cluster = Some(connected);
             }
-            Some(DataSource::File(file)) => (None, None, Some(file)),
-            Some(DataSource::Recording(_) | DataSource::Clusters(_)) | None => (None, None, None),
-        };
+            Some(DataSource::File(given)) => file = Some(given),
+            Some(DataSource::Recording(_) | DataSource::Clusters(_)) | None => {}
+        }
+
         let used_cluster = cluster.clone();
         let response = self.block_on(async {
             let ctx = CallContext {
@@ -384,23 +414,23 @@ impl OperationRunner {
             };
             run_guarded(entry, &ctx, args).await
         });
-        let response = match response {
-            Ok(OperationOutput::Value(report))
-                if entry.spec.effect != OperationEffect::Reads
-                    && !entry.spec.runs_until_stopped
-                    && cancel.is_cancelled() =>
-            {
-                Err(interrupted_after_end(entry.spec.name, report))
+
+        let is_finite_change = entry.spec.effect != OperationEffect::Reads && !entry.spec.runs_until_stopped;
+        let mut error = match response {
+            Ok(OperationOutput::Value(report)) if is_finite_change && cancel.is_cancelled() => {
+                interrupted_after_end(entry.spec.name, report)
             }
-            other => other,
+            Ok(output) => return Ok(output),
+            Err(error) => error,
         };
-        response.map_err(|error| {
-            let error = match &used_cluster {
-                Some(cluster) => add_settings_help(error, cluster.profile()),
-                None => error,
-            };
-            if entry.spec.changes_cluster() { error.mark_as_change() } else { error }
-        })
+
+        if let Some(cluster) = &used_cluster {
+            error = add_settings_help(error, cluster.profile());
+        }
+        if entry.spec.changes_cluster() {
+            error = error.mark_as_change();
+        }
+        Err(error)
     }
 
     /// Returns the connections to a cluster, and reuses those of an earlier call with the same profile.
@@ -436,17 +466,20 @@ impl OperationRunner {
         if self.replay.is_some() {
             return Err(NotRecorded("cannot connect to a cluster during a replay".to_owned()).into());
         }
+
         let profile = self.prepare_profile(profile, uses_hosts)?;
         // Channels register with the runtime when they are created.
         let _entered = self.runtime.enter();
         if usage == ConnectionUse::Once {
             return Cluster::new(profile).map(Arc::new);
         }
+
         let identity = profile.cache_key();
-        let mut clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clusters = self.clusters.lock();
         if let Some(known) = clusters.get(&identity) {
             return Ok(Arc::clone(known));
         }
+
         let cluster = Arc::new(Cluster::new(profile)?);
         clusters.insert(identity, Arc::clone(&cluster));
         Ok(cluster)
@@ -454,22 +487,20 @@ impl OperationRunner {
 
     /// Makes further calls use new connections.
     pub fn close_connections(&self) {
-        self.clusters
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .for_each(|cluster| cluster.close_connections());
+        for cluster in self.clusters.lock().values() {
+            cluster.close_connections();
+        }
     }
 
     /// Returns the members of all clusters whose response a call has awaited for this long.
     pub fn list_late_members(&self, span: std::time::Duration) -> Vec<String> {
-        let clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
+        let clusters = self.clusters.lock();
         let late: BTreeSet<_> = clusters.values().flat_map(|cluster| cluster.list_late_members(span)).collect();
         late.into_iter().collect()
     }
 
     fn is_new_warning(&self, message: &str) -> bool {
-        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(message.to_owned())
+        self.warnings.lock().insert(message.to_owned())
     }
 
     /// Runs a future to its end for other work of a front end, such as completion.

@@ -129,23 +129,26 @@ fn begins_with(words: &[String], name: &str) -> bool {
 /// Translates the arguments after the name of the binary. Returns none if they name no operation.
 pub fn translate_words(words: &[String]) -> Option<WordTranslation> {
     if let [program, command, rest @ ..] = words
-        && (program.as_str(), command.as_str()) == ("kubectl", "get")
+        && program == "kubectl"
+        && command == "get"
     {
-        return translate_words(&[&["kube".to_owned(), command.clone()], rest].concat()).map(|translation| {
-            match translation {
-                WordTranslation::Accepted(words) => WordTranslation::Suggested("kube get", words),
-                other => other,
-            }
-        });
+        let own_words = [&["kube".to_owned(), command.clone()], rest].concat();
+        return match translate_words(&own_words)? {
+            WordTranslation::Accepted(words) => Some(WordTranslation::Suggested("kube get", words)),
+            other => Some(other),
+        };
     }
+
     let (_, operands) = split_words(words, None, false);
     if let Some(advice) = find_advice(&operands) {
         return Some(WordTranslation::Advice(advice));
     }
+
     let (entry, length) = find_operation(&operands)?;
     let is_renamed = !begins_with(&operands, entry.spec.name);
     let (options, operands) = split_words(words, Some(entry), is_renamed);
     let mut line = TypedLine { entry, options, operands: operands.get(length..)?.to_vec(), is_same: !is_renamed };
+
     line.choose_neighbour();
     Some(match line.translate_options().and_then(|()| line.place_operands(is_renamed)) {
         Err(advice) => WordTranslation::Advice(advice),
@@ -160,14 +163,24 @@ fn find_operation(words: &[String]) -> Option<(&'static CatalogueEntry, usize)> 
     if let Some(entry) = named.max_by_key(|entry| entry.spec.name.len()) {
         return Some((entry, entry.spec.name.split(' ').count()));
     }
-    let suggest = |length: usize| Some((find_entry(suggest_operation(&words.get(..length)?.join(" "))?.name)?, length));
+
+    let by_first_word = suggest_for_first_words(words, 1);
+    if by_first_word.is_some_and(|(entry, _)| entry.spec.effect != OperationEffect::Reads) {
+        // The next word is its target, which the suggestion must keep.
+        return by_first_word;
+    }
+    if let Some(suggestion) = suggest_for_first_words(words, 2) {
+        return Some(suggestion);
+    }
+
     let group = format!("{} ", words.first()?);
     let is_group = CATALOGUE.iter().any(|entry| entry.spec.name.starts_with(&group));
-    match suggest(1) {
-        // The next word is its target, which the suggestion must keep.
-        Some(change) if change.0.spec.effect != OperationEffect::Reads => Some(change),
-        single => suggest(2).or(single.filter(|_| !is_group)),
-    }
+    if is_group { None } else { by_first_word }
+}
+
+fn suggest_for_first_words(words: &[String], length: usize) -> Option<(&'static CatalogueEntry, usize)> {
+    let spec = suggest_operation(&words.get(..length)?.join(" "))?;
+    Some((find_entry(spec.name)?, length))
 }
 
 /// Returns the short form of a flag on the command line, unless kubectl or the user's own command may have the same one.
@@ -176,18 +189,28 @@ pub fn find_short_flag(entry: &CatalogueEntry, param: &Param) -> Option<char> {
     let is_foreign = OPTIONS.iter().any(|(operations, options, _)| {
         operations.split(',').any(|name| name == entry.spec.name) && options.contains(&format!("-{short}="))
     });
-    (!is_foreign && entry.all_params().all(|param| param.name != COMMAND_PARAM)).then_some(short)
+    let runs_command = entry.all_params().any(|param| param.name == COMMAND_PARAM);
+
+    if is_foreign || runs_command { None } else { Some(short) }
 }
 
 fn find_option(entry: Option<&'static CatalogueEntry>, option: &str) -> Option<&'static Param> {
     let name = option.strip_prefix("--").unwrap_or_default().replace('-', "_");
     let is_short = |param: &Param| {
-        let short = entry.map_or(param.short_flag(), |entry| find_short_flag(entry, param));
+        let short = match entry {
+            Some(entry) => find_short_flag(entry, param),
+            None => param.short_flag(),
+        };
         short.is_some_and(|short| option.chars().eq(['-', short]))
     };
+
     let own = entry.into_iter().flat_map(CatalogueEntry::all_params);
     own.chain(etcdsh_observe::call::data_source::list_source_params())
-        .find(|param| !param.positional && param.name == name || is_short(param))
+        .find(|param| (!param.positional && param.name == name) || is_short(param))
+}
+
+fn is_option(word: &str) -> bool {
+    word.len() > 1 && word.starts_with('-')
 }
 
 /// Splits words into options, as `--name` or `--name=value`, and operands. In a command of etcdctl, `--prefix` is a switch.
@@ -203,24 +226,28 @@ fn split_words(
             OUTPUT_OPTIONS.contains(&option) || known.any(|known| known.strip_suffix('=') == Some(option))
         }
     };
+
     let mut options = Vec::new();
     let mut operands = Vec::new();
     let mut words = words.iter().peekable();
-    let is_option = |word: &str| word.len() > 1 && word.starts_with('-');
     while let Some(word) = words.next() {
         if matches!(word.strip_suffix("=false"), Some(switch @ ("--prefix" | "--from-key")) if !takes_value(switch)) {
             continue;
         }
+
         if word == "--" {
             operands.extend(words.by_ref().cloned());
         } else if !is_option(word) {
             operands.push(word.clone());
-        } else if let Some(switch) = word.strip_suffix("=true").filter(|option| !takes_value(option)) {
+        } else if let Some(switch) = word.strip_suffix("=true")
+            && !takes_value(switch)
+        {
             options.push(switch.to_owned());
         } else if let Some(value) = words.next_if(|next| takes_value(word) && !is_option(next)) {
             options.push(format!("{word}={value}"));
-        } else if let Some((short, value)) =
-            word.split_at_checked(2).filter(|(short, value)| takes_value(short) && !value.is_empty())
+        } else if let Some((short, value)) = word.split_at_checked(2)
+            && takes_value(short)
+            && !value.is_empty()
         {
             options.push(format!("{short}={}", value.strip_prefix('=').unwrap_or(value)));
         } else {
@@ -243,7 +270,8 @@ impl TypedLine {
     }
 
     fn switch_to(&mut self, name: &str) {
-        (self.entry, self.is_same) = (find_entry(name).unwrap_or(self.entry), false);
+        self.entry = find_entry(name).unwrap_or(self.entry);
+        self.is_same = false;
     }
 
     /// Chooses among the operations that other programs all call `get`.
@@ -253,7 +281,10 @@ impl TypedLine {
         } else if self.entry.spec.name == "get" && self.has_option(&["-n", "-A", "--all-namespaces", "--namespace"]) {
             self.switch_to("kube get");
         }
-        if let ("kube get", [only]) = (self.entry.spec.name, self.operands.as_slice()) {
+
+        if self.entry.spec.name == "kube get"
+            && let [only] = self.operands.as_slice()
+        {
             match only.split_once('/') {
                 Some((kind, name)) => self.operands = vec![kind.to_owned(), name.to_owned()],
                 None => self.switch_to("kube list"),
@@ -268,6 +299,7 @@ impl TypedLine {
                 (operations.is_empty() || operations.split(',').any(|name| name == self.entry.spec.name))
                     && options.split(' ').any(fits)
             });
+
             let ours = match found.map(|(_, _, meaning)| *meaning) {
                 None => {
                     self.options.push(typed);
@@ -280,6 +312,7 @@ impl TypedLine {
                     ours
                 }
             };
+
             let value = typed.split_once('=').map_or("", |(_, value)| value);
             let fill = |option: &str| format!("{option}{}", if option.ends_with('=') { value } else { "" });
             self.options.extend(ours.split_whitespace().map(fill));
@@ -296,38 +329,47 @@ impl TypedLine {
             self.options.push(format!("--access={}", self.operands.remove(1)));
             self.is_same = false;
         }
-        let keys = self.operands.len().saturating_sub(usize::from(name.starts_with("role ")));
+
+        // The first operand of a role command is the role.
+        let key_count = self.operands.len().saturating_sub(usize::from(name.starts_with("role ")));
         for (switch, ours) in [("--prefix", "--prefix"), ("--from-key", "--from")] {
-            if let Some(option) = self.options.iter_mut().find(|option| *option == switch).filter(|_| keys == 1) {
+            if key_count == 1
+                && let Some(option) = self.options.iter_mut().find(|option| *option == switch)
+            {
                 *option = format!("{ours}={}", self.operands.pop().unwrap_or_default());
                 self.is_same &= is_read;
             }
         }
+
         match name {
             // The second key of etcdctl is the exclusive end of a range, and must not be deleted.
-            "delete" if is_renamed && keys > 1 => return Err(NO_RANGES),
-            "delete" if keys > 1 && !self.has_option(&["--prefix"]) => {
+            "delete" if is_renamed && key_count > 1 => return Err(NO_RANGES),
+            "delete" if key_count > 1 && !self.has_option(&["--prefix"]) => {
                 self.options.extend(self.operands.drain(..).map(|key| format!("--keys={key}")));
                 self.is_same = false;
             }
-            "get" if keys > 1 => {
+            "get" if key_count > 1 => {
                 return Err("`get` reads one key; `keys --from KEY --limit 100` reads a range of keys");
             }
-            "role grant" | "role revoke" if is_renamed && keys == 2 => {
-                self.options.extend(self.operands.pop().map(|end| format!("--range-end={end}")));
+            "role grant" | "role revoke" if is_renamed && key_count == 2 => {
+                if let Some(end) = self.operands.pop() {
+                    self.options.push(format!("--range-end={end}"));
+                }
             }
             _ => {}
         }
+
         // Beside a key, a further operand must not become a prefix.
         if self.operands.is_empty()
             || self.entry.positional_params().any(|param| !is_renamed || param.kind != Kind::Closure)
         {
             return Ok(());
         }
-        let option = match (name, self.entry.param_list.find_main_option(), keys) {
+
+        let option = match (name, self.entry.param_list.find_main_option(), key_count) {
             ("profile show" | "profile env", _, 1) => "profile",
             ("compact", _, 1) => "revision",
-            (_, Some(param), _) if keys == 1 || matches!(param.kind, Kind::List(_)) => param.name,
+            (_, Some(param), _) if key_count == 1 || matches!(param.kind, Kind::List(_)) => param.name,
             _ => return Ok(()),
         };
         self.is_same &= option == "profile";
@@ -336,7 +378,6 @@ impl TypedLine {
     }
 
     fn into_words(self) -> Vec<String> {
-        let is_option = |word: &str| word.len() > 1 && word.starts_with('-');
         let mut options = Vec::new();
         for option in &self.options {
             // Apart from a switch or an unknown option, a value would become an operand.
@@ -344,11 +385,16 @@ impl TypedLine {
                 OUTPUT_OPTIONS.contains(&name)
                     || find_option(Some(self.entry), name).is_some_and(|param| param.kind != Kind::Bool)
             };
-            match option.split_once('=').filter(|(name, value)| takes_value(name) && !is_option(value)) {
-                Some((name, value)) => options.extend([name.to_owned(), value.to_owned()]),
-                None => options.push(option.clone()),
+            if let Some((name, value)) = option.split_once('=')
+                && takes_value(name)
+                && !is_option(value)
+            {
+                options.extend([name.to_owned(), value.to_owned()]);
+            } else {
+                options.push(option.clone());
             }
         }
+
         let name = self.entry.spec.name.split(' ').map(str::to_owned);
         if self.operands.iter().any(|word| is_option(word)) {
             name.chain(options).chain(["--".to_owned()]).chain(self.operands).collect()

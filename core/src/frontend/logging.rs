@@ -22,13 +22,16 @@ pub fn start_logging(read_env: impl Fn(&str) -> Option<String>) -> Result<(), St
         None if file.is_some() => LevelFilter::DEBUG,
         None => return Ok(()),
     };
+
     let writer = match file.filter(|path| path != "-") {
         None => BoxMakeWriter::new(std::io::stderr),
         Some(path) => {
             let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
+            // `MakeWriter` is implemented for std's mutex, not for that of parking_lot.
             BoxMakeWriter::new(Mutex::new(file.map_err(|error| format!("cannot open the log file {path}: {error}"))?))
         }
     };
+
     let layer = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(writer);
     let subscriber = tracing_subscriber::registry().with(layer.with_filter(select_own_crates(level)));
     subscriber.try_init().map_err(|error| format!("cannot start logging: {error}"))

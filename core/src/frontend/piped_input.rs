@@ -96,51 +96,48 @@ impl PipedCall {
         input: PipedData,
         dirs: &CallerDirs,
     ) -> Result<Self> {
-        let streams = StandardStreams::default();
-        let backups = Vec::new();
         let mut call = PipedCall {
             entry,
             args,
             settings,
-            streams,
+            streams: StandardStreams::default(),
             bytes: None,
             possible_member: None,
             ignored_member: None,
-            backups,
+            backups: Vec::new(),
         };
-        let bytes: Box<dyn Read> = match input {
-            PipedData::NoItem if call.find_open_input() == Some(PipedInput::Members) => {
+
+        match input {
+            PipedData::NoItem if call.open_input() == Some(PipedInput::Members) => {
                 return Err(InputRefused::NoMember { operation: entry.spec.name }.into());
             }
-            PipedData::NoItem => return Ok(call),
-            PipedData::Item(_) if call.has_null_target() => return Ok(call),
+            PipedData::NoItem => {}
+            PipedData::Item(_) if call.has_null_target() => {}
             PipedData::Bytes(bytes) => {
                 let mut bytes = BufReader::new(bytes);
-                let is_value = call.find_open_input() == Some(PipedInput::Value) && !is_given(&call.args, "stdin");
+                let is_value = call.open_input() == Some(PipedInput::Value) && !is_given(&call.args, "stdin");
                 if is_value && bytes.fill_buf().map_err(InputRefused::Unreadable)?.is_empty() {
                     return Err(InputRefused::Empty.into());
                 }
-                Box::new(bytes)
+                call.use_bytes(Box::new(bytes), dirs)?;
             }
-            PipedData::Item(Value::Text(text))
-                if call.reads_bytes() || call.find_open_input() == Some(PipedInput::Rows) =>
-            {
-                Box::new(Cursor::new(text))
+            PipedData::Item(Value::Text(text)) if call.reads_bytes() || call.open_input() == Some(PipedInput::Rows) => {
+                call.use_bytes(Box::new(Cursor::new(text)), dirs)?;
             }
             PipedData::Item(Value::Blob(bytes)) if call.reads_bytes() || call.is_meant_as_file(&bytes) => {
-                Box::new(Cursor::new(bytes))
+                call.use_bytes(Box::new(Cursor::new(bytes)), dirs)?;
             }
-            PipedData::Item(item) => return call.use_item(item).map(|()| call),
-            PipedData::List(items) => return call.use_list(items).map(|()| call),
-        };
-        call.use_bytes(bytes, dirs).map(|()| call)
+            PipedData::Item(item) => call.use_item(item)?,
+            PipedData::List(items) => call.use_list(items)?,
+        }
+        Ok(call)
     }
 
     fn list_targets(&self) -> Vec<&'static Param> {
         self.entry.spec.input.map(|input| input.list_targets(self.entry)).unwrap_or_default()
     }
 
-    fn find_given_target(&self) -> Option<&'static str> {
+    fn given_target(&self) -> Option<&'static str> {
         self.list_targets().iter().map(|param| param.name).find(|name| is_given(&self.args, name))
     }
 
@@ -153,8 +150,8 @@ impl PipedCall {
     }
 
     /// Returns the kind of input that the call takes, unless its arguments name a target.
-    fn find_open_input(&self) -> Option<PipedInput> {
-        self.entry.spec.input.filter(|_| self.find_given_target().is_none())
+    fn open_input(&self) -> Option<PipedInput> {
+        if self.given_target().is_some() { None } else { self.entry.spec.input }
     }
 
     /// Returns whether the operation reads text or bytes itself.
@@ -162,54 +159,64 @@ impl PipedCall {
         let has_secret = self.entry.all_params().any(|param| {
             (param.kind == Kind::SecretFile || param.name == "no_password") && is_given(&self.args, param.name)
         });
-        self.find_open_input() == Some(PipedInput::Value)
+        self.open_input() == Some(PipedInput::Value)
             || is_given(&self.args, "stdin")
-            || self.entry.asks_for_secret() && !has_secret
+            || (self.entry.asks_for_secret() && !has_secret)
     }
 
     /// Returns whether a binary value is a file, also a corrupt or empty one, and not the key or value of a loop.
     fn is_meant_as_file(&self, bytes: &[u8]) -> bool {
-        let is_argument = || self.list_named_items().iter().any(|items| items.contains(bytes));
-        match self.find_file_argument() {
-            Some(_) => has_database_header(bytes) || !(1..PAGE_SIZE).contains(&bytes.len()) && !is_argument(),
-            None => has_database_header(bytes) && self.find_given_source().is_some(),
+        if self.file_argument().is_none() {
+            return has_database_header(bytes) && self.given_source().is_some();
         }
+        if has_database_header(bytes) {
+            return true;
+        }
+
+        let has_file_size = bytes.is_empty() || bytes.len() >= PAGE_SIZE;
+        has_file_size && !self.list_named_items().iter().any(|items| items.contains(bytes))
     }
 
     /// Returns the argument or setting for which a copy of piped bytes can stand.
-    fn find_file_argument(&self) -> Option<&'static str> {
-        match self.find_open_input() {
-            Some(PipedInput::Rows | PipedInput::Backup) => self.list_targets().first().map(|param| param.name),
-            _ => (self.entry.spec.target == OperationTarget::ClusterOrFile && self.find_given_source().is_none())
-                .then_some("db"),
+    fn file_argument(&self) -> Option<&'static str> {
+        if matches!(self.open_input(), Some(PipedInput::Rows | PipedInput::Backup)) {
+            self.list_targets().first().map(|param| param.name)
+        } else if self.entry.spec.target == OperationTarget::ClusterOrFile && self.given_source().is_none() {
+            Some("db")
+        } else {
+            None
         }
     }
 
     /// Returns a setting that selects the data, if the operation could also read them from a file.
-    fn find_given_source(&self) -> Option<&'static str> {
-        let names = self.entry.spec.source_params().map(|param| param.name);
-        let mut names =
-            names.filter(|name| *name != "skip_hash_check" && self.entry.spec.target == OperationTarget::ClusterOrFile);
-        names.find(|name| is_given(&self.settings, name))
+    fn given_source(&self) -> Option<&'static str> {
+        if self.entry.spec.target != OperationTarget::ClusterOrFile {
+            return None;
+        }
+
+        let mut names = self.entry.spec.source_params().map(|param| param.name);
+        names.find(|name| *name != "skip_hash_check" && is_given(&self.settings, name))
     }
 
     fn use_bytes(&mut self, mut bytes: Box<dyn Read>, dirs: &CallerDirs) -> Result<()> {
         if self.reads_bytes() {
-            if self.find_open_input() == Some(PipedInput::Value) && !is_given(&self.args, "stdin") {
+            if self.open_input() == Some(PipedInput::Value) && !is_given(&self.args, "stdin") {
                 self.args.insert("stdin", true);
             }
             self.bytes = Some(RefCell::new(bytes));
             return Ok(());
         }
-        let name = self.find_file_argument().ok_or_else(|| self.refuse_input("bytes"))?;
+
+        let name = self.file_argument().ok_or_else(|| self.refuse_input("bytes"))?;
         let copy = self.streams.copy_input(dirs, &mut bytes)?;
-        if name == "db" { &mut self.settings } else { &mut self.args }.insert(name, copy);
+        let record = if name == "db" { &mut self.settings } else { &mut self.args };
+        record.insert(name, copy);
         Ok(())
     }
 
     fn use_item(&mut self, item: Value) -> Result<()> {
         let field = |name| item.as_record().and_then(|row| row.get(name));
-        match self.find_open_input() {
+        match self.open_input() {
             Some(PipedInput::Members) if field("member_id").is_some() => {
                 return self.set_members(vec![read_member(&item)?]);
             }
@@ -229,7 +236,7 @@ impl PipedCall {
 
     fn use_list(&mut self, items: impl Iterator<Item = Result<Value>>) -> Result<()> {
         let operation = self.entry.spec.name;
-        match self.find_open_input() {
+        match self.open_input() {
             None | Some(PipedInput::Value) => self.check_same_items(items)?,
             Some(PipedInput::Members) => {
                 let items: Vec<_> = items.collect::<Result<_>>()?;
@@ -246,13 +253,16 @@ impl PipedCall {
             }
             Some(PipedInput::Backup) => {
                 let mut backups: Vec<_> = items.map(|item| read_backup(&item?)).collect::<Result<_>>()?;
-                match (self.entry.runs_for_each_backup(), backups.len()) {
-                    (true, 1..) => self.backups = backups,
-                    (false, 1) => self.set_target(backups.remove(0)),
-                    (takes_many, count) => {
-                        let limit = if takes_many { "at least" } else { "exactly" };
-                        return Err(InputRefused::Count { operation, limit, what: "backup", count }.into());
-                    }
+                let takes_many = self.entry.runs_for_each_backup();
+                let count = backups.len();
+
+                if takes_many && count > 0 {
+                    self.backups = backups;
+                } else if count == 1 {
+                    self.set_target(backups.remove(0));
+                } else {
+                    let limit = if takes_many { "at least" } else { "exactly" };
+                    return Err(InputRefused::Count { operation, limit, what: "backup", count }.into());
                 }
             }
         }
@@ -273,21 +283,17 @@ impl PipedCall {
     fn set_members(&mut self, mut members: Vec<String>) -> Result<()> {
         let mut seen = BTreeSet::new();
         members.retain(|member| seen.insert(member.clone()));
-        match (self.takes_members(), members.len()) {
-            (true, _) => {
-                self.args.insert("allow_empty", true);
-                self.set_target(Value::List(members.into_iter().map(Value::Text).collect()));
-            }
-            (false, 1) => self.set_target(members.remove(0).into()),
-            (false, count) => {
-                return Err(InputRefused::Count {
-                    operation: self.entry.spec.name,
-                    limit: "exactly",
-                    what: "member",
-                    count,
-                }
-                .into());
-            }
+
+        if self.takes_members() {
+            self.args.insert("allow_empty", true);
+            self.set_target(Value::List(members.into_iter().map(Value::Text).collect()));
+        } else if members.len() == 1 {
+            self.set_target(members.remove(0).into());
+        } else {
+            let operation = self.entry.spec.name;
+            return Err(
+                InputRefused::Count { operation, limit: "exactly", what: "member", count: members.len() }.into()
+            );
         }
         Ok(())
     }
@@ -295,22 +301,37 @@ impl PipedCall {
     /// Accepts a list that the call cannot use if its items, or one of its columns, are those of an argument.
     fn check_same_items(&self, items: impl Iterator<Item = Result<Value>>) -> Result<()> {
         let named = self.list_named_items();
-        let is_named = |item: &Vec<u8>| named.iter().any(|items| items.contains(item));
+        if named.is_empty() {
+            return Err(self.refuse_input("list"));
+        }
+
         // The items themselves count as a column without a name.
         let mut columns: Option<BTreeMap<Option<String>, BTreeSet<Vec<u8>>>> = None;
-        for item in items.take(if named.is_empty() { 0 } else { usize::MAX }) {
+        for item in items {
             let item = item?;
             let names = item.as_record().into_iter().flat_map(Record::iter).map(|(name, _)| Some(name.to_owned()));
             let columns =
                 columns.get_or_insert_with(|| names.chain([None]).map(|name| (name, BTreeSet::new())).collect());
+
+            // A column remains a candidate while each of its cells is an item of an argument.
             columns.retain(|name, seen| {
-                let cell = name.as_ref().map_or(Some(&item), |name| item.as_record()?.get(name));
-                cell.map(identify_item).filter(is_named).map(|cell| seen.insert(cell)).is_some()
+                let cell = match name {
+                    Some(name) => item.as_record().and_then(|row| row.get(name)),
+                    None => Some(&item),
+                };
+                let Some(cell) = cell.map(identify_item) else { return false };
+
+                let is_named = named.iter().any(|items| items.contains(&cell));
+                if is_named {
+                    seen.insert(cell);
+                }
+                is_named
             });
             if columns.is_empty() {
                 break;
             }
         }
+
         let is_same = match columns {
             Some(columns) => columns.values().any(|column| named.contains(column)),
             None => named.contains(&BTreeSet::new()),
@@ -321,26 +342,35 @@ impl PipedCall {
     /// Returns the items of each argument that a list may repeat, and those of all positional ones together. If the call names a target,
     /// only that counts. A prefix stands for other keys than itself.
     fn list_named_items(&self) -> Vec<BTreeSet<Vec<u8>>> {
-        let to_items = |value: &Value| match value {
-            Value::List(items) => items.iter().map(identify_item).collect(),
-            item => BTreeSet::from([identify_item(item)]),
-        };
-        let target = self.find_given_target().or_else(|| is_given(&self.args, "prefix").then_some("prefix"));
+        let mut target = self.given_target();
+        if target.is_none() && is_given(&self.args, "prefix") {
+            target = Some("prefix");
+        }
         let is_counted = |name: &str| name != "prefix" && target.is_none_or(|target| name == target);
+
         let given = self.args.iter().chain(self.settings.iter());
         let mut named: Vec<_> = given
             .filter(|(name, value)| is_counted(name) && **value != Value::Null)
-            .map(|(_, value)| to_items(value))
+            .map(|(_, value)| identify_items(value))
             .collect();
+
         let positional = self.entry.positional_params().filter_map(|param| self.args.get(param.name));
-        named.extend(positional.map(to_items).reduce(|all, items| &all | &items));
+        if let Some(together) = positional.map(identify_items).reduce(|all, items| &all | &items) {
+            named.push(together);
+        }
         named
     }
 
     fn refuse_input(&self, what: &'static str) -> Error {
         let operation = self.entry.spec.name;
         let accepted = self.entry.spec.input.map(PipedInput::describe);
-        match self.find_given_target().or_else(|| self.find_given_source().filter(|_| what == "bytes")) {
+
+        let mut conflicting = self.given_target();
+        if conflicting.is_none() && what == "bytes" {
+            conflicting = self.given_source();
+        }
+
+        match conflicting {
             Some(argument) => InputRefused::Conflict { operation, what, argument }.into(),
             None => InputRefused::Unusable { operation, what, accepted }.into(),
         }
@@ -366,6 +396,7 @@ impl PipedCall {
     ) -> Result<()> {
         static FIND_MEMBER: CatalogueEntry = make_entry::<FindMember>();
         let Some(member) = self.possible_member.take() else { return Ok(()) };
+
         let args = [("member", Value::from(member.as_str()))].into_iter().collect();
         let call = OperationCall {
             source: source.cloned(),
@@ -375,13 +406,15 @@ impl PipedCall {
         let OperationOutput::Value(Value::List(rows)) = runner.run_call(call)? else { return Ok(()) };
         let is_true =
             |column| rows.iter().filter_map(Value::as_record).any(|row| row.get(column) == Some(&Value::Bool(true)));
+
         // A loop over profiles passes their names, with which those of the members often begin.
         let is_profile = match source {
             Some(DataSource::Cluster(profile)) => profile.name.as_ref() == Some(&member),
             Some(DataSource::Clusters(selected)) => selected.iter().any(|profile| profile.name == member),
             _ => false,
         };
-        if is_true("found") || is_true("similar") && !is_profile {
+
+        if is_true("found") || (is_true("similar") && !is_profile) {
             return self.set_members(vec![member]);
         }
         if self.takes_members() {
@@ -404,37 +437,62 @@ impl PipedCall {
                 "{item:?} from the pipeline names no member, so all members are selected; put `null |` before the command to confirm that"
             ));
         }
-        let Some(param) = self.list_targets().first().copied().filter(|_| !self.backups.is_empty()) else {
-            return run(self.args.clone()).map(|output| match output {
-                OperationOutput::Value(value) => OperationOutput::Value(self.streams.hide_copy_in(value)),
-                stream => stream,
-            });
-        };
-        let run_for = |backup: &Value| {
+
+        if !self.backups.is_empty()
+            && let Some(param) = self.list_targets().first()
+        {
+            return self.run_for_each_backup(param, run, warn);
+        }
+        match run(self.args.clone())? {
+            OperationOutput::Value(value) => Ok(OperationOutput::Value(self.streams.hide_copy_in(value))),
+            stream => Ok(stream),
+        }
+    }
+
+    fn run_for_each_backup(
+        &self,
+        param: &Param,
+        run: impl Fn(Record) -> Result<OperationOutput>,
+        warn: impl Fn(String),
+    ) -> Result<OperationOutput> {
+        let mut results: Vec<Result<Value>> = Vec::new();
+        for backup in &self.backups {
             let mut args = self.args.clone();
             args.insert(param.name, backup.clone());
             match run(args) {
-                Ok(OperationOutput::Value(report)) => Ok(Ok(report)),
-                Ok(OperationOutput::Stream(_)) => Err(Error::internal("an operation on a backup returned a stream")),
-                Err(error) if error.code() == CallInterrupted::CODE => Err(error),
-                Err(error) => Ok(Err(error)),
+                Ok(OperationOutput::Value(report)) => results.push(Ok(report)),
+                Ok(OperationOutput::Stream(_)) => {
+                    return Err(Error::internal("an operation on a backup returned a stream"));
+                }
+                Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
+                Err(error) => results.push(Err(error)),
             }
-        };
-        let results: Vec<Result<Value>> = self.backups.iter().map(run_for).collect::<Result<_>>()?;
+        }
+
         let has_report = results.iter().any(Result::is_ok);
-        let to_row = |(result, backup): (Result<Value>, &Value)| match result {
-            Err(error) if has_report => {
-                warn(error.to_single_line());
-                let columns = choose_shape(self.entry, false).columns().iter();
-                let mut row: Record = columns.map(|column| (column.name, Value::Null)).collect();
-                row.insert("ok", false);
-                row.insert("path", backup.clone());
-                Ok(Value::Record(row))
+        let mut rows = Vec::new();
+        for (result, backup) in results.into_iter().zip(&self.backups) {
+            match result {
+                Ok(report) => rows.push(report),
+                Err(error) if has_report => {
+                    warn(error.to_single_line());
+                    let columns = choose_shape(self.entry, false).columns().iter();
+                    let mut row: Record = columns.map(|column| (column.name, Value::Null)).collect();
+                    row.insert("ok", false);
+                    row.insert("path", backup.clone());
+                    rows.push(Value::Record(row));
+                }
+                Err(error) => return Err(error),
             }
-            result => result,
-        };
-        let rows = results.into_iter().zip(&self.backups).map(to_row);
-        Ok(OperationOutput::Value(Value::List(rows.collect::<Result<_>>()?)))
+        }
+        Ok(OperationOutput::Value(Value::List(rows)))
+    }
+}
+
+fn identify_items(value: &Value) -> BTreeSet<Vec<u8>> {
+    match value {
+        Value::List(items) => items.iter().map(identify_item).collect(),
+        item => BTreeSet::from([identify_item(item)]),
     }
 }
 
@@ -458,7 +516,10 @@ fn read_member(item: &Value) -> Result<String> {
 }
 
 fn read_backup(item: &Value) -> Result<Value> {
-    let path = item.as_record().map_or(Some(item), |row| row.get("path")).and_then(Value::as_text);
+    let path = match item.as_record() {
+        Some(row) => row.get("path").and_then(Value::as_text),
+        None => item.as_text(),
+    };
     Ok(path.ok_or(InputRefused::Item { what: "backup", accepted: PipedInput::Backup.describe() })?.into())
 }
 
@@ -502,9 +563,11 @@ impl Operation for FindMember {
 fn resembles_member(text: &str, name: &str) -> bool {
     let text = text.trim().to_lowercase();
     let name = name.to_lowercase();
-    let [letters, known] = [&text, &name].map(|word| word.replace(|letter: char| !letter.is_alphabetic(), ""));
+    let letters = |word: &str| word.replace(|letter: char| !letter.is_alphabetic(), "");
+
     let is_id = text.len() >= 12 && text.parse::<MemberId>().is_ok();
-    is_id || !name.is_empty() && (letters == known || find_similar_name(&text, &[&name]).is_some())
+    let is_similar = letters(&text) == letters(&name) || find_similar_name(&text, &[&name]).is_some();
+    is_id || (!name.is_empty() && is_similar)
 }
 
 #[cfg(test)]

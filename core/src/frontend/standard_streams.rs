@@ -35,14 +35,16 @@ impl StandardStreams {
         input: &mut dyn Read,
     ) -> Result<Self> {
         let mut streams = StandardStreams::default();
-        let mut is_taken = args.get("stdin").is_some();
+        let mut is_input_taken = args.get("stdin").is_some();
         let own: Vec<_> = entry.all_params().collect();
+
         for (params, given) in [(own, args), (entry.spec.target.source_params().collect(), settings)] {
             for param in params.into_iter().filter(|param| matches!(param.kind, Kind::Path | Kind::SecretFile)) {
                 let name = param.name;
                 if given.get(name).and_then(Value::as_text) != Some("-") {
                     continue;
                 }
+
                 let refuse = |problem: &str| Err(BadArgument::invalid(name, problem, "pass a path").into());
                 match (entry.spec.name, name) {
                     // A single path is the file.
@@ -65,11 +67,14 @@ impl StandardStreams {
                         given.insert(name, "/dev/stdout");
                         continue;
                     }
-                    _ if is_taken => {
-                        return refuse(
-                            "cannot be standard input, because another argument already reads standard input",
-                        );
-                    }
+                    _ => {}
+                }
+
+                // For every other parameter, `-` means standard input.
+                if is_input_taken {
+                    return refuse("cannot be standard input, because another argument already reads standard input");
+                }
+                match (entry.spec.name, name) {
                     // Values and passwords must not be written to disk.
                     ("put" | "delete", "file") => {
                         given.remove(name);
@@ -90,14 +95,17 @@ impl StandardStreams {
                     }
                     _ => given.insert(name, streams.copy_input(dirs, input)?),
                 }
-                is_taken = true;
+                is_input_taken = true;
             }
         }
+
         Ok(streams)
     }
 
     pub(crate) fn copy_input(&mut self, dirs: &CallerDirs, input: &mut dyn Read) -> Result<String> {
-        let path = self.copy.insert(StagingDir::create_beside(&dirs.state.join("input"))?).path().join(INPUT_COPY);
+        let directory = self.copy.insert(StagingDir::create_beside(&dirs.state.join("input"))?);
+        let path = directory.path().join(INPUT_COPY);
+
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         file.and_then(|mut file| io::copy(input, &mut file))
             .map_err(|source| FileWriteError::from_io("copy standard input to", &path, source))?;
@@ -114,8 +122,11 @@ impl StandardStreams {
 
     /// Does the same for all texts of a result.
     pub fn hide_copy_in(&self, value: Value) -> Value {
+        if self.copy.is_none() {
+            return value;
+        }
+
         match value {
-            _ if self.copy.is_none() => value,
             Value::Text(text) => Value::Text(self.hide_copy(&text)),
             Value::Message(text) => Value::Message(self.hide_copy(&text)),
             Value::List(items) => Value::List(items.into_iter().map(|item| self.hide_copy_in(item)).collect()),

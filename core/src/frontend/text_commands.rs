@@ -35,12 +35,15 @@ impl<'e> TextCommand<'e> {
     pub fn from_example(entry: &'e CatalogueEntry, example: &OperationExample) -> Self {
         // An operation and the connection may have parameters of the same name, so each value is used once.
         let mut samples = example.args.to_vec();
-        let arguments = list_params(entry).into_iter().filter_map(|(param, selects_source)| {
-            let at = samples.iter().position(|(name, _)| *name == param.name)?;
-            let (_, sample) = samples.remove(at);
-            Some(CommandArgument { param, selects_source, value: convert_sample(sample) })
-        });
-        TextCommand { entry: Some(entry), arguments: arguments.collect() }
+        let mut arguments = Vec::new();
+        for (param, selects_source) in list_params(entry) {
+            if let Some(at) = samples.iter().position(|(name, _)| *name == param.name) {
+                let (_, sample) = samples.remove(at);
+                arguments.push(CommandArgument { param, selects_source, value: convert_sample(sample) });
+            }
+        }
+
+        TextCommand { entry: Some(entry), arguments }
     }
 }
 
@@ -55,8 +58,12 @@ impl TextCommand<'static> {
             Some(entry) => (list_params(entry), entry.spec.name.split(' ').count()),
             None => (list_options(), 0),
         };
+
         let arguments = parse_arguments(words.get(name_length..)?, &params)?;
-        (entry.is_some() || !arguments.is_empty()).then_some(TextCommand { entry, arguments })
+        if entry.is_none() && arguments.is_empty() {
+            return None;
+        }
+        Some(TextCommand { entry, arguments })
     }
 }
 
@@ -103,6 +110,7 @@ fn parse_arguments(words: &[String], params: &[KnownParam]) -> Option<Vec<Comman
     let mut positional = params.iter().filter(|(param, _)| param.positional);
     let mut arguments = Vec::new();
     let mut words = words.iter().peekable();
+
     while let Some(word) = words.next() {
         let ((param, selects_source), value) = match word.strip_prefix("--") {
             None => {

@@ -45,10 +45,10 @@ fn unapplied_wal_entries_cause_one_warning() {
     let killed = member_data_dir(2);
     let stopped = member_data_dir(3);
     let run_and_collect_warnings = |name: &str, db: Option<&Path>, args: &[(&'static str, &Path)]| {
-        let warnings = std::sync::Mutex::new(Vec::new());
+        let warnings = parking_lot::Mutex::new(Vec::new());
         let events = |event: &OperationEvent| {
             if let OperationEvent::Warning { message } = event {
-                warnings.lock().unwrap().push(message.clone());
+                warnings.lock().push(message.clone());
             }
         };
         let dirs = CallerDirs::from_env("/".into(), |_| None);
@@ -57,7 +57,7 @@ fn unapplied_wal_entries_cause_one_warning() {
         let args = args.iter().map(|(name, path)| (*name, path.to_str().unwrap().into())).collect();
         OperationRunner::new().unwrap().block_on(crate::catalogue::find_entry(name).unwrap().run(&ctx, args)).unwrap();
         drop(ctx);
-        warnings.into_inner().unwrap()
+        warnings.into_inner()
     };
     let killed = killed.path();
     let stopped = stopped.path();

@@ -3,7 +3,6 @@
 //! That etcd replaces a default endpoint that has never worked. Otherwise the call stays with that endpoint, which may be a forwarded
 //! port, and gets the TLS files and the host of the local etcd only if that is the member behind it.
 
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
@@ -54,11 +53,10 @@ impl OperationRunner {
         }
 
         let default = self.get_or_connect(profile.clone())?;
-        let lock_last = || self.local_etcd.lock().unwrap_or_else(PoisonError::into_inner);
-        let recent = lock_last().clone().filter(|last| last.found_at.elapsed() < REUSE_TIME);
+        let recent = self.local_etcd.lock().clone().filter(|last| last.found_at.elapsed() < REUSE_TIME);
         let ctx = CallContext::without_cluster(call.dirs, call.events, &call.cancel);
         let found = self.block_on(ctx.run_cancellable(Box::pin(discover_etcd(&ctx, spec, &default, recent))))?;
-        lock_last().clone_from(&found);
+        self.local_etcd.lock().clone_from(&found);
         let Some(LocalEtcd { profile: local, notice, .. }) = found else { return Ok(None) };
 
         // A script is told once. A typed command, which has an input, is told each time.
@@ -178,8 +176,10 @@ async fn replace_default(ctx: &CallContext<'_>, spec: &OperationSpec, default: &
     if let Ok(cluster) = Cluster::new(local.profile.clone())
         && cluster.probe_seeds().await.is_err()
     {
-        let members =
-            etcd.read_stored(ctx).await.map_or_else(|| etcd.list_initial_members(), |(_, stored)| stored.members);
+        let members = match etcd.read_stored(ctx).await {
+            Some((_, stored)) => stored.members,
+            None => etcd.list_initial_members(),
+        };
         let others = members.iter().filter_map(|member| list_routable(&member.client_urls).next());
         local.profile.endpoints.extend(others.filter(|other| !cluster.seed_endpoints().contains(other)));
     }

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Condvar, Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::args::{BadArgument, DRY_RUN};
@@ -22,6 +22,7 @@ use etcdsh_observe::call::data_source::{ClusterFailure, DataSource, SelectedProf
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::call::spec::{ClusterPace, MultiCluster, OperationEffect};
 use etcdsh_observe::unreachable_cluster::is_no_response;
+use parking_lot::{Condvar, Mutex};
 use rustix::process::{Resource, getrlimit};
 use tokio_util::sync::CancellationToken;
 
@@ -76,10 +77,13 @@ pub(super) fn run_on_multiple_clusters(
     selected: &[SelectedProfile],
 ) -> Result<OperationOutput> {
     let OperationCall { entry, args, dirs, events, cancel, predicts_result, .. } = call;
-    if let Some(switch) = mode.single_switch.filter(|switch| args.get(switch) == Some(&Value::Bool(true))) {
+    if let Some(switch) = mode.single_switch
+        && args.get(switch) == Some(&Value::Bool(true))
+    {
         let help = "run the command once for each cluster, with `--profile`";
         return Err(BadArgument::invalid(switch, "works on one cluster at a time", help).into());
     }
+
     let shared = SharedCall {
         runner,
         entry,
@@ -97,23 +101,30 @@ pub(super) fn run_on_multiple_clusters(
     if cancel.is_cancelled() && entry.spec.effect == OperationEffect::Reads {
         return Err(CallInterrupted.into());
     }
+
     let (results, errors): (Vec<_>, Vec<_>) = outcomes.into_iter().unzip();
     let is_argument = |error: &Error| {
         error.code() == codes::INVALID_ARGUMENT && error.argument_name().is_some_and(|name| args.get(name).is_some())
     };
     let is_misused = errors.iter().all(|error| error.as_ref().is_some_and(is_argument));
     let table = join_clusters(entry, &results);
-    match results.iter().zip(errors).find_map(|(result, error)| Some((result, error?))) {
-        Some((_, error)) if is_misused => return Err(error),
-        Some((failed, source)) if mode.pace == ClusterPace::Sequential && !shared.is_dry_run() => {
+
+    let first_failure = results.iter().zip(errors).find_map(|(result, error)| Some((result, error?)));
+    if let Some((failed, source)) = first_failure {
+        if is_misused {
+            return Err(source);
+        }
+        if mode.pace == ClusterPace::Sequential && !shared.is_dry_run() {
             let cluster = failed.name.clone();
             let summary = summarize_clusters(&results);
             let error = Error::from(ClustersStopped { operation: entry.spec.name, cluster, summary, source });
             return Err(error.with_rows(Some(table)));
         }
-        _ if cancel.is_cancelled() => return Err(Error::from(CallInterrupted).with_rows(Some(table))),
-        _ => {}
     }
+    if cancel.is_cancelled() {
+        return Err(Error::from(CallInterrupted).with_rows(Some(table)));
+    }
+
     warn_of_shared_ids(selected, dirs, *events);
     events(&OperationEvent::ClusterCount { message: summarize_clusters(&results) });
     Ok(OperationOutput::Value(table))
@@ -126,15 +137,18 @@ impl SharedCall<'_> {
 
     fn run_in_turn(&self, selected: &[SelectedProfile], events: &dyn Fn(&OperationEvent)) -> Vec<ClusterOutcome> {
         let mut has_ended = false;
-        let run = |one: &SelectedProfile| {
+        let mut outcomes = Vec::new();
+        for target in selected {
             if has_ended {
-                return (ClusterResult::for_skipped(&one.name), None);
+                outcomes.push((ClusterResult::for_skipped(&target.name), None));
+                continue;
             }
-            let outcome = self.run_one(one, events);
-            has_ended = !self.is_dry_run() && outcome.0.state > ClusterState::Warning;
-            outcome
-        };
-        selected.iter().map(run).collect()
+
+            let (result, error) = self.run_one(target, events);
+            has_ended = !self.is_dry_run() && result.state > ClusterState::Warning;
+            outcomes.push((result, error));
+        }
+        outcomes
     }
 
     fn run_at_once(&self, selected: &[SelectedProfile], events: &dyn Fn(&OperationEvent)) -> Vec<ClusterOutcome> {
@@ -144,23 +158,26 @@ impl SharedCall<'_> {
         let mut done = BTreeMap::new();
         let start = Instant::now();
         let mut last_event = Instant::now();
+
         std::thread::scope(|threads| {
             while done.len() < selected.len() {
                 while waiting.len() > 0
                     && has_capacity(&running)
-                    && let Some((number, one)) = waiting.next()
+                    && let Some((number, target)) = waiting.next()
                 {
                     let sender = sender.clone();
                     let work = move || {
                         let outcome =
-                            self.run_one(one, &|event| drop(sender.send(ThreadMessage::Event(event.clone()))));
+                            self.run_one(target, &|event| drop(sender.send(ThreadMessage::Event(event.clone()))));
                         drop(sender.send(ThreadMessage::Done(number, Box::new(outcome))));
                     };
-                    match std::thread::Builder::new().stack_size(STACK_SIZE).spawn_scoped(threads, work) {
-                        Ok(_) => drop(running.insert(number, Instant::now())),
-                        Err(error) => drop(done.insert(number, self.assess_response(one, Err(Error::internal(error))))),
+                    if let Err(error) = std::thread::Builder::new().stack_size(STACK_SIZE).spawn_scoped(threads, work) {
+                        done.insert(number, self.assess_response(target, Err(Error::internal(error))));
+                    } else {
+                        running.insert(number, Instant::now());
                     }
                 }
+
                 match receiver.recv_timeout(CHECK_INTERVAL) {
                     Ok(ThreadMessage::Done(number, outcome)) => {
                         running.remove(&number);
@@ -171,33 +188,39 @@ impl SharedCall<'_> {
                     Ok(ThreadMessage::Event(event)) => events(&event),
                     Err(_) => {}
                 }
+
                 if last_event.elapsed() >= EVENT_INTERVAL {
                     last_event = Instant::now();
                     let late = running.keys().filter_map(|number| selected.get(*number)).take(5);
-                    let late: Vec<_> = late.map(|one| escape_word(&one.name)).collect();
+                    let late: Vec<_> = late.map(|target| escape_word(&target.name)).collect();
                     let status = format!("{} of {}; running: {}", done.len(), selected.len(), late.join(", "));
                     let what = "all clusters are done".to_owned();
                     events(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
                 }
             }
         });
+
         done.into_values().collect()
     }
 
-    fn run_one(&self, one: &SelectedProfile, events: &dyn Fn(&OperationEvent)) -> ClusterOutcome {
-        let profile = match &one.profile {
+    fn run_one(&self, target: &SelectedProfile, events: &dyn Fn(&OperationEvent)) -> ClusterOutcome {
+        let profile = match &target.profile {
             Ok(profile) => profile,
-            Err(failure) => return self.assess_response(one, Err(InvalidProfile(failure.message.clone()).into())),
+            Err(failure) => return self.assess_response(target, Err(InvalidProfile(failure.message.clone()).into())),
         };
+
         // The caller waits for the end of each cluster, so a panic must become its result.
         let run = std::panic::AssertUnwindSafe(|| {
             let _turn = self.wait_for_turn(profile);
-            (!self.cancel.is_cancelled()).then(|| self.call_operation(&one.name, profile, events))
+            if self.cancel.is_cancelled() {
+                return None;
+            }
+            Some(self.call_operation(&target.name, profile, events))
         });
         match std::panic::catch_unwind(run) {
-            Ok(Some(response)) => self.assess_response(one, response),
-            Ok(None) => (ClusterResult::for_skipped(&one.name), None),
-            Err(panic) => self.assess_response(one, Err(etcdsh_base::stream::panic_error(&*panic))),
+            Ok(Some(response)) => self.assess_response(target, response),
+            Ok(None) => (ClusterResult::for_skipped(&target.name), None),
+            Err(panic) => self.assess_response(target, Err(etcdsh_base::stream::panic_error(&*panic))),
         }
     }
 
@@ -210,7 +233,9 @@ impl SharedCall<'_> {
                 let ask = cluster.list_members(ReadConsistency::Serializable, Instant::now() + limit);
                 let list = self.runner.block_on(self.cancel.run_until_cancelled(ask));
                 cluster.close_connections();
-                Some(self.transfers.wait_for_turn(Some(list?.ok()?.cluster_id)))
+
+                let Some(Ok(list)) = list else { return None };
+                Some(self.transfers.wait_for_turn(Some(list.cluster_id)))
             }
             ClusterPace::LimitedIf(switch) if self.args.get(switch) == Some(&Value::Bool(true)) => {
                 Some(self.transfers.wait_for_turn(None))
@@ -222,8 +247,11 @@ impl SharedCall<'_> {
     fn call_operation(&self, name: &str, profile: &Profile, events: &dyn Fn(&OperationEvent)) -> Result<ClusterResult> {
         let mut args = self.args.clone();
         for argument in self.mode.directories {
-            args.get_mut(argument).map(|directory| append_name(argument, directory, name)).transpose()?;
+            if let Some(directory) = args.get_mut(argument) {
+                append_name(argument, directory, name)?;
+            }
         }
+
         let is_unreachable = Cell::new(false);
         let call = OperationCall {
             source: Some(DataSource::Cluster(profile.clone())),
@@ -231,12 +259,15 @@ impl SharedCall<'_> {
                 if let OperationEvent::Reading(reading) = event {
                     is_unreachable.set(reading.is_unreachable);
                 }
-                name_event(self.entry, name, event).iter().for_each(events);
+                if let Some(named) = name_event(self.entry, name, event) {
+                    events(&named);
+                }
             },
             cancel: self.cancel.clone(),
             predicts_result: self.predicts_result,
             ..OperationCall::new(self.entry, args, self.dirs)
         };
+
         let value = match self.runner.run_on_one(call, ConnectionUse::Once) {
             Ok(OperationOutput::Value(value)) => value,
             Ok(OperationOutput::Stream(rows)) => Value::List(rows.collect::<Result<_>>()?),
@@ -246,34 +277,44 @@ impl SharedCall<'_> {
         Ok(ClusterResult::from_value(name, self.entry.shape.columns(), value, is_unreachable.get()))
     }
 
-    fn assess_response(&self, one: &SelectedProfile, response: Result<ClusterResult>) -> ClusterOutcome {
-        let name = one.name.clone();
+    fn assess_response(&self, target: &SelectedProfile, response: Result<ClusterResult>) -> ClusterOutcome {
+        let name = target.name.clone();
         let error = match response {
             Ok(result) => return (result, None),
             Err(error) => error,
         };
-        let failure = one.profile.as_ref().err().cloned().unwrap_or_else(|| ClusterFailure::from_error(&error));
-        let failure = Some(ClusterFailure { message: add_profile(&failure.message, &name), ..failure });
+
+        let mut failure = match &target.profile {
+            Ok(_) => ClusterFailure::from_error(&error),
+            Err(invalid) => invalid.clone(),
+        };
+        failure.message = add_profile(&failure.message, &name);
+
         let state = if is_no_response(&error) { ClusterState::Unreachable } else { ClusterState::Failed };
         // The report of a change shows how far it got.
         let value = error.partial_report().filter(|report| report.as_record().is_some()).unwrap_or_default();
-        (ClusterResult { name, state, value, failure }, Some(error))
+        (ClusterResult { name, state, value, failure: Some(failure) }, Some(error))
     }
 }
 
 /// Returns true if one more call may start. A call without free file descriptors would report healthy members as down.
 fn has_capacity(running: &BTreeMap<usize, Instant>) -> bool {
+    if running.is_empty() {
+        return true;
+    }
+
     let count_younger = |age| running.values().filter(|start| start.elapsed() < age).count();
+    if running.len() >= MAX_THREADS || count_younger(CHECK_INTERVAL) >= MAX_STARTS {
+        return false;
+    }
+
     let opening = count_younger(OPENING_TIME) as u64;
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let count_open = || match std::fs::read_dir("/dev/fd") {
+    let open_files = match std::fs::read_dir("/dev/fd") {
         Ok(open) => open.count() as u64,
         Err(_) => running.len() as u64 * FILES_PER_CALL,
     };
-    running.is_empty()
-        || (running.len() < MAX_THREADS
-            && count_younger(CHECK_INTERVAL) < MAX_STARTS
-            && count_open() + (opening + 1) * FILES_PER_CALL <= limit / 4 * 3)
+    open_files + (opening + 1) * FILES_PER_CALL <= limit / 4 * 3
 }
 
 /// The clusters whose data is being read.
@@ -283,25 +324,31 @@ struct TransferQueue {
     changed: Condvar,
 }
 
-struct TransferTurn<'q>(&'q TransferQueue, Option<ClusterId>);
+struct TransferTurn<'q> {
+    queue: &'q TransferQueue,
+    id: Option<ClusterId>,
+}
 
 impl TransferQueue {
     /// Waits for a free slot. Profiles with the same cluster ID share their locks, so they take turns.
     fn wait_for_turn(&self, id: Option<ClusterId>) -> TransferTurn<'_> {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_busy = |running: &mut Vec<_>| running.len() >= MAX_TRANSFERS || (id.is_some() && running.contains(&id));
-        self.changed.wait_while(running, is_busy).unwrap_or_else(PoisonError::into_inner).push(id);
-        TransferTurn(self, id)
+        let mut running = self.running.lock();
+        while running.len() >= MAX_TRANSFERS || (id.is_some() && running.contains(&id)) {
+            self.changed.wait(&mut running);
+        }
+
+        running.push(id);
+        TransferTurn { queue: self, id }
     }
 }
 
 impl Drop for TransferTurn<'_> {
     fn drop(&mut self) {
-        let mut running = self.0.running.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = running.iter().position(|id| *id == self.1) {
+        let mut running = self.queue.running.lock();
+        if let Some(at) = running.iter().position(|id| *id == self.id) {
             running.swap_remove(at);
         }
-        self.0.changed.notify_all();
+        self.queue.changed.notify_all();
     }
 }
 
@@ -355,11 +402,14 @@ fn add_profile(text: &str, name: &str) -> String {
 /// Warns of profiles with the same cluster ID. The local history and the names of backups are keyed by that ID.
 fn warn_of_shared_ids(selected: &[SelectedProfile], dirs: &CallerDirs, events: &dyn Fn(&OperationEvent)) {
     let mut names: BTreeMap<ClusterId, Vec<String>> = BTreeMap::new();
-    for one in selected {
-        if let Some(list) = one.profile.as_ref().ok().and_then(|it| read_remembered_members(&dirs.state, it)) {
-            names.entry(list.cluster_id).or_default().push(escape_word(&one.name));
+    for target in selected {
+        if let Ok(profile) = &target.profile
+            && let Some(list) = read_remembered_members(&dirs.state, profile)
+        {
+            names.entry(list.cluster_id).or_default().push(escape_word(&target.name));
         }
     }
+
     for (id, names) in names.iter().filter(|(_, names)| names.len() > 1) {
         let message = format!(
             "the profiles {} have the same cluster ID, {id}. If they refer to one cluster, it is counted more than \

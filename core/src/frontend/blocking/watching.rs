@@ -29,8 +29,10 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
         return Err(BadArgument::invalid(WATCH, "needs a terminal and the default output format", help).into());
     };
     call.args.remove(WATCH);
+
     let mut drawn = RedrawnText::default();
-    let mut last = (Err(CallInterrupted.into()), None);
+    let mut last_result = Err(CallInterrupted.into());
+    let mut last_screen = None;
     loop {
         let kept = ScreenEvents::default();
         let warnings = RefCell::new(Vec::new());
@@ -46,6 +48,7 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
         if call.cancel.is_cancelled() {
             break;
         }
+
         let style = terminal.fit_style();
         let screen = kept.take_screen();
         let text = match &result {
@@ -63,17 +66,20 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
             }
             _ => return result,
         };
+
         let frame = format!("{text}\n{} (Ctrl-C to stop)", format_seconds(UtcTimestamp::now().0));
         (terminal.write)(&drawn.replace(&frame, (terminal.measure)()));
-        last = (result, screen);
+        last_result = result;
+        last_screen = screen;
+
         if runner.block_on(call.cancel.run_until_cancelled(async { sleep(PAUSE).await })).is_none() {
             break;
         }
     }
+
     (terminal.write)(&drawn.replace("", (terminal.measure)()));
-    let (result, screen) = last;
-    if let Some(screen) = screen {
+    if let Some(screen) = last_screen {
         (call.events)(&OperationEvent::Screen(screen));
     }
-    result
+    last_result
 }
