@@ -24,6 +24,7 @@ use etcdsh_base::args::Kind;
 use etcdsh_base::report::Column;
 use etcdsh_base::units::escape_text;
 use etcdsh_base::value::{Record, Value};
+use itertools::Itertools;
 
 /// Layout of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,11 +58,15 @@ pub fn format_result(value: &Value, columns: Option<&'static [Column]>, layout: 
     match value {
         Value::Null => String::new(),
         Value::Record(record) if !record.is_empty() => {
-            record::format_record(record, &columns.map_or_else(|| find_columns(record), list_columns), layout)
+            let columns = match columns {
+                Some(declared) => list_columns(declared),
+                None => find_columns(record),
+            };
+            record::format_record(record, &columns, layout)
         }
         Value::List(items) => match to_records(items) {
             Some(rows) => format_rows(&rows, columns, layout),
-            None => format!("[{}]", items.iter().map(format_item).collect::<Vec<_>>().join(", ")),
+            None => format!("[{}]", items.iter().map(format_item).join(", ")),
         },
         value => format_scalar(value),
     }
@@ -69,12 +74,18 @@ pub fn format_result(value: &Value, columns: Option<&'static [Column]>, layout: 
 
 /// Formats a list of records. If there is a limit for rows, a last line shows how many are omitted.
 fn format_rows(rows: &[&Record], columns: Option<&'static [Column]>, layout: TextLayout) -> String {
-    let columns = columns.map_or_else(|| columns::merge_columns(rows), list_columns);
+    let columns = match columns {
+        Some(declared) => list_columns(declared),
+        None => columns::merge_columns(rows),
+    };
     let shown = rows.get(..layout.rows.min(rows.len())).unwrap_or_default();
     let table = TextTable::new(columns, shown, layout);
+
     let mut lines = vec![table.header()];
     lines.extend(shown.iter().map(|row| table.format_row(row)));
-    lines.extend(table.footer());
+    if let Some(footer) = table.footer() {
+        lines.push(footer);
+    }
     if rows.len() > shown.len() {
         lines.push(format!("{} of {} rows shown", shown.len(), rows.len()));
     }
@@ -83,8 +94,10 @@ fn format_rows(rows: &[&Record], columns: Option<&'static [Column]>, layout: Tex
 
 /// Returns the records of a list, if it has nothing else.
 fn to_records(items: &[Value]) -> Option<Vec<&Record>> {
-    let rows: Option<Vec<_>> = items.iter().map(Value::as_record).collect();
-    rows.filter(|rows| !rows.is_empty())
+    if items.is_empty() {
+        return None;
+    }
+    items.iter().map(Value::as_record).collect()
 }
 
 /// Formats an item of a list without records. Quotes show where a string ends.

@@ -13,6 +13,7 @@ use etcdsh_base::units::{UtcTimestamp, escape_word};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::unreachable_cluster::NO_RESPONSE_CODES;
+use itertools::Itertools;
 
 use crate::output::multi_cluster::{ClusterResult, ClusterState, split_clusters};
 
@@ -55,6 +56,21 @@ struct ClusterOutcome {
     failure: Option<(String, String)>,
 }
 
+/// Something that is wrong, in the terms of Nagios.
+struct NagiosProblem {
+    state: NagiosState,
+    /// A failure has no level, because no threshold may hide it.
+    level: Option<ResultLevel>,
+    text: String,
+}
+
+impl NagiosProblem {
+    fn reaches(&self, lowest: Option<ResultLevel>) -> bool {
+        let Some(level) = self.level else { return true };
+        lowest.is_some_and(|lowest| level >= lowest)
+    }
+}
+
 /// The outcomes of a call on one or more clusters.
 pub struct MonitorReport {
     entry: &'static CatalogueEntry,
@@ -71,11 +87,13 @@ impl MonitorReport {
 
     pub fn add_result(&mut self, cluster: &str, result: &Value) {
         let sent = self.readings.iter().position(|reading| reading.cluster == cluster);
-        let reading = sent.map(|at| self.readings.swap_remove(at)).unwrap_or_else(|| {
+        let reading = if let Some(at) = sent {
+            self.readings.swap_remove(at)
+        } else {
             let rows = result.as_list().unwrap_or(std::slice::from_ref(result)).iter().filter_map(Value::as_record);
             let findings = rows.filter_map(|row| assess_row(self.entry.shape.columns(), row)).collect();
             ClusterReading { cluster: cluster.to_owned(), findings, ..ClusterReading::default() }
-        });
+        };
         self.outcomes.push(ClusterOutcome { reading, failure: None });
     }
 
@@ -105,12 +123,12 @@ impl MonitorReport {
             for gauge in outcome.list_gauges(self.now) {
                 let shared = [("cluster", outcome.reading.cluster.as_str()), ("operation", self.entry.spec.name)];
                 let labels = shared.into_iter().chain(gauge.labels.iter().map(|(name, value)| (*name, value.as_str())));
-                let labels: Vec<_> =
-                    labels.map(|(name, value)| format!("{name}=\"{}\"", escape_label(value))).collect();
+                let series = labels.map(|(name, value)| format!("{name}=\"{}\"", escape_label(value))).join(",");
                 // node_exporter refuses a series that occurs twice.
-                families.entry((gauge.name, gauge.help)).or_default().entry(labels.join(",")).or_insert(gauge.value);
+                families.entry((gauge.name, gauge.help)).or_default().entry(series).or_insert(gauge.value);
             }
         }
+
         let mut text = String::new();
         for ((name, help), series) in families {
             let _ = writeln!(text, "# HELP etcdsh_{name} {help}\n# TYPE etcdsh_{name} gauge");
@@ -122,23 +140,23 @@ impl MonitorReport {
     /// Returns the state and the line for Nagios. Findings below `lowest` leave the state as it is; without it, all do.
     pub fn format_nagios(&self, lowest: Option<ResultLevel>) -> (NagiosState, String) {
         let mut problems: Vec<_> = self.outcomes.iter().flat_map(ClusterOutcome::list_problems).collect();
-        problems.sort_by_key(|(state, ..)| std::cmp::Reverse(*state));
-        let counts = |(_, result_level, _): &&(NagiosState, Option<ResultLevel>, String)| {
-            result_level.is_none_or(|result_level| lowest.is_some_and(|lowest| result_level >= lowest))
-        };
-        let state = problems.iter().filter(counts).map(|(state, ..)| *state).max().unwrap_or(NagiosState::Ok);
-        let mut parts: Vec<String> = problems
-            .iter()
-            .take(SHOWN_PROBLEMS)
-            .map(|(.., text)| text.chars().take(PROBLEM_LENGTH).collect())
-            .collect();
-        parts.extend(problems.len().checked_sub(SHOWN_PROBLEMS).filter(|n| *n > 0).map(|n| format!("{n} more")));
-        let count = |wanted: NagiosState| problems.iter().filter(|(state, ..)| *state == wanted).count();
-        let warnings = count(NagiosState::Warning);
+        problems.sort_by_key(|problem| std::cmp::Reverse(problem.state));
+        let counted = problems.iter().filter(|problem| problem.reaches(lowest));
+        let state = counted.map(|problem| problem.state).max().unwrap_or(NagiosState::Ok);
+
+        let shown = problems.iter().take(SHOWN_PROBLEMS);
+        let mut parts: Vec<String> = shown.map(|problem| problem.text.chars().take(PROBLEM_LENGTH).collect()).collect();
+        if problems.len() > SHOWN_PROBLEMS {
+            parts.push(format!("{} more", problems.len() - SHOWN_PROBLEMS));
+        }
+
+        let warnings = problems.iter().filter(|problem| problem.state == NagiosState::Warning).count();
         let mut perf_data = vec![format!("errors={}", problems.len() - warnings), format!("warnings={warnings}")];
         if let [ClusterOutcome { reading, .. }] = self.outcomes.as_slice() {
-            let reason = reading.skip.as_ref().map_or("no problems found", |skip| &skip.reason);
-            parts.extend(parts.is_empty().then(|| format!("{}: {reason}", reading.cluster)));
+            if parts.is_empty() {
+                let reason = reading.skip.as_ref().map_or("no problems found", |skip| &skip.reason);
+                parts.push(format!("{}: {reason}", reading.cluster));
+            }
             perf_data.extend(list_perf_data(&reading.gauges, self.now));
         } else {
             let all = self.outcomes.len();
@@ -146,6 +164,7 @@ impl MonitorReport {
             parts.insert(0, format!("{fine} of {all} clusters are fine"));
             perf_data.extend([format!("clusters={all}"), format!("fine={fine}")]);
         }
+
         (state, format!("{} | {}\n", state.format_line(&parts.join("; ")), perf_data.join(" ")))
     }
 }
@@ -158,8 +177,13 @@ impl ClusterOutcome {
             let help = "Time of the last run that was skipped because another run was in progress.";
             all.push(ReadingGauge::from_time("last_skip_timestamp_seconds", help, Some(now)));
         }
+
         // A skipped run must not hide that the other one hangs.
-        if let Some(time) = skip.as_ref().map_or(Some(now), |skip| skip.last_run) {
+        let last_run = match skip {
+            Some(skip) => skip.last_run,
+            None => Some(now),
+        };
+        if let Some(time) = last_run {
             all.push(ReadingGauge::from_time(
                 "last_run_timestamp_seconds",
                 "Time at which the last run ended.",
@@ -168,8 +192,11 @@ impl ClusterOutcome {
             let help = "1 if the last run produced a result, and 0 if it failed.";
             all.push(ReadingGauge::new("last_run_success", help, self.failure.is_none()));
         }
-        for (severity, is_error) in [("error", true), ("warning", false)].into_iter().filter(|_| self.failure.is_none())
-        {
+
+        if self.failure.is_some() {
+            return all;
+        }
+        for (severity, is_error) in [("error", true), ("warning", false)] {
             let found = findings.iter().filter(|finding| finding.is_error == is_error);
             let number = ReadingGauge::new("findings", "Number of findings.", found.clone().count());
             all.push(number.with_label("severity", severity));
@@ -183,33 +210,42 @@ impl ClusterOutcome {
         all
     }
 
-    /// Lists what is wrong. A failure has no level, because no threshold may hide it.
-    fn list_problems(&self) -> Vec<(NagiosState, Option<ResultLevel>, String)> {
+    fn list_problems(&self) -> Vec<NagiosProblem> {
         let cluster = &self.reading.cluster;
         if let Some((code, message)) = &self.failure {
             let state =
                 if NO_RESPONSE_CODES.contains(&code.as_str()) { NagiosState::Critical } else { NagiosState::Unknown };
-            return vec![(state, None, format!("{cluster}: {message}"))];
+            return vec![NagiosProblem { state, level: None, text: format!("{cluster}: {message}") }];
         }
-        let describe = |ReadingFinding { is_error, code, member, message }: &ReadingFinding| {
+        if self.reading.skip.is_some() {
+            return Vec::new();
+        }
+
+        let mut problems = Vec::new();
+        for ReadingFinding { is_error, code, member, message } in &self.reading.findings {
             let member = member.as_ref().map(|member| format!(" {member}")).unwrap_or_default();
             let text = format!("{cluster}{member}: {code}: {message}").trim_end_matches([':', ' ']).to_owned();
-            match is_error {
-                true => (NagiosState::Critical, Some(ResultLevel::Error), text),
-                false => (NagiosState::Warning, Some(ResultLevel::Warning), text),
-            }
-        };
-        self.reading.findings.iter().filter(|_| self.reading.skip.is_none()).map(describe).collect()
+            problems.push(if *is_error {
+                NagiosProblem { state: NagiosState::Critical, level: Some(ResultLevel::Error), text }
+            } else {
+                NagiosProblem { state: NagiosState::Warning, level: Some(ResultLevel::Warning), text }
+            });
+        }
+        problems
     }
 }
 
 /// Turns a row with a bad verdict into a finding.
 fn assess_row(columns: &[Column], row: &Record) -> Option<ReadingFinding> {
     let verdicts = columns.iter().filter(|column| column.role == ColumnRole::Verdict);
-    let worst = verdicts.filter_map(|column| ResultLevel::of_cell(column, row.get(column.name)?)).max();
+    let worst = verdicts.filter_map(|column| ResultLevel::of_cell(column, row.get(column.name)?)).max()?;
+    if worst == ResultLevel::Good {
+        return None;
+    }
+
     let find_text = |names: &[&str]| names.iter().find_map(|name| Some(row.get(name)?.as_text()?.to_owned()));
     Some(ReadingFinding {
-        is_error: worst.filter(|worst| *worst != ResultLevel::Good)? == ResultLevel::Error,
+        is_error: worst == ResultLevel::Error,
         code: find_text(&["code", "verdict"]).unwrap_or_else(|| codes::NOT_OK.to_owned()),
         member: find_text(&["member", "name"]),
         message: find_text(&["message", "error", "reason", "summary"]).unwrap_or_default(),
@@ -218,19 +254,24 @@ fn assess_row(columns: &[Column], row: &Record) -> Option<ReadingFinding> {
 
 /// Returns the gauges as performance data. Nagios calls the check itself, so it gets ages in place of times.
 fn list_perf_data(gauges: &[ReadingGauge], now: UtcTimestamp) -> Vec<String> {
-    let (mut lowest, now) = (BTreeMap::<(String, &str), i64>::new(), now.0 / 1_000_000_000);
+    let now = now.0 / 1_000_000_000;
+    let mut lowest: BTreeMap<(String, &str), i64> = BTreeMap::new();
+    let mut keep_lowest = |name: String, unit: &'static str, value: i64| {
+        lowest.entry((name, unit)).and_modify(|known| *known = value.min(*known)).or_insert(value);
+    };
+
     for ReadingGauge { name, value, .. } in gauges {
-        let (key, value) = if let Some(stem) = name.strip_suffix("_last_success_timestamp_seconds") {
-            ((format!("{stem}_age"), "s"), Some(now - value).filter(|_| *value > 0))
+        if let Some(stem) = name.strip_suffix("_last_success_timestamp_seconds") {
+            if *value > 0 {
+                keep_lowest(format!("{stem}_age"), "s", now - value);
+            }
         } else if let Some(stem) = name.strip_suffix("_expiry_timestamp_seconds") {
-            ((format!("{stem}_left"), "s"), Some(value - now))
-        } else {
-            (((*name).to_owned(), ""), Some(*value).filter(|_| !name.ends_with("_timestamp_seconds")))
-        };
-        if let Some(value) = value {
-            lowest.entry(key).and_modify(|known| *known = value.min(*known)).or_insert(value);
+            keep_lowest(format!("{stem}_left"), "s", value - now);
+        } else if !name.ends_with("_timestamp_seconds") {
+            keep_lowest((*name).to_owned(), "", *value);
         }
     }
+
     lowest.into_iter().map(|((name, unit), value)| format!("{name}={value}{unit}")).collect()
 }
 

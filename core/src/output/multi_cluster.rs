@@ -4,7 +4,6 @@
 pub mod overview;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use etcdsh_base::args::{Column, ColumnRole, Kind};
 use etcdsh_base::report::{ReportShape, Row};
@@ -12,6 +11,7 @@ use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::call::data_source::ClusterFailure;
 use etcdsh_observe::call::operation::CatalogueEntry;
+use parking_lot::Mutex;
 
 etcdsh_base::choice! {
     /// The state of one of multiple clusters.
@@ -66,16 +66,21 @@ pub struct ClusterResult {
 impl ClusterResult {
     /// Derives the state from the result of a call that succeeded. `is_unreachable` is that of the call's reading.
     pub(crate) fn from_value(name: &str, columns: &[Column], value: Value, is_unreachable: bool) -> Self {
-        let has_error = |row: &Record| find_cell(row, ERROR).is_some();
-        let state = match ResultLevel::of_result(columns, &value) {
-            _ if has_only_unreachable_members(&value) => ClusterState::Unreachable,
-            Some(ResultLevel::Error) if is_unreachable => ClusterState::Unreachable,
-            Some(ResultLevel::Error) => ClusterState::Error,
-            Some(ResultLevel::Warning) => ClusterState::Warning,
-            // A result without a verdict, such as that of `status`, names its problems only in this column.
-            _ if list_rows(&value).any(has_error) => ClusterState::Warning,
-            _ => ClusterState::Fine,
+        let level = ResultLevel::of_result(columns, &value);
+        let is_error = level == Some(ResultLevel::Error);
+        // A result without a verdict, such as that of `status`, names its problems only in this column.
+        let has_error_cell = list_rows(&value).any(|row| find_cell(row, ERROR).is_some());
+
+        let state = if has_only_unreachable_members(&value) || (is_error && is_unreachable) {
+            ClusterState::Unreachable
+        } else if is_error {
+            ClusterState::Error
+        } else if level == Some(ResultLevel::Warning) || has_error_cell {
+            ClusterState::Warning
+        } else {
+            ClusterState::Fine
         };
+
         ClusterResult { name: name.to_owned(), state, value, failure: None }
     }
 
@@ -99,13 +104,19 @@ fn find_cell<'r>(row: &'r Record, name: &str) -> Option<&'r Value> {
     row.get(name).filter(|cell| **cell != Value::Null)
 }
 
+fn find_text(row: &Record, name: &str) -> Option<String> {
+    row.get(name)?.as_text().map(str::to_owned)
+}
+
 /// Returns the shape of the result, for one or multiple clusters.
 pub fn choose_shape(entry: &CatalogueEntry, is_multi_cluster: bool) -> ReportShape {
     static BUILT: Mutex<BTreeMap<&str, &[Column]>> = Mutex::new(BTreeMap::new());
+
     if !is_multi_cluster || entry.spec.multi_cluster.is_none() {
         return entry.shape;
     }
-    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+
+    let mut built = BUILT.lock();
     ReportShape::Table(built.entry(entry.spec.name).or_insert_with(|| build_columns(entry.shape.columns()).leak()))
 }
 
@@ -120,9 +131,15 @@ fn build_columns(own: &[Column]) -> Vec<Column> {
 pub(crate) fn join_clusters(entry: &CatalogueEntry, results: &[ClusterResult]) -> Value {
     let columns = choose_shape(entry, true).columns();
     let empty = Record::new();
+
     let mut rows = Vec::new();
     for ClusterResult { name, state, value, failure } in results {
-        for own in list_rows(value).chain(list_rows(value).next().is_none().then_some(&empty)) {
+        let mut own_rows: Vec<_> = list_rows(value).collect();
+        if own_rows.is_empty() {
+            own_rows.push(&empty);
+        }
+
+        for own in own_rows {
             let fill = |column: &Column| match (column.name, failure) {
                 (CLUSTER, _) => name.as_str().into(),
                 (STATE, _) => state.word().into(),
@@ -138,32 +155,36 @@ pub(crate) fn join_clusters(entry: &CatalogueEntry, results: &[ClusterResult]) -
 
 /// Splits a table into the results of its clusters, in the order of their names.
 pub fn split_clusters(entry: &CatalogueEntry, table: &Value) -> Vec<ClusterResult> {
-    let read_text = |row: &Record, name| row.get(name).and_then(Value::as_text).map(str::to_owned);
     let mut groups: BTreeMap<String, Vec<&Record>> = BTreeMap::new();
     for row in list_rows(table) {
-        groups.entry(read_text(row, CLUSTER).unwrap_or_default()).or_default().push(row);
+        groups.entry(find_text(row, CLUSTER).unwrap_or_default()).or_default().push(row);
     }
-    let restore_row = |row: &&Record| {
-        let cells =
-            entry.shape.columns().iter().filter_map(|column| Some((column.name, row.get(column.name)?.clone())));
-        let own: Record = cells.collect();
-        let is_own = |name: &str| name != CLUSTER && (name != ERROR || find_cell(row, ERROR_CODE).is_none());
-        let has_content = own.iter().any(|(name, cell)| is_own(name) && *cell != Value::Null);
-        has_content.then_some(Value::Record(own))
+
+    groups.into_iter().filter_map(|(name, rows)| restore_result(entry, name, &rows)).collect()
+}
+
+fn restore_result(entry: &CatalogueEntry, name: String, rows: &[&Record]) -> Option<ClusterResult> {
+    let first = rows.first()?;
+    let state = *ClusterState::ALL.iter().find(|state| first.get(STATE) == Some(&state.word().into()))?;
+    let failure = find_text(first, ERROR_CODE)
+        .map(|code| ClusterFailure { code, message: find_text(first, ERROR).unwrap_or_default() });
+
+    let mut own = rows.iter().filter_map(|row| restore_row(entry, row));
+    let value = match entry.shape {
+        ReportShape::Table(_) if failure.is_none() && state != ClusterState::Skipped => Value::List(own.collect()),
+        _ => own.next().unwrap_or_default(),
     };
-    let restore = |(name, rows): (String, Vec<&Record>)| {
-        let first = rows.first()?;
-        let state = *ClusterState::ALL.iter().find(|state| first.get(STATE) == Some(&state.word().into()))?;
-        let failure = read_text(first, ERROR_CODE)
-            .map(|code| ClusterFailure { code, message: read_text(first, ERROR).unwrap_or_default() });
-        let mut own = rows.iter().filter_map(restore_row);
-        let value = match entry.shape {
-            ReportShape::Table(_) if failure.is_none() && state != ClusterState::Skipped => Value::List(own.collect()),
-            _ => own.next().unwrap_or_default(),
-        };
-        Some(ClusterResult { name, state, value, failure })
-    };
-    groups.into_iter().filter_map(restore).collect()
+    Some(ClusterResult { name, state, value, failure })
+}
+
+/// Returns a row in the operation's own columns, unless it only stands for its cluster.
+fn restore_row(entry: &CatalogueEntry, row: &Record) -> Option<Value> {
+    let cells = entry.shape.columns().iter().filter_map(|column| Some((column.name, row.get(column.name)?.clone())));
+    let own: Record = cells.collect();
+
+    let is_own = |name: &str| name != CLUSTER && (name != ERROR || find_cell(row, ERROR_CODE).is_none());
+    let has_content = own.iter().any(|(name, cell)| is_own(name) && *cell != Value::Null);
+    if has_content { Some(Value::Record(own)) } else { None }
 }
 
 /// Returns true if the call failed for one of the clusters in a table.
@@ -173,12 +194,15 @@ pub fn has_failure(table: &Value) -> bool {
 
 /// Counts the clusters by their state: "41 clusters: 38 fine, 2 warnings, 1 unreachable".
 pub fn summarize_clusters(results: &[ClusterResult]) -> String {
-    let describe = |state: &ClusterState| {
+    let mut counts = Vec::new();
+    for state in ClusterState::ALL {
         let count = results.iter().filter(|result| result.state == *state).count();
-        let is_plural = count > 1 && matches!(state, ClusterState::Warning | ClusterState::Error);
-        (count > 0).then(|| format!("{count} {state}{}", if is_plural { "s" } else { "" }))
-    };
-    let counts: Vec<String> = ClusterState::ALL.iter().filter_map(describe).collect();
+        if count > 0 {
+            let is_plural = count > 1 && matches!(state, ClusterState::Warning | ClusterState::Error);
+            counts.push(format!("{count} {state}{}", if is_plural { "s" } else { "" }));
+        }
+    }
+
     format!("{} cluster{}: {}", results.len(), if results.len() == 1 { "" } else { "s" }, counts.join(", "))
 }
 

@@ -3,6 +3,7 @@
 use etcdsh_base::args::Kind;
 use etcdsh_base::units::{ByteSize, ElapsedTime, escape_text, format_minutes};
 use etcdsh_base::value::{Record, Value, parse_time};
+use itertools::Itertools;
 
 /// Formats a value in one line. Only the first `limit` characters are read, so that very large values are cheap.
 pub fn format_cell(value: &Value, kind: Kind, limit: usize) -> String {
@@ -12,7 +13,10 @@ pub fn format_cell(value: &Value, kind: Kind, limit: usize) -> String {
         (Value::Size(bytes), _) | (Value::Int(bytes), Kind::Size) => ByteSize(*bytes).to_string(),
         (Value::Elapsed(span), _) | (Value::Int(span), Kind::Elapsed) => ElapsedTime(*span).to_words(),
         (Value::Time(time), _) => format_minutes(*time),
-        (Value::Text(text), Kind::Time) => parse_time(value).map_or_else(|| escape_line(text, limit), format_minutes),
+        (Value::Text(text), Kind::Time) => match parse_time(value) {
+            Some(time) => format_minutes(time),
+            None => escape_line(text, limit),
+        },
         (Value::Float(share), Kind::Share) => format_share(*share),
         (Value::Float(number), _) => format_float(*number),
         (Value::Bool(flag), _) => flag.to_string(),
@@ -21,7 +25,7 @@ pub fn format_cell(value: &Value, kind: Kind, limit: usize) -> String {
         (Value::Blob(bytes), _) => bytes.get(..limit.min(bytes.len())).unwrap_or_default().escape_ascii().to_string(),
         (Value::List(items), _) => {
             let item = if let Kind::List(item) = kind { *item } else { Kind::Map };
-            items.iter().map(|value| format_cell(value, item, limit)).collect::<Vec<_>>().join(", ")
+            items.iter().map(|value| format_cell(value, item, limit)).join(", ")
         }
         (Value::Record(record), _) => format_fields(record, limit),
     }
@@ -39,7 +43,7 @@ fn escape_line(text: &str, limit: usize) -> String {
 fn format_fields(record: &Record, limit: usize) -> String {
     let fields = record.iter().filter(|(_, value)| **value != Value::Null);
     let word = |(name, value): (&str, &Value)| format!("{name}={}", format_cell(value, Kind::Map, limit));
-    fields.map(word).collect::<Vec<_>>().join(" ")
+    fields.map(word).join(" ")
 }
 
 /// Formats a share: `37 %`, `0.4 %`.

@@ -3,7 +3,6 @@
 
 use std::sync::LazyLock;
 
-use crate::catalogue::CATALOGUE;
 use etcdsh_base::args::Kind;
 use etcdsh_base::report::{Column, ColumnRole};
 use etcdsh_base::units::format_seconds;
@@ -11,6 +10,7 @@ use etcdsh_base::value::{Record, Value, parse_time};
 use etcdsh_observe::call::operation::CatalogueEntry;
 
 use super::cell::format_cell;
+use crate::catalogue::CATALOGUE;
 use crate::output::multi_cluster::choose_shape;
 
 /// Columns of all record types in the catalogue, including nested ones.
@@ -21,7 +21,9 @@ static RECORD_TYPES: LazyLock<Vec<&'static [Column]>> =
 pub fn record_types(entry: &CatalogueEntry) -> Vec<&'static [Column]> {
     let mut forms = Vec::new();
     collect_record_types(entry.shape.columns(), &mut forms);
-    forms.extend(entry.spec.multi_cluster.map(|_| choose_shape(entry, true).columns()));
+    if entry.spec.multi_cluster.is_some() {
+        forms.push(choose_shape(entry, true).columns());
+    }
     forms
 }
 
@@ -59,8 +61,12 @@ impl ShownColumn {
 
     /// Formats one of its values in one line.
     pub fn format_value(&self, value: &Value, limit: usize) -> String {
-        let exact = if self.role() == ColumnRole::Exact { parse_time(value) } else { None };
-        exact.map_or_else(|| format_cell(value, self.kind(), limit), format_seconds)
+        if self.role() == ColumnRole::Exact
+            && let Some(time) = parse_time(value)
+        {
+            return format_seconds(time);
+        }
+        format_cell(value, self.kind(), limit)
     }
 
     /// Returns the role of the column.
@@ -100,13 +106,13 @@ pub(super) fn merge_columns(rows: &[&Record]) -> Vec<ShownColumn> {
 
 /// Returns columns in which the details are shown too, unless they are nested values. Columns are static, so this leaks a few.
 pub fn reveal_details(columns: &'static [Column]) -> &'static [Column] {
-    let reveal = |column: &Column| match column.kind {
-        Kind::List(Kind::Record(inner)) => {
-            Column { kind: Kind::List(Box::leak(Box::new(Kind::Record(reveal_details(inner))))), ..*column }
+    let mut revealed = columns.to_vec();
+    for column in &mut revealed {
+        if let Kind::List(Kind::Record(inner)) = column.kind {
+            column.kind = Kind::List(Box::leak(Box::new(Kind::Record(reveal_details(inner)))));
+        } else if column.role == ColumnRole::Detail && !matches!(column.kind, Kind::Record(_) | Kind::Map) {
+            column.role = ColumnRole::Plain;
         }
-        Kind::Record(_) | Kind::Map => *column,
-        _ if column.role == ColumnRole::Detail => Column { role: ColumnRole::Plain, ..*column },
-        _ => *column,
-    };
-    columns.iter().map(reveal).collect::<Vec<_>>().leak()
+    }
+    revealed.leak()
 }

@@ -19,6 +19,7 @@ impl RedrawnText {
             let hidden = lines.drain(room - 1..).count();
             lines.push(format!("\x1b[0m… and {hidden} more lines"));
         }
+
         let start = match self.lines {
             0 => String::new(),
             count if self.size == size => format!("\x1b[{count}A"),
@@ -26,6 +27,7 @@ impl RedrawnText {
             _ => "\x1b[H".to_owned(),
         };
         *self = RedrawnText { lines: lines.len(), size };
+
         let frame: String = lines.iter().map(|line| format!("\x1b[2K{line}\n")).collect();
         format!("\r{start}{}{frame}{}\x1b[J", NO_WRAP.0, NO_WRAP.1)
     }

@@ -31,10 +31,14 @@ impl LiveRows {
     /// Returns the line of a row.
     pub fn format_row(&mut self, row: &Record) -> String {
         if self.columns.is_empty() {
-            let columns = self.declared.map_or_else(|| find_columns(row), list_columns);
+            let columns = match self.declared {
+                Some(declared) => list_columns(declared),
+                None => find_columns(row),
+            };
             let shown = columns.into_iter().filter(|column| column.role() != ColumnRole::Detail);
             self.columns = shown.map(|column| (column, 0)).collect();
         }
+
         let terminal = self.layout.width.map(usize::from);
         let mut line = String::new();
         for (column, width) in &mut self.columns {
@@ -45,8 +49,11 @@ impl LiveRows {
             line.push_str(&pad_text(&text, *width, false));
             line.push_str(GUTTER);
         }
-        let line = line.trim_end();
-        terminal.map_or_else(|| line.to_owned(), |width| cut_text(line, width))
+
+        match terminal {
+            Some(width) => cut_text(line.trim_end(), width),
+            None => line.trim_end().to_owned(),
+        }
     }
 }
 

@@ -1,9 +1,8 @@
 //! The colours of all output. A terminal does not report its background, so each default has a contrast ratio of 4.5
 //! on both white and black, or its own background. The 16 named colours cannot guarantee that.
 
-use std::sync::{PoisonError, RwLock};
-
 use nu_ansi_term::{Color, Style};
+use parking_lot::RwLock;
 
 etcdsh_base::choice! {
     /// A part of the output that has a colour.
@@ -29,13 +28,15 @@ const COLOUR_NAMES: [&str; 8] = ["black", "red", "green", "yellow", "blue", "mag
 impl ColourRole {
     /// Returns the user's style, or the default.
     pub fn style(self) -> Style {
-        let chosen = CHOSEN_STYLES.read().unwrap_or_else(PoisonError::into_inner);
-        chosen.iter().rfind(|(role, _)| *role == self).map_or_else(|| self.default_style(), |(_, style)| *style)
+        match CHOSEN_STYLES.read().iter().rfind(|(role, _)| *role == self) {
+            Some((_, style)) => *style,
+            None => self.default_style(),
+        }
     }
 
     /// Sets the style for the rest of the process.
     pub fn set_style(self, style: Style) {
-        CHOSEN_STYLES.write().unwrap_or_else(PoisonError::into_inner).push((self, style));
+        CHOSEN_STYLES.write().push((self, style));
     }
 
     fn default_style(self) -> Style {
@@ -77,12 +78,17 @@ pub fn parse_style(text: &str) -> Result<Style, &str> {
 }
 
 fn parse_colour(word: &str) -> Option<Color> {
-    if let Some(digits) = word.strip_prefix('#').filter(|digits| digits.len() == 6) {
+    if let Some(digits) = word.strip_prefix('#')
+        && digits.len() == 6
+    {
         let [_, red, green, blue] = u32::from_str_radix(digits, 16).ok()?.to_be_bytes();
         return Some(Color::Rgb(red, green, blue));
     }
-    let named = COLOUR_NAMES.into_iter().zip(0..).find(|(name, _)| *name == word);
-    named.map(|(_, number)| number).or_else(|| word.parse().ok()).map(Color::Fixed)
+
+    match COLOUR_NAMES.into_iter().zip(0..).find(|(name, _)| *name == word) {
+        Some((_, number)) => Some(Color::Fixed(number)),
+        None => word.parse().ok().map(Color::Fixed),
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use etcdsh_base::report::{Column, ColumnRole};
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::units::escape_text;
 use etcdsh_base::value::{Record, Value};
+use itertools::Itertools;
 use nu_ansi_term::Style;
 
 use super::columns::ShownColumn;
@@ -18,9 +19,8 @@ const SUMMARY: &str = "summary";
 /// Formats a record.
 pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: TextLayout) -> String {
     let summary = record.get(SUMMARY).and_then(Value::as_text).filter(|text| !text.is_empty());
-    let mut parts: Vec<String> =
-        summary.map(|text| format_summary(text, record, columns, layout)).into_iter().collect();
-    let mut lines = Vec::new();
+
+    let mut fields = Vec::new();
     let mut tables = Vec::new();
     let mut is_last_empty = true;
     for column in columns.iter().filter(|column| column.name != SUMMARY) {
@@ -29,23 +29,33 @@ pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: Te
             ColumnRole::Detail => continue,
             ColumnRole::Fallback => is_last_empty,
             ColumnRole::Verdict => {
-                summary.is_none() || !(matches!(value, Some(Value::Bool(_))) || value == Some(&"done".into()))
+                let is_in_summary = matches!(value, Some(Value::Bool(_))) || value == Some(&"done".into());
+                summary.is_none() || !is_in_summary
             }
             ColumnRole::Plain | ColumnRole::Exact => true,
         };
         is_last_empty = value.is_none();
-        match value.filter(|_| is_shown) {
-            Some(value) if has_rows(value) => tables.push((column, value)),
-            Some(value) => lines.push((column, value)),
-            None => {}
+
+        if is_shown && let Some(value) = value {
+            if has_rows(value) {
+                tables.push((column, value));
+            } else {
+                fields.push((column, value));
+            }
         }
     }
-    let width = lines.iter().map(|(column, _)| count_columns(&column.name)).max().unwrap_or_default();
-    let lines: Vec<_> = lines.into_iter().map(|(column, value)| format_field(column, value, width, layout)).collect();
-    parts.extend(Some(lines.join("\n")).filter(|lines| !lines.is_empty()));
-    parts.extend(tables.into_iter().map(|(column, value)| {
-        format!("{}\n{}", paint_name(&format!("{}:", column.name), layout), format_table(column, value, layout))
-    }));
+
+    let mut parts = Vec::new();
+    if let Some(text) = summary {
+        parts.push(format_summary(text, record, columns, layout));
+    }
+    if let Some(width) = fields.iter().map(|(column, _)| count_columns(&column.name)).max() {
+        parts.push(fields.into_iter().map(|(column, value)| format_field(column, value, width, layout)).join("\n"));
+    }
+    for (column, value) in tables {
+        let title = paint_name(&format!("{}:", column.name), layout);
+        parts.push(format!("{title}\n{}", format_table(column, value, layout)));
+    }
     parts.join("\n\n")
 }
 
@@ -53,10 +63,13 @@ fn format_summary(text: &str, record: &Record, columns: &[ShownColumn], layout: 
     let declared: Vec<Column> = columns.iter().filter_map(|column| column.declared).copied().collect();
     let result_level = ResultLevel::of_result(&declared, &Value::Record(record.clone()));
     let text = wrap_text(&escape_text(text), layout.width, 0);
+
     // Only the first sentence is the result; start settings may follow.
     let (result, rest) = text.split_once('\n').unwrap_or((&text, ""));
-    let style = result_level.filter(|_| layout.colour).map(level_style);
-    let result = style.map_or_else(|| result.to_owned(), |style| style.paint(result).to_string());
+    let result = match result_level {
+        Some(level) if layout.colour => level_style(level).paint(result).to_string(),
+        _ => result.to_owned(),
+    };
     if rest.is_empty() { result } else { format!("{result}\n{rest}") }
 }
 
@@ -79,6 +92,7 @@ fn format_table(column: &ShownColumn, value: &Value, layout: TextLayout) -> Stri
         Kind::Record(columns) | Kind::List(&Kind::Record(columns)) => Some(columns),
         _ => None,
     };
+
     match value {
         // A record with tables of its own does not fit into one row.
         Value::Record(record) if record.iter().any(|(_, value)| has_rows(value)) => {
@@ -104,19 +118,26 @@ fn format_field(column: &ShownColumn, value: &Value, width: usize, layout: TextL
     if matches!(column.kind(), Kind::KeyBytes | Kind::Text) && text.contains('\n') {
         return format!("{}\n{}", name.trim_end(), text.strip_suffix('\n').unwrap_or(&text));
     }
+
     let text = if matches!(column.kind(), Kind::Message | Kind::List(Kind::Message)) {
         // The name takes a part of the first line.
         wrap_text(&format!("{}{text}", " ".repeat(indent)), layout.width, indent).trim_start().to_owned()
     } else {
         wrap_text(&text, None, indent)
     };
+
     // A checksum or URL that does not fit beside the name may fit below it.
     let columns = count_columns(&text);
     let terminal = layout.width.map_or(usize::MAX, usize::from);
     let is_below = !text.contains(['\n', ' ']) && columns + indent > terminal && columns + INDENT <= terminal;
     let start = if is_below { format!("{}\n{}", name.trim_end(), " ".repeat(INDENT)) } else { format!("{name}  ") };
-    let level = column.declared.filter(|_| layout.colour).and_then(|column| ResultLevel::of_cell(column, value));
-    let text = level.map_or_else(|| text.clone(), |level| level_style(level).paint(&text).to_string());
+
+    if layout.colour
+        && let Some(declared) = column.declared
+        && let Some(level) = ResultLevel::of_cell(declared, value)
+    {
+        return format!("{start}{}", level_style(level).paint(&text));
+    }
     format!("{start}{text}")
 }
 
@@ -124,6 +145,7 @@ fn format_field(column: &ShownColumn, value: &Value, width: usize, layout: TextL
 fn format_items(kind: Kind, items: &[Value], width: Option<usize>) -> String {
     let item = if let Kind::List(item) = kind { *item } else { Kind::Map };
     let items: Vec<_> = items.iter().map(|value| format_cell(value, item, usize::MAX)).collect();
+
     let line = items.join(", ");
     let is_long = width.is_some_and(|width| count_columns(&line) > width);
     if is_long || item == Kind::Message { items.join("\n") } else { line }

@@ -1,13 +1,12 @@
 //! The form of every screen. The command line, Rhai and Nushell differ only in the syntax of commands.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use etcdsh_base::args::{Column, ColumnRole};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart};
 use etcdsh_base::units::{escape_text, escape_word};
 use etcdsh_base::value::Value;
+use parking_lot::Mutex;
 
 use super::table::{INDENT, level_style, pad_text};
 use super::text::{count_columns, wrap_text};
@@ -33,7 +32,8 @@ impl ScreenEvents {
     pub fn keep(&self, event: &OperationEvent) -> bool {
         /// A call that runs for months must not keep all its warnings.
         const MAX_WARNINGS: usize = 100;
-        let mut kept = self.lock();
+
+        let mut kept = self.0.lock();
         match event {
             OperationEvent::Warning { message } if kept.warnings.len() < MAX_WARNINGS => {
                 kept.warnings.push(message.clone())
@@ -41,19 +41,16 @@ impl ScreenEvents {
             OperationEvent::Screen(screen) => kept.screen = Some(screen.clone()),
             _ => {}
         }
+
         kept.screen.is_some() && matches!(event, OperationEvent::Summary { .. })
     }
 
     /// Returns the screen, without the lines that were shown as warnings.
     pub fn take_screen(&self) -> Option<ResultScreen> {
-        let KeptEvents { screen, warnings } = std::mem::take(&mut *self.lock());
+        let KeptEvents { screen, warnings } = std::mem::take(&mut *self.0.lock());
         let mut screen = screen?;
         screen.parts.retain(|part| !matches!(part, ScreenPart::Line(line) if warnings.contains(line)));
         Some(screen)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KeptEvents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -71,11 +68,16 @@ impl ScreenStyle<'_> {
         let answer = self.format_message(&screen.answer, HANGING);
         let level = ResultLevel::of_result(columns, value);
         let mut blocks: Vec<_> = answer.lines().map(|line| self.paint(line, level)).collect();
+
         for part in &screen.parts {
             blocks.push(match part {
                 ScreenPart::Line(line) => {
-                    let number = line.split_once(". ").filter(|(number, _)| number.parse::<u8>().is_ok());
-                    self.format_message(line, HANGING + number.map_or(0, |(number, _)| number.len()))
+                    // A numbered step continues below its text.
+                    let indent = match line.split_once(". ") {
+                        Some((number, _)) if number.parse::<u8>().is_ok() => HANGING + number.len(),
+                        _ => HANGING,
+                    };
+                    self.format_message(line, indent)
                 }
                 ScreenPart::Abridged(line) => {
                     self.format_message(&format!("{line}{}", self.layout.suggest_wide()), HANGING)
@@ -85,7 +87,10 @@ impl ScreenStyle<'_> {
                 ScreenPart::Columns(names) => self.format_value(value, choose_columns(columns, names)),
             });
         }
-        blocks.extend(screen.next.iter().map(|next| self.format_message(&format!("Next: {next}"), HANGING)));
+        if let Some(next) = &screen.next {
+            blocks.push(self.format_message(&format!("Next: {next}"), HANGING));
+        }
+
         blocks.retain(|block| !block.is_empty());
         blocks.join("\n")
     }
@@ -103,9 +108,12 @@ impl ScreenStyle<'_> {
     }
 
     fn format_items(self, items: &[ScreenItem]) -> String {
-        let measure =
-            |at: usize| items.iter().filter_map(|it| it.labels.get(at)).map(|it| count_columns(&escape_word(it))).max();
+        let measure = |at: usize| {
+            let labels = items.iter().filter_map(|item| item.labels.get(at));
+            labels.map(|label| count_columns(&escape_word(label))).max()
+        };
         let widths: Vec<usize> = (0..).map_while(measure).collect();
+
         let mut lines = Vec::new();
         for item in items {
             let mut labels = String::new();
@@ -113,6 +121,7 @@ impl ScreenStyle<'_> {
                 let gap = if label.ends_with('.') { 1 } else { 2 };
                 labels += &pad_text(&self.paint(&escape_word(label), ResultLevel::of_word(label)), width + gap, false);
             }
+
             let start = count_columns(&labels);
             let indent = if start > MAX_LABELS { INDENT } else { start };
             // Blanks keep the place of the labels, which are no part of the message.
@@ -123,9 +132,9 @@ impl ScreenStyle<'_> {
     }
 
     fn paint(self, text: &str, level: Option<ResultLevel>) -> String {
-        match level.filter(|_| self.layout.colour) {
-            Some(level) => level_style(level).paint(text).to_string(),
-            None => text.to_owned(),
+        match level {
+            Some(level) if self.layout.colour => level_style(level).paint(text).to_string(),
+            _ => text.to_owned(),
         }
     }
 }
@@ -135,8 +144,12 @@ fn choose_columns(columns: &'static [Column], names: &[&str]) -> &'static [Colum
     if names.is_empty() {
         return columns;
     }
-    let chosen = names.iter().filter_map(|name| columns.iter().find(|column| column.name == *name));
-    let show =
-        |it: &Column| if it.role == ColumnRole::Detail { Column { role: ColumnRole::Plain, ..*it } } else { *it };
-    chosen.map(show).collect::<Vec<_>>().leak()
+
+    let mut chosen = Vec::new();
+    for name in names {
+        let Some(column) = columns.iter().find(|column| column.name == *name) else { continue };
+        let role = if column.role == ColumnRole::Detail { ColumnRole::Plain } else { column.role };
+        chosen.push(Column { role, ..*column });
+    }
+    chosen.leak()
 }

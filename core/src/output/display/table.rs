@@ -5,6 +5,7 @@ use etcdsh_base::args::Kind;
 use etcdsh_base::report::ColumnRole;
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::value::{Record, Value};
+use itertools::Itertools;
 use nu_ansi_term::Style;
 
 use super::columns::ShownColumn;
@@ -49,6 +50,7 @@ impl TableColumn {
             None if column.kind() == Kind::KeyBytes => MAX_PADDED_WIDTH,
             None => usize::MAX,
         };
+
         let cells = rows.iter().filter_map(|row| row.get(&column.name));
         let widths = cells.map(|value| count_columns(&column.format_value(value, limit)));
         let natural = widths.chain([count_columns(&column.name)]).max().unwrap_or_default().min(limit);
@@ -57,14 +59,23 @@ impl TableColumn {
 
     /// Reports whether the column has messages, commands or long lists.
     fn is_prose(&self, rows: &[&Record]) -> bool {
-        match self.column.kind() {
-            Kind::Message | Kind::List(Kind::Message) => true,
-            Kind::List(Kind::Text) => self.natural > MIN_PROSE_WIDTH,
-            // The path of a backup and the labels of a metric identify the row, so they must not be hidden.
-            _ if matches!(&*self.column.name, "path" | "labels") => self.natural > MIN_PROSE_WIDTH,
-            Kind::Text | Kind::Map if self.natural > MIN_PROSE_WIDTH => {
-                let text = |row: &&Record| row.get(&self.column.name)?.as_text().map(|text| text.contains(' '));
-                rows.iter().any(|row| text(row) == Some(true))
+        let kind = self.column.kind();
+        if matches!(kind, Kind::Message | Kind::List(Kind::Message)) {
+            return true;
+        }
+        if self.natural <= MIN_PROSE_WIDTH {
+            return false;
+        }
+
+        // The path of a backup and the labels of a metric identify the row, so they must not be hidden.
+        if matches!(&*self.column.name, "path" | "labels") {
+            return true;
+        }
+        match kind {
+            Kind::List(Kind::Text) => true,
+            Kind::Text | Kind::Map => {
+                let mut texts = rows.iter().filter_map(|row| row.get(&self.column.name)?.as_text());
+                texts.any(|text| text.contains(' '))
             }
             _ => false,
         }
@@ -81,19 +92,26 @@ impl TableColumn {
     fn has_priority(&self) -> bool {
         self.column.role() == ColumnRole::Verdict || self.column.name == "name"
     }
+
+    fn is_key(&self) -> bool {
+        matches!(&*self.column.name, "key" | "prefix") && self.column.kind() == Kind::KeyBytes
+    }
+
+    fn is_value(&self) -> bool {
+        self.column.name == "value"
+    }
+
+    fn gives_way_to_key(&self) -> bool {
+        self.width.is_some() && !matches!(self.column.kind(), Kind::Choice(_))
+    }
 }
 
 impl TextTable {
     /// Chooses the columns and their widths for these rows. Later rows may be wider.
     pub fn new(columns: Vec<ShownColumn>, rows: &[&Record], layout: TextLayout) -> Self {
-        let has_value = |column: &ShownColumn| {
-            let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
-            // A script has chosen its own columns.
-            column.declared.is_none()
-                || rows.iter().any(|row| row.get(&column.name).is_some_and(|value| !is_empty(value)))
-        };
-        let shown = columns.into_iter().filter(|column| column.role() != ColumnRole::Detail && has_value(column));
+        let shown = columns.into_iter().filter(|column| is_shown(column, rows));
         let columns = shown.map(|column| TableColumn::new(column, rows, layout.width)).collect();
+
         let mut table = TextTable { columns, hidden: Vec::new(), layout };
         if let Some(width) = layout.width {
             table.fit_to_width(usize::from(width), rows);
@@ -111,10 +129,13 @@ impl TextTable {
         if self.sum_widths(|column| column.natural) <= width {
             return;
         }
-        let prose: Vec<bool> = self.columns.iter().map(|column| column.is_prose(rows)).collect();
-        for (column, _) in self.columns.iter_mut().zip(prose).filter(|(_, is_prose)| *is_prose) {
-            column.width = None;
+
+        for column in &mut self.columns {
+            if column.is_prose(rows) {
+                column.width = None;
+            }
         }
+
         if !self.layout.has_chosen_columns {
             self.make_room_for_key(width);
         }
@@ -126,6 +147,8 @@ impl TextTable {
             let Some(last) = (1..self.columns.len()).rev().find(is_removable) else { break };
             self.hidden.insert(0, self.columns.remove(last).column.name);
         }
+
+        // The remaining room goes to the truncated columns, from left to right.
         let mut spare = width.saturating_sub(self.sum_widths(TableColumn::min_width));
         for column in self.columns.iter_mut().filter(|column| column.width.is_some()) {
             let more = spare.min(column.natural - column.min_width());
@@ -136,39 +159,43 @@ impl TextTable {
 
     /// Omits columns until the key or prefix that identifies the rows fits: first the counters, and the value last.
     fn make_room_for_key(&mut self, width: usize) {
-        let is_key =
-            |it: &TableColumn| matches!(&*it.column.name, "key" | "prefix") && it.column.kind() == Kind::KeyBytes;
-        let Some(key) = self.columns.iter().take(2).position(is_key) else { return };
-        let set_shortest = |table: &mut Self, at: usize, shortest: usize| {
-            if let Some(column) = table.columns.get_mut(at) {
-                column.shortest = shortest;
-            }
-        };
-        set_shortest(self, key, width);
+        let Some(key) = self.columns.iter().take(2).position(TableColumn::is_key) else { return };
+        self.set_shortest(key, width);
+
         while let Some(excess @ 1..) = self.sum_widths(TableColumn::min_width).checked_sub(width) {
             let later = self.columns.iter().enumerate().skip(key + 1);
-            let removable = later.filter(|(_, it)| it.width.is_some() && !matches!(it.column.kind(), Kind::Choice(_)));
-            match removable.max_by_key(|(at, it)| (it.column.name != "value", *at)) {
-                Some((at, it)) if it.column.name == "value" && it.min_width() > LEAST_VALUE_WIDTH => {
-                    set_shortest(self, at, LEAST_VALUE_WIDTH);
+            let removable = later.filter(|(_, column)| column.gives_way_to_key());
+            match removable.max_by_key(|(at, column)| (!column.is_value(), *at)) {
+                Some((at, column)) if column.is_value() && column.min_width() > LEAST_VALUE_WIDTH => {
+                    self.set_shortest(at, LEAST_VALUE_WIDTH);
                 }
                 Some((at, _)) => self.hidden.insert(0, self.columns.remove(at).column.name),
                 None => {
                     let whole = self.columns.get(key).map_or(0, TableColumn::min_width);
-                    return set_shortest(self, key, whole.saturating_sub(excess).max(MIN_VALUE_WIDTH));
+                    self.set_shortest(key, whole.saturating_sub(excess).max(MIN_VALUE_WIDTH));
+                    return;
                 }
             }
         }
     }
 
+    fn set_shortest(&mut self, at: usize, shortest: usize) {
+        if let Some(column) = self.columns.get_mut(at) {
+            column.shortest = shortest;
+        }
+    }
+
     /// Returns the line with the names of the columns.
     pub fn header(&self) -> String {
-        let inline = self.columns.iter().filter_map(|column| Some((column.width?, column)));
-        let cells = inline.map(|(width, column)| {
-            let name = pad_text(&column.column.name, width, is_right_aligned(column.column.kind()));
-            (name, self.layout.colour.then(|| Style::new().bold()))
-        });
-        join_cells(cells.collect())
+        let style = if self.layout.colour { Some(Style::new().bold()) } else { None };
+
+        let mut cells = Vec::new();
+        for TableColumn { column, width, .. } in &self.columns {
+            if let Some(width) = *width {
+                cells.push((pad_text(&column.name, width, is_right_aligned(column.kind())), style));
+            }
+        }
+        join_cells(cells)
     }
 
     /// Returns the line of a row, and its messages that do not fit into the line.
@@ -182,40 +209,68 @@ impl TextTable {
                 below.extend(self.format_prose(column, value));
                 continue;
             };
+
             let is_cut = self.layout.width.is_some() && column.kind() == Kind::KeyBytes;
-            let text = column.format_value(value, if is_cut { width + 1 } else { usize::MAX });
-            let text = if is_cut { cut_text(&text, width) } else { text };
+            let text = if is_cut {
+                cut_text(&column.format_value(value, width + 1), width)
+            } else {
+                column.format_value(value, usize::MAX)
+            };
             cells.push((pad_text(&text, width, is_right_aligned(column.kind())), self.choose_style(column, value)));
         }
-        std::iter::once(join_cells(cells)).chain(below).collect::<Vec<_>>().join("\n")
+
+        std::iter::once(join_cells(cells)).chain(below).join("\n")
     }
 
     /// Formats a message below a row, or one line for each item of a list. Other strings may be commands, so they are
     /// not wrapped and can be copied.
     fn format_prose(&self, column: &ShownColumn, value: &Value) -> Option<String> {
+        if *value == Value::Null || value.as_record().is_some_and(Record::is_empty) {
+            return None;
+        }
+
         let text = match value {
-            Value::List(items) => {
-                items.iter().map(|item| format_cell(item, Kind::Message, usize::MAX)).collect::<Vec<_>>().join("\n")
-            }
+            Value::List(items) => items.iter().map(|item| format_cell(item, Kind::Message, usize::MAX)).join("\n"),
             other => format_cell(other, column.kind(), usize::MAX),
         };
-        let text = format!("{}{}: {text}", " ".repeat(INDENT), column.name);
+
+        let line = format!("{}{}: {text}", " ".repeat(INDENT), column.name);
         let is_sentence = matches!(column.kind(), Kind::Message | Kind::List(_));
-        let is_empty = *value == Value::Null || value.as_record().is_some_and(Record::is_empty);
-        (!is_empty).then(|| wrap_text(&text, self.layout.width.filter(|_| is_sentence), 2 * INDENT))
+        let width = if is_sentence { self.layout.width } else { None };
+        Some(wrap_text(&line, width, 2 * INDENT))
     }
 
     /// Returns the names of the columns that are omitted.
     pub fn footer(&self) -> Option<String> {
         let names = self.hidden.join(", ");
+        if names.is_empty() {
+            return None;
+        }
+
         let wide = self.layout.suggest_wide();
-        (!names.is_empty()).then(|| wrap_text(&format!("not shown: {names}{wide}"), self.layout.width, INDENT))
+        Some(wrap_text(&format!("not shown: {names}{wide}"), self.layout.width, INDENT))
     }
 
     fn choose_style(&self, column: &ShownColumn, value: &Value) -> Option<Style> {
-        let result_level = ResultLevel::of_cell(column.declared.filter(|_| self.layout.colour)?, value)?;
-        Some(level_style(result_level))
+        if !self.layout.colour {
+            return None;
+        }
+        ResultLevel::of_cell(column.declared?, value).map(level_style)
     }
+}
+
+/// Returns false for a detail, and for a declared column that is empty in all rows.
+fn is_shown(column: &ShownColumn, rows: &[&Record]) -> bool {
+    if column.role() == ColumnRole::Detail {
+        return false;
+    }
+    // A script has chosen its own columns.
+    if column.declared.is_none() {
+        return true;
+    }
+
+    let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
+    rows.iter().any(|row| row.get(&column.name).is_some_and(|value| !is_empty(value)))
 }
 
 /// Returns the colour of a result level.
@@ -244,7 +299,8 @@ fn join_cells(mut cells: Vec<(String, Option<Style>)>) -> String {
     if let Some((last, _)) = cells.last_mut() {
         last.truncate(last.trim_end().len());
     }
-    let painted = cells.into_iter().map(|(text, style)| match style {
+
+    let mut painted = cells.into_iter().map(|(text, style)| match style {
         Some(style) => {
             let word = text.trim();
             let start = text.len() - text.trim_start().len();
@@ -252,5 +308,5 @@ fn join_cells(mut cells: Vec<(String, Option<Style>)>) -> String {
         }
         None => text,
     });
-    painted.collect::<Vec<_>>().join(&" ".repeat(GUTTER))
+    painted.join(&" ".repeat(GUTTER))
 }

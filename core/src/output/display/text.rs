@@ -1,5 +1,6 @@
 //! Width and wrapping of texts.
 
+use itertools::Itertools;
 use textwrap::{Options, WordSeparator, WordSplitter};
 
 /// Stands for a space inside a command, where no line may end.
@@ -15,26 +16,28 @@ pub(super) fn count_columns(text: &str) -> usize {
 pub fn wrap_text(text: &str, width: Option<u16>, indent: usize) -> String {
     let indent = " ".repeat(indent);
     let Some(width) = width else { return text.replace('\n', &format!("\n{indent}")) };
+
     let options = Options::new(usize::from(width))
         .subsequent_indent(&indent)
         .break_words(false)
         .word_separator(WordSeparator::AsciiSpace)
         .word_splitter(WordSplitter::NoHyphenation);
-    let lines = text.split('\n').enumerate().map(|(number, line)| {
+
+    let mut lines = text.split('\n').enumerate().map(|(number, line)| {
         let options = options.clone().initial_indent(if number == 0 { "" } else { &indent });
         textwrap::fill(&join_commands(line), options)
     });
-    lines.collect::<Vec<_>>().join("\n").replace(FIXED_SPACE, " ")
+    lines.join("\n").replace(FIXED_SPACE, " ")
 }
 
 /// Replaces the spaces inside of commands.
 fn join_commands(line: &str) -> String {
     let last = line.matches('`').count();
-    let joined = line.split('`').enumerate().map(|(at, part)| {
+    let mut joined = line.split('`').enumerate().map(|(at, part)| {
         // An odd part is between two backticks.
         if at % 2 == 1 && at < last { part.replace(' ', &FIXED_SPACE.to_string()) } else { part.to_owned() }
     });
-    joined.collect::<Vec<_>>().join("`")
+    joined.join("`")
 }
 
 /// Cuts a text to a number of columns, and marks the cut with `…`.
@@ -42,6 +45,7 @@ pub fn cut_text(text: &str, width: usize) -> String {
     if count_columns(text) <= width {
         return text.to_owned();
     }
+
     let mut cut = String::new();
     for character in text.chars() {
         cut.push(character);

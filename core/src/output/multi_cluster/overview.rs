@@ -6,6 +6,7 @@ use etcdsh_base::report::{ReportShape, Row};
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::value::{Record, Value, to_value};
 use etcdsh_observe::call::operation::CatalogueEntry;
+use itertools::Itertools;
 
 use super::{
     CLUSTER, ClusterColumns, ClusterResult, ClusterState, find_cell, find_inner_columns, has_verdict, list_rows,
@@ -68,10 +69,11 @@ struct SingleFinding<'r> {
 impl SingleFinding<'_> {
     /// Returns what equal findings share. Their messages may differ in numbers, addresses, and the name of the cluster.
     fn build_key(&self) -> (FindingState, Option<String>, String) {
-        let words = self.message.unwrap_or_default().split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c));
-        let is_fixed = |word: &&str| *word != self.cluster && !word.contains(|c: char| c.is_ascii_digit());
-        let words: Vec<&str> = words.map(|word| word.trim_end_matches('.')).filter(is_fixed).collect();
-        (self.state, self.code.clone(), words.join(" "))
+        let words =
+            self.message.unwrap_or_default().split(|letter: char| !letter.is_alphanumeric() && !"-_.".contains(letter));
+        let is_fixed = |word: &&str| *word != self.cluster && !word.contains(|letter: char| letter.is_ascii_digit());
+        let fixed_words = words.map(|word| word.trim_end_matches('.')).filter(is_fixed).join(" ");
+        (self.state, self.code.clone(), fixed_words)
     }
 }
 
@@ -79,22 +81,29 @@ impl SingleFinding<'_> {
 pub fn build_overview(entry: &CatalogueEntry, table: &Value) -> (Value, &'static [Column]) {
     let condense = |result: ClusterResult| ClusterResult { value: (entry.condense)(result.value), ..result };
     let results: Vec<_> = split_clusters(entry, table).into_iter().map(condense).collect();
+
     // The rows of `health` and `doctor` are their findings.
     let has_only_findings = matches!(entry.shape, ReportShape::Table(columns) if has_verdict(columns));
     let findings = results.iter().flat_map(|result| list_findings(entry, result, has_only_findings));
     let head = OverviewHead { summary: summarize_clusters(&results), findings: join_findings(findings) };
     let mut overview = to_value(&head).unwrap_or_default();
-    let Some(record) = overview.as_record_mut().filter(|_| !has_only_findings) else {
-        return (overview, OverviewHead::COLUMNS);
-    };
-    record.insert("results", Value::List(results.iter().flat_map(list_results).collect()));
+
+    if !has_only_findings && let Some(record) = overview.as_record_mut() {
+        record.insert("results", Value::List(results.iter().flat_map(list_results).collect()));
+        return (overview, build_columns_with_results(entry));
+    }
+    (overview, OverviewHead::COLUMNS)
+}
+
+fn build_columns_with_results(entry: &CatalogueEntry) -> &'static [Column] {
     let is_flat = |column: &&Column| find_inner_columns(column).is_none() && !matches!(column.kind, Kind::Record(_));
     let own = entry.shape.columns().iter().filter(is_flat).filter(|column| column.name != CLUSTER);
+
     // Columns are static. An overview leaks a few, once.
     let inner: Vec<Column> = ClusterColumns::COLUMNS.iter().take(1).chain(own).copied().collect();
     let kind = Kind::List(Box::leak(Box::new(Kind::Record(inner.leak()))));
     let column = Column { name: "results", doc: "", kind, optional: false, role: ColumnRole::Verdict };
-    (overview, [OverviewHead::COLUMNS, &[column]].concat().leak())
+    [OverviewHead::COLUMNS, &[column]].concat().leak()
 }
 
 /// Returns the rows of a cluster for the human-readable table. A cluster without any has an empty one.
@@ -102,8 +111,12 @@ fn list_results(result: &ClusterResult) -> Vec<Value> {
     if result.value == Value::Null {
         return Vec::new();
     }
+
     let mut rows: Vec<Record> = list_rows(&result.value).cloned().collect();
-    rows.resize_with(rows.len().max(1), Record::new);
+    if rows.is_empty() {
+        rows.push(Record::new());
+    }
+
     for row in &mut rows {
         row.insert(CLUSTER, result.name.as_str());
         if let Some(Value::Message(summary)) = row.get_mut("summary") {
@@ -114,29 +127,38 @@ fn list_results(result: &ClusterResult) -> Vec<Value> {
 }
 
 fn list_findings<'r>(entry: &CatalogueEntry, result: &'r ClusterResult, is_table: bool) -> Vec<SingleFinding<'r>> {
+    let columns = entry.shape.columns();
+    let mut findings = Vec::new();
+    if is_table {
+        findings.extend(list_rows(&result.value).filter_map(|row| read_finding(result, columns, row)));
+    }
+
+    if let Some(record) = result.value.as_record() {
+        for column in columns {
+            if let Some(inner) = find_inner_columns(column)
+                && has_verdict(inner)
+                && let Some(table) = record.get(column.name)
+            {
+                findings.extend(list_rows(table).filter_map(|row| read_finding(result, inner, row)));
+            }
+        }
+    }
+
     let cluster = result.name.as_str();
     let about_cluster = |state| SingleFinding { cluster, state, code: None, member: None, message: None, remedy: None };
-    let mut tables = Vec::from_iter(is_table.then_some((entry.shape.columns(), &result.value)));
-    if let Some(record) = result.value.as_record() {
-        let inner = entry.shape.columns().iter().filter_map(|it| Some((find_inner_columns(it)?, record.get(it.name)?)));
-        tables.extend(inner.filter(|(columns, _)| has_verdict(columns)));
-    }
-    let rows = tables.into_iter().flat_map(|(columns, table)| list_rows(table).map(move |row| (columns, row)));
-    let mut findings: Vec<_> = rows.filter_map(|(columns, row)| read_finding(result, columns, row)).collect();
-    findings.extend(match (&result.failure, result.state) {
-        (Some(failure), state) => Some(SingleFinding {
+    if let Some(failure) = &result.failure {
+        let is_unreachable = result.state == ClusterState::Unreachable;
+        let state = if is_unreachable { FindingState::Unreachable } else { FindingState::Failed };
+        findings.push(SingleFinding {
             code: Some(failure.code.clone()),
             message: Some(&failure.message),
-            ..about_cluster(if state == ClusterState::Unreachable {
-                FindingState::Unreachable
-            } else {
-                FindingState::Failed
-            })
-        }),
-        (None, ClusterState::Skipped) => Some(about_cluster(FindingState::Skipped)),
-        (None, ClusterState::Fine) if is_table => Some(about_cluster(FindingState::Fine)),
-        (None, _) => None,
-    });
+            ..about_cluster(state)
+        });
+    } else if result.state == ClusterState::Skipped {
+        findings.push(about_cluster(FindingState::Skipped));
+    } else if result.state == ClusterState::Fine && is_table {
+        findings.push(about_cluster(FindingState::Fine));
+    }
     findings
 }
 
@@ -150,6 +172,7 @@ fn read_finding<'r>(result: &'r ClusterResult, columns: &[Column], row: &'r Reco
         Some(ResultLevel::Warning) => FindingState::Warning,
         None => FindingState::Info,
     };
+
     // A problem of `maintain` is new, worse or ended.
     let change = find_text(&["state"]).map(|change| format!(" ({change})")).unwrap_or_default();
     Some(SingleFinding {
@@ -171,35 +194,41 @@ fn join_findings<'r>(findings: impl Iterator<Item = SingleFinding<'r>>) -> Vec<J
             None => groups.push((key, vec![finding])),
         }
     }
+
     groups.sort_by_key(|((state, ..), _)| *state);
     groups.iter().filter_map(|(_, equal)| join_equal(equal)).collect()
 }
 
 fn join_equal(equal: &[SingleFinding<'_>]) -> Option<JoinedFinding> {
     let first = equal.first()?;
-    let by_cluster: Vec<_> = equal.chunk_by(|a, b| a.cluster == b.cluster).collect();
-    let list_members = |findings: &[SingleFinding<'_>]| {
-        let members: Vec<&str> = findings.iter().filter_map(|finding| finding.member).collect();
-        (!members.is_empty()).then(|| members.join(", "))
-    };
-    let name_cluster = |findings: &[SingleFinding<'_>]| {
-        let members = list_members(findings).map(|members| format!(" ({members})")).unwrap_or_default();
-        Some(format!("{}{members}", findings.first()?.cluster))
-    };
+    let by_cluster: Vec<_> = equal.chunk_by(|one, next| one.cluster == next.cluster).collect();
     let is_alone = by_cluster.len() == 1;
+
     let example = name_cluster(std::slice::from_ref(first))?;
     // The message of one cluster must not be mistaken for that of all.
     let mark_example = |read: for<'f> fn(&'f SingleFinding<'_>) -> Option<&'f str>| {
         let is_same = equal.iter().all(|finding| read(finding) == read(first));
         read(first).map(|text| if is_same { text.to_owned() } else { format!("for example, {example}: {text}") })
     };
+
     Some(JoinedFinding {
         cluster: if is_alone { first.cluster.to_owned() } else { format!("{} clusters", by_cluster.len()) },
         state: first.state,
         code: first.code.clone(),
-        member: list_members(equal).filter(|_| is_alone),
-        clusters: (!is_alone).then(|| by_cluster.into_iter().filter_map(name_cluster).collect::<Vec<_>>().join(", ")),
+        member: if is_alone { list_members(equal) } else { None },
+        clusters: if is_alone { None } else { Some(by_cluster.into_iter().filter_map(name_cluster).join(", ")) },
         message: mark_example(|finding| finding.message),
         remedy: mark_example(|finding| finding.remedy),
     })
+}
+
+fn list_members(findings: &[SingleFinding<'_>]) -> Option<String> {
+    let members: Vec<&str> = findings.iter().filter_map(|finding| finding.member).collect();
+    if members.is_empty() { None } else { Some(members.join(", ")) }
+}
+
+/// Names the one cluster of these findings, with their members.
+fn name_cluster(findings: &[SingleFinding<'_>]) -> Option<String> {
+    let members = list_members(findings).map(|members| format!(" ({members})")).unwrap_or_default();
+    Some(format!("{}{members}", findings.first()?.cluster))
 }
