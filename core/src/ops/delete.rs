@@ -7,6 +7,7 @@ use etcdsh_change::actions::write_keys::check_mod_revision;
 use etcdsh_change::observe_keys::{
     mark_events, observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys,
 };
+use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::keys::{ObservedKeys, label_key};
 use serde::Deserialize;
 
@@ -74,17 +75,24 @@ impl ClusterChange for DeleteOperation {
             return Err(BadArgument::invalid("mod_revision", "applies only to a single key", help).into());
         }
         if args.keys.is_some() || args.file.is_some() || args.stdin || args.rows.is_some() || args.rows_file.is_some() {
-            return prepare_list(ctx, view, args).await;
+            return match ctx.resume_state() {
+                Some(state) => resume_list(ctx, view, args, state).await,
+                None => prepare_list(ctx, view, args).await,
+            };
         }
+
         let keys = select_keys(args.key.clone(), args.prefix.clone())?;
         let (mut observed, _) = observe_keys(ctx, &keys).await?;
         mark_events(ctx, &keys, &mut observed).await?;
-        if let Some(key) = args.key.as_ref().filter(|_| ctx.resume_state().is_none() || observed.count > 0) {
+
+        // The interrupted run has deleted them.
+        let is_already_deleted = ctx.resume_state().is_some() && observed.count == 0;
+        if !is_already_deleted && let Some(key) = &args.key {
             check_mod_revision(key, args.mod_revision, observed.mod_revision)?;
         }
         check_deleted_size(ctx, view, &keys, observed.revision).await?;
-        // The interrupted run has deleted them.
-        let expect = args.expect.filter(|_| ctx.resume_state().is_none() || observed.count > 0);
+        let expect = if is_already_deleted { None } else { args.expect };
+
         view.inputs.keys = Some(observed);
         Ok(Args { expect, ..args })
     }
@@ -94,7 +102,11 @@ impl ClusterChange for DeleteOperation {
         if args.expect.is_some_and(|count| count < 0) {
             return Err(BadArgument::invalid("expect", "is negative", "pass the number of keys to delete").into());
         }
-        let keys = args.keys.map_or_else(|| select_keys(args.key, args.prefix), |keys| Ok(KeySelection::List(keys)))?;
+
+        let keys = match args.keys {
+            Some(keys) => KeySelection::List(keys),
+            None => select_keys(args.key, args.prefix)?,
+        };
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
         if let KeySelection::List(_) = keys {
             // A resumed run finds the keys in the step.
@@ -105,6 +117,7 @@ impl ClusterChange for DeleteOperation {
         if observed.count == 0 {
             return Ok(plan);
         }
+
         if args.snapshot_first {
             let action = SaveSnapshot { path: None, except: None };
             plan = plan.with_step(action, "keep a copy of the deleted keys that survives a compaction");
@@ -115,35 +128,40 @@ impl ClusterChange for DeleteOperation {
 
 /// Reads a list, and leaves its existing keys in the arguments.
 async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
-    let Some(state) = ctx.resume_state() else {
-        let revisions = read_revisions(&args)?;
-        let listed = read_list(ctx, &args, &revisions)?;
-        let (mut observed, found) = observe_list(ctx, &listed).await?;
-        mark_events(ctx, &KeySelection::List(listed.clone()), &mut observed).await?;
-        revisions
-            .iter()
-            .try_for_each(|(key, expected)| check_mod_revision(key, Some(*expected), found.get(key).copied()))?;
-        let existing: Vec<_> = found.into_keys().collect();
-        if let Some(first) = listed.iter().find(|key| existing.binary_search(key).is_err()) {
-            let missing = listed.len() - existing.len();
-            let first = label_key(&first.0);
-            let message = format!(
-                "the cluster does not contain {missing} of the {} listed keys, for example \"{first}\"",
-                listed.len()
-            );
-            ctx.send_event(&OperationEvent::Warning { message });
-        }
-        view.inputs.keys = Some(observed);
-        return Ok(Args { keys: Some(existing), ..args });
-    };
-    // The remaining keys are deleted only if they still have the values that they had when the plan was approved.
+    let revisions = read_revisions(&args)?;
+    let listed = read_list(ctx, &args, &revisions)?;
+    let (mut observed, found) = observe_list(ctx, &listed).await?;
+    mark_events(ctx, &KeySelection::List(listed.clone()), &mut observed).await?;
+    for (key, expected) in &revisions {
+        check_mod_revision(key, Some(*expected), found.get(key).copied())?;
+    }
+
+    let existing: Vec<_> = found.into_keys().collect();
+    if let Some(first) = listed.iter().find(|key| existing.binary_search(key).is_err()) {
+        let missing = listed.len() - existing.len();
+        let first = label_key(&first.0);
+        let message = format!(
+            "the cluster does not contain {missing} of the {} listed keys, for example \"{first}\"",
+            listed.len()
+        );
+        ctx.send_event(&OperationEvent::Warning { message });
+    }
+
+    view.inputs.keys = Some(observed);
+    Ok(Args { keys: Some(existing), ..args })
+}
+
+/// The remaining keys are deleted only if they still have the values that they had when the plan was approved.
+async fn resume_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args, state: &ResumeState) -> Result<Args> {
     let planned = state.planned.iter().find_map(|step| match ChangeAction::deserialize(step) {
         Ok(ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(keys), revision })) => Some((keys, revision)),
         _ => None,
     });
     let (listed, revision) = planned.unwrap_or((Vec::new(), Revision(0)));
+
     let (mut observed, existing) = observe_list(ctx, &listed).await?;
     mark_events(ctx, &KeySelection::List(listed), &mut observed).await?;
+
     let expect = Some(observed.count);
     view.inputs.keys = Some(ObservedKeys { revision, ..observed });
     Ok(Args { keys: Some(existing.into_keys().collect()), expect, ..args })
@@ -152,12 +170,18 @@ async fn prepare_list(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args)
 /// Returns the mod_revision of each row.
 fn read_revisions(args: &Args) -> Result<BTreeMap<KeyBytes, i64>> {
     let mut revisions = BTreeMap::new();
-    let file = args.rows_file.clone().map(RowInput::File);
-    let Some(input) = args.rows.clone().map(RowInput::Rows).or(file) else { return Ok(revisions) };
+    let input = match (&args.rows, &args.rows_file) {
+        (Some(rows), _) => RowInput::Rows(rows.clone()),
+        (None, Some(file)) => RowInput::File(file.clone()),
+        (None, None) => return Ok(revisions),
+    };
+
     input.read_rows(&mut |KeyRow { key, mod_revision, .. }| {
-        let problem = || format!("has no mod_revision for {}", label_key(&key.0));
-        let revision = mod_revision
-            .ok_or_else(|| BadArgument::invalid("rows", problem(), "keep that column, or pass only the keys"))?;
+        let Some(revision) = mod_revision else {
+            let problem = format!("has no mod_revision for {}", label_key(&key.0));
+            return Err(BadArgument::invalid("rows", problem, "keep that column, or pass only the keys").into());
+        };
+
         // Of two readings of a key, the older one decides.
         revisions.entry(key).and_modify(|known: &mut i64| *known = revision.min(*known)).or_insert(revision);
         Ok(())
@@ -174,6 +198,7 @@ fn read_list(ctx: &CallContext<'_>, args: &Args, rows: &BTreeMap<KeyBytes, i64>)
     } else {
         "keys"
     };
+
     let given = [
         args.key.is_some(),
         args.prefix.is_some(),
@@ -187,19 +212,21 @@ fn read_list(ctx: &CallContext<'_>, args: &Args, rows: &BTreeMap<KeyBytes, i64>)
         let help = "pass only one of a key, `--prefix`, `--keys`, `--file`, `--stdin` and rows";
         return Err(BadArgument::invalid(argument, "cannot be combined with another way to select keys", help).into());
     }
+
     let mut keys = match &args.keys {
         Some(keys) => keys.clone(),
         None if args.rows.is_some() || args.rows_file.is_some() => rows.keys().cloned().collect(),
         None => {
-            let bytes = read_input(ctx, args.file.as_deref(), "keys")?;
-            let bytes = bytes
-                .ok_or_else(|| BadArgument::invalid(argument, "is too large", "split the list into smaller ones"))?;
+            let Some(bytes) = read_input(ctx, args.file.as_deref(), "keys")? else {
+                return Err(BadArgument::invalid(argument, "is too large", "split the list into smaller ones").into());
+            };
             let help = "pass binary keys with `--keys`";
             let text = decode_text(&bytes)
                 .map_err(|error| BadArgument::invalid(argument, format!("is not a list of keys: {error}"), help))?;
             text.lines().map(|line| KeyBytes(line.into())).collect()
         }
     };
+
     keys.retain(|key| !key.0.is_empty());
     keys.sort();
     keys.dedup();
@@ -218,6 +245,7 @@ async fn check_deleted_size(
     if is_small || matches!(keys, KeySelection::Key(_)) {
         return Ok(());
     }
+
     let mut size = SizeCounter(0);
     match read_keys(ctx.require_cluster()?, keys.to_query(revision, false), None, &mut size).await {
         Err(_) if size.0 > MAX_DELETED_BYTES => Err(TooMuchAtOnce { keys: keys.clone() }.into()),

@@ -54,9 +54,11 @@ impl Operation for EditOperation {
         if ctx.resume_state().is_some() {
             return Err(EditRefused::NotResumable { keys }.into());
         }
+
         let (observed, old) = ctx.run_cancellable(observe_keys(&ctx.for_keys(), &keys)).await?;
         check_mod_revision(&args.key, args.mod_revision, observed.mod_revision)?;
         let Some(old) = old else { return Err(EditRefused::NotFound { keys }.into()) };
+
         // The plan has this refusal too, but only after the user's work.
         if let Some(refusal) = refuse_kubernetes_key(&keys, &observed, None)?
             && !options.dry_run
@@ -64,9 +66,12 @@ impl Operation for EditOperation {
         {
             return Err(PlanRefused { operation: Self::SPEC.name, refusals: vec![refusal] }.into());
         }
+
         if let Some(patch) = args.merge {
-            let new = patch.apply(str::from_utf8(&old.value).unwrap_or_default())?;
-            return write_value(ctx, &old, new.ok_or(EditRefused::NotAnObject { keys })?.as_bytes(), options).await;
+            let Some(new) = patch.apply(str::from_utf8(&old.value).unwrap_or_default())? else {
+                return Err(EditRefused::NotAnObject { keys }.into());
+            };
+            return write_value(ctx, &old, new.as_bytes(), options).await;
         }
         let text = decode_value(&old.value).ok_or(EditRefused::Binary { keys })?;
         edit_text(ctx, &old, text, options).await
@@ -88,12 +93,15 @@ async fn edit_text(ctx: &CallContext<'_>, old: &KeyValue, text: &str, options: C
     let is_json = is_json_object(text);
     let path = directory.path().join(if is_json { "value.json" } else { "value.txt" });
     create_private_file(&path, text)?.finish()?;
+
     let ended = tokio::task::block_in_place(|| editor(&path));
     let mut new = std::fs::read(&path).map_err(|source| FileWriteError::from_io("read", &path, source))?;
     // Most editors end the last line by themselves.
-    if !text.ends_with('\n') && new.pop_if(|last| *last == b'\n').is_some() {
+    if !text.ends_with('\n') && new.ends_with(b"\n") {
+        new.pop();
         new.pop_if(|last| *last == b'\r');
     }
+
     let write = async {
         ended?;
         if new.is_empty() && !text.is_empty() {
@@ -113,7 +121,11 @@ async fn edit_text(ctx: &CallContext<'_>, old: &KeyValue, text: &str, options: C
 /// Saves the text that could not be written, and names its file in the error.
 fn keep_text(ctx: &CallContext<'_>, text: &[u8], error: Error) -> Error {
     let path = ctx.caller_dirs().state.join("edited").join(format!("{}.txt", random_suffix()));
-    let saved = create_private_file(&path, "").and_then(|mut file| file.write(text).and_then(|()| file.finish()));
+    let saved = create_private_file(&path, "").and_then(|mut file| {
+        file.write(text)?;
+        file.finish()
+    });
+
     error.with_help(&match saved {
         Ok(()) => format!("the edited text is kept in {}", quote_argument(&path.to_string_lossy())),
         Err(cause) => format!("the edited text is lost: {}", cause.to_single_line()),
@@ -137,9 +149,11 @@ async fn write_value(
         mod_revision: Some(old.mod_revision.0),
         snapshot_first: false,
     };
+
     // The journal must not get the patch.
     let given = Record::from_iter([("key", etcdsh_base::value::to_value(&args.key).map_err(Error::internal)?)]);
     let report = Box::pin(ChangeOperation::<EditedWrite>::run(ctx, ChangeArgs { args, given, options })).await?;
+
     let diff = is_changed.then(|| diff::format_diff(&old.key, Some(&old.value), Some(new), usize::MAX));
     Ok(ChangeReport { diff, ..report })
 }

@@ -1,6 +1,7 @@
 //! The operation `history`.
 
 mod key_leases;
+mod key_reader;
 mod segments;
 
 use std::collections::hash_map::Entry;
@@ -17,9 +18,8 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::stream::PageSender;
 use etcdsh_base::units::format_minutes;
-use etcdsh_base::wait::MAX_PAUSE;
 use etcdsh_change::observe_keys::select_keys;
-use etcdsh_client::rpc::{KeyChange, WatchEvent, WatchScope};
+use etcdsh_client::rpc::KeyChange;
 use etcdsh_observe::call::data_source::{DbFile, split_point_in_time};
 use etcdsh_observe::keys::{ChangeSink, KeyScan};
 use etcdsh_observe::revision_samples::{find_time_of, list_revision_times, resolve_time};
@@ -30,6 +30,7 @@ use etcdsh_storage::format::snapshot_stats::read_applied_state;
 use etcdsh_storage::format::view::read_key_history;
 use etcdsh_storage::kube::object::read_object;
 
+use self::key_reader::HistoryReader;
 use self::segments::{HistoryOutput, StoredHistory, add_skip_advice, list_location_routes};
 use super::keys::check_limit;
 use super::prelude::*;
@@ -147,12 +148,10 @@ impl HistoryRow {
     }
 
     fn from_deletion(key: Vec<u8>, revision: Revision) -> Self {
-        let change = KeyChangeKind::Delete;
-        let key = KeyBytes(key);
         HistoryRow {
             revision,
-            key,
-            change,
+            key: KeyBytes(key),
+            change: KeyChangeKind::Delete,
             time: None,
             version: None,
             create_revision: None,
@@ -166,17 +165,25 @@ impl HistoryRow {
         }
     }
 
+    fn from_change(change: KeyChange) -> Self {
+        match change.put {
+            Some(item) => HistoryRow::from_put(item),
+            None => HistoryRow::from_deletion(change.key, change.revision),
+        }
+    }
+
     fn from_file(change: mvcc::RowKey, pair: &mvcc::StoredKeyValue<'_>) -> Self {
         if change.is_tombstone {
             return HistoryRow::from_deletion(pair.key.to_vec(), Revision(change.rev.main));
         }
+
         HistoryRow::from_put(KeyValue {
             key: pair.key.to_vec(),
             value: pair.value.to_vec(),
             create_revision: Revision(pair.created),
             mod_revision: Revision(pair.modified),
             version: pair.version,
-            lease: Some(LeaseId(pair.lease.cast_unsigned())).filter(|lease| lease.0 != 0),
+            lease: if pair.lease == 0 { None } else { Some(LeaseId(pair.lease.cast_unsigned())) },
         })
     }
 
@@ -249,6 +256,7 @@ impl Operation for HistoryOperation {
         let last_revision = args.revision.map(Revision);
         let mut filter =
             EventFilter { keys, deletions_only: args.deleted, since: args.since, until: args.at, last_revision };
+
         if let Some(file) = &ctx.file {
             let (path, limit) = split_point_in_time(&file.path).unwrap_or((file.path.clone(), PastLimit::End));
             match limit {
@@ -265,11 +273,12 @@ impl Operation for HistoryOperation {
             let routes = catalog.find_log(history).map(|log| log.list_whole_routes()).unwrap_or_default();
             match StoredHistory::fetch(ctx, &catalog, &routes, &filter, newest.limit).await.map_err(add_skip_advice) {
                 Ok(stored) => return merge_histories(ctx, stored, filter, newest).await,
-                Err(error) if filter.find_limit().is_some() => return Err(error),
+                Err(error) if filter.end_argument().is_some() => return Err(error),
                 Err(error) => warn_not_read(ctx, &catalog.location, &error.to_single_line()),
             }
         }
-        if let Some(argument) = filter.find_limit() {
+
+        if let Some(argument) = filter.end_argument() {
             let help = "pass the backup location of `backup follow` as `--db`, or set `backups` in the profile";
             return Err(BadArgument::invalid(argument, "requires a continuous backup", help).into());
         }
@@ -288,17 +297,20 @@ async fn read_location(
     if catalog.list_histories().is_empty() {
         refuse_parent_location(ctx, &catalog).await?;
     }
+
     let routes = list_location_routes(ctx, &catalog, base.as_deref(), &filter)?;
     if !routes.is_empty() {
         let stored =
             StoredHistory::fetch(ctx, &catalog, &routes, &filter, newest.limit).await.map_err(add_skip_advice)?;
         return ctx.stream_rows(|pages| stored.send_rows(None, newest, HistoryOutput::File(pages))).await;
     }
-    if let Some(argument) = filter.find_limit() {
+
+    if let Some(argument) = filter.end_argument() {
         return Err(
             RestoreLimitError::NotFollowed { location: catalog.location, argument, problem: String::new() }.into()
         );
     }
+
     let Some(route) = catalog.find_newest(ctx)? else {
         return read_history(ctx, filter, newest, None).await;
     };
@@ -317,12 +329,14 @@ async fn merge_histories(
     let cluster = Arc::clone(ctx.require_cluster()?);
     let node = find_reader(&cluster, ReadConsistency::Linearizable).await?;
     // This read also checks that the user may read the keys.
-    let now = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
-    let now = node.read_range(&now, cluster.call_deadline()).await?.revision;
-    let live = if filter.find_limit().is_none() {
+    let query = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
+    let now = node.read_range(&query, cluster.call_deadline()).await?.revision;
+
+    let live = if filter.end_argument().is_none() {
         let compacted = node.compacted_revision(filter.keys.first_key(), cluster.call_deadline()).await?;
-        if let Some((last, compacted)) =
-            stored.last_revision().zip(compacted).filter(|(last, compacted)| compacted.0 - 1 > last.0)
+        if let Some(last) = stored.last_revision()
+            && let Some(compacted) = compacted
+            && compacted.0 - 1 > last.0
         {
             let message = format!(
                 "the change log ends at revision {last}, and the cluster is compacted up to revision {compacted}, \
@@ -330,11 +344,13 @@ async fn merge_histories(
             );
             ctx.send_event(&OperationEvent::Warning { message });
         }
+
         let rows = RowBuffer { limit: newest.limit, hides_puts: newest.hides_puts, ..RowBuffer::new(None, false) };
         Some(read_history(ctx, filter, rows, Some(&stored)).await?)
     } else {
         None
     };
+
     let dirs = ctx.caller_dirs();
     let output = |pages| HistoryOutput::Cluster(HistorySender::new(&cluster, dirs, now, pages));
     ctx.stream_rows(|pages| stored.send_rows(live, newest, output(pages))).await
@@ -344,7 +360,7 @@ async fn merge_histories(
 async fn read_history(
     ctx: &CallContext<'_>,
     filter: EventFilter,
-    mut newest: RowBuffer,
+    newest: RowBuffer,
     stored: Option<&StoredHistory>,
 ) -> Result<RowStream<HistoryRow>> {
     let key = match &filter.keys {
@@ -358,48 +374,28 @@ async fn read_history(
             return stream_events(ctx, cluster, filter, newest, stored).await;
         }
     };
-    match ctx.read_source()? {
-        _ if newest.limit == Some(0) => ctx.stream_rows(async move |_| Ok(())).await,
-        ReadSource::File(path) => {
-            warn_of_compacted_file(ctx, path).await?;
-            file_source::stream_rows(ctx, "db", path, move |image, send_page| {
-                let mut wanted = true;
-                let mut live = None;
-                let mut send_page = |mut page: Vec<HistoryRow>| {
-                    for row in &mut page {
-                        let Some(lease) = row.previous_lease else { continue };
-                        let live = live.get_or_insert_with(|| list_stored_leases(image));
-                        row.cause = live.as_ref().map(|live| DeletionCause::of_leased_key(live.contains(&lease)));
-                    }
-                    send_page(page)
-                };
-                read_key_history(image, &key, |change, pair| {
-                    newest.push(HistoryRow::from_file(change, &pair));
-                    if newest.bytes >= PAGE_BYTES {
-                        let page = newest.take_sendable();
-                        wanted = page.is_empty() || send_page(page);
-                    }
-                    wanted
-                })?;
-                if wanted {
-                    send_page(newest.into_rows());
-                }
-                Ok(())
-            })
-            .await
-        }
+
+    let source = ctx.read_source()?;
+    if newest.limit == Some(0) {
+        return ctx.stream_rows(async move |_| Ok(())).await;
+    }
+
+    match source {
+        ReadSource::File(path) => read_file_history(ctx, path, key, newest).await,
         ReadSource::Cluster(cluster) => {
             let compacted = Arc::new(OnceLock::new());
-            let source = Arc::clone(cluster);
+            let read_cluster = Arc::clone(cluster);
             let dirs = ctx.caller_dirs().clone();
             let found = Arc::clone(&compacted);
             let read = move |pages| async move {
-                HistoryReader::open(source, &dirs, key, newest, pages).await?.read_all(&found).await
+                HistoryReader::open(read_cluster, &dirs, key, newest, pages).await?.read_all(&found).await
             };
+
             // This waits for the first page, and the reader finds a compaction before that.
             let rows = ctx.stream_rows(read).await?;
             if stored.and_then(StoredHistory::last_revision).is_none()
-                && let Some((compacted, cluster_id)) = compacted.get().zip(cluster.cluster_id())
+                && let Some(compacted) = compacted.get()
+                && let Some(cluster_id) = cluster.cluster_id()
             {
                 ctx.send_event(&warn_compacted(ctx, cluster_id, &filter, *compacted).await);
             }
@@ -408,10 +404,52 @@ async fn read_history(
     }
 }
 
+/// Streams the history of one key in a file.
+async fn read_file_history(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    key: Vec<u8>,
+    mut newest: RowBuffer,
+) -> Result<RowStream<HistoryRow>> {
+    warn_of_compacted_file(ctx, path).await?;
+
+    file_source::stream_rows(ctx, "db", path, move |image, send_page| {
+        // The leases are read only once a deletion needs them.
+        let mut stored_leases = None;
+        let mut send_with_causes = |mut page: Vec<HistoryRow>| {
+            for row in &mut page {
+                let Some(lease) = row.previous_lease else { continue };
+                let leases = stored_leases.get_or_insert_with(|| list_stored_leases(image));
+                row.cause = leases.as_ref().map(|leases| DeletionCause::of_leased_key(leases.contains(&lease)));
+            }
+            send_page(page)
+        };
+
+        let mut wants_more = true;
+        read_key_history(image, &key, |change, pair| {
+            newest.push(HistoryRow::from_file(change, &pair));
+            if newest.bytes >= PAGE_BYTES {
+                let page = newest.take_sendable();
+                wants_more = page.is_empty() || send_with_causes(page);
+            }
+            wants_more
+        })?;
+
+        if wants_more {
+            send_with_causes(newest.into_rows());
+        }
+        Ok(())
+    })
+    .await
+}
+
 /// Warns if a file has no events before a compaction. The read of the history reports a corrupt file.
 async fn warn_of_compacted_file(ctx: &CallContext<'_>, path: &Path) -> Result<()> {
     let state = file_source::read_file(ctx, "db", path, |image| Ok(read_applied_state(image).ok())).await?;
-    if let Some(compacted) = state.and_then(|state| state.compacted_range().compacted_revision()).filter(|it| *it > 1) {
+    if let Some(state) = state
+        && let Some(compacted) = state.compacted_range().compacted_revision()
+        && compacted > 1
+    {
         ctx.warn(format!(
             "the result is complete only from revision {compacted}, because older events have been compacted; an older backup \
              may have them"
@@ -433,7 +471,8 @@ fn list_stored_leases(image: &BoltFile) -> Option<HashSet<LeaseId>> {
         live.extend(part.iter().map(|counted| counted.lease.id));
         true
     };
-    read_leases(image, add).ok().map(|_| live)
+    read_leases(image, add).ok()?;
+    Some(live)
 }
 
 /// Sends the rows of a cluster, with the causes and times of their deletions.
@@ -454,9 +493,10 @@ impl HistorySender {
         for row in &mut rows {
             if row.change == KeyChangeKind::Delete {
                 let (earlier, later) = self.times.split_at(self.times.partition_point(|(at, _)| *at < row.revision));
-                [row.deleted_after, row.deleted_before] =
-                    [earlier.last(), later.first()].map(|known| known.map(|(_, time)| *time));
+                row.deleted_after = earlier.last().map(|(_, time)| *time);
+                row.deleted_before = later.first().map(|(_, time)| *time);
             }
+
             let Some(lease) = row.previous_lease else { continue };
             if let Entry::Vacant(entry) = causes.entry(lease) {
                 let deadline = self.cluster.call_deadline();
@@ -465,6 +505,7 @@ impl HistorySender {
             }
             row.cause = causes.get(&lease).copied();
         }
+
         self.pages.send_page(rows).await
     }
 }
@@ -550,16 +591,24 @@ struct EventFilter {
 
 impl EventFilter {
     /// Returns the argument that ends the history before the present, if there is one.
-    fn find_limit(&self) -> Option<&'static str> {
-        self.until.map(|_| "at").or(self.last_revision.map(|_| "revision"))
+    fn end_argument(&self) -> Option<&'static str> {
+        if self.until.is_some() {
+            Some("at")
+        } else if self.last_revision.is_some() {
+            Some("revision")
+        } else {
+            None
+        }
     }
 
     /// Returns false if a row is known to be outside the range.
     fn has_time(&self, row: &HistoryRow) -> bool {
-        self.last_revision.is_none_or(|last| row.revision <= last)
-            && row.time.is_none_or(|time| {
-                self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time <= until)
-            })
+        if self.last_revision.is_some_and(|last| row.revision > last) {
+            return false;
+        }
+
+        let Some(time) = row.time else { return true };
+        self.since.is_none_or(|since| time >= since) && self.until.is_none_or(|until| time <= until)
     }
 }
 
@@ -573,8 +622,9 @@ async fn stream_events(
 ) -> Result<RowStream<HistoryRow>> {
     let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    let now = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
-    let now = node.read_range(&now, cluster.call_deadline()).await?.revision;
+    let query = RangeQuery { limit: 1, ..filter.keys.to_query(Revision(0), true) };
+    let now = node.read_range(&query, cluster.call_deadline()).await?.revision;
+
     let from = match (stored.and_then(|stored| stored.start), filter.since) {
         (Some(start), _) => start,
         (None, Some(since)) => find_start(ctx, &view, since)?,
@@ -584,13 +634,18 @@ async fn stream_events(
         .compacted_revision(filter.keys.first_key(), cluster.call_deadline())
         .await?
         .filter(|compacted| *compacted > from);
-    if let Some(compacted) = compacted.filter(|_| stored.and_then(StoredHistory::last_revision).is_none()) {
+    if let Some(compacted) = compacted
+        && stored.and_then(StoredHistory::last_revision).is_none()
+    {
         ctx.send_event(&warn_compacted(ctx, view.cluster_id, &filter, compacted).await);
     }
-    let scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);
+
+    let mut scan = KeyScan::new(cluster, &filter.keys, compacted.unwrap_or(from), now);
     // A single key has few puts, and they reveal the causes of its deletions.
-    let skips_puts = filter.deletions_only && matches!(filter.keys, KeySelection::Prefix(_));
-    let scan = if skips_puts { scan.with_deletions_only() } else { scan };
+    if filter.deletions_only && matches!(filter.keys, KeySelection::Prefix(_)) {
+        scan = scan.with_deletions_only();
+    }
+
     let cluster = Arc::clone(cluster);
     let dirs = ctx.caller_dirs().clone();
     ctx.stream_rows(move |pages| async move {
@@ -632,15 +687,18 @@ fn describe_compacted(
     backups: &EarlierBackups,
 ) -> String {
     let time = time.map(|time| format!(" ({})", format_minutes(time.0))).unwrap_or_default();
-    let from_log = backups.log.as_ref().map(|location| {
-        format!(" `history {} --db {}` reads the change log.", keys.to_arguments(), location.to_argument())
-    });
+    let from_log = match &backups.log {
+        Some(location) => {
+            format!(" `history {} --db {}` reads the change log.", keys.to_arguments(), location.to_argument())
+        }
+        None => String::new(),
+    };
     let file = backups.quote_state();
-    let from_log = from_log.unwrap_or_default();
     let prefix = match keys {
         KeySelection::Key(key) => KeySelection::Prefix(key.clone()),
         _ => keys.clone(),
     };
+
     format!(
         "the result is complete only from revision {compacted}{time}, because older events have been compacted.{from_log} To \
          find deleted keys, compare the cluster with a backup: `snapshot diff keys {file} --live {}`. Keys that were deleted \
@@ -656,219 +714,12 @@ struct HistoryPages {
 
 impl ChangeSink for HistoryPages {
     async fn accept_changes(&mut self, changes: Vec<KeyChange>) -> Result<()> {
-        for KeyChange { revision, key, put, .. } in changes {
-            self.newest.push(put.map_or_else(|| HistoryRow::from_deletion(key, revision), HistoryRow::from_put));
+        for change in changes {
+            self.newest.push(HistoryRow::from_change(change));
         }
+
         let page = self.newest.take_sendable();
         if page.is_empty() { Ok(()) } else { self.pages.send_page(page).await }
-    }
-}
-
-/// First revision of a store that was never compacted.
-const FIRST_REVISION: Revision = Revision(1);
-/// Limit for reading versions one by one. Each read is cheap for the server, but costs a round trip.
-const MAX_SINGLE_READS: usize = 100;
-
-/// Event that marks the end of a history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum HistoryEnd {
-    /// The event at this revision, which produced the current version of the key.
-    Change(Revision),
-    /// A progress notification up to this revision.
-    Progress(Revision),
-    /// An event of any key at this revision. Every revision has one, but all keys must be watched for it.
-    AnyChange(Revision),
-}
-
-/// Reads the history of a key in a running cluster.
-///
-/// Reads do not return deletions, so a watch from the first revision on collects the events. If the store is compacted,
-/// the server returns the compacted revision, and the watch starts again from there. It ends at the last event of the
-/// key, which a linearizable read determines first. If that read finds no key, the watch ends when the server reports
-/// its progress.
-struct HistoryReader {
-    cluster: Arc<Cluster>,
-    node: Arc<Node>,
-    key: Vec<u8>,
-    /// Newest revision to read.
-    revision: Revision,
-    end: HistoryEnd,
-    /// Last event that was read, and whether it was a deletion. One transaction can put a key and then delete it.
-    last: (Revision, bool),
-    newest: RowBuffer,
-    pages: HistorySender,
-}
-
-impl HistoryReader {
-    async fn open(
-        cluster: Arc<Cluster>,
-        dirs: &CallerDirs,
-        key: Vec<u8>,
-        newest: RowBuffer,
-        pages: PageSender<HistoryRow>,
-    ) -> Result<Self> {
-        let node = find_reader(&cluster, ReadConsistency::Linearizable).await?;
-        let now = node.read_range(&build_version_query(&key, 0), cluster.call_deadline()).await?;
-        let revision = now.revision;
-        let last = (Revision(0), false);
-        let end =
-            now.items.first().map_or(HistoryEnd::Progress(revision), |item| HistoryEnd::Change(item.mod_revision));
-        let pages = HistorySender::new(&cluster, dirs, revision, pages);
-        let mut reading = HistoryReader { cluster, node, key, revision, end, last, newest, pages };
-        reading.choose_history_end().await?;
-        Ok(reading)
-    }
-
-    /// Waits for an event of any key instead if the server sends no progress notifications.
-    async fn choose_history_end(&mut self) -> Result<()> {
-        if let HistoryEnd::Progress(last) = self.end
-            && !self.node.supports_watch_progress(self.cluster.call_deadline()).await?
-        {
-            self.end = HistoryEnd::AnyChange(last);
-        }
-        Ok(())
-    }
-
-    /// Reads the newest versions one by one, if the limit is low and the key has enough versions. Returns true if that was sufficient.
-    async fn read_single_versions(&mut self) -> Result<bool> {
-        let (HistoryEnd::Change(_), Some(most @ 1..=MAX_SINGLE_READS)) = (self.end, self.newest.limit) else {
-            return Ok(false);
-        };
-        let mut at = self.revision;
-        let mut rows = VecDeque::new();
-        while rows.len() < most {
-            let item =
-                match self.node.read_range(&build_version_query(&self.key, at.0), self.cluster.call_deadline()).await {
-                    Ok(page) => page.items.into_iter().next(),
-                    // The previous version was the oldest one that the compaction kept.
-                    Err(error) if error.code() == codes::COMPACTED && !rows.is_empty() => break,
-                    Err(error) => return Err(map_compacted_error(error)),
-                };
-            match item {
-                Some(item) if item.mod_revision <= at && (item.version > 1 || rows.len() + 1 == most) => {
-                    at = Revision(item.mod_revision.0 - 1);
-                    rows.push_front(HistoryRow::from_put(item));
-                }
-                // Reads do not return events before the creation of the key.
-                _ => return Ok(false),
-            }
-        }
-        self.newest.rows = rows;
-        Ok(true)
-    }
-
-    /// Reads the whole history. After an interruption, another member continues, unless there was no progress since the last one.
-    async fn read_all(mut self, found_compaction: &OnceLock<Revision>) -> Result<()> {
-        if self.read_single_versions().await? {
-            return self.pages.send_page(self.newest.into_rows()).await;
-        }
-        let mut from = FIRST_REVISION;
-        let mut failed_at = None;
-        loop {
-            match self.read_changes(&mut from).await {
-                Ok(None) => return self.pages.send_page(self.newest.into_rows()).await,
-                // The first watch finds the compacted revision this way.
-                Ok(Some(compacted)) if from == FIRST_REVISION && compacted <= self.revision => {
-                    found_compaction.get_or_init(|| compacted);
-                    if !self.read_compacted_version(compacted).await? {
-                        return self.pages.send_page(self.newest.into_rows()).await;
-                    }
-                    from = compacted;
-                }
-                Ok(Some(_)) => return Err(CompactedDuringRead.into()),
-                Err(error) if error.is_retryable() && failed_at.replace(from) != Some(from) => {
-                    self.node = find_reader(&self.cluster, ReadConsistency::Linearizable).await?;
-                    self.choose_history_end().await?;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Reads the version that the compaction kept. Returns true if more events follow.
-    async fn read_compacted_version(&mut self, compacted: Revision) -> Result<bool> {
-        let left =
-            self.node.read_range(&build_version_query(&self.key, compacted.0), self.cluster.call_deadline()).await;
-        let left = left.map_err(map_compacted_error)?;
-        let is_last = match self.end {
-            HistoryEnd::Change(last) | HistoryEnd::AnyChange(last) => last <= compacted,
-            // There may be a deletion at the compacted revision itself.
-            HistoryEnd::Progress(_) => false,
-        };
-        // An event at the compacted revision itself is part of the events that follow.
-        let item = left.items.into_iter().next().filter(|item| is_last || item.mod_revision < compacted);
-        item.map(HistoryRow::from_put).into_iter().for_each(|row| self.newest.push(row));
-        Ok(!is_last)
-    }
-
-    /// Reads the events from a revision on and advances it. Returns the compacted revision if the events are no longer
-    /// available.
-    async fn read_changes(&mut self, from: &mut Revision) -> Result<Option<Revision>> {
-        let idle = self.cluster.limits().for_request();
-        let mut progress_end = if let HistoryEnd::Progress(last) = self.end { Some(last) } else { None };
-        let mut changes = match self.end {
-            HistoryEnd::AnyChange(last) => {
-                let changes = self.node.watch_without_progress(WatchScope::All, (&self.key, &[]), *from, idle).await?;
-                progress_end = changes.finds_progress().then_some(last);
-                changes
-            }
-            _ => self.node.watch_changes(WatchScope::Key(&self.key), *from, idle).await?,
-        };
-        loop {
-            match changes.next(progress_end.map(|_| MAX_PAUSE)).await? {
-                WatchEvent::Compacted(compacted) => return Ok(Some(compacted)),
-                WatchEvent::Progress(reached) if progress_end.is_some_and(|last| reached >= last) => {
-                    return Ok(None);
-                }
-                WatchEvent::Progress(_) => {}
-                WatchEvent::Changes { changes: some, whole } => {
-                    let upto = some.last().map_or(*from, |change| change.revision);
-                    self.keep_events(some).await?;
-                    *from = if whole { Revision(upto.0.saturating_add(1)) } else { upto };
-                    match self.end {
-                        HistoryEnd::Change(last) if upto >= last && self.last.0 < last => {
-                            return Err(changes.missing_change(last));
-                        }
-                        HistoryEnd::Change(last) | HistoryEnd::AnyChange(last) if whole && upto >= last => {
-                            return Ok(None);
-                        }
-                        HistoryEnd::Progress(last) if upto > last => return Ok(None),
-                        _ => {}
-                    }
-                }
-            }
-        }
-    }
-
-    /// Keeps the new events of this key, up to the newest revision to read.
-    async fn keep_events(&mut self, changes: Vec<KeyChange>) -> Result<()> {
-        for KeyChange { revision, key, put, .. } in changes {
-            let this = (revision, put.is_none());
-            if key == self.key && revision <= self.revision && this > self.last {
-                self.last = this;
-                self.newest.push(put.map_or_else(|| HistoryRow::from_deletion(key, revision), HistoryRow::from_put));
-            }
-        }
-        let page = self.newest.take_sendable();
-        if page.is_empty() { Ok(()) } else { self.pages.send_page(page).await }
-    }
-}
-
-/// Replaces the error `compacted` by one that names a compaction during the read.
-fn map_compacted_error(error: Error) -> Error {
-    if error.code() == codes::COMPACTED { CompactedDuringRead.into() } else { error }
-}
-
-/// Returns the query for a key at a revision, or at the newest if it is 0. Only the newest revision needs a linearizable read.
-fn build_version_query(key: &[u8], revision: i64) -> RangeQuery {
-    RangeQuery {
-        key: key.to_vec(),
-        end: Vec::new(),
-        revision,
-        limit: 1,
-        keys_only: revision == 0,
-        count_only: false,
-        consistency: if revision == 0 { ReadConsistency::Linearizable } else { ReadConsistency::Serializable },
     }
 }
 

@@ -84,6 +84,7 @@ impl ClusterChange for ImportOperation {
         if ctx.resume_state().is_some() {
             return Err(ImportNotResumable.into());
         }
+
         let pruned = check_options(&args)?;
         let input = match (args.file.take(), args.rows.take()) {
             (Some(input), None) => input,
@@ -93,11 +94,13 @@ impl ClusterChange for ImportOperation {
                 return Err(BadArgument::invalid("file", problem, "pass either a file or rows").into());
             }
         };
+
         let is_file = !matches!(input, RowInput::Rows(_));
         let (wanted, first) = read_input(ctx, input, &args)?;
         if first.is_empty() && is_file {
             ctx.warn("the input has no rows".to_owned());
         }
+
         let keys = pruned.clone().unwrap_or(KeySelection::List(first));
         let mut comparison = Comparison::begin(ctx, &keys, args.if_unchanged).await?;
         match &pruned {
@@ -121,9 +124,11 @@ impl ClusterChange for ImportOperation {
             ));
         }
 
-        let (first, kubernetes) = comparison.kubernetes.map(|(key, kind)| (vec![KeyBytes(key)], kind)).unzip();
+        let (first, kubernetes) = match comparison.kubernetes {
+            Some((key, kind)) => (vec![KeyBytes(key)], Some(kind)),
+            None => (Vec::new(), None),
+        };
         let revision = comparison.revision;
-        let first = first.unwrap_or_default();
         view.inputs.keys =
             Some(ObservedKeys { revision, count: difference.count(), first, mod_revision: None, kubernetes });
         view.inputs.diff = comparison.diff.finish();
@@ -132,29 +137,33 @@ impl ClusterChange for ImportOperation {
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
-        let (observed, difference) = (view.inputs.keys.as_ref().zip(view.inputs.difference.as_ref()))
-            .ok_or_else(|| Error::internal("the keys were not compared"))?;
+        let (Some(observed), Some(difference)) = (&view.inputs.keys, &view.inputs.difference) else {
+            return Err(Error::internal("the keys were not compared"));
+        };
+
         // Values are not stored in the journal.
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("rows", Value::Null)
             .with_resume_argument("file", Value::Null);
+
         let keys = match observed.first.as_slice() {
             [only] if observed.count == 1 => KeySelection::Key(only.clone()),
             first => KeySelection::List(first.to_vec()),
         };
         plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
+
         let deleted = &difference.deleted;
-        plan.refusals.extend(match args.expect {
-            None if args.prune => {
-                let what = if deleted.count == 0 { "no keys".to_owned() } else { deleted.describe() };
-                let remedy = format!(
-                    "an input that was cut off looks complete, so confirm the number with `--expect {}`",
-                    deleted.count
-                );
-                Some(refusal(RefusalCode::UnexpectedCount, format!("`--prune` would delete {what}"), remedy))
-            }
-            expect => refuse_unexpected_count(deleted, expect),
-        });
+        if args.prune && args.expect.is_none() {
+            let what = if deleted.count == 0 { "no keys".to_owned() } else { deleted.describe() };
+            let remedy = format!(
+                "an input that was cut off looks complete, so confirm the number with `--expect {}`",
+                deleted.count
+            );
+            plan.refusals.push(refusal(RefusalCode::UnexpectedCount, format!("`--prune` would delete {what}"), remedy));
+        } else {
+            plan.refusals.extend(refuse_unexpected_count(deleted, args.expect));
+        }
+
         if args.snapshot_first && observed.count > 0 {
             plan = plan.with_step(
                 SaveSnapshot { path: None, except: None },
@@ -168,20 +177,26 @@ impl ClusterChange for ImportOperation {
 /// Returns the keys among which `--prune` deletes.
 fn check_options(args: &Args) -> Result<Option<KeySelection>> {
     let target = args.to_prefix.as_ref().or(args.prefix.as_ref()).filter(|prefix| !prefix.0.is_empty());
-    let (argument, problem, help) = match () {
-        () if args.to_prefix.is_some() && args.prefix.is_none() => {
-            ("to_prefix", "requires `--prefix`", "pass the prefix that it replaces")
-        }
-        () if args.if_unchanged && args.to_prefix.is_some() => {
-            ("if_unchanged", "cannot be combined with `--to-prefix`", "omit it: the revisions are those of other keys")
-        }
-        () if args.prune && target.is_none() => ("prune", "requires a prefix that is not empty", "pass `--prefix`"),
-        () if args.expect.is_some() && !args.prune => {
-            ("expect", "requires `--prune`", "omit it: without that, no key is deleted")
-        }
-        () => return Ok(target.filter(|_| args.prune).cloned().map(KeySelection::Prefix)),
-    };
-    Err(BadArgument::invalid(argument, problem, help).into())
+    let refuse = |argument, problem, help| Err(BadArgument::invalid(argument, problem, help).into());
+
+    if args.to_prefix.is_some() && args.prefix.is_none() {
+        return refuse("to_prefix", "requires `--prefix`", "pass the prefix that it replaces");
+    }
+    if args.if_unchanged && args.to_prefix.is_some() {
+        return refuse(
+            "if_unchanged",
+            "cannot be combined with `--to-prefix`",
+            "omit it: the revisions are those of other keys",
+        );
+    }
+    if args.prune && target.is_none() {
+        return refuse("prune", "requires a prefix that is not empty", "pass `--prefix`");
+    }
+    if args.expect.is_some() && !args.prune {
+        return refuse("expect", "requires `--prune`", "omit it: without that, no key is deleted");
+    }
+
+    if args.prune { Ok(target.cloned().map(KeySelection::Prefix)) } else { Ok(None) }
 }
 
 /// Returns the edit for a row, with the revision at which the row was read.
@@ -189,25 +204,33 @@ fn check_row(row: KeyRow, args: &Args) -> Result<KeyEdit> {
     let from = args.prefix.as_ref().map_or(&[][..], |prefix| &prefix.0);
     let to = args.to_prefix.as_ref().map_or(from, |prefix| &prefix.0);
     let refuse = |problem, help| Err(RowRefused { key: label_key(&row.key.0), problem, help }.into());
-    match row.key.0.strip_prefix(from).map(|rest| [to, rest].concat()) {
-        _ if row.is_ambiguous => refuse(
+
+    if row.is_ambiguous {
+        return refuse(
             "may be in base64: its row has the fields of etcdctl",
             "pass the whole output of etcdctl, not only kvs; to write the rows as they are, remove the field version",
-        ),
-        None => refuse("does not have the prefix", "pass the prefix of the input as `--prefix`"),
-        Some(key) if key.is_empty() || key == LOCK_KEY.as_bytes() => refuse("cannot be written", "remove the row"),
-        _ if row.value.is_none() => refuse("has no value", "read the rows with their values, without `--keys-only`"),
-        _ if row.has_lease && !args.without_lease => {
-            refuse("has a lease", "remove such rows, or pass `--without-lease` to write keys that never expire")
-        }
-        _ if args.if_unchanged && row.mod_revision.is_none_or(i64::is_negative) => {
-            refuse("has no valid mod_revision", "keep that column, and set it to 0 for a new key")
-        }
-        Some(key) => {
-            let unchanged = Revision(row.mod_revision.unwrap_or(0));
-            Ok(KeyEdit { key, value: row.value.map(|value| value.0), lease: None, unchanged })
-        }
+        );
     }
+    let Some(rest) = row.key.0.strip_prefix(from) else {
+        return refuse("does not have the prefix", "pass the prefix of the input as `--prefix`");
+    };
+    let key = [to, rest].concat();
+    if key.is_empty() || key == LOCK_KEY.as_bytes() {
+        return refuse("cannot be written", "remove the row");
+    }
+
+    if row.value.is_none() {
+        return refuse("has no value", "read the rows with their values, without `--keys-only`");
+    }
+    if row.has_lease && !args.without_lease {
+        return refuse("has a lease", "remove such rows, or pass `--without-lease` to write keys that never expire");
+    }
+    if args.if_unchanged && row.mod_revision.is_none_or(i64::is_negative) {
+        return refuse("has no valid mod_revision", "keep that column, and set it to 0 for a new key");
+    }
+
+    let unchanged = Revision(row.mod_revision.unwrap_or(0));
+    Ok(KeyEdit { key, value: row.value.map(|value| value.0), lease: None, unchanged })
 }
 
 /// Checks all rows, and returns them sorted, with the first key if there is one.
@@ -222,6 +245,7 @@ fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(Ed
         last.clone_from(&edit.key);
         writer.add_edit(&edit)
     })?;
+
     let mut wanted = writer.finish(false)?;
     if !is_sorted {
         wanted = wanted.sort_edits(EditWriter::create_temporary(ctx)?)?;
@@ -239,6 +263,7 @@ fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(Ed
             last = key;
         }
     }
+
     let first = list_keys(&wanted.read_edits()?.read_batch(1, 1)?);
     Ok((wanted, first))
 }
@@ -270,6 +295,7 @@ impl Comparison {
             if keys.first_key().is_empty() { Revision(0) } else { read_revision(cluster, &node, keys).await? };
         let storage_prefixes = find_storage_prefixes(cluster).await?;
         let builder = DifferenceBuilder::new(ctx, revision)?;
+
         Ok(Comparison {
             node,
             revision,
@@ -300,13 +326,19 @@ impl Comparison {
         if is_stored(value.as_deref(), old) || key == LOCK_KEY.as_bytes() {
             return Ok(());
         }
-        self.detached += usize::from(has_lease && value.is_some());
+        if has_lease && value.is_some() {
+            self.detached += 1;
+        }
+
         let by_name = find_kubernetes_use(&key)
             .or_else(|| self.storage_prefixes.iter().find_map(|prefix| find_use_below(prefix, &key)));
         let by_value = value.iter().chain(old.map(|old| &old.value)).find_map(|value| find_use_by_value(value));
-        if let Some(kind) = by_name.max(by_value).filter(|_| self.kubernetes.is_none()) {
+        if self.kubernetes.is_none()
+            && let Some(kind) = by_name.max(by_value)
+        {
             self.kubernetes = Some((key.clone(), kind));
         }
+
         self.diff.add_key(&key, old.map(|old| old.value.as_slice()), value.as_deref());
         self.builder.add_edit(&KeyEdit {
             key,
@@ -321,13 +353,14 @@ impl Comparison {
         let mut reader = wanted.read_edits()?;
         let source = ValueSource::Revision(self.revision);
         let mut next = reader.read_edit()?;
+
         let merge = async |page: Vec<KeyValue>| {
             for old in page {
                 self.has_met_keys = true;
                 let mut is_listed = false;
                 while let Some(row) = next.take_if(|row| row.key <= old.key) {
                     is_listed = row.key == old.key;
-                    self.add_row(row, is_listed.then_some(&old))?;
+                    self.add_row(row, if is_listed { Some(&old) } else { None })?;
                     next = reader.read_edit()?;
                 }
                 if !is_listed {
@@ -337,6 +370,7 @@ impl Comparison {
             Ok(())
         };
         read_stored_keys(ctx, prefix, &source, false, merge).await?;
+
         while let Some(row) = next {
             self.add_row(row, None)?;
             next = reader.read_edit()?;
@@ -353,20 +387,23 @@ impl Comparison {
             if rows.is_empty() {
                 return Ok(());
             }
+
             let keys = list_keys(&rows);
-            let mut found = FoundKeys(Vec::new());
             let range = KeySelection::List(keys.clone()).to_query(self.revision, false);
-            let count = self
-                .node
-                .read_if_permitted(&RangeQuery { count_only: true, ..range.clone() }, cluster.call_deadline())
-                .await?;
-            let count = count.and_then(|page| usize::try_from(page.count).ok());
+            let count_query = RangeQuery { count_only: true, ..range.clone() };
+            let counted = self.node.read_if_permitted(&count_query, cluster.call_deadline()).await?;
+            let count = counted.and_then(|page| usize::try_from(page.count).ok());
+
+            let mut found = FoundKeys(Vec::new());
             match count {
                 Some(0) => {}
-                Some(count) if count <= 2 * rows.len() => drop(read_keys(cluster, range, None, &mut found).await?),
+                Some(count) if count <= 2 * rows.len() => {
+                    read_keys(cluster, range, None, &mut found).await?;
+                }
                 _ => found.0 = read_listed_keys(cluster, &self.node, &keys, self.revision, false).await?,
             }
             self.has_met_keys |= count != Some(0);
+
             for row in rows {
                 let old = found.0.binary_search_by(|old| old.key.cmp(&row.key)).ok().and_then(|at| found.0.get(at));
                 self.add_row(row, old)?;

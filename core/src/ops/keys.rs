@@ -56,6 +56,7 @@ impl Operation for GetOperation {
             count_only: false,
             consistency: if serializable { ReadConsistency::Serializable } else { ReadConsistency::Linearizable },
         };
+
         let cluster = match ctx.read_source()? {
             ReadSource::Cluster(cluster) => cluster,
             ReadSource::File(path) => {
@@ -64,15 +65,13 @@ impl Operation for GetOperation {
                 let page =
                     file_source::read_file(ctx, "db", path, move |image| KeyView::new(image, file_query)?.next_page())
                         .await?;
-                return Ok(page
-                    .unwrap_or_default()
-                    .into_iter()
-                    .next()
-                    .map(|item| KeyValueRow::new(item.into(), false)));
+                let item = page.unwrap_or_default().into_iter().next();
+                return Ok(item.map(|item| KeyValueRow::new(item.into(), false)));
             }
         };
-        let page = find_reader(cluster, query.consistency).await?.read_range(&query, cluster.call_deadline()).await;
-        let page = page.map_err(name_revision_argument)?;
+
+        let node = find_reader(cluster, query.consistency).await?;
+        let page = node.read_range(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
         if page.items.is_empty() && query.key.ends_with(b"/") {
             let key = KeySelection::Key(KeyBytes(query.key));
             let message =
@@ -132,12 +131,12 @@ impl KeyValueRow {
         let size = ByteSize::new(item.key.len() as u64 + item.value.len() as u64);
         KeyValueRow {
             key: KeyBytes(item.key),
-            value: (!keys_only).then_some(ValueBytes(item.value)),
+            value: if keys_only { None } else { Some(ValueBytes(item.value)) },
             version: item.version,
             create_revision: item.create_revision,
             mod_revision: item.mod_revision,
             lease: item.lease,
-            size: (!keys_only).then_some(size),
+            size: if keys_only { None } else { Some(size) },
         }
     }
 }
@@ -174,8 +173,13 @@ impl Operation for KeysOperation {
             return Err(BadArgument::invalid("prefix", "is given twice", "pass one prefix").into());
         }
         let args = KeysArgs { revision, at: None, prefix: args.prefix.or(args.under), under: None, ..args };
+
         let limit = check_limit(args.limit)?;
-        let query = build_query(&args)?.filter(|_| limit != Some(0));
+        let mut query = build_query(&args)?;
+        if limit == Some(0) {
+            query = None;
+        }
+
         match (ctx.read_source()?, query) {
             (_, None) => ctx.stream_rows(async move |_| Ok(())).await,
             (ReadSource::File(path), Some(query)) => {
@@ -241,6 +245,7 @@ fn build_query(args: &KeysArgs) -> Result<Option<RangeQuery>> {
     let prefix = args.prefix.as_ref().map(|prefix| prefix.0.as_slice()).unwrap_or_default();
     let from = args.from.as_ref().map(|from| from.0.as_slice()).unwrap_or_default();
     let end = prefix_end(prefix);
+
     let mut key = prefix.max(from).to_vec();
     if end != NO_RANGE_END && key >= end {
         return Ok(None);
@@ -249,6 +254,7 @@ fn build_query(args: &KeysArgs) -> Result<Option<RangeQuery>> {
         // This is the smallest possible key, because etcd has no empty key.
         key.push(0);
     }
+
     Ok(Some(RangeQuery {
         key,
         end,

@@ -33,16 +33,18 @@ fn seconds_to_elapsed(count: i64) -> ElapsedTime {
 
 impl From<LiveLease> for LeaseRow {
     fn from(lease: LiveLease) -> Self {
-        let lease_id = lease.id;
-        let ttl = seconds_to_elapsed(lease.granted);
-        let keys = lease.keys.try_into().unwrap_or(i64::MAX);
-        LeaseRow { lease_id, ttl, remaining: Some(seconds_to_elapsed(lease.remaining)), keys }
+        LeaseRow {
+            lease_id: lease.id,
+            ttl: seconds_to_elapsed(lease.granted),
+            remaining: Some(seconds_to_elapsed(lease.remaining)),
+            keys: lease.keys.try_into().unwrap_or(i64::MAX),
+        }
     }
 }
 
 impl From<LeaseKeyCount> for LeaseRow {
     fn from(LeaseKeyCount { lease, keys }: LeaseKeyCount) -> Self {
-        let remaining = Some(lease.remaining).filter(|remaining| *remaining > 0).map(seconds_to_elapsed);
+        let remaining = if lease.remaining > 0 { Some(seconds_to_elapsed(lease.remaining)) } else { None };
         LeaseRow {
             lease_id: lease.id,
             ttl: seconds_to_elapsed(lease.ttl),
@@ -82,11 +84,14 @@ impl Operation for LeaseList {
                 return file_source::stream_rows(ctx, "db", path, read).await;
             }
         };
+
         ctx.stream_rows(move |pages| async move {
             let deadline = cluster.call_deadline();
-            let node = cluster.read_any(deadline, async |node| node.lease_ids(deadline).await.map(|ids| (node, ids)));
-            let (node, mut ids) = node.await?;
+            let listing =
+                cluster.read_any(deadline, async |node| node.lease_ids(deadline).await.map(|ids| (node, ids)));
+            let (node, mut ids) = listing.await?;
             ids.sort();
+
             let ask = |id| {
                 let node = Arc::clone(&node);
                 let deadline = cluster.call_deadline();
@@ -148,15 +153,13 @@ impl ClusterChange for LeaseGrant {
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: GrantArgs) -> Result<GrantArgs> {
         check_ttl(args.ttl)?;
+
         let id = args.id.unwrap_or_else(choose_lease_id);
         let lease = view.inputs.lease.insert(observe_lease(ctx.require_cluster()?, id).await?);
-        if id.0 == 0 || lease.keys.is_some() && ctx.resume_state().is_none() {
-            return Err(BadArgument::invalid(
-                "id",
-                "is not available",
-                "omit it, or pass one that `lease list` does not show",
-            )
-            .into());
+        let is_taken = lease.keys.is_some() && ctx.resume_state().is_none();
+        if id.0 == 0 || is_taken {
+            let help = "omit it, or pass one that `lease list` does not show";
+            return Err(BadArgument::invalid("id", "is not available", help).into());
         }
         Ok(GrantArgs { id: Some(id), ..args })
     }
@@ -191,7 +194,10 @@ impl ClusterChange for LeaseRenew {
     type Args = RenewArgs;
 
     async fn prepare_args(ctx: &CallContext<'_>, _view: &mut ClusterView, args: RenewArgs) -> Result<RenewArgs> {
-        observe_lease(ctx.require_cluster()?, args.lease).await?.keys.ok_or(LeaseNotFound(args.lease))?;
+        let lease = observe_lease(ctx.require_cluster()?, args.lease).await?;
+        if lease.keys.is_none() {
+            return Err(LeaseNotFound(args.lease).into());
+        }
         Ok(args)
     }
 
@@ -242,8 +248,8 @@ impl ClusterChange for LeaseRevoke {
             }
             return Err(LeaseNotFound(id).into());
         }
-        let plan = ChangePlan::new(Self::SPEC.name, view);
-        let mut plan = plan.with_step(RevokeLease { id }, describe_loss(lease));
+
+        let mut plan = ChangePlan::new(Self::SPEC.name, view).with_step(RevokeLease { id }, describe_loss(lease));
         plan.refusals.extend(refuse_if_needed(lease));
         Ok(plan)
     }

@@ -81,40 +81,61 @@ impl Operation for LockOperation {
             return Err(BadArgument::invalid("name", "is empty", "pass a name such as /locks/nightly").into());
         }
         let ttl = Duration::from_secs(ttl.to_duration().as_secs());
-        let start = Instant::now();
         if ttl < Duration::from_secs(2) {
             return Err(BadArgument::invalid("ttl", "is less than two seconds", "pass a duration such as 60s").into());
         }
+
+        let start = Instant::now();
         let call = |held: HeldLock, is_called: bool| {
             let waited = start.elapsed().into();
-            let result = is_called
-                .then(|| ctx.call_closure(command, &held))
-                .transpose()?
-                .filter(|result| *result != Value::Null);
+            let returned = if is_called { ctx.call_closure(command, &held)? } else { Value::Null };
+            let result = if returned == Value::Null { None } else { Some(returned) };
             Ok(LockReport { key: held.key, revision: held.revision, waited, result, changed: !dry_run, ok: true })
         };
+
         if dry_run || ctx.replay().is_some() {
             let is_called = if dry_run { ctx.predicts_result } else { ctx.simulated_runs.is_some() };
             return call(HeldLock { key: format!("{name}/0"), revision: Revision(0) }, is_called);
         }
+
         let view = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await?.require_access()?;
         check_not_replaced(ctx.require_cluster()?, &view)?;
+
         let lock = NamedLock::request(ctx, &view, &name, ttl).await?;
-        let done = lock
-            .wait_for_turn(ctx, &name, wait.map_or(Duration::from_secs(u32::MAX.into()), ElapsedTime::to_duration))
-            .await
-            .and_then(|revision| {
-                let watching = ctx.stop_closure.clone().map(|stop| lock.stop_on_loss(stop, ttl));
-                let report = call(HeldLock { key: lock.key.clone(), revision }, true);
-                watching.inspect(tokio::task::JoinHandle::abort);
-                // A program of the closure may have outlived it.
-                ctx.stop_closure
-                    .iter()
-                    .filter(|_| lock.check_held().and(ctx.check_cancelled()).is_err())
-                    .for_each(|stop| stop(ClosureStop::Kill));
-                lock.check_held().and(report).and_then(|report| ctx.check_cancelled().map(|()| report))
-            });
+        let wait = wait.map_or(Duration::from_secs(u32::MAX.into()), ElapsedTime::to_duration);
+        let done = match lock.wait_for_turn(ctx, &name, wait).await {
+            Ok(revision) => {
+                run_while_held(ctx, &lock, ttl, || call(HeldLock { key: lock.key.clone(), revision }, true))
+            }
+            Err(error) => Err(error),
+        };
         lock.release().await;
         done
     }
+}
+
+/// Runs the work, and stops it if the lock is lost. That loss is reported in place of the work's own error.
+fn run_while_held(
+    ctx: &CallContext<'_>,
+    lock: &NamedLock,
+    ttl: Duration,
+    work: impl FnOnce() -> Result<LockReport>,
+) -> Result<LockReport> {
+    let watching = ctx.stop_closure.clone().map(|stop| lock.stop_on_loss(stop, ttl));
+    let done = work();
+    if let Some(task) = watching {
+        task.abort();
+    }
+
+    // A program of the closure may have outlived it.
+    if let Some(stop) = &ctx.stop_closure
+        && (lock.check_held().is_err() || ctx.check_cancelled().is_err())
+    {
+        stop(ClosureStop::Kill);
+    }
+
+    lock.check_held()?;
+    let report = done?;
+    ctx.check_cancelled()?;
+    Ok(report)
 }

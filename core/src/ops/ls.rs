@@ -61,6 +61,7 @@ impl Operation for LsOperation {
         let prefix = args.prefix.unwrap_or_default().0;
         let consistency = if args.serializable { ReadConsistency::Serializable } else { ReadConsistency::Linearizable };
         let query = RangeQuery { keys_only: true, consistency, ..build_prefix_query(&prefix, revision) };
+
         let mut level = KeyLevel { prefix_length: prefix.len(), last: None };
         match ctx.read_source()? {
             ReadSource::File(path) => {
@@ -106,11 +107,15 @@ impl KeyLevel {
                 last.keys += 1;
                 continue;
             }
+
             let slash = key.iter().skip(self.prefix_length).position(|byte| *byte == b'/');
             if let Some(offset) = slash {
                 key.truncate(self.prefix_length + offset + 1);
             }
-            rows.extend(self.last.replace(LevelRow { key: KeyBytes(key), keys: 1, is_prefix: slash.is_some() }));
+            let row = LevelRow { key: KeyBytes(key), keys: 1, is_prefix: slash.is_some() };
+            if let Some(complete) = self.last.replace(row) {
+                rows.push(complete);
+            }
         }
         rows
     }

@@ -77,17 +77,22 @@ impl ClusterChange for PutOperation {
                 "etcd rejects requests over 1.5 MiB unless its --max-request-bytes has been raised".to_owned();
             ctx.send_event(&OperationEvent::Warning { message });
         }
+
         let (mut observed, current) = observe_keys(ctx, &keys).await?;
         if is_kubernetes_value(&value) {
             observed.kubernetes.get_or_insert(KubernetesUse::Object);
         }
         let is_done = match ctx.resume_state() {
             Some(state) => is_resumed_write_done(state, &keys, current.as_ref(), &value)?,
-            None => check_mod_revision(&args.key, args.mod_revision, observed.mod_revision).map(|()| false)?,
+            None => {
+                check_mod_revision(&args.key, args.mod_revision, observed.mod_revision)?;
+                false
+            }
         };
+
         let lease = choose_lease(ctx, &args).await?;
         view.inputs.keys = Some(observed);
-        view.inputs.new_value = (!is_done).then(|| NewValue { value: value.into(), lease });
+        view.inputs.new_value = if is_done { None } else { Some(NewValue { value: value.into(), lease }) };
         Ok(args)
     }
 
@@ -99,6 +104,7 @@ impl ClusterChange for PutOperation {
             .with_resume_argument("value", Value::Null)
             .with_resume_argument("stdin", Value::Null);
         plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
+
         // The interrupted run has already written it.
         let Some(new_value) = &view.inputs.new_value else { return Ok(plan) };
         plan.new_value = Some(new_value.clone());
@@ -107,6 +113,7 @@ impl ClusterChange for PutOperation {
             Some(revision) => format!("write {size}, replacing the value from revision {revision}"),
             None => format!("write {size}; the key does not exist yet"),
         };
+
         if args.snapshot_first {
             let action = SaveSnapshot { path: None, except: None };
             plan = plan.with_step(action, "keep a copy of the old value that survives a compaction");
@@ -114,6 +121,7 @@ impl ClusterChange for PutOperation {
         if let (Some(id), Some(ttl)) = (new_value.lease, args.ttl) {
             plan = add_grant(plan, id, ttl);
         }
+
         let unchanged = observed.mod_revision.unwrap_or(Revision(0));
         Ok(plan.with_step(PutKey { key: args.key, unchanged, revision: observed.revision }, reason))
     }
@@ -145,16 +153,13 @@ pub(super) fn read_input(ctx: &CallContext<'_>, file: Option<&Path>, what: &'sta
         }
         (None, None) => {
             let problem = "is only available on the command line and in Nushell";
-            return Err(BadArgument::invalid(
-                "stdin",
-                problem,
-                format!("pass the {what} as an argument, or use `--file`"),
-            )
-            .into());
+            let help = format!("pass the {what} as an argument, or use `--file`");
+            return Err(BadArgument::invalid("stdin", problem, help).into());
         }
     };
+
     let content = content.map_err(|source| InputUnreadable { argument, what, origin, source })?;
-    Ok(Some(content).filter(|content| content.len() <= MAX_INPUT))
+    if content.len() > MAX_INPUT { Ok(None) } else { Ok(Some(content)) }
 }
 
 /// Reads a file. One over the limit is not read to its end.
@@ -168,8 +173,14 @@ fn read_file(path: &Path, limit: usize) -> std::io::Result<Vec<u8>> {
 async fn choose_lease(ctx: &CallContext<'_>, args: &Args) -> Result<Option<LeaseId>> {
     match (args.lease, args.ttl) {
         (None, None) => Ok(None),
-        (Some(lease), None) => check_lease(ctx, lease).await.map(|()| Some(lease)),
-        (None, Some(ttl)) => check_ttl(ttl).map(|()| Some(choose_lease_id())),
+        (Some(lease), None) => {
+            check_lease(ctx, lease).await?;
+            Ok(Some(lease))
+        }
+        (None, Some(ttl)) => {
+            check_ttl(ttl)?;
+            Ok(Some(choose_lease_id()))
+        }
         (Some(_), Some(_)) => {
             Err(BadArgument::invalid("ttl", "cannot be combined with `--lease`", "pass only one of the two").into())
         }
@@ -179,13 +190,12 @@ async fn choose_lease(ctx: &CallContext<'_>, args: &Args) -> Result<Option<Lease
 pub(super) async fn check_lease(ctx: &CallContext<'_>, lease: LeaseId) -> Result<()> {
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    match node.has_lease(lease, cluster.call_deadline()).await? {
-        true => Ok(()),
-        false => {
-            let problem = format!("refers to lease {lease}, which has expired or never existed");
-            Err(BadArgument::invalid("lease", problem, "run `lease list` to see the existing leases").into())
-        }
+
+    if !node.has_lease(lease, cluster.call_deadline()).await? {
+        let problem = format!("refers to lease {lease}, which has expired or never existed");
+        return Err(BadArgument::invalid("lease", problem, "run `lease list` to see the existing leases").into());
     }
+    Ok(())
 }
 
 /// Returns whether the key already has the value that an interrupted run was to write.
@@ -202,6 +212,7 @@ fn is_resumed_write_done(
     if planned == Some(current.map_or(0, |item| item.mod_revision.0)) {
         return Ok(false);
     }
+
     match current {
         Some(item) if item.value == value => Ok(true),
         _ => Err(PutNotResumable { keys: keys.clone(), source: None }.into()),

@@ -68,32 +68,37 @@ impl ClusterChange for UndeleteOperation {
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
         let keys = select_keys(args.key.clone(), args.prefix.clone())?;
         check_revision(args.revision)?;
-        if [args.revision.is_some(), args.at.is_some(), args.snapshot.is_some()].iter().filter(|given| **given).count()
-            > 1
-        {
+        let sources = [args.revision.is_some(), args.at.is_some(), args.snapshot.is_some()];
+        if sources.into_iter().filter(|given| *given).count() > 1 {
             let help = "omit `--revision`, or omit `--at` and `--snapshot`; only a backup location can be combined with a revision";
             return Err(BadArgument::invalid("revision", "cannot be combined with `--at` or `--snapshot`", help).into());
         }
+
         let (observed, _) = observe_keys(ctx, &keys).await?;
         // Checked first, because searching the history can take a long time.
         refuse_kubernetes_key(&keys, &observed, Some("--revision REVISION".to_owned()))?;
-        match (args.at.take(), &args.snapshot) {
-            (Some(at), _) => args.revision = Some(resolve_time(ctx, view, "at", at)?.revision.0),
-            (None, Some(file)) => warn_of_other_cluster(ctx, view, file).await,
-            (None, None) if args.revision.is_none() => {
-                args.revision = Some(find_last_deletion(ctx, view, &keys, observed.revision).await?.0 - 1);
-            }
-            (None, None) => {}
+
+        if let Some(at) = args.at.take() {
+            args.revision = Some(resolve_time(ctx, view, "at", at)?.revision.0);
+        } else if let Some(file) = &args.snapshot {
+            warn_of_other_cluster(ctx, view, file).await;
+        } else if args.revision.is_none() {
+            args.revision = Some(find_last_deletion(ctx, view, &keys, observed.revision).await?.0 - 1);
         }
+
+        let source = choose_source(&args)?;
         let mut kubernetes = observed.kubernetes;
         let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
-        let missing = count_missing_keys(ctx, &keys, &choose_source(&args)?, NAMED_KEYS, check).await;
-        if missing.as_ref().is_err_and(|error| error.code() == codes::COMPACTED) {
-            let last = args.revision.map_or(observed.revision, Revision);
-            let backups = find_earlier_backups(ctx, view.cluster_id, last, None).await;
-            return Err(HistoryCompacted { keys, backups }.into());
-        }
-        let missing = missing.map_err(etcdsh_client::rpc::name_revision_argument)?;
+        let missing = match count_missing_keys(ctx, &keys, &source, NAMED_KEYS, check).await {
+            Ok(missing) => missing,
+            Err(error) if error.code() == codes::COMPACTED => {
+                let last = args.revision.map_or(observed.revision, Revision);
+                let backups = find_earlier_backups(ctx, view.cluster_id, last, None).await;
+                return Err(HistoryCompacted { keys, backups }.into());
+            }
+            Err(error) => return Err(etcdsh_client::rpc::name_revision_argument(error)),
+        };
+
         if missing.count == 0 && observed.count == 0 {
             ctx.warn(format!(
                 "neither the cluster nor the chosen state has {}; choose a state from before the deletion. {}",
@@ -106,12 +111,13 @@ impl ClusterChange for UndeleteOperation {
                 suggest_earlier_state(&keys)
             ));
         }
+
         view.inputs.keys = Some(ObservedKeys {
             revision: find_planned_start(ctx).unwrap_or(observed.revision),
             count: missing.count,
             first: missing.first.into_iter().map(KeyBytes).collect(),
             mod_revision: None,
-            kubernetes: add_older_use(ctx, &keys, &choose_source(&args)?, kubernetes).await?,
+            kubernetes: add_older_use(ctx, &keys, &source, kubernetes).await?,
         });
         Ok(args)
     }
@@ -119,8 +125,8 @@ impl ClusterChange for UndeleteOperation {
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not counted"))?;
         let source = choose_source(&args)?;
-        let without_lease = args.without_lease;
         let keys = select_keys(args.key, args.prefix)?;
+
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", args.revision.map_or(Value::Null, Value::Int))
             .with_resume_argument("at", Value::Null);
@@ -128,14 +134,20 @@ impl ClusterChange for UndeleteOperation {
         if observed.count == 0 {
             return Ok(plan);
         }
+
         let origin = match &source {
             ValueSource::Revision(revision) => format!("revision {revision}"),
             ValueSource::Snapshot(path) => describe_point_in_time(path).unwrap_or_else(|| path.display().to_string()),
         };
         let reason = format!("{}; from {origin}", observed.describe());
-        let since = observed.revision;
-        let count = observed.count;
-        Ok(plan.with_step(RestoreKeys { keys, source, since, count, without_lease }, reason))
+        let action = RestoreKeys {
+            keys,
+            source,
+            since: observed.revision,
+            count: observed.count,
+            without_lease: args.without_lease,
+        };
+        Ok(plan.with_step(action, reason))
     }
 }
 
@@ -169,6 +181,7 @@ async fn find_last_deletion(
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let compacted = node.compacted_revision(keys.first_key(), cluster.call_deadline()).await?;
+
     let mut deletions = DeletionSummary::default();
     let oldest = compacted.unwrap_or(Revision(1));
     let mut upto = newest;
@@ -180,14 +193,17 @@ async fn find_last_deletion(
         if deletions.revisions.is_some_and(|(first, last)| first == last || known == Some((first, last))) {
             break;
         }
-        (upto, length) = (Revision(from.0 - 1), length.saturating_mul(SEARCH_GROWTH));
+        upto = Revision(from.0 - 1);
+        length = length.saturating_mul(SEARCH_GROWTH);
     }
+
     // The state before a deletion at the compacted revision is gone.
     let readable = deletions.revisions.filter(|(_, last)| compacted.is_none_or(|compacted| *last > compacted));
     let Some((first, last)) = readable else {
         let backups = find_earlier_backups(ctx, view.cluster_id, Revision(oldest.0 - 1), None).await;
         return Err(NoDeletionFound { keys: keys.clone(), compacted, backups }.into());
     };
+
     if first < last && matches!(keys, KeySelection::Prefix(_)) {
         let oldest = first.0.max(compacted.map_or(1, |compacted| compacted.0 + 1)) - 1;
         let message = format!(
@@ -201,9 +217,10 @@ async fn find_last_deletion(
 
 /// Warns if a snapshot is the backup of another cluster.
 async fn warn_of_other_cluster(ctx: &CallContext<'_>, view: &ClusterView, file: &Path) {
-    if let Some(other) =
-        find_backup(ctx, file).await.map(|backup| backup.cluster_id).filter(|id| *id != view.cluster_id)
+    if let Some(backup) = find_backup(ctx, file).await
+        && backup.cluster_id != view.cluster_id
     {
+        let other = backup.cluster_id;
         let message = format!("{} is a backup of cluster {other}, not of cluster {}", file.display(), view.cluster_id);
         ctx.send_event(&OperationEvent::Warning { message });
     }
@@ -234,6 +251,7 @@ fn suggest_snapshot(keys: &KeySelection, backups: &EarlierBackups) -> String {
         "try a backup: `undelete {keys} --snapshot {file}`. That has the values of \
          its own time; if the keys were deleted earlier, choose an older one from `backup list`"
     );
+
     let Some(location) = &backups.log else { return from_snapshot };
     let location = location.to_argument();
     format!(

@@ -86,9 +86,10 @@ impl Operation for UsageOperation {
     type Report = Vec<UsageRow>;
 
     async fn run(ctx: &CallContext<'_>, Args { prefix, depth, separator }: Args) -> Result<Vec<UsageRow>> {
-        let below = prefix.map_or_else(Vec::new, |prefix| prefix.0);
+        let below = prefix.unwrap_or_default().0;
         let scope = UsageScope::new(&below, depth, &separator);
         let grouping = build_grouping(depth, separator)?.for_keys_below(below.clone());
+
         let (prefixes, rest, is_file) = match ctx.read_source()? {
             ReadSource::File(path) => {
                 let all = file_source::read_file(ctx, "db", path, move |image| measure_usage(image, grouping)).await?;
@@ -101,11 +102,17 @@ impl Operation for UsageOperation {
                 (all.prefixes, all.rest, false)
             }
         };
+
         let mut rows: Vec<UsageRow> =
             prefixes.into_iter().map(|usage| build_usage_row(usage, is_file, false)).collect();
-        rows.extend(rest.map(|rest| build_usage_row(rest, is_file, true)));
+        if let Some(rest) = rest {
+            rows.push(build_usage_row(rest, is_file, true));
+        }
         rows.sort_by_key(|row| Reverse(row.size.0.saturating_add(row.old_size.map_or(0, |size| size.0))));
-        if let Some(cluster_id) = ctx.cluster.as_ref().and_then(|cluster| cluster.cluster_id()) {
+
+        if let Some(cluster) = &ctx.cluster
+            && let Some(cluster_id) = cluster.cluster_id()
+        {
             compare_with_last(ctx.caller_dirs(), cluster_id, scope, &mut rows);
         }
         Ok(rows)
@@ -120,24 +127,34 @@ fn condense_rows(result: Value) -> Value {
     fn read_prefix(row: &Record) -> Option<&str> {
         row.get("prefix")?.as_text()
     }
+
     let rows: Vec<&Record> = result.as_list().unwrap_or_default().iter().filter_map(Value::as_record).collect();
     if rows.len() < 2 {
         return result;
     }
-    let (large, small) = rows.split_at(if rows.len() > SHOWN_PREFIXES + 1 { SHOWN_PREFIXES } else { rows.len() });
+
+    let own_rows = if rows.len() > SHOWN_PREFIXES + 1 { SHOWN_PREFIXES } else { rows.len() };
+    let (large, small) = rows.split_at(own_rows);
     let has_longer =
-        |own: &&str| rows.iter().filter_map(|row| read_prefix(row)).any(|p| p != *own && p.starts_with(own));
-    let marked = large.iter().map(|row| {
-        let mut shown = (*row).clone();
-        match read_prefix(row).filter(has_longer) {
-            Some("") => shown.insert("prefix", "without a prefix"),
-            Some(prefix) => shown.insert("prefix", format!("directly in {prefix}")),
-            None => {}
+        |own: &str| rows.iter().filter_map(|row| read_prefix(row)).any(|other| other != own && other.starts_with(own));
+
+    let mut shown = Vec::new();
+    for row in large {
+        let mut marked = (*row).clone();
+        if let Some(prefix) = read_prefix(row)
+            && has_longer(prefix)
+        {
+            let label = if prefix.is_empty() { "without a prefix".to_owned() } else { format!("directly in {prefix}") };
+            marked.insert("prefix", label);
         }
-        shown
-    });
-    let others = (!small.is_empty()).then(|| sum_rows(&format!("{} others", small.len()), small));
-    Value::List(marked.chain(others).chain([sum_rows("total", &rows)]).map(Value::Record).collect())
+        shown.push(marked);
+    }
+
+    if !small.is_empty() {
+        shown.push(sum_rows(&format!("{} others", small.len()), small));
+    }
+    shown.push(sum_rows("total", &rows));
+    Value::List(shown.into_iter().map(Value::Record).collect())
 }
 
 fn sum_rows(label: &str, rows: &[&Record]) -> Record {
@@ -148,6 +165,7 @@ fn sum_rows(label: &str, rows: &[&Record]) -> Record {
         });
         (name, numbers.reduce(i64::saturating_add).map_or(Value::Null, Value::Int))
     };
+
     let sums = ["keys", "size", "growth", "old_revisions", "old_size", "tombstones"].map(sum);
     sums.into_iter().chain([("prefix", label.into())]).collect()
 }
@@ -171,16 +189,13 @@ pub(crate) struct UsageSum(pub(crate) ClusterUsageCounter);
 impl KeySink for UsageSum {
     async fn accept_keys(&mut self, items: Vec<KeyValue>) -> Result<()> {
         for item in items {
-            let lease = item.lease.map_or(0, |lease| lease.0.cast_signed());
-            let created = item.create_revision.0;
-            let modified = item.mod_revision.0;
             let pair = etcdsh_storage::format::mvcc::StoredKeyValue {
                 key: &item.key,
-                created,
-                modified,
+                created: item.create_revision.0,
+                modified: item.mod_revision.0,
                 version: item.version,
                 value: &item.value,
-                lease,
+                lease: item.lease.map_or(0, |lease| lease.0.cast_signed()),
             };
             self.0.add_key(&pair);
         }
@@ -193,9 +208,10 @@ fn build_usage_row(PrefixUsage { prefix, usage, largest }: PrefixUsage, is_file:
         Some(LargeKey { key, size }) => (key.map(KeyBytes), Some(ByteSize::new(size))),
         None => (None, None),
     };
+
     let count_in_file = |count: u64| is_file.then_some(to_signed(count));
     UsageRow {
-        prefix: (!is_rest).then_some(KeyBytes(prefix)),
+        prefix: if is_rest { None } else { Some(KeyBytes(prefix)) },
         keys: to_signed(usage.live_keys),
         size: ByteSize::new(usage.live_bytes),
         growth: None,
@@ -269,20 +285,28 @@ fn compare_with_last(dirs: &CallerDirs, cluster: ClusterId, scope: UsageScope, r
     let samples: Vec<UsageSample> = file.read_lines(|line| serde_json::from_str(line).ok());
     let is_same = |sample: &&UsageSample| sample.form <= SAMPLE_FORMAT && sample.scope == scope && sample.time <= now;
     let last = samples.iter().rev().find(is_same);
+
     if let Some(last) = last {
         for row in rows.iter_mut() {
-            let before = row.prefix.as_ref().and_then(|prefix| last.sizes.get(&to_hex(&prefix.0)).copied());
-            // A prefix that is missing from a complete sample did not exist.
-            let before = before.or((last.complete && row.prefix.is_some()).then_some(0));
-            row.growth = before.map(|before| ByteSize(row.size.0 - before));
-            row.growth_since = row.growth.map(|_| UtcTimestamp(last.time));
+            let Some(prefix) = &row.prefix else { continue };
+            let before = match last.sizes.get(&to_hex(&prefix.0)) {
+                Some(size) => *size,
+                // A prefix that is missing from a complete sample did not exist.
+                None if last.complete => 0,
+                None => continue,
+            };
+            row.growth = Some(ByteSize(row.size.0 - before));
+            row.growth_since = Some(UtcTimestamp(last.time));
         }
     }
+
     if last.is_none_or(|last| now - last.time >= SAMPLE_INTERVAL_NS) {
         let sizes = rows.iter().filter_map(|row| Some((to_hex(&row.prefix.as_ref()?.0), row.size.0)));
         let sizes: BTreeMap<String, i64> = sizes.take(MAX_PREFIXES).collect();
         let sample = UsageSample { form: SAMPLE_FORMAT, time: now, scope, complete: sizes.len() == rows.len(), sizes };
-        serde_json::to_string(&sample).iter().for_each(|line| file.append_line(line));
+        if let Ok(line) = serde_json::to_string(&sample) {
+            file.append_line(&line);
+        }
         file.keep_last(MAX_SAMPLES);
     }
 }

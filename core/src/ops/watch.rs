@@ -61,14 +61,16 @@ record! {
 
 impl From<KeyChange> for WatchRow {
     fn from(KeyChange { revision, key, put, previous }: KeyChange) -> Self {
-        let change = if put.is_some() { KeyChangeKind::Put } else { KeyChangeKind::Delete };
-        let key = KeyBytes(key);
-        let previous = previous.map(|previous| ValueBytes(previous.value));
-        let version = put.as_ref().map(|put| put.version);
-        let create_revision = put.as_ref().map(|put| put.create_revision);
-        let lease = put.as_ref().and_then(|put| put.lease);
-        let value = put.map(|put| ValueBytes(put.value));
-        WatchRow { revision, change, key, value, version, create_revision, lease, previous }
+        WatchRow {
+            revision,
+            change: if put.is_some() { KeyChangeKind::Put } else { KeyChangeKind::Delete },
+            key: KeyBytes(key),
+            version: put.as_ref().map(|put| put.version),
+            create_revision: put.as_ref().map(|put| put.create_revision),
+            lease: put.as_ref().and_then(|put| put.lease),
+            value: put.map(|put| ValueBytes(put.value)),
+            previous: previous.map(|previous| ValueBytes(previous.value)),
+        }
     }
 }
 
@@ -102,9 +104,11 @@ impl Operation for WatchOperation {
             outage: args.wait.to_duration(),
         };
         let query = build_query(&args)?;
+
         let given = check_first_revision(args.revision)?;
-        let revision = resolve_revision(ctx, args.revision, args.at).await?;
-        let revision = given.or(revision.map(|reached| Revision(reached + 1)));
+        let resolved = resolve_revision(ctx, args.revision, args.at).await?;
+        let revision = given.or(resolved.map(|reached| Revision(reached + 1)));
+
         let cluster = Arc::clone(ctx.require_cluster()?);
         ctx.stream_live_rows(move |pages| async move {
             WatchReader::open(cluster, query, revision, limits, pages).await?.read_all().await
@@ -190,6 +194,7 @@ impl WatchReader {
         if first > next {
             return Err(WatchError::FutureRevision { given: first, newest }.into());
         }
+
         let cluster_id =
             cluster.cluster_id().ok_or_else(|| Error::internal("a member responded without a cluster ID"))?;
         Ok(WatchReader {
@@ -210,6 +215,7 @@ impl WatchReader {
         let mut stream = self.start_stream().await?;
         // The caller may now change keys, and will see these events.
         self.pages.send_page(Vec::new()).await?;
+
         let mut failing_since = None;
         loop {
             let began = Instant::now();
@@ -217,6 +223,7 @@ impl WatchReader {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
+
             if began.elapsed() > STABLE_AFTER {
                 failing_since = None;
             }
@@ -234,6 +241,7 @@ impl WatchReader {
         // minutes.
         let supports_progress = self.node.supports_watch_progress(self.cluster.call_deadline()).await.unwrap_or(false);
         let progress_interval = supports_progress.then_some(PROGRESS_INTERVAL);
+
         while self.remaining != Some(0) {
             let event = match self.until {
                 None => stream.next(progress_interval).await?,
@@ -242,6 +250,7 @@ impl WatchReader {
                     Err(_) => return Ok(()),
                 },
             };
+
             match event {
                 WatchEvent::Progress(reached) => self.position.accept_progress(reached),
                 WatchEvent::Compacted(compacted) => {
@@ -250,8 +259,10 @@ impl WatchReader {
                 }
                 WatchEvent::Changes { changes, whole } => {
                     let mut new = self.position.accept_changes(changes, whole);
-                    new.truncate(self.remaining.unwrap_or(usize::MAX));
-                    self.remaining = self.remaining.map(|remaining| remaining - new.len());
+                    if let Some(remaining) = &mut self.remaining {
+                        new.truncate(*remaining);
+                        *remaining -= new.len();
+                    }
                     if !new.is_empty() {
                         self.pages.send_page(new.into_iter().map(WatchRow::from).collect()).await?;
                     }
@@ -265,6 +276,7 @@ impl WatchReader {
     async fn start_stream(&mut self) -> Result<KeyChangeStream> {
         let next = self.position.revision();
         self.check_not_compacted(next).await?;
+
         self.position.begin_stream();
         let stream = self.node.follow_changes(&self.query, next, self.cluster.limits().for_request()).await?;
         if stream.cluster_id() != self.cluster_id {
@@ -303,6 +315,7 @@ impl WatchReader {
             if since.elapsed() >= self.outage {
                 return Err(WatchError::Interrupted { next: self.position.revision(), source: error }.into());
             }
+
             error = match self.find_and_start().await {
                 Ok(stream) => return Ok(Some(stream)),
                 Err(error) => error,
@@ -317,10 +330,12 @@ impl WatchReader {
         if found != self.cluster_id {
             return Err(WatchError::OtherCluster { expected: self.cluster_id, found }.into());
         }
+
         let seen = Revision(self.position.revision().0 - 1);
         if newest < seen {
             return Err(WatchError::RevisionDecreased { newest, seen }.into());
         }
+
         self.node = node;
         self.start_stream().await
     }
@@ -407,6 +422,7 @@ impl WatchPosition {
             self.delivered += 1;
             new.push(change);
         }
+
         if whole {
             self.accept_progress(self.revision);
         }

@@ -14,12 +14,21 @@ const MAX_BYTES: usize = 8_000;
 
 /// Returns the diff of a key, which is safe to print. It has only the sizes if a value is binary, or if it would exceed the limit.
 pub(super) fn format_diff(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, limit: usize) -> String {
-    let [from, to] = [old, new].map(|value| if value.is_some() { label_key(key) } else { "(no key)".to_owned() });
-    let [old, new] = [old, new].map(Option::unwrap_or_default);
-    let lines = compare_lines(old, new).filter(|lines| lines.len() <= limit).unwrap_or_else(|| {
-        let [old, new] = [old, new].map(|value| ByteSize::new(value.len() as u64));
-        format!("(binary or too long to show: {old} before, {new} after)\n")
-    });
+    let label = |value: Option<&[u8]>| if value.is_some() { label_key(key) } else { "(no key)".to_owned() };
+    let from = label(old);
+    let to = label(new);
+
+    let old = old.unwrap_or_default();
+    let new = new.unwrap_or_default();
+    let lines = match compare_lines(old, new) {
+        Some(lines) if lines.len() <= limit => lines,
+        _ => {
+            let old_size = ByteSize::new(old.len() as u64);
+            let new_size = ByteSize::new(new.len() as u64);
+            format!("(binary or too long to show: {old_size} before, {new_size} after)\n")
+        }
+    };
+
     format!("--- {from}\n+++ {to}\n{lines}")
 }
 
@@ -27,6 +36,7 @@ fn compare_lines(old: &[u8], new: &[u8]) -> Option<String> {
     let old = decode_value(old)?;
     let new = decode_value(new)?;
     let has_other_end = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
+
     let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
     Some(escape_text(&diff.unified_diff().missing_newline_hint(has_other_end).to_string()))
 }
@@ -44,6 +54,7 @@ impl ShortDiff {
         if old == new {
             return;
         }
+
         self.keys += 1;
         if self.keys <= MAX_KEYS {
             self.text += &format_diff(key, old, new, MAX_BYTES);
@@ -54,6 +65,6 @@ impl ShortDiff {
         if self.keys > MAX_KEYS {
             self.text += &format!("(not shown: {})\n", format_key_count(self.keys - MAX_KEYS));
         }
-        (self.keys > 0).then_some(self.text)
+        if self.keys > 0 { Some(self.text) } else { None }
     }
 }

@@ -31,6 +31,7 @@ impl MergePatch {
         // This also limits the depth of the recursion.
         serde_json::from_str::<Json>(&self.0).map_err(|error| refuse(format!("is not valid JSON: {error}")))?;
         let patch = ObjectText::parse(&self.0).ok_or_else(|| refuse("is not a JSON object".to_owned()))?;
+
         Ok(ObjectText::parse(document).map(|object| object.merge(patch)))
     }
 }
@@ -78,6 +79,7 @@ impl<'t> ObjectText<'t> {
         if !is_json_object(text) {
             return None;
         }
+
         let (start, mut rest) = text.split_at(text.find('{')? + 1);
         let mut fields = Vec::new();
         while !rest.trim_start().starts_with('}') {
@@ -93,8 +95,12 @@ impl<'t> ObjectText<'t> {
     fn merge(mut self, patch: ObjectText<'t>) -> String {
         let indent = self.fields.first().map(|first| first.separator.clone()).unwrap_or_default();
         // A new field is laid out like the existing ones.
-        let separator = self.fields.get(1).map_or_else(|| format!(",{indent}"), |second| second.separator.clone());
+        let separator = match self.fields.get(1) {
+            Some(second) => second.separator.clone(),
+            None => format!(",{indent}"),
+        };
         let colon = self.fields.first().map_or(":", |first| first.colon);
+
         for new in patch.fields {
             if new.value == "null" {
                 self.fields.retain(|old| old.name != new.name);
@@ -107,6 +113,7 @@ impl<'t> ObjectText<'t> {
                 }
             }
         }
+
         let mut text = self.start.to_owned();
         for (position, field) in self.fields.iter().enumerate() {
             let before = if position == 0 { &indent } else { &field.separator };

@@ -14,7 +14,6 @@ use etcdsh_base::error::CallInterrupted;
 use etcdsh_base::stream::PageSender;
 use etcdsh_base::units::format_seconds;
 use etcdsh_storage::format::archive::DatabaseFile;
-use etcdsh_storage::format::changes::SegmentFile;
 use etcdsh_storage::format::mvcc::{MvccRevision, RowKey};
 use etcdsh_storage::format::read_ahead::ReadControl;
 use etcdsh_storage::format::store::open_store;
@@ -39,13 +38,11 @@ struct RevisionSpan {
 
 impl RevisionSpan {
     fn new(route: &RecoveryRoute) -> Self {
-        let from = route.base.time;
-        let first_revision = route.base.revision;
         RevisionSpan {
             cluster_id: route.cluster_id,
-            from,
+            from: route.base.time,
             to: route.time,
-            first_revision,
+            first_revision: route.base.revision,
             last_revision: route.revision,
         }
     }
@@ -81,51 +78,63 @@ impl StoredHistory {
     ) -> Result<Self> {
         let since = filter.since.unwrap_or(UtcTimestamp(i64::MIN));
         let until = filter.until.unwrap_or(UtcTimestamp(i64::MAX));
-        let all: Vec<_> = routes.iter().map(RevisionSpan::new).collect();
-        let mut history = StoredHistory { filter: filter.clone(), spans: Vec::new(), start: None };
-        let mut missing = limit;
-        let mut is_current = true;
-        let mut next = None::<&RevisionSpan>;
         let last_revision = filter.last_revision.unwrap_or(Revision(i64::MAX));
+        let all: Vec<_> = routes.iter().map(RevisionSpan::new).collect();
+
+        let mut history = StoredHistory { filter: filter.clone(), spans: Vec::new(), start: None };
+        let mut missing_rows = limit;
+        let mut is_current = true;
+        let mut later_span: Option<&RevisionSpan> = None;
         for (span, route) in all.iter().zip(routes).rev() {
-            is_current &= next.replace(span).is_none_or(|next| next.first_revision >= span.last_revision);
-            if span.from > until || span.to < since || span.first_revision > last_revision || missing == Some(0) {
+            if later_span.is_some_and(|later| later.first_revision < span.last_revision) {
+                is_current = false;
+            }
+            later_span = Some(span);
+            if span.from > until || span.to < since || span.first_revision > last_revision || missing_rows == Some(0) {
                 continue;
             }
+
             let mut needed = route.segments.clone();
-            needed
-                .retain(|it| it.range.to >= since && it.range.from <= until && it.range.after_revision < last_revision);
+            needed.retain(|segment| {
+                segment.range.to >= since && segment.range.from <= until && segment.range.after_revision < last_revision
+            });
             if span.from <= since && is_current {
                 let after = needed.first().map_or(span.last_revision, |segment| segment.range.after_revision);
                 history.start = Some(Revision(after.max(span.first_revision).0.saturating_add(1)));
             }
-            let mut first = if missing.is_some() { needed.len() } else { 0 };
-            while let (Some(wanted @ 1..), Some(segment)) =
-                (missing, first.checked_sub(1).and_then(|at| needed.get(at..first)))
+
+            // With a limit, go back one segment at a time until there are enough rows.
+            let mut first = if missing_rows.is_some() { needed.len() } else { 0 };
+            while let Some(wanted @ 1..) = missing_rows
+                && first > 0
+                && let Some(segment) = needed.get(first - 1..first)
             {
                 let found = history.count_rows(*span, FetchedSegments::fetch(ctx, segment).await?).await?;
-                (missing, first) = (Some(wanted.saturating_sub(found)), first - 1);
+                missing_rows = Some(wanted.saturating_sub(found));
+                first -= 1;
             }
             let segments = FetchedSegments::fetch(ctx, needed.get(first..).unwrap_or_default()).await?;
+
             // Without a cluster, only the base snapshot tells whether a deleted key had a lease.
             let explains_deletions = filter.deletions_only && ctx.file.is_some() && !segments.files.is_empty();
             let is_wanted = matches!(filter.keys, KeySelection::Key(_)) || explains_deletions;
-            let needs_base = is_wanted && span.from > since && missing != Some(0);
-            let base = match needs_base {
-                true => {
-                    catalog.warn_of_gap(ctx, route);
-                    Some(file_source::locate_database(ctx, "db", &route.base_path).await?)
-                }
-                false => None,
-            };
+            let mut base = None;
+            if is_wanted && span.from > since && missing_rows != Some(0) {
+                catalog.warn_of_gap(ctx, route);
+                base = Some(file_source::locate_database(ctx, "db", &route.base_path).await?);
+            }
+
             // A missing decryption key is reported before the first row.
-            segments.files.first().map(SegmentFile::open).transpose()?;
+            if let Some(file) = segments.files.first() {
+                file.open()?;
+            }
             history.spans.insert(0, HistorySpan { span: *span, base, segments, is_current });
         }
-        if missing != Some(0) {
-            list_gaps(&all, since, until)
-                .into_iter()
-                .for_each(|message| ctx.send_event(&OperationEvent::Warning { message }));
+
+        if missing_rows != Some(0) {
+            for message in list_gaps(&all, since, until) {
+                ctx.send_event(&OperationEvent::Warning { message });
+            }
         }
         Ok(history)
     }
@@ -135,12 +144,13 @@ impl StoredHistory {
         let filter = self.filter.clone();
         let stopping = file_source::StopOnDrop::default();
         let control = stopping.read_control();
+
         let count = move || {
             let mut count = 0;
             span.read_segments(&filter.keys, &control, &mut |row| {
-                count += usize::from(
-                    filter.has_time(&row) && (!filter.deletions_only || row.change == KeyChangeKind::Delete),
-                );
+                if filter.has_time(&row) && (!filter.deletions_only || row.change == KeyChangeKind::Delete) {
+                    count += 1;
+                }
             })?;
             Ok(count)
         };
@@ -164,6 +174,7 @@ impl StoredHistory {
         let filter = self.filter.clone();
         let control = stopping.read_control();
         let reading = tokio::task::spawn_blocking(move || self.read_pages(&control, &sender));
+
         let mut merged = MergedHistory { live, waiting: VecDeque::new(), filter, newest, pages };
         while let Some((is_current, page)) = stored.recv().await {
             for row in page {
@@ -172,6 +183,7 @@ impl StoredHistory {
             }
         }
         reading.await.map_err(Error::internal)?.map_err(add_skip_advice)?;
+
         while let Some(row) = merged.take_live_if(|_| true).await? {
             merged.add_row(row).await?;
         }
@@ -193,6 +205,7 @@ impl StoredHistory {
                     control.stop_reading();
                 }
             };
+
             span.read_base(&self.filter.keys, control, &mut add)?;
             span.read_segments(&self.filter.keys, control, &mut add)?;
             pages.blocking_send((span.is_current, rows.take_sendable())).map_err(|_| CallInterrupted)?;
@@ -211,6 +224,7 @@ impl HistorySpan {
     ) -> Result<()> {
         let Some(base) = self.base.clone() else { return Ok(()) };
         let image = open_store(base, Arc::clone(control))?;
+
         if !matches!(keys, KeySelection::Key(_)) {
             for item in KeyView::new(&image, keys.to_query(Revision(0), false).to_file_query(None))?.into_keys() {
                 let item = item?;
@@ -220,6 +234,7 @@ impl HistorySpan {
             }
             return Ok(());
         }
+
         Ok(read_key_history(&image, keys.first_key(), |change, pair| {
             add(HistoryRow::from_file(change, &pair));
             true
@@ -234,8 +249,10 @@ impl HistorySpan {
                 if control.is_stopped() {
                     return Err(CallInterrupted.into());
                 }
+
                 let Some(main) = record.revision.filter(|revision| revisions.contains(revision)) else { continue };
-                for (event, pair) in record.events().map(|event| (event, event.parse())) {
+                for event in record.events() {
+                    let pair = event.parse();
                     if keys.contains(pair.key) {
                         let change = RowKey { rev: MvccRevision { main, sub: 0 }, is_tombstone: event.is_deletion };
                         add(HistoryRow { time: Some(record.time), ..HistoryRow::from_file(change, &pair) });
@@ -250,10 +267,10 @@ impl HistorySpan {
 /// A history reads all files of its period, so one that is corrupt or has an earlier key would hide all later events.
 pub(super) fn add_skip_advice(error: Error) -> Error {
     let of_segments = [codes::SEGMENT_DAMAGED, codes::IDENTITY_WRONG, codes::OBJECT_ARCHIVED];
-    match of_segments.iter().chain(SNAPSHOT_CORRUPTION_CODES).any(|code| *code == error.code()) {
-        true => error.with_help("to read only the files after this one, pass a later time as `--since`"),
-        false => error,
+    if of_segments.iter().chain(SNAPSHOT_CORRUPTION_CODES).any(|code| *code == error.code()) {
+        return error.with_help("to read only the files after this one, pass a later time as `--since`");
     }
+    error
 }
 
 /// Lists the routes through the change logs of a location, or of the one with a base snapshot. It warns where they end, because later
@@ -268,9 +285,10 @@ pub(super) fn list_location_routes(
     filter: &EventFilter,
 ) -> Result<Vec<RecoveryRoute>> {
     let is_wanted = |log: &&ChangeLog| base.is_none_or(|name| log.has_base_named(name));
-    let mut routes: Vec<_> = catalog.logs.logs.iter().filter(is_wanted).map(ChangeLog::list_whole_routes).collect();
-    routes.sort_by_key(|routes| routes.first().map(|first| first.base.time));
-    let routes = routes.concat();
+    let mut by_log: Vec<_> = catalog.logs.logs.iter().filter(is_wanted).map(ChangeLog::list_whole_routes).collect();
+    by_log.sort_by_key(|routes| routes.first().map(|first| first.base.time));
+    let routes = by_log.concat();
+
     let is_mixed = routes
         .iter()
         .zip(routes.iter().skip(1))
@@ -282,8 +300,10 @@ pub(super) fn list_location_routes(
     let mut read: Vec<_> = routes.iter().filter(is_read).collect();
     read.dedup_by_key(|route| route.history_id);
     if is_mixed || read.len() > 1 {
+        // This fails unless a restore connects the histories.
         catalog.find_newest(ctx)?;
     }
+
     let Some(last) = routes.last() else { return Ok(routes) };
     if let [.., _, newest] = read.as_slice() {
         ctx.warn(format!(
@@ -294,47 +314,65 @@ pub(super) fn list_location_routes(
     if base.is_none() {
         catalog.warn_of_later_history(ctx, read.last().map_or(last.history_id, |route| route.history_id));
     }
-    let wanted = filter.until.unwrap_or(UtcTimestamp(UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS)));
-    let newest = catalog.find_newest_of(last.history_id).filter(|newest| newest.revision > last.revision);
-    if filter
-        .last_revision
-        .map_or(last.time < wanted || newest.is_some() && filter.until.is_none(), |wanted| last.revision < wanted)
-    {
-        let snapshot =
-            newest.map(|it| format!(". The snapshot {} has revision {}", it.base_path.display(), it.revision));
-        let time = format_seconds(last.time.0);
-        let revision = last.revision;
-        let snapshot = snapshot.unwrap_or_default();
-        ctx.warn(format!(
-            "the change log ends at {time}, with revision {revision}; later events are missing{snapshot}"
-        ));
+
+    warn_of_early_end(ctx, catalog, last, filter);
+    for problem in catalog.logs.logs.iter().filter(is_wanted).flat_map(ChangeLog::list_missing) {
+        ctx.warn(problem);
     }
-    catalog.logs.logs.iter().filter(is_wanted).flat_map(ChangeLog::list_missing).for_each(|problem| ctx.warn(problem));
     Ok(routes)
+}
+
+/// Warns if the last route ends before the events that the filter asks for.
+fn warn_of_early_end(ctx: &CallContext<'_>, catalog: &BackupCatalog, last: &RecoveryRoute, filter: &EventFilter) {
+    let later_snapshot = catalog.find_newest_of(last.history_id).filter(|newest| newest.revision > last.revision);
+    let ends_early = if let Some(wanted) = filter.last_revision {
+        last.revision < wanted
+    } else if let Some(until) = filter.until {
+        last.time < until
+    } else {
+        last.time.0 < UtcTimestamp::now().0.saturating_sub(MAX_BACKUP_LAG_NS) || later_snapshot.is_some()
+    };
+    if !ends_early {
+        return;
+    }
+
+    let time = format_seconds(last.time.0);
+    let revision = last.revision;
+    let snapshot = match later_snapshot {
+        Some(route) => format!(". The snapshot {} has revision {}", route.base_path.display(), route.revision),
+        None => String::new(),
+    };
+    ctx.warn(format!("the change log ends at {time}, with revision {revision}; later events are missing{snapshot}"));
 }
 
 /// Describes the gaps in the change log between two times.
 fn list_gaps(spans: &[RevisionSpan], since: UtcTimestamp, until: UtcTimestamp) -> Vec<String> {
     let show = |time: UtcTimestamp| format_seconds(time.0);
-    let start = spans.first().filter(|first| first.from > since).map(|first| {
-        format!(
+    let mut gaps = Vec::new();
+
+    if let Some(first) = spans.first()
+        && first.from > since
+    {
+        gaps.push(format!(
             "the change log begins at {}, after revision {}; older events may be missing",
             show(first.from),
             first.first_revision
-        )
-    });
-    let pairs = spans.iter().zip(spans.iter().skip(1)).filter(|(old, new)| new.from >= since && old.to <= until);
-    let gaps = pairs.filter(|(old, new)| (old.cluster_id, old.last_revision) != (new.cluster_id, new.first_revision));
-    let gaps = gaps.map(|(old, new)| {
-        format!(
-            "the change log has a gap from {} to {}: revision {} is followed by a base snapshot at revision {}",
-            show(old.to),
-            show(new.from),
-            old.last_revision,
-            new.first_revision
-        )
-    });
-    start.into_iter().chain(gaps).collect()
+        ));
+    }
+
+    for (old, new) in spans.iter().zip(spans.iter().skip(1)) {
+        let is_continued = old.cluster_id == new.cluster_id && old.last_revision == new.first_revision;
+        if !is_continued && new.from >= since && old.to <= until {
+            gaps.push(format!(
+                "the change log has a gap from {} to {}: revision {} is followed by a base snapshot at revision {}",
+                show(old.to),
+                show(new.from),
+                old.last_revision,
+                new.first_revision
+            ));
+        }
+    }
+    gaps
 }
 
 /// The receiver of the rows. A cluster also tells whether the lease of a deleted key has expired.
@@ -363,7 +401,9 @@ struct MergedHistory {
 
 impl MergedHistory {
     async fn take_live_if(&mut self, is_wanted: impl Fn(&HistoryRow) -> bool) -> Result<Option<HistoryRow>> {
-        while let Some(live) = self.live.as_mut().filter(|_| self.waiting.is_empty()) {
+        while self.waiting.is_empty()
+            && let Some(live) = &mut self.live
+        {
             match live.next_page().await? {
                 Some(page) => self.waiting = page.into(),
                 None => self.live = None,
@@ -377,6 +417,7 @@ impl MergedHistory {
         while let Some(row) = self.take_live_if(|row| row.revision < stored.revision).await? {
             self.add_row(row).await?;
         }
+
         let is_same =
             |row: &HistoryRow| (row.revision, &row.key, row.change) == (stored.revision, &stored.key, stored.change);
         Ok(match self.take_live_if(is_same).await? {
@@ -391,6 +432,7 @@ impl MergedHistory {
         if self.filter.has_time(&row) {
             self.newest.keep_row(row);
         }
+
         let page = if self.newest.bytes >= PAGE_BYTES { self.newest.take_sendable() } else { Vec::new() };
         if page.is_empty() { Ok(()) } else { self.pages.send_page(page).await }
     }
