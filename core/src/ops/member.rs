@@ -95,17 +95,18 @@ impl Operation for MemberList {
             Some(path) => {
                 let mut records = file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?;
                 records.members.sort_by(Member::compare_by_name);
-                let build_row = |m: &Member| build_member_row(m, records.promoted.contains(&m.id));
+                let build_row = |member: &Member| build_member_row(member, records.promoted.contains(&member.id));
                 return Ok(records.members.iter().map(build_row).collect());
             }
             None => observe_members(ctx, ObserveDepth::Status).await?,
         };
-        let build_row = |m: &MemberView| MemberListRow {
-            is_leader: view.find_leader().is_some_and(|leader| leader.member.id == m.member.id),
-            reachable: Some(m.known_status().is_some()),
-            role: Some(view.member_role(m)),
-            version: m.known_status().map(|status| escape_word(&status.version)),
-            ..build_member_row(&m.member, false)
+
+        let build_row = |member: &MemberView| MemberListRow {
+            is_leader: view.find_leader().is_some_and(|leader| leader.member.id == member.member.id),
+            reachable: Some(member.known_status().is_some()),
+            role: Some(view.member_role(member)),
+            version: member.known_status().map(|status| escape_word(&status.version)),
+            ..build_member_row(&member.member, false)
         };
         Ok(view.members.iter().map(build_row).collect())
     }
@@ -115,11 +116,14 @@ impl Operation for MemberList {
             0 => String::new(),
             count => format!(", of which {count} did not respond"),
         };
+
         // A file knows no roles.
-        let columns: &[&str] = match report.iter().any(|row| row.role.is_some()) {
-            true => &["name", "member_id", "role", "reachable", "peer_urls", "client_urls"],
-            false => &["name", "member_id", "is_learner", "peer_urls", "client_urls"],
+        let columns: &[&str] = if report.iter().any(|row| row.role.is_some()) {
+            &["name", "member_id", "role", "reachable", "peer_urls", "client_urls"]
+        } else {
+            &["name", "member_id", "is_learner", "peer_urls", "client_urls"]
         };
+
         let answer = format!("{cluster} has {}{silent}.", format_count(report.len(), "member"));
         Some(ResultScreen::new(answer).with_part(ScreenPart::Columns(columns)))
     }
@@ -127,8 +131,9 @@ impl Operation for MemberList {
 
 /// Builds a row from the membership list. A member that was promoted has run, even if no name is stored.
 fn build_member_row(member: &Member, was_promoted: bool) -> MemberListRow {
-    let [peer_urls, client_urls]: [Vec<String>; 2] =
-        [&member.peer_urls, &member.client_urls].map(|urls| urls.iter().map(|url| escape_word(url)).collect());
+    let peer_urls: Vec<_> = member.peer_urls.iter().map(|url| escape_word(url)).collect();
+    let client_urls: Vec<_> = member.client_urls.iter().map(|url| escape_word(url)).collect();
+
     MemberListRow {
         member_id: member.id,
         name: member.has_started().then(|| member.display_name()),
@@ -198,7 +203,10 @@ impl ClusterChange for MemberAdd {
     type Args = MemberAddArgs;
 
     fn host_requirements(args: &MemberAddArgs) -> Option<HostRequirements> {
-        args.start.then(|| HostRequirements { extra_members: vec![args.name.clone()], ..HostRequirements::default() })
+        if !args.start {
+            return None;
+        }
+        Some(HostRequirements { extra_members: vec![args.name.clone()], ..HostRequirements::default() })
     }
 
     async fn prepare_call(ctx: &CallContext<'_>, args: &MemberAddArgs, _: &ChangeOptions) -> Result<Option<Profile>> {
@@ -215,18 +223,23 @@ impl ClusterChange for MemberAdd {
     fn plan(view: &ClusterView, args: MemberAddArgs) -> Result<ChangePlan> {
         let MemberAddArgs { name, peer_urls: given, voter, if_missing, start, .. } = args;
         let name = check_member_name(name)?;
+        let peer_urls = parse_peer_urls(&given)?;
+
+        if start {
+            return join::plan_join(view, name, peer_urls);
+        }
+        if if_missing
+            && view.confirmed
+            && view.find_by_peer_urls(&peer_urls).is_some_and(|listed| listed.member.name == name)
+        {
+            return Ok(ChangePlan::new(Self::SPEC.name, view));
+        }
+
         let reason = if voter {
             "`--voter` was given"
         } else {
             "a learner does not vote, so it cannot break quorum while it catches up"
         };
-        let peer_urls = parse_peer_urls(&given)?;
-        if start {
-            return join::plan_join(view, name, peer_urls);
-        }
-        if if_missing && view.confirmed && view.find_by_peer_urls(&peer_urls).is_some_and(|it| it.member.name == name) {
-            return Ok(ChangePlan::new(Self::SPEC.name, view));
-        }
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(AddMember { name, peer_urls, learner: !voter }, reason))
     }
 }
@@ -283,6 +296,7 @@ impl ClusterChange for MemberPromote {
         if args.if_exists && is_absent(view, &args.member) {
             return Ok(ChangePlan::new(Self::SPEC.name, view));
         }
+
         let target = view.select_member(&args.member)?;
         if !target.member.is_learner {
             if args.if_missing || args.if_exists {
@@ -292,6 +306,7 @@ impl ClusterChange for MemberPromote {
             let help = "run `member list` to find the learners, or pass `--if-missing` to accept a voter";
             return Err(BadArgument::invalid("member", problem, help).into());
         }
+
         Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("member", target.member.id.to_string())
             .with_step(PromoteMember { who: target.member.id.into() }, "requested"))
@@ -339,8 +354,10 @@ impl ClusterChange for MemberRemove {
     type Args = MemberRemoveArgs;
 
     fn host_requirements(args: &MemberRemoveArgs) -> Option<HostRequirements> {
-        args.retire
-            .then(|| HostRequirements { extra_members: vec![args.member.0.clone()], ..HostRequirements::default() })
+        if !args.retire {
+            return None;
+        }
+        Some(HostRequirements { extra_members: vec![args.member.0.clone()], ..HostRequirements::default() })
     }
 
     async fn prepare_call(ctx: &CallContext<'_>, args: &Self::Args, _: &ChangeOptions) -> Result<Option<Profile>> {
@@ -377,15 +394,18 @@ impl MemberRemove {
         if if_exists && is_absent(view, member) {
             return Ok(ChangePlan::new(Self::SPEC.name, view));
         }
+
         // An interrupted run may have removed the member and left its alarms.
         let id = view.select_alarm_owner(member)?;
         // The ID is stored, because another member may get the name.
         let mut plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("member", id.to_string());
+
         let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
-        if let Some(next) = view.choose_transferee().filter(|_| leads) {
+        if leads && let Some(next) = view.choose_transferee() {
             let reason = "transfer leadership before the leader is removed, which avoids an election";
             plan = plan.with_step(MoveLeader { to: next.member.id, from: Some(id) }, reason);
         }
+
         plan = plan.with_step(RemoveMember { id }, "requested");
         plan.steps.extend(plan_disarming(view, Some(id)));
         Ok(plan)

@@ -59,8 +59,11 @@ pub(super) fn check_platform(ctx: &CallContext<'_>, joins: bool, retires: Option
 
 fn suggest_scaling(layout: &SetLayout, joins: bool, retires: Option<&MemberRef>) -> String {
     let replicas = layout.replicas;
+    if replicas == 0 {
+        return layout.suggest_scaling_back();
+    }
+
     match retires {
-        _ if replicas == 0 => layout.suggest_scaling_back(),
         None => format!(
             "run {}, and `cluster recover --rejoin {}`",
             layout.format_scale(replicas + 1),

@@ -22,7 +22,7 @@ use etcdsh_observe::HostAccess;
 use etcdsh_observe::hash::compare_for_plan;
 use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
-use etcdsh_observe::view::{DataComparison, MemberVerdict, same_urls};
+use etcdsh_observe::view::{MemberVerdict, same_urls};
 
 use super::platform_steps::check_platform;
 use super::retire::{compare_retiring, find_retiring, observe_retiring, plan_retirement};
@@ -106,24 +106,29 @@ impl ClusterChange for MemberReplace {
             args.name = Some(name);
         }
         wait_for_member_ids(ctx, view, &Self::host_requirements(&args).unwrap_or_default().extra_members).await?;
+
         // A member can respond to all requests and still have different data. Only hashes prove that.
         let by_status = view.inputs.comparison.take();
         let needs_hashes = has_corrupt_alarm(view)
             || MemberReplacement::from_view(view, &args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
         let can_compare = ctx.replay().is_none() && view.voters().filter(|voter| voter.is_serving()).count() > 1;
         let hasher = MemberHasher::new(NeededMember::UseSnapshot);
-        let by_hash =
-            if needs_hashes || can_compare { Some(compare_for_plan(ctx, view, &hasher).await?) } else { None };
-        let is_relevant = |found: &DataComparison| needs_hashes || found.is_undecided || !found.differing.is_empty();
-        view.inputs.comparison = by_hash.filter(is_relevant).or(by_status);
-        // A new member that an earlier run has started keeps its data, and may still be writing them.
-        let old = MemberReplacement::from_view(view, &args)
-            .ok()
-            .filter(|case| case.old.is_some() || case.has_foreign_data(view))
-            .map(|case| case.old.map_or(case.name, |old| old.member.name.clone()));
-        if let Some(old) = old.filter(|_| ctx.replay().is_none() && args.host.is_none()) {
+        let mut comparison = by_status;
+        if needs_hashes || can_compare {
+            let by_hash = compare_for_plan(ctx, view, &hasher).await?;
+            if needs_hashes || by_hash.is_undecided || !by_hash.differing.is_empty() {
+                comparison = Some(by_hash);
+            }
+        }
+        view.inputs.comparison = comparison;
+
+        if ctx.replay().is_none()
+            && args.host.is_none()
+            && let Some(old) = find_host_with_old_data(view, &args)
+        {
             view.inputs.last_copy = refuse_last_copy(ctx, view, &old, hasher).await?;
         }
+
         if args.retire {
             observe_retiring(ctx, view, &args.member).await?;
             if view.select_member(&args.member).is_err() {
@@ -141,13 +146,28 @@ impl ClusterChange for MemberReplace {
             case.check_move(view, &args)?;
             plan = plan_retirement(plan, view, &args.member, Some(case.name.clone()))?;
         }
+
         let urls = case.peer_urls.iter().cloned().map(Value::Text).collect();
-        let member = case.old.map_or_else(|| args.member.0.clone(), |old| old.member.id.to_string());
+        let member = match case.old {
+            Some(old) => old.member.id.to_string(),
+            None => args.member.0.clone(),
+        };
         Ok(plan
             .with_resume_argument("member", member)
             .with_resume_argument("name", case.name)
             .with_resume_argument("peer_urls", Value::List(urls)))
     }
+}
+
+/// Returns the name of the host whose data the replacement gives up.
+fn find_host_with_old_data(view: &ClusterView, args: &Args) -> Option<String> {
+    let case = MemberReplacement::from_view(view, args).ok()?;
+    if let Some(old) = case.old {
+        return Some(old.member.name.clone());
+    }
+
+    // A new member that an earlier run has started keeps its data, and may still be writing them.
+    if case.has_foreign_data(view) { Some(case.name) } else { None }
 }
 
 fn has_corrupt_alarm(view: &ClusterView) -> bool {
@@ -186,52 +206,65 @@ struct MemberReplacement<'v> {
 
 /// Checks that no other member uses the new member's peer URLs. An earlier run may have added or started the new member already.
 fn check_peer_urls_unused(at_urls: Option<&MemberView>, name: &str) -> Result<(), BadArgument> {
-    match at_urls.filter(|at_urls| at_urls.member.has_started() && at_urls.member.name != name) {
-        Some(other) => {
-            let problem = format!("conflicts with the peer URLs of {}", other.member.display_name_with_id());
-            Err(BadArgument::invalid("peer_urls", problem, "use peer URLs that no other member has"))
-        }
-        None => Ok(()),
+    if let Some(other) = at_urls
+        && other.member.has_started()
+        && other.member.name != name
+    {
+        let problem = format!("conflicts with the peer URLs of {}", other.member.display_name_with_id());
+        return Err(BadArgument::invalid("peer_urls", problem, "use peer URLs that no other member has"));
     }
+    Ok(())
 }
 
 impl<'v> MemberReplacement<'v> {
     fn from_view(view: &'v ClusterView, args: &Args) -> Result<Self> {
         let given = if args.peer_urls.is_empty() { Vec::new() } else { parse_peer_urls(&args.peer_urls)? };
-        let by_id = args.member.0.trim().parse::<MemberId>().ok();
-        let find_urls_on_host = |name: &str| view.hosting.find_host(name).and_then(|host| host.peer_urls.clone());
-        let target = match view.select_member(&args.member) {
-            Ok(target) => target,
-            Err(several) if several.code() != codes::MEMBER_NOT_FOUND => return Err(several),
-            // The member was already removed. The remaining steps follow from the arguments or from its host.
-            Err(missing) => {
-                let name = args.name.clone().unwrap_or_else(|| args.member.0.trim().to_owned());
-                let known = if given.is_empty() { find_urls_on_host(&name) } else { Some(given) };
-                let Some(peer_urls) = known else {
-                    let advice =
-                        "if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`";
-                    return Err(missing.with_help(advice));
-                };
-                let at_urls = view.find_by_peer_urls(&peer_urls);
-                check_peer_urls_unused(at_urls, &name)?;
-                // A member that joined and lost its data since is replaced as well.
-                let is_lost =
-                    |m: &&MemberView| m.member.has_started() && !m.is_serving() && !has_own_data(view, m, &name);
-                let old = at_urls.filter(is_lost);
-                let new = at_urls.filter(|m| !is_lost(m));
-                let selector = args.member.0.trim().to_owned();
-                let removed_here = by_id.is_some_and(|id| view.inputs.removed.contains(&id));
-                let unknown = Some(selector).filter(|_| !removed_here && at_urls.is_none());
-                return Ok(MemberReplacement { old, new, name, peer_urls, unknown });
-            }
+        match view.select_member(&args.member) {
+            Ok(target) => Self::for_listed(view, args, given, target),
+            Err(missing) if missing.code() == codes::MEMBER_NOT_FOUND => Self::for_removed(view, args, given, missing),
+            Err(several) => Err(several),
+        }
+    }
+
+    /// The member was already removed. The remaining steps follow from the arguments or from its host.
+    fn for_removed(view: &'v ClusterView, args: &Args, given: Vec<String>, missing: Error) -> Result<Self> {
+        let selector = args.member.0.trim();
+        let name = args.name.clone().unwrap_or_else(|| selector.to_owned());
+        let peer_urls = if !given.is_empty() {
+            given
+        } else if let Some(host) = view.hosting.find_host(&name)
+            && let Some(urls) = &host.peer_urls
+        {
+            urls.clone()
+        } else {
+            let advice = "if an interrupted replacement already removed the member, pass `--name` and `--peer-urls`";
+            return Err(missing.with_help(advice));
         };
+
+        let at_urls = view.find_by_peer_urls(&peer_urls);
+        check_peer_urls_unused(at_urls, &name)?;
+
+        // A member that joined and lost its data since is replaced as well.
+        let is_lost = at_urls.is_some_and(|listed| {
+            listed.member.has_started() && !listed.is_serving() && !has_own_data(view, listed, &name)
+        });
+        let old = if is_lost { at_urls } else { None };
+        let new = if is_lost { None } else { at_urls };
+
+        let removed_here = selector.parse::<MemberId>().is_ok_and(|id| view.inputs.removed.contains(&id));
+        let unknown = if removed_here || at_urls.is_some() { None } else { Some(selector.to_owned()) };
+        Ok(MemberReplacement { old, new, name, peer_urls, unknown })
+    }
+
+    fn for_listed(view: &'v ClusterView, args: &Args, given: Vec<String>, target: &'v MemberView) -> Result<Self> {
         let peer_urls = if given.is_empty() { target.member.peer_urls.clone() } else { given };
         let name = args.name.clone().or_else(|| find_member_name(view, target, &args.member));
         let Some(name) = name else {
             let problem = format!("is required, because {} has never started and has no name", target.member.id);
             return Err(BadArgument::invalid("name", problem, "pass the name of the new member with `--name`").into());
         };
-        let by_id = by_id == Some(target.member.id);
+
+        let by_id = args.member.0.trim().parse::<MemberId>().is_ok_and(|id| id == target.member.id);
         let at_urls = view.find_by_peer_urls(&peer_urls);
         // An unstarted member, or a learner that serves requests, was added as the replacement.
         let is_replacement =
@@ -251,11 +284,14 @@ impl<'v> MemberReplacement<'v> {
         if !view.hosting.can_control(&self.name) {
             return Err(NoHostDriver { member: self.name.clone() }.into());
         }
+
         // The snapshot comes from the old member only if no other voter serves requests.
-        let has_other_voter = |id: &MemberId| view.voters().any(|m| m.member.id != *id && m.is_serving());
-        let except = self.old.or(self.new).map(|m| m.member.id).filter(has_other_voter);
+        let has_other_voter =
+            |id: &MemberId| view.voters().any(|member| member.member.id != *id && member.is_serving());
+        let except = self.old.or(self.new).map(|member| member.member.id).filter(has_other_voter);
         let mut plan = ChangePlan::new(MemberReplace::SPEC.name, view)
             .with_step(SaveSnapshot { path: snapshot, except }, "keep a copy of the data before anything is removed");
+
         plan.refusals.extend(
             self.refuse_healthy_member(view)
                 .or_else(|| self.refuse_unknown_member(view))
@@ -264,16 +300,20 @@ impl<'v> MemberReplacement<'v> {
         plan.refusals.extend(self.refuse_unknown_process(view));
         plan.refusals.extend(self.refuse_undecided_data(view));
         plan.refusals.extend(view.inputs.last_copy.clone());
+
         // The new member copies the leader's data, so that data must be correct.
         plan.steps.extend(self.plan_transfer(view, |leader| view.is_unfit_to_lead(leader)));
         let mut leave = self.plan_removal(view);
         let join = self.plan_addition(view);
         leave.extend(plan_disarming(view, self.old.map(|old| old.member.id)));
-        plan.steps.extend(if self.adds_before_removing() {
-            join.into_iter().chain(leave)
+        if self.adds_before_removing() {
+            plan.steps.extend(join);
+            plan.steps.extend(leave);
         } else {
-            leave.into_iter().chain(join)
-        });
+            plan.steps.extend(leave);
+            plan.steps.extend(join);
+        }
+
         Ok(plan
             .with_step(CompareHashes { all: false }, "check that all members hold the same data")
             .with_step(AwaitHealthy { who: self.new_member() }, "confirm that the new member is healthy"))
@@ -307,15 +347,21 @@ impl<'v> MemberReplacement<'v> {
     /// Returns true if the new member joins before the old one is removed. That requires another name and other peer URLs: etcd accepts
     /// each peer URL once, and a start configuration merges the URLs of members with the same name.
     fn adds_before_removing(&self) -> bool {
-        let differs =
-            |old: &MemberView| old.member.name != self.name && !same_urls(&old.member.peer_urls, &self.peer_urls);
-        self.old.is_some_and(|old| old.known_status().is_some() && differs(old))
+        let Some(old) = self.old else { return false };
+        let moves = old.member.name != self.name && !same_urls(&old.member.peer_urls, &self.peer_urls);
+        old.known_status().is_some() && moves
     }
 
     fn plan_transfer(&self, view: &ClusterView, must_resign: impl Fn(MemberId) -> bool) -> Option<PlanStep> {
-        let from = Some(view.find_leader()?.member.id).filter(|leader| must_resign(*leader))?;
-        let to =
-            Some(view.choose_transferee()?.member.id).filter(|to| self.old.is_none_or(|old| old.member.id != *to))?;
+        let from = view.find_leader()?.member.id;
+        if !must_resign(from) {
+            return None;
+        }
+        let to = view.choose_transferee()?.member.id;
+        if self.old.is_some_and(|old| old.member.id == to) {
+            return None;
+        }
+
         let reason = "transfer leadership away from a leader that is being replaced or has different data".to_owned();
         Some(PlanStep { action: MoveLeader { to, from: Some(from) }.into(), reason })
     }
@@ -327,6 +373,7 @@ impl<'v> MemberReplacement<'v> {
         let mut steps =
             Vec::from_iter(self.plan_transfer(view, |leader| leader == id && !view.is_unfit_to_lead(leader)));
         let mut add_step = |action, reason: &str| steps.push(PlanStep { action, reason: reason.to_owned() });
+
         // A host driver knows one host per name. If the data there is not the old member's, the old member's host
         // cannot be reached. The old member exits when it learns that it was removed.
         let is_own = |data: &DataOwner| matches!(data, DataOwner::Member { member, .. } if *member == id);
@@ -337,6 +384,7 @@ impl<'v> MemberReplacement<'v> {
             add_step(StopMember { id, name }.into(), "a removed member must not keep running on its old data");
         }
         add_step(RemoveMember { id }.into(), "remove the old member; its ID is never reused");
+
         // With two voters, the removal needs the vote of the old member. It is removed first and stopped afterwards.
         let voters_with_new = view.voters().count() + usize::from(self.new.is_none_or(|new| new.member.is_learner));
         if self.adds_before_removing() && voters_with_new == 2 {
@@ -357,8 +405,10 @@ impl<'v> MemberReplacement<'v> {
             Some(DataOwner::Member { member, .. }) => Some(*member),
             _ => self.old.map(|old| old.member.id),
         };
-        let archive =
-            self.has_foreign_data(view).then(|| ArchiveData { name: self.name.clone(), id, other_cluster: None });
+        let mut archive = None;
+        if self.has_foreign_data(view) {
+            archive = Some(ArchiveData { name: self.name.clone(), id, other_cluster: None });
+        }
         steps.extend(plan_learner(view, &self.name, &self.peer_urls, self.new, archive));
         steps
     }
@@ -366,23 +416,27 @@ impl<'v> MemberReplacement<'v> {
     /// Finds a process that runs on the host although its member was removed. A service manager may restart it again and again.
     fn find_stray_process(&self, view: &ClusterView) -> Option<MemberId> {
         let host = &view.hosting.find_host(&self.name)?.view;
-        let data = match host.data {
+        let owner = match host.data {
             DataOwner::Member { member, .. } => member,
             DataOwner::None | DataOwner::Unknown(_) => MemberId(0),
         };
-        let own = self.new.is_some_and(|new| new.member.id == data);
-        (self.old.is_none() && host.process == HostProcessState::Running && !own).then_some(data)
+
+        let is_new_member = self.new.is_some_and(|new| new.member.id == owner);
+        let is_stray = self.old.is_none() && host.process == HostProcessState::Running && !is_new_member;
+        if is_stray { Some(owner) } else { None }
     }
 
     /// Returns true if the host has data that is not the new member's own. With a closure, the data is not visible: it
     /// is archived before the member is added, and left alone afterwards.
     fn has_foreign_data(&self, view: &ClusterView) -> bool {
-        let is_own = |member: &MemberId| self.new.is_some_and(|new| new.member.id == *member);
-        match (&view.hosting, view.host_data(&self.name)) {
-            (HostAccess::Closure, _) => self.new.is_none(),
-            (_, Some(DataOwner::Member { member, .. })) => !is_own(member),
-            (_, Some(DataOwner::Unknown(_))) => true,
-            (_, Some(DataOwner::None) | None) => false,
+        if matches!(view.hosting, HostAccess::Closure) {
+            return self.new.is_none();
+        }
+
+        match view.host_data(&self.name) {
+            Some(DataOwner::Member { member, .. }) => self.new.is_none_or(|new| new.member.id != *member),
+            Some(DataOwner::Unknown(_)) => true,
+            Some(DataOwner::None) | None => false,
         }
     }
 }
@@ -443,9 +497,17 @@ async fn find_host_of_unstarted(
     view: &ClusterView,
     wanted: &MemberRef,
 ) -> Result<Option<String>> {
-    let Some(target) = view.select_member(wanted).ok().filter(|m| !m.member.has_started()) else { return Ok(None) };
+    let Ok(target) = view.select_member(wanted) else { return Ok(None) };
+    if target.member.has_started() {
+        return Ok(None);
+    }
+
     let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
-    for host in hosts.iter().filter(|host| view.members.iter().all(|m| m.member.name != host.member_name())) {
+    for host in &hosts {
+        if view.members.iter().any(|listed| listed.member.name == host.member_name()) {
+            continue;
+        }
+
         let urls = match host.peer_urls() {
             None => host.read_peer_urls(ctx).await,
             urls => urls,
@@ -462,42 +524,57 @@ fn find_member_name(view: &ClusterView, member: &MemberView, wanted: &MemberRef)
     if member.member.has_started() {
         return Some(member.member.name.clone());
     }
+
     let HostAccess::Drivers(hosts) = &view.hosting else { return None };
     let has_same_urls = |urls: &Vec<String>| same_urls(urls, &member.member.peer_urls);
-    let by_url = hosts.iter().find(|host| host.peer_urls.as_ref().is_some_and(has_same_urls));
+    if let Some(host) = hosts.iter().find(|host| host.peer_urls.as_ref().is_some_and(has_same_urls)) {
+        return Some(host.view.name.clone());
+    }
+
     // An ID or a URL is not a name, although a sandbox would accept it.
     let is_name = wanted.0.parse::<MemberId>().is_err() && !wanted.0.contains("://");
-    let find_by_name = || (is_name && view.hosting.can_control(&wanted.0)).then(|| wanted.0.clone());
-    by_url.map(|host| host.view.name.clone()).or_else(find_by_name)
+    if is_name && view.hosting.can_control(&wanted.0) { Some(wanted.0.clone()) } else { None }
 }
 
 impl MemberReplacement<'_> {
     /// Refuses to replace a healthy member, unless it moves to other peer URLs.
     fn refuse_healthy_member(&self, view: &ClusterView) -> Option<StepRefusal> {
-        let old = self.old.filter(|old| same_urls(&old.member.peer_urls, &self.peer_urls))?;
+        let old = self.old?;
         let id = old.member.id;
+        if !same_urls(&old.member.peer_urls, &self.peer_urls) {
+            return None;
+        }
+
         // The alarm names the members that differ from the leader, also if the leader is the corrupt one.
         let is_outvoting = has_corrupt_alarm(view)
             && old.is_serving()
-            && view.members.iter().any(|m| view.has_different_data(m.member.id));
-        let healthy =
-            (view.assess_member(old) == MemberVerdict::Healthy || is_outvoting) && !view.has_different_data(id);
+            && view.members.iter().any(|member| view.has_different_data(member.member.id));
+        let seems_healthy = view.assess_member(old) == MemberVerdict::Healthy || is_outvoting;
+        if !seems_healthy || view.has_different_data(id) {
+            return None;
+        }
+
         let data = match &view.inputs.comparison {
             Some(comparison) => comparison.reason.as_str(),
             None => "its data was not compared with the other members; run `hash` to compare it",
         };
-        healthy.then(|| StepRefusal {
+        let remedy =
+            if is_outvoting { CORRUPT_ADVICE } else { "run `health` and `hash` to find the member to replace" };
+        Some(StepRefusal {
             code: RefusalCode::MemberHealthy,
             message: format!("{} is healthy: {data}", view.member_label(id)),
-            remedy: if is_outvoting { CORRUPT_ADVICE } else { "run `health` and `hash` to find the member to replace" }
-                .to_owned(),
+            remedy: remedy.to_owned(),
         })
     }
 
     /// Refuses to copy the leader's data while others contradict them: the copy would make a majority of what may be the wrong side.
     fn refuse_undecided_data(&self, view: &ClusterView) -> Option<StepRefusal> {
-        let comparison = view.inputs.comparison.as_ref().filter(|comparison| comparison.is_undecided)?;
-        self.old.is_none_or(|old| !old.is_serving()).then(|| StepRefusal {
+        let comparison = view.inputs.comparison.as_ref()?;
+        if !comparison.is_undecided || self.old.is_some_and(MemberView::is_serving) {
+            return None;
+        }
+
+        Some(StepRefusal {
             code: RefusalCode::DataDiffers,
             message: format!("the new member would copy the leader's data, which may be wrong: {}", comparison.reason),
             remedy:
@@ -512,12 +589,16 @@ impl MemberReplacement<'_> {
     fn refuse_unknown_member(&self, view: &ClusterView) -> Option<StepRefusal> {
         let voters = view.voters().count();
         let selector = self.unknown.as_ref()?;
-        (voters % 2 == 1).then(|| StepRefusal {
+        if voters.is_multiple_of(2) {
+            return None;
+        }
+
+        Some(StepRefusal {
             code: RefusalCode::NotAMember,
             message: format!(
                 "{} is not a member; adding it would result in {} voters, which tolerate no more failures than \
                  {voters}",
-                etcdsh_base::units::escape_word(selector),
+                escape_word(selector),
                 voters + 1
             ),
             remedy: "check the name with `member list`. To resume an interrupted replacement, use `change resume`. To add a \
@@ -531,7 +612,11 @@ impl MemberReplacement<'_> {
         let voters = view.voters().count();
         let target = self.old.or(self.new)?;
         let is_extra_learner = target.member.is_learner && voters % 2 == 1;
-        is_extra_learner.then(|| StepRefusal {
+        if !is_extra_learner {
+            return None;
+        }
+
+        Some(StepRefusal {
             code: RefusalCode::NotAVoter,
             message: format!(
                 "{} is a learner, but its replacement would be a voter; that would result in {} voters, which \
@@ -547,9 +632,12 @@ impl MemberReplacement<'_> {
 
     /// Refuses to remove a member without stopping it if the state of its process is unknown.
     fn refuse_unknown_process(&self, view: &ClusterView) -> Option<StepRefusal> {
-        let old = self.old.filter(|old| old.member.name != self.name)?;
-        let host =
-            view.hosting.find_host(&old.member.name).filter(|_| !view.hosting.knows_process(&old.member.name))?;
+        let old = self.old?;
+        let host = view.hosting.find_host(&old.member.name)?;
+        if old.member.name == self.name || view.hosting.knows_process(&old.member.name) {
+            return None;
+        }
+
         let why = match &host.view.data {
             DataOwner::Unknown(why) => why.as_str(),
             _ => "its host does not report the process state",
