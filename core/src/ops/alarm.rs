@@ -50,19 +50,23 @@ impl Operation for AlarmList {
                 (view.alarms, view.members.into_iter().map(|view| view.member).collect::<Vec<_>>())
             }
         };
+
         let find_started = |id: MemberId| members.iter().find(|member| member.id == id && member.has_started());
-        let build_row = |a: &Alarm| AlarmRow {
-            member_id: a.member_id,
-            name: find_started(a.member_id).map(Member::display_name),
-            alarm: a.kind,
+        let build_row = |alarm: &Alarm| AlarmRow {
+            member_id: alarm.member_id,
+            name: find_started(alarm.member_id).map(Member::display_name),
+            alarm: alarm.kind,
         };
         Ok(alarms.iter().map(build_row).collect())
     }
 
     fn build_screen(report: &Self::Report, cluster: &str) -> Option<ResultScreen> {
+        if report.is_empty() {
+            return None;
+        }
+
         let alarms = format_count(report.len(), "alarm");
-        (!report.is_empty())
-            .then(|| ResultScreen::new(format!("{cluster} has {alarms}.")).with_part(ScreenPart::Columns(&[])))
+        Some(ResultScreen::new(format!("{cluster} has {alarms}.")).with_part(ScreenPart::Columns(&[])))
     }
 }
 
@@ -124,6 +128,7 @@ impl ClusterChange for AlarmDisarm {
             DisarmKind::NoSpace => AlarmKind::NoSpace,
             DisarmKind::Corrupt => AlarmKind::Corrupt,
         };
+
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
         if let Some(id) = only {
             plan = plan.with_resume_argument("member", id.to_string());
@@ -135,11 +140,14 @@ impl ClusterChange for AlarmDisarm {
             }
             plan = plan.with_step(CompareHashes { all: true }, "check that all members hold the same data");
         }
-        let raised = view.alarms.iter().filter(|a| a.kind == wanted && only.is_none_or(|id| id == a.member_id));
+
+        let raised =
+            view.alarms.iter().filter(|alarm| alarm.kind == wanted && only.is_none_or(|id| id == alarm.member_id));
         for alarm in raised {
             let action = DisarmAlarm { id: alarm.member_id, kind: alarm.kind };
             plan = plan.with_step(action, "requested");
         }
+
         if kind == DisarmKind::NoSpace && !plan.steps.is_empty() {
             plan.refusals.extend(refuse_full_database(view, quota.map(|quota| quota.0)));
         }
@@ -149,14 +157,11 @@ impl ClusterChange for AlarmDisarm {
 
 /// Checks that a given quota is positive.
 pub(crate) fn check_quota(quota: Option<ByteSize>) -> Result<(), BadArgument> {
-    match quota.filter(|quota| quota.0 <= 0) {
-        Some(_) => Err(BadArgument::invalid(
-            "quota",
-            "must be greater than 0",
-            "use the value of --quota-backend-bytes, which is 2 GiB by default",
-        )),
-        None => Ok(()),
+    if quota.is_some_and(|quota| quota.0 <= 0) {
+        let help = "use the value of --quota-backend-bytes, which is 2 GiB by default";
+        return Err(BadArgument::invalid("quota", "must be greater than 0", help));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -75,11 +75,14 @@ impl ClusterChange for AuthEnable {
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: NoArgs) -> Result<NoArgs> {
         add_lockout_inputs(ctx, view).await?;
+
         let user = ctx.require_cluster()?.profile().user.as_ref();
         let is_relevant = view.require_access_view()?.is_ready_for_auth();
-        if let Some(user) = user.filter(|_| is_relevant) {
+        if is_relevant && let Some(user) = user {
             let login = check_login(ctx, view, user).await;
-            view.inputs.access.iter_mut().for_each(|access| access.login = Some(login.clone()));
+            if let Some(access) = &mut view.inputs.access {
+                access.login = Some(login);
+            }
         }
         Ok(args)
     }
@@ -87,8 +90,8 @@ impl ClusterChange for AuthEnable {
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
         let reason = format!("every client must then authenticate as an existing user; users: {}", access.users.len());
-        let plan = ChangePlan::new(Self::SPEC.name, view);
-        let mut plan = plan.with_step(AccessChange::EnableAuth, reason);
+        let mut plan = ChangePlan::new(Self::SPEC.name, view).with_step(AccessChange::EnableAuth, reason);
+
         plan.refusals.extend(refuse_lockout(access));
         plan.refusals.extend(refuse_certificate(access));
         plan.refusals.extend(refuse_api_server_lockout(view, access));
@@ -117,11 +120,11 @@ impl ClusterChange for AuthDisable {
     }
 
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
-        let urls: Vec<&str> = view.members.iter().flat_map(|m| &m.member.client_urls).map(String::as_str).collect();
-        let who = match urls.iter().all(|url| url.starts_with("https://")) {
-            true => "any client with a trusted certificate",
-            false => "any client",
-        };
+        let urls: Vec<&str> =
+            view.members.iter().flat_map(|member| &member.member.client_urls).map(String::as_str).collect();
+        let has_only_tls = urls.iter().all(|url| url.starts_with("https://"));
+        let who = if has_only_tls { "any client with a trusted certificate" } else { "any client" };
+
         let reason = format!("{who} that can reach {} will have full access to all keys and members", urls.join(", "));
         let action = AccessChange::DisableAuth;
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))

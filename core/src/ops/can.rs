@@ -108,6 +108,7 @@ impl Operation for CanOperation {
         let comparison = compare_statuses(ctx, &view).await;
         view.inputs.comparison = comparison.filter(|found| found.differing.len() * 2 < view.voters().count());
         add_diagnosis(ctx, &mut view).await?;
+
         if matches!(args.action, CheckedChange::Replace | CheckedChange::Restart) {
             let names = [args.member.0.clone()];
             view.hosting = observe_member_hosts(ctx, &view, HostClosures::default(), &names).await?;
@@ -115,6 +116,7 @@ impl Operation for CanOperation {
         if args.action == CheckedChange::Replace {
             replace::MemberReplace::prepare_args(ctx, &mut view, to_replace_args(&args.member)).await?;
         }
+
         let mut plan = plan_change(&view, args.action, &args.member)?;
         if view.accepts_writes()
             && let Some(running) = find_running_change(ctx, ReadConsistency::Linearizable).await
@@ -158,6 +160,7 @@ impl Operation for CanOperation {
 
 fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links: &BrokenLinks) -> ChangeCheck {
     let table = build_plan_table(&plan, view);
+
     let mut server_accepts = true;
     let mut after = view.clone();
     let mut tolerance_during = None;
@@ -170,6 +173,7 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links
         server_accepts &= step.action.check_accepted(&after).is_ok();
         after = predict_after(&after, &step.action);
     }
+
     let label = table.last().map_or_else(String::new, |step| step.target.clone());
     let refusals = approve_plan(plan, view, &[]).err().map(|refused| refused.refusals).unwrap_or_default();
     ChangeCheck {
@@ -199,7 +203,7 @@ fn to_replace_args(member: &MemberRef) -> replace::Args {
 fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) -> Result<ChangePlan> {
     match action {
         CheckedChange::Add => {
-            let is_free = |name: &String| view.members.iter().all(|m| m.member.name != *name);
+            let is_free = |name: &String| view.members.iter().all(|known| known.member.name != *name);
             let name = (0..).map(|number| format!("new-{number}")).find(is_free).unwrap_or_default();
             let args = member::MemberAddArgs {
                 name,
@@ -209,6 +213,7 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
                 start: false,
                 ssh: None,
             };
+
             // `can` takes the URL in the argument `member`, so the error names that argument.
             member::MemberAdd::plan(view, args).map_err(|error| {
                 let help = error.help().unwrap_or_default();

@@ -18,10 +18,11 @@ use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::call::operation::{CatalogueEntry, OperationList};
 use etcdsh_observe::local_history::runs::{
-    RunName, RunRecord, RunState, find_last_resume, find_run, list_runs, list_unreadable,
+    RunName, RunRecord, RunState, StepRecord, find_last_resume, find_run, list_runs, list_unreadable,
 };
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::to_i64;
+use itertools::Itertools;
 
 use super::cert::renew::CertRenew;
 use super::prelude::*;
@@ -69,27 +70,31 @@ impl Operation for ChangeList {
     type Report = Vec<ChangeRunRow>;
 
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ChangeRunRow>> {
-        let build_row = |run: etcdsh_observe::local_history::runs::RunRecord| ChangeRunRow {
-            started: parse_journal_time(&run.started),
-            done: to_i64(run.count_finished_steps()),
-            steps: to_i64(run.planned.len()),
-            id: run.id,
-            operation: run.operation,
-            state: run.state,
-            cluster_id: run.cluster_id,
-        };
         let state = &ctx.caller_dirs().state;
         let unreadable = list_unreadable(state);
         if !unreadable.is_empty() {
             ctx.send_event(&OperationEvent::Warning { message: describe_unreadable(&unreadable) });
         }
+
         Ok(list_runs(state).into_iter().map(build_row).collect())
+    }
+}
+
+fn build_row(run: RunRecord) -> ChangeRunRow {
+    ChangeRunRow {
+        started: parse_journal_time(&run.started),
+        done: to_i64(run.count_finished_steps()),
+        steps: to_i64(run.planned.len()),
+        id: run.id,
+        operation: run.operation,
+        state: run.state,
+        cluster_id: run.cluster_id,
     }
 }
 
 /// Returns the warning about journals that cannot be read.
 fn describe_unreadable(unreadable: &[String]) -> String {
-    let names = unreadable.iter().map(|name| etcdsh_base::units::escape_word(name)).collect::<Vec<_>>().join(", ");
+    let names = unreadable.iter().map(|name| escape_word(name)).join(", ");
     format!("cannot read the journals of these runs: {names}")
 }
 
@@ -167,18 +172,7 @@ impl Operation for ChangeShow {
 
     async fn run(ctx: &CallContext<'_>, ChangeShowArgs { id }: ChangeShowArgs) -> Result<RecordedRun> {
         let run = find_run(&ctx.caller_dirs().state, &id.0)?;
-        let convert_step = |step: etcdsh_observe::local_history::runs::StepRecord| {
-            let word = step.action.get("action").and_then(serde_json::Value::as_str).unwrap_or_default();
-            RecordedStep {
-                number: step.number,
-                step: word.to_owned(),
-                outcome: step.outcome,
-                time: parse_journal_time(&step.time),
-                detail: step.detail,
-                action: convert_json(step.action),
-                result: convert_json(step.result),
-            }
-        };
+
         Ok(RecordedRun {
             id: run.id,
             started: parse_journal_time(&run.started),
@@ -191,6 +185,19 @@ impl Operation for ChangeShow {
             args: convert_json(serde_json::Value::Object(run.resume_args)),
             resumes: run.resumes,
         })
+    }
+}
+
+fn convert_step(step: StepRecord) -> RecordedStep {
+    let word = step.action.get("action").and_then(serde_json::Value::as_str).unwrap_or_default();
+    RecordedStep {
+        number: step.number,
+        step: word.to_owned(),
+        outcome: step.outcome,
+        time: parse_journal_time(&step.time),
+        detail: step.detail,
+        action: convert_json(step.action),
+        result: convert_json(step.result),
     }
 }
 
@@ -239,13 +246,18 @@ impl<L: OperationList> Operation for ChangeResume<L> {
 
     /// Resuming a restore or a renewal needs the same capability as starting one.
     fn find_capability(dirs: &CallerDirs, args: &Record) -> Option<Capability> {
-        let run = find_last_resume(&dirs.state, find_run(&dirs.state, args.get("id")?.as_text()?).ok()?);
+        let id = args.get("id")?.as_text()?;
+        let run = find_last_resume(&dirs.state, find_run(&dirs.state, id).ok()?);
         let is_check =
             |step: &serde_json::Value| step.get("action").is_some_and(|word| word == CheckCertificates::WORD);
+
         if run.operation == CertRenew::SPEC.name || run.planned.iter().any(is_check) {
-            return Some(Capability::Certificates);
+            Some(Capability::Certificates)
+        } else if is_restore(&run) || run.operation == ClusterRecover::SPEC.name {
+            Some(Capability::Restore)
+        } else {
+            None
         }
-        (is_restore(&run) || run.operation == ClusterRecover::SPEC.name).then_some(Capability::Restore)
     }
 
     async fn run(ctx: &CallContext<'_>, ChangeArgs { args, options, .. }: Self::Args) -> Result<Self::Report> {
@@ -261,12 +273,17 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         if run.operation == MemberExec::SPEC.name {
             return Err(ProgramNotResumable { id: run.id }.into());
         }
-        let entry = L::find_entry(&run.operation).filter(|entry| entry.is_change() || is_restore(&run));
-        let entry =
-            entry.ok_or_else(|| UnknownRunOperation { id: run.id.clone(), operation: run.operation.clone() })?;
-        if !entry.spec.runs_after_expiry {
-            ctx.cluster.iter().try_for_each(|cluster| cluster.check_not_expired())?;
+
+        let entry = match L::find_entry(&run.operation) {
+            Some(entry) if entry.is_change() || is_restore(&run) => entry,
+            _ => return Err(UnknownRunOperation { id: run.id, operation: run.operation }.into()),
+        };
+        if !entry.spec.runs_after_expiry
+            && let Some(cluster) = &ctx.cluster
+        {
+            cluster.check_not_expired()?;
         }
+
         let mut record = restore_arguments(entry, &run, args.closure, &options)?;
         let hooks = HookClosures { before: args.before, while_stopped: args.while_stopped, after: args.after };
         restore_hooks(&mut record, hooks)?;
@@ -294,18 +311,20 @@ pub(crate) fn restore_arguments(
 ) -> Result<Record> {
     let mut record: Record =
         run.resume_args.clone().into_iter().map(|(name, field)| (name, convert_json(field))).collect();
-    let hook = entry.all_params().find(|param| param.kind == Kind::Closure);
-    match (hook, closure) {
-        (Some(param), Some(ClosureId(number))) => {
+
+    if let Some(param) = entry.all_params().find(|param| param.kind == Kind::Closure) {
+        if let Some(ClosureId(number)) = closure {
             record.insert(param.name, Value::Closure(usize::try_from(number).map_err(Error::internal)?));
+        } else if run.by_closure {
+            return Err(MissingRunClosure { id: run.id.clone() }.into());
         }
-        (Some(_), None) if run.by_closure => return Err(MissingRunClosure { id: run.id.clone() }.into()),
-        _ => {}
     }
+
     let allowed = run.allow.iter().filter_map(|word| RefusalCode::ALL.iter().copied().find(|code| code.word() == word));
     let allow = options.allow.iter().copied().chain(allowed).map(|code| Value::from(code.word())).collect();
     record.insert("allow", Value::List(allow));
     record.insert("dry_run", options.dry_run);
+
     // The time limit of the first run is the minimum.
     let first_wait = record.get("wait").and_then(etcdsh_base::value::parse_elapsed).unwrap_or_default();
     record.insert("wait", Value::Elapsed(options.wait.0.max(first_wait)));

@@ -44,24 +44,29 @@ impl ClusterChange for CompactOperation {
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
-        if let (Some(at), None, None, None) = (args.at, args.revision, args.keep, args.age) {
-            let revision = resolve_time(ctx, view, "at", at)?.revision;
-            return Ok(Args { revision: Some(revision.0), at: None, ..args });
+        match args {
+            Args { at: Some(at), revision: None, keep: None, age: None, .. } => {
+                let revision = resolve_time(ctx, view, "at", at)?.revision;
+                Ok(Args { revision: Some(revision.0), at: None, ..args })
+            }
+            Args { age: Some(age), revision: None, keep: None, at: None, .. } => {
+                // A recording has no revisions of earlier times.
+                ctx.require_cluster()?;
+                let revision = revision_samples::find_revision_older_than(ctx.caller_dirs(), view, age.to_duration());
+                let revision = revision.ok_or(RevisionAgeUnknown { age, cluster: view.cluster_id })?;
+                Ok(Args { revision: Some(revision.0), age: None, ..args })
+            }
+            _ => Ok(args),
         }
-        let Some(age) = args.age.filter(|_| args.revision.is_none() && args.keep.is_none() && args.at.is_none()) else {
-            return Ok(args);
-        };
-        // A recording has no revisions of earlier times.
-        ctx.require_cluster()?;
-        let revision = revision_samples::find_revision_older_than(ctx.caller_dirs(), view, age.to_duration());
-        let revision = revision.ok_or(RevisionAgeUnknown { age, cluster: view.cluster_id })?;
-        Ok(Args { revision: Some(revision.0), age: None, ..args })
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+        if args.at.is_some() {
+            return Err(CompactionUnclear { argument: "at" }.into());
+        }
+
         let newest = view.newest_revision().unwrap_or(Revision(0)).0;
         let (revision, reason) = match (args.revision, args.keep, args.age) {
-            _ if args.at.is_some() => return Err(CompactionUnclear { argument: "at" }.into()),
             (Some(revision), None, None) => (revision, "the older history is no longer needed".to_owned()),
             (None, Some(keep), None) if keep < 0 => {
                 return Err(BadArgument::invalid("keep", "is negative", "use 0 or more").into());
@@ -69,15 +74,14 @@ impl ClusterChange for CompactOperation {
             (None, Some(keep), None) => {
                 // Count back from the revision that all voters have, because a member cannot compact a future revision.
                 let newest = view.common_revision().map_or(newest, |revision| revision.0);
-                (
-                    newest - keep,
-                    format!(
-                        "revisions to keep: {keep}, counted back from revision {newest}, the newest that all voters have"
-                    ),
-                )
+                let reason = format!(
+                    "revisions to keep: {keep}, counted back from revision {newest}, the newest that all voters have"
+                );
+                (newest - keep, reason)
             }
             _ => return Err(CompactionUnclear { argument: "revision" }.into()),
         };
+
         if args.revision.is_some_and(|revision| revision < 1) {
             let problem = format!("is {revision}, but revisions start at 1");
             return Err(BadArgument::invalid("revision", problem, "pass the oldest revision to keep").into());
@@ -86,6 +90,7 @@ impl ClusterChange for CompactOperation {
             let problem = format!("is {revision}, but the newest revision is {newest}");
             return Err(BadArgument::invalid("revision", problem, "use a revision that the cluster has reached").into());
         }
+
         let plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", revision)
             .with_resume_argument("keep", Value::Null)

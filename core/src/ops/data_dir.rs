@@ -15,6 +15,7 @@ use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::store::open_store;
 use etcdsh_storage::format::wal::WalMetadata;
 use etcdsh_storage::restore::{NewCluster, raise_revision};
+use itertools::Itertools;
 
 use super::prelude::*;
 use super::snapshot::restore::generate_token;
@@ -134,6 +135,7 @@ impl Operation for DataDirRepair {
         let stopped = lock_data_dir(ctx, &args)?;
         let path = choose_path(ctx, &args, &stopped)?;
         let backups = locate_backups(ctx, &args).await?;
+
         // The file is created first, so that an existing one is reported before any work.
         let mut file = None;
         let mut scratch = ctx.caller_dirs().state.join("repair");
@@ -146,6 +148,7 @@ impl Operation for DataDirRepair {
             scratch = file_source::choose_dirs_for_copies(ctx, secret)?.state.join("repair");
         }
         let scratch = StagingDir::create_beside(&scratch)?;
+
         let mut plan = RepairPlan::read(ctx, &stopped, backups, scratch.path()).await?;
         plan.find_program(ctx, &args).await?;
         if let Err(refusal) = plan.check(&args) {
@@ -154,10 +157,12 @@ impl Operation for DataDirRepair {
             return Err(Error::from(refusal).with_refused_plan(shown));
         }
         let Some(mut file) = file else { return Ok(plan.build_report()) };
+
         let saved = plan.save(ctx, scratch.path(), file.part_path()).await?;
         // The result may have shown a further loss.
         plan.check(&args)?;
         file.finish()?;
+
         let mut report = RepairReport {
             changed: args.in_place,
             path: Some(path.to_string_lossy().into_owned()),
@@ -173,6 +178,7 @@ impl Operation for DataDirRepair {
                 file_source::create_from_file(ctx, "file", &path, move |image| stopped.install(image, &files)).await?;
             report.data_dir_aside = Some(archive.to_string_lossy().into_owned());
         }
+
         report.advice.push(plan.suggest_next_step(&args, &path));
         Ok(report)
     }
@@ -184,6 +190,7 @@ impl Operation for DataDirRepair {
             Some(_) if report.changed => format!("Repaired the data directory; its data is {result}."),
             Some(_) => format!("Saved a repaired snapshot, whose data is {result}."),
         };
+
         let columns = &[
             "damage",
             "method",
@@ -207,6 +214,7 @@ fn lock_data_dir(ctx: &CallContext<'_>, args: &Args) -> Result<StoppedDataDir> {
         let help = "run the command with `--in-place` and without `--dry-run`, which finishes that repair";
         return Err(BadArgument::invalid("dir", "has an interrupted repair", help).into());
     }
+
     stopped.finish_install(&archive)?;
     ctx.warn(format!(
         "an interrupted repair was finished first, so this report is about its result; the damaged files are in {}",
@@ -218,6 +226,7 @@ fn lock_data_dir(ctx: &CallContext<'_>, args: &Args) -> Result<StoppedDataDir> {
 fn choose_path(ctx: &CallContext<'_>, args: &Args, stopped: &StoppedDataDir) -> Result<PathBuf> {
     let name = format!("repaired-{}.db", chrono::Utc::now().format("%Y%m%dT%H%M%S%.3fZ"));
     let path = args.file.clone().unwrap_or_else(|| ctx.caller_dirs().cwd.join(name));
+
     let directory = path.parent().and_then(|parent| parent.canonicalize().ok()).unwrap_or_default();
     if !args.dry_run && (directory.starts_with(&stopped.member) || Some(directory) == stopped.find_wal()) {
         let help = "pass a file in another directory as the second argument";
@@ -230,7 +239,9 @@ fn choose_path(ctx: &CallContext<'_>, args: &Args, stopped: &StoppedDataDir) -> 
 async fn locate_backups(ctx: &CallContext<'_>, args: &Args) -> Result<Vec<DatabaseFile>> {
     let Some(path) = &args.backup else { return Ok(Vec::new()) };
     let mut files = vec![file_source::locate_database(ctx, "backup", path).await?];
-    if let Some((base, _)) = ctx.find_point_in_time(path).and_then(|point| split_point_in_time(&point.pinned)) {
+    if let Some(point) = ctx.find_point_in_time(path)
+        && let Some((base, _)) = split_point_in_time(&point.pinned)
+    {
         files.push(file_source::locate_database(ctx, "backup", &base).await?);
     }
     Ok(files)
@@ -257,12 +268,14 @@ impl RepairPlan {
         let (snapshot, corrupt) = SnapFile::find_newest(&stopped.member.join("snap"));
         let wal = stopped.find_wal();
         let scratch = scratch.to_owned();
+
         file_source::run_on_files(ctx, &database.clone(), move |control| {
             let backups = backups.into_iter().map(|file| open_store(file, Arc::clone(&control)));
             let backups = backups.collect::<Result<Vec<_>, _>>()?;
-            let mut survey =
-                DiskSurvey::read(database.exists().then_some(&*database), snapshot, wal.as_deref(), &control)?;
+            let existing = if database.exists() { Some(&*database) } else { None };
+            let mut survey = DiskSurvey::read(existing, snapshot, wal.as_deref(), &control)?;
             survey.damage.extend(corrupt.iter().map(|(_, problem)| problem.to_string()));
+
             // A state of a continuous backup has the Raft index of its base snapshot, so the WAL continues only that.
             let mut base = match survey.find_complete_base(backups.last(), &scratch)? {
                 Some(base) => base,
@@ -271,6 +284,7 @@ impl RepairPlan {
             if survey.wal.is_truncated {
                 base.losses.from_revision.get_or_insert(base.revision + 1);
             }
+
             let identity = survey.find_identity(&base)?;
             let writes = survey.count_later_writes(&base)?;
             Ok(RepairPlan { survey, base, identity, wal, writes, program: None })
@@ -282,6 +296,7 @@ impl RepairPlan {
         if self.writes == 0 {
             return Ok(());
         }
+
         let named = args.etcd.as_ref().map(|path| path.to_string_lossy());
         self.program = EtcdProgram::find_local(ctx, named.as_deref(), self.identity.version).await?;
         if named.is_some() && self.program.is_none() {
@@ -304,8 +319,9 @@ impl RepairPlan {
         if !self.is_complete() && self.base.revision <= 1 && self.writes == 0 {
             return Err(RepairRefusal::NothingLeft { damage });
         }
+
         if args.in_place {
-            self.find_only_member()?;
+            self.only_member()?;
             // etcd creates an empty database in place of a missing one.
             let is_new =
                 self.base.method == RepairMethod::ReadableKeys && self.base.records.applied.consistent_index < Some(1);
@@ -316,27 +332,28 @@ impl RepairPlan {
                 return Err(RepairRefusal::V2Data);
             }
         }
+
         if !self.is_complete() && !args.allow.contains(&RepairRefusalCode::WritesMissing) {
             let losses = self.describe_losses().join("; ");
             return Err(RepairRefusal::Incomplete { damage, losses, has_wal: self.wal.is_some() });
         }
         if self.writes > 0 && self.program.is_none() {
-            let version = self.identity.version.map_or("3".to_owned(), |it| format!("{}.{}", it.major, it.minor));
+            let version = match self.identity.version {
+                Some(version) => format!("{}.{}", version.major, version.minor),
+                None => "3".to_owned(),
+            };
             return Err(RepairRefusal::NoProgram { writes: self.writes, version });
         }
         Ok(())
     }
 
-    fn find_only_member(&self) -> Result<&Member, RepairRefusal> {
+    fn only_member(&self) -> Result<&Member, RepairRefusal> {
         let is_whole = !self.base.losses.buckets.iter().any(|name| name == "members");
         match self.identity.members.as_slice() {
             [] => Err(RepairRefusal::Unreadable { what: "the members" }),
             [_] if !is_whole => Err(RepairRefusal::Unreadable { what: "the members" }),
             [only] if self.survey.wal.owner.is_none_or(|owner| owner.member == only.id) => Ok(only),
-            members => {
-                let names: Vec<_> = members.iter().map(Member::display_name).collect();
-                Err(RepairRefusal::OtherMembers { names: names.join(", ") })
-            }
+            members => Err(RepairRefusal::OtherMembers { names: members.iter().map(Member::display_name).join(", ") }),
         }
     }
 
@@ -346,14 +363,17 @@ impl RepairPlan {
         if let (Some(wal), Some(program)) = (&self.wal, &self.program) {
             later = Some(LaterEntries { wal, indexes, programs: vec![program.clone()], timeout: APPLY_TIMEOUT });
         }
+
         let mut identity = self.identity.clone();
         if !self.is_complete() {
             // With a Raft index, the snapshot would pass for a backup that the WAL continues.
             identity.index = 0;
         }
+
         let base = &self.base.database;
         let parts = SnapshotParts { base, is_temporary: base.starts_with(scratch), later, identity: Some(identity) };
         let saved = save_with_later_entries(ctx, parts, file).await?;
+
         // Only the result shows up to which revision a truncated WAL has every write.
         if self.survey.wal.is_truncated && self.base.method != RepairMethod::ReadableKeys {
             self.base.losses.from_revision = Some(saved.revision + 1);
@@ -366,10 +386,11 @@ impl RepairPlan {
 
     /// Returns the same cluster for a complete result, and otherwise a new one, as after a restore.
     fn plan_member_files(&self, ctx: &CallContext<'_>, saved: SavedDatabase) -> Result<NewMemberFiles> {
-        let member = self.find_only_member()?;
+        let member = self.only_member()?;
         let mut identity = self.identity.clone();
         // An etcd that is waiting for the lock has opened the old database. It exits, because that is behind the new WAL.
         identity.index += 1;
+
         let old = self.survey.wal.owner;
         if let Some(owner) = old
             && self.is_complete()
@@ -377,17 +398,23 @@ impl RepairPlan {
             identity.term = identity.term.max(self.survey.wal.term);
             return Ok(NewMemberFiles { owner, identity, raised_revision: None });
         }
+
         // etcd publishes its name at each start.
         let name = if member.name.is_empty() { member.id.to_string() } else { member.name.clone() };
         let urls: Vec<_> = member.peer_urls.iter().map(|url| (name.clone(), url.clone())).collect();
         let cluster = NewCluster::from_settings(&name, &urls, &generate_token(), &member.peer_urls)?;
-        let origins =
-            [old.map_or_else(|| NewCluster::compute_id(&identity.members), |owner| owner.cluster).to_string()];
+
+        let old_cluster = match old {
+            Some(owner) => owner.cluster,
+            None => NewCluster::compute_id(&identity.members),
+        };
+        let origins = [old_cluster.to_string()];
         let newest = saved.revision.max(self.survey.seen_revision);
         let revision = raise_revision(newest, recommend_for_snapshot(ctx, None, Revision(newest), &origins, None).by)?;
         if let Err(error) = record_restore(ctx.caller_dirs(), origins, cluster.id, Revision(revision)) {
             ctx.send_event(&warn_not_recorded(&error));
         }
+
         Ok(NewMemberFiles {
             owner: WalMetadata { member: cluster.local, cluster: cluster.id },
             identity: ClusterIdentity { members: cluster.members, removed: Vec::new(), term: 1, ..identity },
@@ -401,7 +428,10 @@ impl RepairPlan {
         for (first, last) in revisions {
             ranges.push(if first == last { first.to_string() } else { format!("{first} to {last}") });
         }
-        ranges.extend(from_revision.map(|first| format!("{first} and later")));
+        if let Some(first) = from_revision {
+            ranges.push(format!("{first} and later"));
+        }
+
         let mut losses = Vec::new();
         if !ranges.is_empty() {
             losses.push(format!(
@@ -423,12 +453,19 @@ impl RepairPlan {
 
     fn build_report(&self) -> RepairReport {
         let losses = &self.base.losses;
-        let ranges = losses.revisions.iter().map(|(first, last)| (*first, Some(Revision(*last))));
-        let ranges = ranges.chain(losses.from_revision.map(|first| (first, None)));
+        let mut missing_revisions = Vec::new();
+        for (first, last) in &losses.revisions {
+            missing_revisions.push(MissingRevisionRange { first: Revision(*first), last: Some(Revision(*last)) });
+        }
+        if let Some(first) = losses.from_revision {
+            missing_revisions.push(MissingRevisionRange { first: Revision(first), last: None });
+        }
+
         let mut advice = self.describe_losses();
         if self.identity.has_v2_data {
             advice.push(RepairRefusal::V2Data.to_string());
         }
+
         RepairReport {
             ok: true,
             changed: false,
@@ -436,9 +473,7 @@ impl RepairPlan {
             method: self.base.method,
             damage: self.survey.damage.clone(),
             wal_writes: to_signed(self.writes),
-            missing_revisions: ranges
-                .map(|(first, last)| MissingRevisionRange { first: Revision(first), last })
-                .collect(),
+            missing_revisions,
             path: None,
             total_keys: None,
             revision: None,
@@ -453,6 +488,7 @@ impl RepairPlan {
         if args.in_place {
             return "start etcd with its usual settings".to_owned();
         }
+
         match self.check(&Args { in_place: true, ..args.clone() }) {
             Ok(()) => format!(
                 "to install the result, run `{}`, or follow `snapshot restore plan {file}`",
@@ -475,7 +511,7 @@ fn format_in_place_command(args: &Args) -> String {
         }
     }
     if !args.allow.is_empty() {
-        command += &format!(" --allow {}", args.allow.iter().map(|code| code.word()).collect::<Vec<_>>().join(","));
+        command += &format!(" --allow {}", args.allow.iter().map(|code| code.word()).join(","));
     }
     command
 }

@@ -69,13 +69,19 @@ impl ClusterChange for DefragOperation {
     type Args = Args;
 
     fn host_requirements(args: &Args) -> Option<HostRequirements> {
+        if !args.restart {
+            return None;
+        }
+
         let closures = HostClosures { settle: SETTLE_TIME, ..HostClosures::default() };
-        args.restart.then_some(HostRequirements { closures, extra_members: Vec::new() })
+        Some(HostRequirements { closures, extra_members: Vec::new() })
     }
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
         view.inputs.copy_speed = find_copy_speed(ctx, view);
-        if args.members.is_none() && args.rule.is_none() && view.members.iter().any(|m| find_skip_reason(m).is_some()) {
+
+        let may_skip = args.members.is_none() && args.rule.is_none();
+        if may_skip && view.members.iter().any(|member| find_skip_reason(member).is_some()) {
             view.inputs.sizes_are_current = refresh_sizes(ctx, view).await?;
         }
         Ok(args)
@@ -87,21 +93,28 @@ impl ClusterChange for DefragOperation {
         if allow_empty && members.as_ref().is_some_and(Vec::is_empty) {
             return Ok(plan);
         }
-        let chosen = order_members(view, members.as_deref())?;
-        // Learners are skipped unless they are named. The guard refuses those, because etcd does not defragment learners.
-        let chosen = chosen.into_iter().filter(|m| members.is_some() || !m.member.is_learner);
-        for member in chosen {
+
+        for member in order_members(view, members.as_deref())? {
+            // Learners are skipped unless they are named. The guard refuses those, because etcd does not defragment learners.
+            if member.member.is_learner && members.is_none() {
+                continue;
+            }
             // The rule cannot be checked for an unavailable member. The guard refuses such a member.
-            if let Some(rule) = rule.as_ref().filter(|_| member.is_serving())
+            if let Some(rule) = &rule
+                && member.is_serving()
                 && !rule.is_fulfilled(&MemberVariables::new(view, member, quota))?
             {
                 continue;
             }
+
             let id = member.member.id;
-            if let Some(why) = find_skip_reason(member).filter(|_| view.inputs.sizes_are_current) {
+            if view.inputs.sizes_are_current
+                && let Some(why) = find_skip_reason(member)
+            {
                 plan = plan.with_step(DefragmentMember { id, only_if_free: true }, why);
                 continue;
             }
+
             let (action, reason) = if restart {
                 (plan_restart(view, member)?, "the database is defragmented during startup".to_owned())
             } else {
@@ -127,6 +140,7 @@ fn plan_restart(view: &ClusterView, member: &MemberView) -> Result<ChangeAction>
         let problem = format!("requires etcd 3.5 or later, but {} runs an older version", member.member.display_name());
         return Err(BadArgument::invalid("restart", problem, "omit `--restart`").into());
     }
+
     Ok(RestartMember { id, name, defragment: true }.into())
 }
 
@@ -143,19 +157,24 @@ async fn refresh_sizes(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<
     if let Some(replay) = ctx.replay() {
         return Ok(replay.lock().facts.newest_view().newest_revision() > view.newest_revision());
     }
+
     let start = Instant::now();
-    let mut writes = 0;
+    let mut checks_with_writes = 0;
     let mut revision = view.newest_revision();
     while start.elapsed() < SIZES_WAIT {
         sleep_cancellable(ctx, SIZES_CHECK_INTERVAL).await?;
         let observed = ctx.run_cancellable(observe_cluster(ctx.require_cluster()?, ObserveDepth::Status)).await?;
-        writes += u32::from(observed.newest_revision() > revision);
+        if observed.newest_revision() > revision {
+            checks_with_writes += 1;
+        }
         revision = observed.newest_revision();
-        if writes >= MIN_CHECKS_WITH_WRITES {
+
+        if checks_with_writes >= MIN_CHECKS_WITH_WRITES {
             for member in &mut view.members {
                 let current = observed.get(member.member.id).and_then(MemberView::known_status);
                 if let (Some(Ok(status)), Some(current)) = (&mut member.status, current) {
-                    (status.db_size, status.db_in_use) = (current.db_size, current.db_in_use);
+                    status.db_size = current.db_size;
+                    status.db_in_use = current.db_in_use;
                 }
             }
             return Ok(true);
@@ -169,19 +188,21 @@ pub(crate) fn describe_downtime(view: &ClusterView, member: &MemberView) -> Stri
     let Some(status) = member.known_status() else { return "the database size is unknown".to_owned() };
     let free = ByteSize((status.db_size - status.db_in_use).max(0));
     let size = ByteSize(status.db_size);
+
+    let measured_speed = view.inputs.copy_speed.filter(|speed| *speed > 0);
     // Without a measurement, a slow disk is assumed.
-    let speed = view.inputs.copy_speed.filter(|speed| *speed > 0).unwrap_or(ASSUMED_COPY_SPEED);
+    let speed = measured_speed.unwrap_or(ASSUMED_COPY_SPEED);
     let can_restart = member.etcd_version().is_some_and(|version| defragment_flag(version).is_some());
     let effect = if status.db_in_use > speed && can_restart {
         "; clients of the member are blocked meanwhile, which `defrag --restart` avoids"
     } else {
         "; clients of the member are blocked meanwhile"
     };
-    match view.inputs.copy_speed.filter(|speed| *speed > 0) {
+
+    match measured_speed {
         Some(speed) => {
-            let seconds =
-                Duration::from_millis(u64::try_from(status.db_in_use.saturating_mul(1000) / speed).unwrap_or(0));
-            let pause = ElapsedTime::from(seconds);
+            let millis = u64::try_from(status.db_in_use.saturating_mul(1000) / speed).unwrap_or(0);
+            let pause = ElapsedTime::from(Duration::from_millis(millis));
             format!("{free} of {size} are free; the expected downtime is about {pause}{effect}")
         }
         None => format!("{free} of {size} are free; the downtime has not been measured yet{effect}"),
@@ -199,15 +220,20 @@ pub(crate) fn find_copy_speed(ctx: &CallContext<'_>, view: &ClusterView) -> Opti
     if let Some(replay) = ctx.replay() {
         return replay.recall(COPY_SPEED).ok().flatten();
     }
+
     let runs = list_runs(&ctx.caller_dirs().state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
-    runs.flat_map(|run| run.steps.into_iter().rev()).find_map(|step| {
-        let read_field = |name: &str| step.result.get(name).and_then(serde_json::Value::as_i64);
-        let copied = read_field("db_size_after")?;
-        let stalled = read_field("stalled")?;
-        // Small or quick copies measure the network instead of the disk.
-        (stalled > 1_000_000 && copied >= MIN_MEASURED_SIZE)
-            .then(|| copied.saturating_mul(1000) / (stalled / 1_000_000))
-    })
+    runs.flat_map(|run| run.steps.into_iter().rev()).find_map(|step| compute_copy_speed(&step.result))
+}
+
+fn compute_copy_speed(step_result: &serde_json::Value) -> Option<i64> {
+    let copied = step_result.get("db_size_after")?.as_i64()?;
+    let stalled_nanos = step_result.get("stalled")?.as_i64()?;
+
+    // Small or quick copies measure the network instead of the disk.
+    if stalled_nanos <= 1_000_000 || copied < MIN_MEASURED_SIZE {
+        return None;
+    }
+    Some(copied.saturating_mul(1000) / (stalled_nanos / 1_000_000))
 }
 
 /// Smallest database whose defragmentation measures the speed of the disk.

@@ -78,15 +78,20 @@ impl Operation for DoctorOperation {
     async fn run(ctx: &CallContext<'_>, Args { ignore, sample, backups, all }: Args) -> Result<Vec<DoctorRow>> {
         let ClusterExamination { mut findings, facts, mut reading } =
             examine_cluster(ctx, check_sample(sample)?, backups).await?;
+
         // A certificate cannot be ignored if it prevents all other checks.
         let is_ignored = |code| ignore.contains(&code) && (facts.is_some() || reading.is_unreachable);
         findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
         findings.sort_by_key(|found| (found.severity, found.code));
+
         let screen = explain_findings(&escape_word(&reading.cluster), facts.as_ref(), &findings, all);
         ctx.show(add_profile_step(ctx, facts.as_ref(), screen));
-        if let Some(times) = facts.as_ref().and_then(|facts| facts.backups.find_recovery_window()) {
+        if let Some(facts) = &facts
+            && let Some(times) = facts.backups.find_recovery_window()
+        {
             ctx.send_event(&OperationEvent::Summary { message: times.to_string() });
         }
+
         let name = escape_word(&reading.cluster);
         let members = facts.map_or(0, |facts| facts.members.len());
         reading.findings = findings.iter().filter_map(convert_finding).collect();
@@ -98,6 +103,7 @@ impl Operation for DoctorOperation {
             ctx.send_event(&OperationEvent::Summary { message });
         }
         ctx.send_event(&OperationEvent::Reading(reading));
+
         Ok(build_rows(findings, members))
     }
 }
@@ -118,16 +124,22 @@ pub(super) async fn examine_cluster(
 ) -> Result<ClusterExamination> {
     let build_reading = |cluster: String, gauges| ClusterReading { cluster, gauges, ..ClusterReading::default() };
     if let Some(replay) = ctx.replay() {
-        backups.map(|directory| recorded::choose_backup_dir(replay, Some(&directory))).transpose()?;
+        if let Some(directory) = backups {
+            recorded::choose_backup_dir(replay, Some(&directory))?;
+        }
         let facts = replay.lock().facts.clone();
         let (findings, facts) = assess_and_record(ctx, facts).await?;
         let reading = build_reading("the recording".to_owned(), list_gauges(&facts));
         return Ok(ClusterExamination { findings, facts: Some(facts), reading });
     }
+
     let name = ctx.require_settings()?.display_name();
     let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
-    let own = settings.tls.read_own_certificates();
-    let mut gauges: Vec<_> = own.first().into_iter().flat_map(|own| describe_certificate("client", "", own)).collect();
+    let mut gauges = Vec::new();
+    if let Some(own) = settings.tls.read_own_certificates().first() {
+        gauges.extend(describe_certificate("client", "", own));
+    }
+
     let cluster = match Cluster::new(settings.clone()) {
         Ok(cluster) => Arc::new(cluster),
         Err(error) if error.code() != codes::TLS_FILE_EXPIRED => return Err(error),
@@ -137,11 +149,13 @@ pub(super) async fn examine_cluster(
             return Ok(ClusterExamination { findings, facts: None, reading: build_reading(name, gauges) });
         }
     };
+
     let ctx = &ctx.with_cluster(cluster);
     etcdsh_observe::unreachable_cluster::find_other_members(ctx).await?;
     let cluster = ctx.require_cluster()?;
     let read_own_backups =
         async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
+
     let mut is_unreachable = false;
     let findings = match etcdsh_change::cluster_facts::gather_facts(ctx, sample, read_own_backups).await {
         Ok(facts) => {
@@ -153,23 +167,28 @@ pub(super) async fn examine_cluster(
             is_unreachable = true;
             vec![explain_silence(cluster, &error)]
         }
-        Err(error)
-            if is_handshake_failure(&error)
-                && let Some(findings) = examine_tls_files(ctx).await =>
-        {
-            findings
-        }
-        Err(error) => match checks::check_endpoints(&facts::read_endpoints(cluster).await) {
-            refused if refused.is_empty() => return Err(error),
-            refused => refused,
-        },
+        Err(error) => explain_refusal(ctx, cluster, error).await?,
     };
+
     // The backups matter most while the cluster is unreachable.
     if let Some(id) = cluster.profile().cluster_id.or_else(|| Some(cluster.remembered_members()?.cluster_id)) {
         gauges.extend(describe_backups(&read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
     }
+
     let reading = ClusterReading { is_unreachable, ..build_reading(name, gauges) };
     Ok(ClusterExamination { findings, facts: None, reading })
+}
+
+/// Returns the findings that explain why the members refuse this client, or else the error.
+async fn explain_refusal(ctx: &CallContext<'_>, cluster: &Cluster, error: Error) -> Result<Vec<ClusterFinding>> {
+    if is_handshake_failure(&error)
+        && let Some(findings) = examine_tls_files(ctx).await
+    {
+        return Ok(findings);
+    }
+
+    let findings = checks::check_endpoints(&facts::read_endpoints(cluster).await);
+    if findings.is_empty() { Err(error) } else { Ok(findings) }
 }
 
 fn explain_silence(cluster: &Cluster, error: &Error) -> ClusterFinding {
@@ -182,7 +201,11 @@ fn explain_silence(cluster: &Cluster, error: &Error) -> ClusterFinding {
 
 /// Converts an error or a warning to the format for monitoring systems.
 fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
-    (found.severity != ReleaseSeverity::Info).then(|| ReadingFinding {
+    if found.severity == ReleaseSeverity::Info {
+        return None;
+    }
+
+    Some(ReadingFinding {
         is_error: found.severity == ReleaseSeverity::Error,
         code: found.code.to_string(),
         member: found.member.clone(),
@@ -198,19 +221,24 @@ fn list_gauges(facts: &ClusterFacts) -> Vec<ReadingGauge> {
         ReadingGauge::new("members_serving", "Number of members that serve requests from this host.", serving),
     ];
     gauges.extend(describe_backups(&facts.backups));
+
     for (member, known) in facts.each_member() {
-        for (kind, presented) in
-            [("server", known.client_port.iter().flatten().next()), ("peer", known.peer_certificates())]
-        {
-            let leaf = presented.and_then(|presented| presented.chain.first());
-            gauges.extend(
-                leaf.into_iter().flat_map(|leaf| describe_certificate(kind, &member.member.display_name(), leaf)),
-            );
+        let server = known.client_port.iter().flatten().next();
+        for (kind, presented) in [("server", server), ("peer", known.peer_certificates())] {
+            if let Some(presented) = presented
+                && let Some(leaf) = presented.chain.first()
+            {
+                gauges.extend(describe_certificate(kind, &member.member.display_name(), leaf));
+            }
         }
     }
-    gauges.extend(facts.own_certificates.first().into_iter().flat_map(|own| describe_certificate("client", "", own)));
-    let authorities = checks::list_used_cas(facts);
-    gauges.extend(authorities.into_iter().flat_map(|authority| describe_certificate("authority", "", authority)));
+
+    if let Some(own) = facts.own_certificates.first() {
+        gauges.extend(describe_certificate("client", "", own));
+    }
+    for authority in checks::list_used_cas(facts) {
+        gauges.extend(describe_certificate("authority", "", authority));
+    }
     gauges
 }
 
@@ -246,6 +274,7 @@ fn describe_backups(backups: &BackupFacts) -> Vec<ReadingGauge> {
     let failure = status.last_failure;
     // Another host may have saved a backup since the failure.
     let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
+
     if let Some(times) = restorable {
         let (from, to) = times.find_current_span().unzip();
         let from = from.map(|from| UtcTimestamp(from.0.saturating_add(999_999_999)));
@@ -274,9 +303,8 @@ pub(super) fn check_sample(sample: ElapsedTime) -> Result<Duration, BadArgument>
 pub(super) async fn assess_recording(ctx: &CallContext<'_>, recording: Recording) -> Result<Vec<DoctorRow>> {
     let facts = recording.facts.clone();
     let replay = Replay::new(recording);
-    assess_and_record(&ctx.with_replay(&replay), facts)
-        .await
-        .map(|(findings, facts)| build_rows(findings, facts.members.len()))
+    let (findings, facts) = assess_and_record(&ctx.with_replay(&replay), facts).await?;
+    Ok(build_rows(findings, facts.members.len()))
 }
 
 /// Completes the facts and records a sample for the next run. Returns the findings and the facts.
@@ -286,11 +314,13 @@ async fn assess_and_record(
 ) -> Result<(Vec<ClusterFinding>, ClusterFacts)> {
     facts.upgrade_obstacles = list_upgrade_obstacles(&facts.view);
     let has_finding = |facts: &ClusterFacts, code| checks::run_checks(facts).iter().any(|found| found.code == code);
+
     if has_finding(&facts, FindingCode::DB_NEAR_QUOTA)
         && let Ok(space) = timeout(ctx.limits().at_least(KEY_SCAN_TIMEOUT), analyze_space(ctx, &facts.view)).await
     {
         facts.view.inputs.live = space?.and_then(|space| space.current_size);
     }
+
     // A lower revision would replace the revision sample that shows the loss.
     if ctx.replay().is_none() && !has_finding(&facts, FindingCode::REVISION_LOST) {
         record_revision(ctx.caller_dirs(), facts.newest_view());
@@ -298,6 +328,7 @@ async fn assess_and_record(
     if ctx.replay().is_none() {
         samples::record_doctor_sample(ctx.caller_dirs(), &facts);
     }
+
     Ok((checks::run_checks(&facts), facts))
 }
 
@@ -331,10 +362,14 @@ pub(super) fn is_handshake_failure(error: &Error) -> bool {
 
 /// Checks the files on the hosts while TLS keeps this client out. Returns none unless they can explain that.
 pub(super) async fn examine_tls_files(ctx: &CallContext<'_>) -> Option<Vec<ClusterFinding>> {
-    ctx.require_settings().ok()?.hosts.as_ref()?;
+    if !ctx.require_settings().is_ok_and(|settings| settings.hosts.is_some()) {
+        return None;
+    }
+
     let facts = Box::pin(gather_tls_files(ctx)).await.ok()?;
     let findings = checks::check_tls(&facts);
-    findings.iter().any(|found| found.severity == ReleaseSeverity::Error).then_some(findings)
+    let has_error = findings.iter().any(|found| found.severity == ReleaseSeverity::Error);
+    if has_error { Some(findings) } else { None }
 }
 
 /// Turns an error about an expired file of the profile into a finding.

@@ -87,13 +87,16 @@ impl Operation for DowngradeValidate {
         let cluster = ctx.require_cluster()?;
         let mut view = observe_cluster(cluster, ObserveDepth::Reads).await?;
         let to = version.cluster_version();
+
         if let Some(target) = view.downgrade_target() {
             return Ok(refuse_second_downgrade(target, to));
         }
         if let Some(StepRefusal { message, remedy, .. }) = refuse_unsupported_downgrade(&view) {
             return Ok(build_refusal(to, message, Some(remedy)));
         }
-        let voters: Vec<_> = view.voters().filter_map(|m| m.known_status().and(m.endpoint.clone())).collect();
+
+        let responding = view.voters().filter(|voter| voter.known_status().is_some());
+        let voters: Vec<_> = responding.filter_map(|voter| voter.endpoint.clone()).collect();
         let deadline = cluster.call_deadline();
         let target = to.to_string();
         let ask = |node: Arc<Node>| {
@@ -104,10 +107,12 @@ impl Operation for DowngradeValidate {
             Ok(from) => Some(escape_word(&from)),
             Err(error) => return Ok(build_refusal(to, error.to_string(), error.help())),
         };
+
         let mut findings = check_older_settings(ctx, &view, to).await?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
         findings.extend(check_members(&gather_ports_and_hosts(ctx, &view).await?));
         findings.sort_by_key(|finding| finding.severity);
+
         Ok(DowngradeValidation {
             accepted: true,
             from,
@@ -191,6 +196,7 @@ impl ClusterChange for DowngradeEnable {
         if !is_next || view.downgrade_target().is_some() {
             return Ok(args);
         }
+
         let findings = check_older_settings(ctx, view, to).await?;
         let is_checked = |severity: ReleaseSeverity| severity != ReleaseSeverity::Info;
         for finding in findings.iter().filter(|finding| is_checked(finding.severity)) {
@@ -199,6 +205,7 @@ impl ClusterChange for DowngradeEnable {
                 message: format!("{member}: {}; {}", finding.message, finding.remedy),
             });
         }
+
         if findings.iter().any(|finding| !is_checked(finding.severity)) {
             let message = format!(
                 "some settings could not be checked; `downgrade validate {}` lists those that the older version does not support",

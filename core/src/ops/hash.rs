@@ -58,9 +58,10 @@ impl Operation for HashOperation {
     type Report = HashReport;
 
     async fn run(ctx: &CallContext<'_>, Args { revision, wait, at, keys }: Args) -> Result<HashReport> {
-        let revision = Some(check_revision(resolve_revision(ctx, revision, at).await?)?)
-            .filter(|revision| *revision > 0)
-            .map(Revision);
+        let revision = match check_revision(resolve_revision(ctx, revision, at).await?)? {
+            0 => None,
+            given => Some(Revision(given)),
+        };
         let cluster = match ctx.read_source()? {
             ReadSource::Cluster(cluster) => cluster,
             ReadSource::File(_) if keys => {
@@ -69,6 +70,7 @@ impl Operation for HashOperation {
             }
             ReadSource::File(path) => return hash_file(ctx, path, revision).await,
         };
+
         let view = observe_cluster(cluster, ObserveDepth::Status).await?;
         if let Some(leader) = view.find_leader()
             && !can_spare(cluster, &view, leader).await
@@ -79,6 +81,7 @@ impl Operation for HashOperation {
                     .to_owned(),
             );
         }
+
         let hasher = MemberHasher::new(NeededMember::Ask);
         if revision.is_none() && !keys {
             let report = compare_data(ctx, cluster, &view, wait.to_duration(), KeyFallback::IfCached, &hasher).await?;
@@ -92,28 +95,36 @@ impl Operation for HashOperation {
         let revision = report.revision.map(|revision| format!(" at revision {revision}")).unwrap_or_default();
         let verdict = report.verdict.word().replace('_', " ");
         let screen = ResultScreen::new(format!("The data of {cluster} is {verdict}{revision}: {}.", report.reason));
-        let is_plain = report.verdict == etcdsh_observe::hash::DataConsistency::Consistent
-            && report.members.iter().all(|it| it.comparable);
+
+        let is_plain =
+            report.verdict == DataConsistency::Consistent && report.members.iter().all(|member| member.comparable);
         Some(if is_plain { screen } else { screen.with_part(ScreenPart::Columns(&["minority", "keys", "members"])) })
     }
 }
 
 /// Hashes a database file.
 async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision>) -> Result<HashReport> {
-    let hash = move |image: &BoltFile| {
+    let compute = move |image: &BoltFile| {
         let hash = compute_hashkv(image, revision.map(|revision| revision.0), None)?;
         Ok((hash, image.read_control().has_skipped_corruption()))
     };
-    let (hash, is_partial) = file_source::read_file(ctx, "db", path, hash).await?;
-    let row = HashRow {
+    let (hash, is_partial) = file_source::read_file(ctx, "db", path, compute).await?;
+
+    let mut row = HashRow {
         member_id: None,
         name: Some(path.file_name().unwrap_or_default().to_string_lossy().into_owned()),
-        hash: (!is_partial).then_some(hash.hash),
+        hash: None,
         hash_revision: Some(Revision(hash.revision)),
         compact_revision: hash.compacted.map(Revision),
         comparable: false,
-        error: is_partial.then(|| "the file is corrupt, so its hash would not match the hash of its member".to_owned()),
+        error: None,
     };
+    if is_partial {
+        row.error = Some("the file is corrupt, so its hash would not match the hash of its member".to_owned());
+    } else {
+        row.hash = Some(hash.hash);
+    }
+
     Ok(HashReport {
         verdict: DataConsistency::NotComparable,
         revision: Some(Revision(hash.revision)),

@@ -32,18 +32,20 @@ impl ClusterChange for LeaderMove {
     type Args = Args;
 
     fn plan(view: &ClusterView, Args { member }: Args) -> Result<ChangePlan> {
-        let (to, reason) = match &member {
+        let (new_leader, reason) = match &member {
             Some(member) => (view.select_member(member)?, "requested".to_owned()),
             None => {
-                let best = view.choose_transferee().ok_or_else(|| {
+                let Some(best) = view.choose_transferee() else {
+                    let problem = "is missing, and there is no healthy follower to choose";
                     let help = "run `health` to see which voters serve linearizable reads";
-                    BadArgument::invalid("member", "is missing, and there is no healthy follower to choose", help)
-                })?;
+                    return Err(BadArgument::invalid("member", problem, help).into());
+                };
                 let lag = view.member_lag(best).unwrap_or_default();
                 (best, format!("the new leader is the healthy follower with the smallest lag ({lag} entries)"))
             }
         };
-        let to = to.member.id;
+
+        let to = new_leader.member.id;
         let plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("member", to.to_string());
         Ok(plan.with_step(MoveLeader { to, from: None }, reason))
     }

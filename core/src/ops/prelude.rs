@@ -75,7 +75,7 @@ pub(crate) const fn destroys(capability: Capability) -> OperationSpec {
     OperationSpec { effect: OperationEffect::Destroys, capability, ..READS }
 }
 
-/// The field `many` of a spec: the concurrency, and the arguments that name a directory.
+/// The field `multi_cluster` of a spec: the concurrency, and the arguments that name a directory.
 pub(crate) const fn on_multiple_clusters(
     pace: ClusterPace,
     directories: &'static [&'static str],

@@ -4,6 +4,7 @@ use etcdsh_client::profile::{
     EditedConfig, Profile, ProfileName, SettingLayers, describe_profiles, normalize_name, read_config_files,
     resolve_profile,
 };
+use itertools::Itertools;
 
 use super::prelude::*;
 
@@ -44,6 +45,7 @@ impl Operation for ProfileList {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<ProfileRow>> {
         let settings = ctx.require_settings()?;
         let profiles = describe_profiles(&settings.shell_profiles, ctx.caller_dirs())?;
+
         let build_row = |profile: etcdsh_client::profile::ProfileSummary| ProfileRow {
             selected: settings.name.as_ref() == Some(&profile.name),
             name: profile.name,
@@ -107,27 +109,34 @@ impl Operation for ProfileUse {
         let name = normalize_name(&args.name.0);
         let flags = Record::from_iter([("profile", Value::from(name.as_str()))]);
         resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, dirs)?;
+
         let (file, settings) = read_config_files(dirs)?.into_iter().next().unwrap_or_default();
-        if let Some(setting) = ["endpoints", "discovery_srv", "hosts"].into_iter().find(|it| settings.get(it).is_some())
-        {
-            return Err(DefaultOverridden { file, setting }.into());
+        for setting in ["endpoints", "discovery_srv", "hosts"] {
+            if settings.get(setting).is_some() {
+                return Err(DefaultOverridden { file, setting }.into());
+            }
         }
+
         let previous = settings.get("profile").and_then(Value::as_text).map(normalize_name);
         let is_new = previous.as_ref() != Some(&name);
         let changed = is_new && !args.dry_run;
         if changed {
             EditedConfig::with_default(&file, &name)?.save()?;
         }
+
         for variable in ["ETCDSH_PROFILE", "ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"] {
             if dirs.variables.read(variable).is_some_and(|value| value != name) {
                 ctx.warn(format!("{variable} is set, and takes precedence over the default profile"));
             }
         }
+
         let shown = escape_word(&name);
-        let summary = match (is_new, changed) {
-            (false, _) => format!("The default profile is already {shown}"),
-            (true, false) => format!("Dry run: the default profile would be {shown}"),
-            (true, true) => format!("The default profile is now {shown}"),
+        let summary = if !is_new {
+            format!("The default profile is already {shown}")
+        } else if args.dry_run {
+            format!("Dry run: the default profile would be {shown}")
+        } else {
+            format!("The default profile is now {shown}")
         };
         Ok(DefaultProfile { summary, name, previous, changed, ok: true })
     }
@@ -223,41 +232,41 @@ impl Operation for ProfileEnv {
     async fn run(ctx: &CallContext<'_>, Args { secrets }: Args) -> Result<EtcdctlEnvironment> {
         let settings = ctx.require_settings()?;
         settings.check_password()?;
-        for (name, is_set) in
-            [("server_name", settings.tls.server_name.is_some()), ("tls_pin", settings.tls.pin.is_some())]
-        {
-            if is_set {
-                let message = format!(
-                    "etcdctl has no equivalent of the setting {name}, so it may reject the server's certificate"
-                );
-                ctx.send_event(&OperationEvent::Warning { message });
-            }
+
+        if settings.tls.server_name.is_some() {
+            warn_of_no_equivalent(ctx, "server_name");
+        }
+        if settings.tls.pin.is_some() {
+            warn_of_no_equivalent(ctx, "tls_pin");
         }
         if settings.endpoints.iter().any(|endpoint| !settings.connects_directly(endpoint)) {
             ctx.warn("etcdctl starts no port forwards and reads no Secrets, so run it inside Kubernetes".to_owned());
         }
+
         let variables = list_variables(settings, secrets);
-        let format_line = |(name, value): &(&str, String)| match value.as_str() {
-            // etcdctl warns of empty variables at each call.
-            "" => format!("unset {name}\n"),
-            value => format!("export {name}={}\n", shell_words::quote(value)),
-        };
-        let value = variables.iter().map(format_line).collect();
+        let value = variables.iter().map(|(name, value)| format_assignment(name, value)).collect();
         let variables: Record = variables.into_iter().map(|(name, value)| (name, Value::Text(value))).collect();
         Ok(EtcdctlEnvironment { value, variables: Value::Record(variables) })
     }
+}
+
+fn warn_of_no_equivalent(ctx: &CallContext<'_>, name: &str) {
+    let message = format!("etcdctl has no equivalent of the setting {name}, so it may reject the server's certificate");
+    ctx.send_event(&OperationEvent::Warning { message });
+}
+
+fn format_assignment(name: &str, value: &str) -> String {
+    // etcdctl warns of empty variables at each call.
+    if value.is_empty() { format!("unset {name}\n") } else { format!("export {name}={}\n", shell_words::quote(value)) }
 }
 
 /// Returns the variables of etcdctl. It ignores empty ones.
 fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, String)> {
     let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
     let discovery = profile.discovery.as_ref();
-    let endpoints: Vec<_> = profile.endpoints.iter().map(ToString::to_string).collect();
-    let read_secret = |secret: Option<&etcdsh_client::profile::SecretText>| {
-        secret.filter(|_| with_secrets).map(|secret| secret.expose_secret().to_owned())
-    };
+
     let mut variables = vec![
-        ("ETCDCTL_ENDPOINTS", Some(endpoints.join(","))),
+        ("ETCDCTL_ENDPOINTS", Some(profile.endpoints.iter().join(","))),
         ("ETCDCTL_DISCOVERY_SRV", discovery.map(|dns| dns.domain.clone())),
         ("ETCDCTL_DISCOVERY_SRV_NAME", discovery.and_then(|dns| dns.service_name.clone())),
         ("ETCDCTL_CACERT", path(&profile.tls.cacert)),
@@ -267,10 +276,14 @@ fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, S
         ("ETCDCTL_COMMAND_TIMEOUT", Some(ElapsedTime::from(profile.limits.for_request()).to_string())),
         ("ETCDCTL_DIAL_TIMEOUT", Some(ElapsedTime::from(profile.limits.for_connecting()).to_string())),
     ];
+
     // An exported password is left alone, unless it is asked for.
     if with_secrets {
-        variables.push(("ETCDCTL_PASSWORD", read_secret(profile.user.as_ref().map(|user| &user.password))));
-        variables.push(("ETCDCTL_AUTH_JWT_TOKEN", read_secret(profile.token.as_ref())));
+        let password = profile.user.as_ref().map(|user| user.password.expose_secret().to_owned());
+        let token = profile.token.as_ref().map(|token| token.expose_secret().to_owned());
+        variables.push(("ETCDCTL_PASSWORD", password));
+        variables.push(("ETCDCTL_AUTH_JWT_TOKEN", token));
     }
+
     variables.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect()
 }

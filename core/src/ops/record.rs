@@ -97,10 +97,12 @@ impl Operation for RecordOperation {
             .into());
         }
         let mut file = NewFile::create(&path, true)?;
+
         let directory = backups.or_else(|| profile.backups.clone());
         let mut facts =
             gather_facts(ctx, sample, async |view| read_backups(ctx, directory.as_deref(), view).await).await?;
         remove_secrets(&mut facts);
+
         let mut recording = Recording {
             form: RECORDING_FORMAT,
             profile: profile.name.clone(),
@@ -113,9 +115,11 @@ impl Operation for RecordOperation {
         };
         record_backups(ctx, &mut recording, directory).await;
         record_plan_inputs(ctx, &mut recording).await;
+
         let text = serde_json::to_string_pretty(&recording).map_err(Error::internal)? + "\n";
         file.write(text.as_bytes())?;
         file.finish()?;
+
         let path = path.to_string_lossy().into_owned();
         let members = recording.facts.members.len();
         let responding = recording.facts.view.statuses().count();
@@ -141,21 +145,23 @@ fn remove_secrets(facts: &mut ClusterFacts) {
 /// Observes the hosts of the members, and those to which a member could move.
 async fn observe_all_hosts(ctx: &CallContext<'_>, view: &ClusterView) -> Result<HostAccess> {
     let drivers = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
-    let members = view.members.iter().map(|m| m.member.name.as_str()).filter(|name| !name.is_empty());
+    let members = view.members.iter().map(|member| member.member.name.as_str()).filter(|name| !name.is_empty());
     let mut names: Vec<_> = members.chain(drivers.iter().map(MemberDriver::member_name)).map(str::to_owned).collect();
     names.sort();
     names.dedup();
+
     observe_hosts(ctx, &names).await
 }
 
 /// Stores what the plans of changes read besides the members.
 async fn record_plan_inputs(ctx: &CallContext<'_>, recording: &mut Recording) {
     let view = &ClusterView { hosting: recording.hosts.clone(), ..recording.facts.view.clone() };
-    let steps: Vec<_> = view.members.iter().flat_map(|m| list_host_steps(&m.member)).collect();
+    let steps: Vec<_> = view.members.iter().flat_map(|member| list_host_steps(&member.member)).collect();
     let read_access = async {
         let cluster = ctx.require_cluster()?;
         if may_scan_keys(cluster, view).await { observe_lockout(ctx).await } else { observe_access(cluster).await }
     };
+
     let limit = ctx.limits().at_least(SCAN_TIMEOUT);
     let (checks, space, comparison, access) = join4(
         join_all(steps.iter().map(|step| step.check_host(ctx, view, &[]))),
@@ -170,23 +176,32 @@ async fn record_plan_inputs(ctx: &CallContext<'_>, recording: &mut Recording) {
     }
 
     for (step, checked) in steps.iter().zip(checks) {
-        name_host_check(view, step).inspect(|name| recording.store(name, checked));
+        if let Some(name) = name_host_check(view, step) {
+            recording.store(&name, checked);
+        }
     }
     recording.store(COPY_SPEED, Ok(find_copy_speed(ctx, view)));
     recording.store(SPACE_BREAKDOWN, space.unwrap_or(Ok(None)));
-    comparison.into_iter().for_each(|answer| recording.store(DATA_COMPARISON, answer));
-    access.into_iter().for_each(|answer| recording.store(USERS_AND_ROLES, answer));
+    if let Ok(answer) = comparison {
+        recording.store(DATA_COMPARISON, answer);
+    }
+    if let Ok(answer) = access {
+        recording.store(USERS_AND_ROLES, answer);
+    }
 }
 
 /// Returns the steps that are checked on the host of a member.
 fn list_host_steps(Member { id, name, peer_urls, .. }: &Member) -> Vec<ChangeAction> {
+    if name.is_empty() {
+        return Vec::new();
+    }
+
     let restart = |defragment| RestartMember { id: *id, name: name.clone(), defragment }.into();
-    let steps = [
+    vec![
         StopMember { id: *id, name: name.clone() }.into(),
         StartMember { name: name.clone(), peer_urls: peer_urls.clone() }.into(),
         DefragmentMember::new(*id).into(),
         restart(false),
         restart(true),
-    ];
-    steps.into_iter().filter(|_| !name.is_empty()).collect()
+    ]
 }

@@ -54,6 +54,7 @@ impl RoleRow {
         if role.name == "root" && !role.permissions.contains(&all) {
             role.permissions.push(all);
         }
+
         RoleRow {
             name: escape_word(&role.name),
             permissions: role.permissions.into_iter().map(to_role_permission).collect(),
@@ -69,7 +70,8 @@ fn to_role_permission(record: schema::PermissionRecord) -> RolePermission {
         end if !key.is_empty() && etcdsh_client::rpc::prefix_end(&key) == end => PermissionScope::Prefix,
         _ => PermissionScope::Range,
     };
-    let range_end = (scope == PermissionScope::Range).then_some(KeyBytes(range_end));
+
+    let range_end = if scope == PermissionScope::Range { Some(KeyBytes(range_end)) } else { None };
     RolePermission { access, scope, key: KeyBytes(key), range_end }
 }
 
@@ -96,7 +98,7 @@ impl Operation for RoleList {
             ReadSource::File(path) => file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?.roles,
             ReadSource::Cluster(cluster) => {
                 let deadline = cluster.call_deadline();
-                let read = |node: std::sync::Arc<etcdsh_client::rpc::Node>| async move {
+                let read = |node: Arc<Node>| async move {
                     let names = node.role_names(deadline).await?;
                     try_join_all(names.iter().map(|name| node.role_permissions(name, deadline))).await
                 };
@@ -140,6 +142,7 @@ impl ClusterChange for RoleAdd {
         if if_missing && view.require_access_view()?.roles.contains_key(&role) {
             return Ok(ChangePlan::new(Self::SPEC.name, view));
         }
+
         let action = AccessChange::AddRole { role };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested"))
     }
@@ -187,10 +190,12 @@ impl ClusterChange for RoleDelete {
             return Ok(ChangePlan::new(Self::SPEC.name, view));
         }
         access.check_role(&role)?;
+
         let users: Vec<String> = access.list_users_with(&role).into_iter().map(escape_word).collect();
-        let reason = match users.is_empty() {
-            true => "no user has the role".to_owned(),
-            false => format!("these users lose the role: {}", users.join(", ")),
+        let reason = if users.is_empty() {
+            "no user has the role".to_owned()
+        } else {
+            format!("these users lose the role: {}", users.join(", "))
         };
         let action = AccessChange::DeleteRole { role };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason).with_access_refusals(access))
@@ -245,12 +250,16 @@ impl ClusterChange for RoleGrant {
         let (key, range_end) = KeyRangeArgs { key, range_end, prefix, from, all }.to_range()?;
         let known = view.require_access_view()?;
         known.check_role(&role)?;
+
         let replaced =
-            known.roles.get(&role).into_iter().flatten().find(|had| had.covers_exactly(&key.0, &range_end.0));
+            known.roles.get(&role).into_iter().flatten().find(|old| old.covers_exactly(&key.0, &range_end.0));
         let mut reason = format!("{access} access to {}", describe_range(&key.0, &range_end.0));
-        if let Some(had) = replaced.filter(|had| had.access != access) {
-            reason.push_str(&format!(", instead of {}", describe_permission(had)));
+        if let Some(old) = replaced
+            && old.access != access
+        {
+            reason.push_str(&format!(", instead of {}", describe_permission(old)));
         }
+
         let action = AccessChange::GrantPermission { role, access, key, range_end };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason).with_access_refusals(known))
     }
@@ -307,6 +316,7 @@ impl ClusterChange for RoleRevoke {
         let (key, range_end) = KeyRangeArgs { key, range_end, prefix, from, all }.to_range()?;
         let access = view.require_access_view()?;
         let known = access.roles.get(&role).map(Vec::as_slice).unwrap_or_default();
+
         let Some(permission) = known.iter().find(|known| known.covers_exactly(&key.0, &range_end.0)) else {
             if if_exists {
                 return Ok(ChangePlan::new(Self::SPEC.name, view));
@@ -315,6 +325,7 @@ impl ClusterChange for RoleRevoke {
             let known = known.iter().map(describe_permission).collect();
             return Err(PermissionNotFound { role, keys: describe_range(&key.0, &range_end.0), known }.into());
         };
+
         let reason = describe_permission(permission);
         // etcd compares the stored bytes.
         let key = KeyBytes(permission.key.clone());
@@ -357,27 +368,31 @@ impl KeyRangeArgs {
         if given.iter().filter(|given| **given).count() > 1 {
             return Err(BadArgument::invalid("key", "conflicts with another way to select keys", help));
         }
+
+        if let Some(key) = &self.key {
+            if key.0.is_empty() {
+                return Err(BadArgument::invalid("key", "is empty", help));
+            }
+            if self.range_end.as_ref().is_some_and(|end| end <= key) {
+                let problem = "must be greater than the first key of the range";
+                return Err(BadArgument::invalid("range_end", problem, "pass the first key after the range"));
+            }
+            return Ok((key.clone(), self.range_end.clone().unwrap_or_default()));
+        }
+        if self.range_end.is_some() {
+            let problem = "requires the first key of the range";
+            return Err(BadArgument::invalid("range_end", problem, "also pass the key at which the range starts"));
+        }
+
         let or_first = |key: &KeyBytes| if key.0.is_empty() { KeyBytes(ZERO_KEY.into()) } else { key.clone() };
-        let all = || (KeyBytes(ZERO_KEY.into()), KeyBytes(ZERO_KEY.into()));
-        match (&self.key, &self.range_end) {
-            (Some(key), _) if key.0.is_empty() => Err(BadArgument::invalid("key", "is empty", help)),
-            (Some(key), Some(end)) if end <= key => Err(BadArgument::invalid(
-                "range_end",
-                "must be greater than the first key of the range",
-                "pass the first key after the range",
-            )),
-            (Some(key), end) => Ok((key.clone(), end.clone().unwrap_or_default())),
-            (None, Some(_)) => Err(BadArgument::invalid(
-                "range_end",
-                "requires the first key of the range",
-                "also pass the key at which the range starts",
-            )),
-            (None, None) => match (&self.prefix, &self.from) {
-                (Some(prefix), _) => Ok((or_first(prefix), KeyBytes(prefix_end(&prefix.0)))),
-                (_, Some(from)) => Ok((or_first(from), KeyBytes(ZERO_KEY.into()))),
-                _ if self.all => Ok(all()),
-                _ => Err(BadArgument::invalid("key", "is missing", help)),
-            },
+        if let Some(prefix) = &self.prefix {
+            Ok((or_first(prefix), KeyBytes(prefix_end(&prefix.0))))
+        } else if let Some(from) = &self.from {
+            Ok((or_first(from), KeyBytes(ZERO_KEY.into())))
+        } else if self.all {
+            Ok((KeyBytes(ZERO_KEY.into()), KeyBytes(ZERO_KEY.into())))
+        } else {
+            Err(BadArgument::invalid("key", "is missing", help))
         }
     }
 }

@@ -134,8 +134,9 @@ impl ClusterChange for RollingRestart {
             complete_plan(&mut plan, &view, args.given, &args.options);
             return run_replacements(ctx, plan, &view, &args.options).await;
         }
+
         let choose = |view: &ClusterView, args: Args| {
-            Ok(order_members(view, args.members.as_deref())?.into_iter().map(|m| m.member.clone()).collect())
+            Ok(order_members(view, args.members.as_deref())?.into_iter().map(|member| member.member.clone()).collect())
         };
         let is_named = args.args.members.is_some();
         args.start_stopped(ctx, Self::SPEC.name, choose, is_named, no_response).await
@@ -152,6 +153,7 @@ impl ClusterChange for RollingRestart {
         if let Some(version) = args.expect_version {
             plan = plan.with_resume_argument(EXPECTED_VERSION, version.to_string());
         }
+
         for member in members {
             let id = member.member.id;
             let name = member.member.name.clone();
@@ -183,6 +185,7 @@ async fn plan_ca_reload(
     if !may_be_ca || !has_files || args.expect_version.is_some() {
         return Ok(None);
     }
+
     let Ok(facts) = gather_tls_files(ctx).await else { return Ok(None) };
     let view = &facts.view;
     let unloaded = facts.members.iter().filter(|known| known.find_tls_files().is_some_and(|tls| tls.has_unloaded_ca()));
@@ -190,52 +193,59 @@ async fn plan_ca_reload(
     if members.is_empty() || ctx.resume_state().is_some_and(|state| state.cluster_id != view.cluster_id) {
         return Ok(None);
     }
-    members.extend(
-        view.members
-            .iter()
-            .filter(|m| view.process_state(&m.member.name) == Some(HostProcessState::Stopped))
-            .map(|m| m.member.id),
-    );
+
+    for member in &view.members {
+        if view.process_state(&member.member.name) == Some(HostProcessState::Stopped) {
+            members.push(member.member.id);
+        }
+    }
     if args.members.is_some() {
         let named = order_members(view, args.members.as_deref())?;
-        members.retain(|id| named.iter().any(|m| m.member.id == *id));
+        members.retain(|id| named.iter().any(|member| member.member.id == *id));
     }
+
     let steps = CaOutage::examine(ctx, &facts).await?.plan_restarts(view, &members);
     let plan = ChangePlan {
         steps,
         refusals: refuse_by_tls_files(&facts, |_| true),
         ..ChangePlan::new(RollingRestart::SPEC.name, view)
     };
-    Ok((!plan.steps.is_empty()).then_some((plan, facts.view)))
+    if plan.steps.is_empty() { Ok(None) } else { Ok(Some((plan, facts.view))) }
 }
 
 /// Returns the selected members in order: the member that an interrupted run took down, stopped members, learners, followers,
 /// and the leader last.
 pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRef]>) -> Result<Vec<&'v MemberView>> {
-    let mut members: Vec<&MemberView> = view.members.iter().filter(|m| m.member.has_started()).collect();
+    let mut members: Vec<&MemberView> = view.members.iter().filter(|member| member.member.has_started()).collect();
     if let Some(wanted) = wanted {
-        let ids = wanted.iter().map(|member| Ok(view.select_member(member)?.member.id)).collect::<Result<Vec<_>>>();
-        let ids = ids.map_err(|error| error.for_argument("members"))?;
-        if let Some(id) = ids.iter().find(|id| !members.iter().any(|m| m.member.id == **id)) {
+        let mut ids = Vec::new();
+        for name in wanted {
+            let selected = view.select_member(name).map_err(|error| error.for_argument("members"))?;
+            ids.push(selected.member.id);
+        }
+
+        if let Some(id) = ids.iter().find(|id| !members.iter().any(|member| member.member.id == **id)) {
             let help = "omit the member; if it was added as a replacement, start it with `member replace`";
             return Err(BadArgument::invalid("members", format!("includes {id}, which has never started"), help).into());
         }
-        members.retain(|m| ids.contains(&m.member.id));
+        members.retain(|member| ids.contains(&member.member.id));
     } else if !view.has_quorum() {
         // Without a quorum, only stopped members are started, which can restore it.
-        let is_stopped = |m: &&MemberView| {
-            ChangeAction::from(RestartMember::new(m.member.id, m.member.name.clone())).only_starts(view)
+        let is_stopped = |member: &&MemberView| {
+            ChangeAction::from(RestartMember::new(member.member.id, member.member.name.clone())).only_starts(view)
         };
         if members.iter().any(is_stopped) {
             members.retain(is_stopped);
         }
     }
-    let leader = view.find_leader().map(|m| m.member.id);
-    members.sort_by_key(|m| {
-        let id = Some(m.member.id);
-        let runs = !RestartMember::new(m.member.id, m.member.name.clone()).is_stopped(view);
-        (runs && id == leader, id != view.inputs.taken_down, runs, !m.member.is_learner)
+
+    let leader = view.find_leader().map(|member| member.member.id);
+    members.sort_by_key(|member| {
+        let id = Some(member.member.id);
+        let runs = !RestartMember::new(member.member.id, member.member.name.clone()).is_stopped(view);
+        (runs && id == leader, id != view.inputs.taken_down, runs, !member.member.is_learner)
     });
+
     if members.is_empty() {
         let help = "run `member list` to see which members have started";
         return Err(BadArgument::invalid("members", "includes no member that has started", help).into());
@@ -253,8 +263,9 @@ pub(crate) fn plan_member_steps(
     let starts = action.only_starts(view);
     // A stopped leader still counts as the leader until the others notice.
     let leads = !starts && view.find_leader().is_some_and(|leader| leader.member.id == member.member.id);
+
     let mut steps = Vec::new();
-    if let Some(next) = view.choose_transferee().filter(|_| leads) {
+    if leads && let Some(next) = view.choose_transferee() {
         let lag = view.member_lag(next).unwrap_or_default();
         let reason = format!(
             "transfer leadership to the healthy follower with the smallest lag ({lag} entries) before the leader \
@@ -262,6 +273,7 @@ pub(crate) fn plan_member_steps(
         );
         steps.push(PlanStep { action: MoveLeader { to: next.member.id, from: Some(member.member.id) }.into(), reason });
     }
+
     let why = if starts {
         "the member is stopped, so it only needs to be started"
     } else if member.member.is_learner {

@@ -63,6 +63,7 @@ impl Operation for SandboxStart {
             wait: args.wait.to_duration(),
             ..SandboxOptions::default()
         };
+
         run_on_sandbox(ctx, &args.name, async |sandbox| {
             sandbox.start_cluster(&options).await?;
             sandbox.member_rows()
@@ -108,7 +109,11 @@ impl Operation for SandboxList {
     type Report = Vec<MemberRow>;
 
     async fn run(ctx: &CallContext<'_>, args: ListArgs) -> Result<Vec<MemberRow>> {
-        let names = args.name.map_or_else(|| Sandbox::list_names(ctx.caller_dirs()), |name| vec![name.to_string()]);
+        let names = match args.name {
+            Some(name) => vec![name.to_string()],
+            None => Sandbox::list_names(ctx.caller_dirs()),
+        };
+
         let mut rows = Vec::new();
         for name in names {
             rows.extend(open_sandbox(ctx, &name)?.member_rows()?);
@@ -472,6 +477,7 @@ pub(crate) async fn run_on_sandbox<T>(
 ) -> Result<T> {
     let (sender, mut events) = tokio::sync::mpsc::unbounded_channel();
     let mut work = pin!(work(open_sandbox(ctx, name)?.with_events(sender)));
+
     loop {
         tokio::select! {
             biased;

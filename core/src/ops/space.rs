@@ -57,9 +57,12 @@ impl ClusterChange for SpaceRecover {
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
         if let (Some(at), None) = (args.at, args.revision) {
-            (args.revision, args.at) = (Some(resolve_time(ctx, view, "at", at)?.revision.0), None);
+            args.revision = Some(resolve_time(ctx, view, "at", at)?.revision.0);
+            args.at = None;
         }
-        if args.quota.is_none() && view.voters().filter_map(|it| it.known_status()).any(|it| it.db_quota.is_none()) {
+
+        let lacks_quota = view.voters().filter_map(MemberView::known_status).any(|status| status.db_quota.is_none());
+        if args.quota.is_none() && lacks_quota {
             args.quota = list_sizes_and_quotas(ctx, view).await.into_iter().map(|(_, quota)| quota).min().map(ByteSize);
             if args.quota.is_none() && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
                 let message = "the quota is unknown, so the size of the full database is assumed; if it differs, run \
@@ -67,9 +70,11 @@ impl ClusterChange for SpaceRecover {
                 ctx.warn(message.to_owned());
             }
         }
+
         view.inputs.copy_speed = find_copy_speed(ctx, view);
         if let Some(breakdown) = analyze_space(ctx, view).await? {
-            (view.inputs.largest_consumer, view.inputs.live) = (Some(breakdown.description), breakdown.current_size);
+            view.inputs.largest_consumer = Some(breakdown.description);
+            view.inputs.live = breakdown.current_size;
             view.inputs.remedy = Some(breakdown.remedy);
         }
         Ok(args)
@@ -77,38 +82,18 @@ impl ClusterChange for SpaceRecover {
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
         let newest = view.newest_revision().unwrap_or(Revision(0)).0;
-        let refuse_argument =
-            |argument, problem: String, help| Err(BadArgument::invalid(argument, problem, help).into());
-        if args.keep < 0 {
-            return refuse_argument("keep", "is negative".to_owned(), "use 0 or more");
-        }
-        check_quota(args.quota)?;
-        if args.at.is_some() {
-            return refuse_argument(
-                "at",
-                "cannot be combined with revision".to_owned(),
-                "pass only one of `--at` and `--revision`",
-            );
-        }
-        match args.revision {
-            Some(revision) if revision > newest => {
-                let problem = format!("is {revision}, but the newest revision is {newest}");
-                return refuse_argument("revision", problem, "use a revision that the cluster has reached");
-            }
-            Some(revision) if revision < 1 => {
-                let problem = format!("is {revision}, but revisions start at 1");
-                return refuse_argument("revision", problem, "pass the oldest revision to keep");
-            }
-            _ => {}
-        }
+        check_arguments(&args, newest)?;
+
         // Count back from the revision that all voters have, because a member cannot compact a future revision.
         let common = view.common_revision().map_or(newest, |revision| revision.0);
         let revision = args.revision.unwrap_or(common - args.keep).max(1);
+
         // If the quota is not reported, the size of a database with a NOSPACE alarm stands for it, because that size reached the quota.
         let alarmed = view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace);
         let sizes =
             alarmed.clone().filter_map(|alarm| view.get(alarm.member_id)?.known_status().map(|status| status.db_size));
         let quota = args.quota.map(|quota| quota.0).or_else(|| sizes.min());
+
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", revision)
             .with_resume_argument("at", Value::Null)
@@ -122,34 +107,64 @@ impl ClusterChange for SpaceRecover {
                 view.inputs.largest_consumer.clone().unwrap_or_else(|| "the space usage was not analyzed".to_owned());
             plan = plan.with_step(CompactHistory { revision: Revision(revision), physical: true }, consumer);
         }
+
         // Unavailable members cannot be defragmented. The guards then refuse to defragment the others, unless that is
         // allowed.
-        for member in order_members(view, None)?.into_iter().filter(|m| !m.member.is_learner && m.is_serving()) {
+        let ordered = order_members(view, None)?;
+        for member in ordered.into_iter().filter(|member| !member.member.is_learner && member.is_serving()) {
             let action = DefragmentMember::new(member.member.id).into();
             plan.steps.extend(plan_member_steps(view, member, action, &describe_downtime(view, member)));
         }
+
         // Without this check, the run would stop only after all the work.
         plan.refusals.extend(refuse_futile_recovery(view, quota));
         let unknown_space = refuse_unknown_space(view, quota);
-        let check = |plan: ChangePlan, reason| {
-            if unknown_space.is_none() { plan.with_step(CheckSpace { quota }, reason) } else { plan }
-        };
-        plan = check(plan, "check that enough space is free, so that the next write does not raise the alarm again");
+        if unknown_space.is_none() {
+            let reason = "check that enough space is free, so that the next write does not raise the alarm again";
+            plan = plan.with_step(CheckSpace { quota }, reason);
+        }
+
         let mut raised: Vec<_> = alarmed.map(|alarm| alarm.member_id).collect();
         if !raised.is_empty() {
             // Every write that is refused meanwhile raises an alarm of the member that refused it.
-            raised.extend(view.members.iter().filter(|m| m.member.has_started()).map(|m| m.member.id));
+            let started = view.members.iter().filter(|member| member.member.has_started());
+            raised.extend(started.map(|member| member.member.id));
             raised.sort();
             raised.dedup();
         }
         for id in raised {
             plan = plan.with_step(DisarmAlarm { id, kind: AlarmKind::NoSpace }, "there is enough free space again");
         }
+
         plan = plan.with_step(ProveWrite, "confirm that the cluster accepts writes");
-        plan = check(plan, "confirm that there is space for more writes");
-        plan.refusals.extend(unknown_space);
+        match unknown_space {
+            Some(refusal) => plan.refusals.push(refusal),
+            None => plan = plan.with_step(CheckSpace { quota }, "confirm that there is space for more writes"),
+        }
         Ok(plan)
     }
+}
+
+fn check_arguments(args: &Args, newest: i64) -> Result<(), BadArgument> {
+    if args.keep < 0 {
+        return Err(BadArgument::invalid("keep", "is negative", "use 0 or more"));
+    }
+    check_quota(args.quota)?;
+    if args.at.is_some() {
+        let help = "pass only one of `--at` and `--revision`";
+        return Err(BadArgument::invalid("at", "cannot be combined with revision", help));
+    }
+
+    let Some(revision) = args.revision else { return Ok(()) };
+    if revision > newest {
+        let problem = format!("is {revision}, but the newest revision is {newest}");
+        return Err(BadArgument::invalid("revision", problem, "use a revision that the cluster has reached"));
+    }
+    if revision < 1 {
+        let problem = format!("is {revision}, but revisions start at 1");
+        return Err(BadArgument::invalid("revision", problem, "pass the oldest revision to keep"));
+    }
+    Ok(())
 }
 
 /// Returns the database size and the quota of each member that reports one, in its status or in its metrics.
@@ -163,7 +178,8 @@ pub(super) async fn list_sizes_and_quotas(ctx: &CallContext<'_>, view: &ClusterV
 fn refuse_futile_recovery(view: &ClusterView, quota: Option<i64>) -> Vec<StepRefusal> {
     let refuse =
         |message, remedy: &str| StepRefusal { code: RefusalCode::SpaceNotFree, message, remedy: remedy.to_owned() };
-    let smallest = view.voters().filter_map(|m| m.size_and_quota(quota)).map(|(_, quota)| quota).min();
+
+    let smallest = view.voters().filter_map(|member| member.size_and_quota(quota)).map(|(_, quota)| quota).min();
     let mut refusals = Vec::new();
     if let (Some(live), Some(quota)) = (view.inputs.live, smallest)
         && is_nearly_full(live, quota)
@@ -172,7 +188,9 @@ fn refuse_futile_recovery(view: &ClusterView, quota: Option<i64>) -> Vec<StepRef
         let remedy = view.inputs.remedy.clone().unwrap_or_else(|| suggest_remedy(None));
         refusals.push(refuse(message, &remedy));
     }
-    let is_full = |m: &&MemberView| m.size_and_quota(quota).is_some_and(|(size, quota)| is_nearly_full(size, quota));
+
+    let is_full =
+        |member: &&MemberView| member.size_and_quota(quota).is_some_and(|(size, quota)| is_nearly_full(size, quota));
     for learner in view.learners().filter(is_full) {
         let message = format!(
             "the database of learner {} is full, and etcd does not defragment learners",
@@ -231,43 +249,55 @@ pub(crate) async fn analyze_space(ctx: &CallContext<'_>, view: &ClusterView) -> 
     if !etcdsh_observe::hash::may_scan_keys(ctx.require_cluster()?, view).await {
         return Ok(None);
     }
-    let serving = view.members.iter().filter(|m| m.is_serving() && !m.member.is_learner);
-    let Some(member) = serving.max_by_key(|m| m.known_status().map(|status| status.db_size)) else { return Ok(None) };
+
+    let serving = view.members.iter().filter(|member| member.is_serving() && !member.member.is_learner);
+    let Some(member) = serving.max_by_key(|member| member.known_status().map(|status| status.db_size)) else {
+        return Ok(None);
+    };
     let (Some(status), Some(endpoint)) = (member.known_status(), &member.endpoint) else { return Ok(None) };
-    let read = scan_keys(ctx, &*ctx.require_cluster()?.node(endpoint)?).await?;
-    Ok(Some(describe_space(read, status.db_size, status.db_in_use, &member.member.display_name())))
+
+    let scan = scan_keys(ctx, &*ctx.require_cluster()?.node(endpoint)?).await?;
+    Ok(Some(describe_space(scan, status.db_size, status.db_in_use, &member.member.display_name())))
 }
 
-fn describe_space(read: SpaceScan, size: i64, used: i64, label: &str) -> SpaceBreakdown {
+fn describe_space(scan: SpaceScan, size: i64, used: i64, label: &str) -> SpaceBreakdown {
     let free = ByteSize((size - used).max(0));
-    let most = read.prefixes.iter().max_by_key(|(_, size)| **size).filter(|(prefix, _)| !prefix.is_empty());
-    let remedy = suggest_remedy(most.map(|(prefix, size)| (prefix.as_str(), to_bytes(*size))));
-    let most = most.map(|(prefix, size)| format!(", mostly under the prefix {prefix:?} ({})", to_bytes(*size)));
-    let stored =
-        read.live.saturating_add(ROW_OVERHEAD.saturating_mul(usize::try_from(read.keys).unwrap_or(usize::MAX)));
-    let (part, rest) = match read.failed {
-        _ if read.whole => ("The", "Older revisions use the rest".to_owned()),
-        Some(error) => ("The first", format!("The other keys could not be read: {error}")),
-        None => ("The first", "The other keys were not read".to_owned()),
+    let largest = scan.prefixes.iter().max_by_key(|(_, size)| **size).filter(|(prefix, _)| !prefix.is_empty());
+    let remedy = suggest_remedy(largest.map(|(prefix, size)| (prefix.as_str(), to_bytes(*size))));
+    let mostly = largest.map(|(prefix, size)| format!(", mostly under the prefix {prefix:?} ({})", to_bytes(*size)));
+
+    let overhead = ROW_OVERHEAD.saturating_mul(usize::try_from(scan.keys).unwrap_or(usize::MAX));
+    let stored = scan.live.saturating_add(overhead);
+    let current_size = if scan.whole { Some(i64::try_from(stored).unwrap_or(i64::MAX)) } else { None };
+
+    let part = if scan.whole { "The" } else { "The first" };
+    let rest = if scan.whole {
+        "Older revisions use the rest".to_owned()
+    } else if let Some(error) = &scan.failed {
+        format!("The other keys could not be read: {error}")
+    } else {
+        "The other keys were not read".to_owned()
     };
+
     let description = format!(
         "the database of {label} is {}, of which {free} are free. {part} keys ({}) use at least {}, including {} of \
          data{}. {rest}",
         ByteSize(size),
-        read.keys,
+        scan.keys,
         to_bytes(stored),
-        to_bytes(read.live),
-        most.unwrap_or_default(),
+        to_bytes(scan.live),
+        mostly.unwrap_or_default(),
     );
-    SpaceBreakdown { description, current_size: read.whole.then(|| i64::try_from(stored).unwrap_or(i64::MAX)), remedy }
+    SpaceBreakdown { description, current_size, remedy }
 }
 
 async fn scan_keys(ctx: &CallContext<'_>, node: &Node) -> Result<SpaceScan> {
-    let mut read = SpaceScan::default();
+    let mut scan = SpaceScan::default();
     let mut from = vec![0];
     let mut limit = FIRST_LIMIT;
     let end = Instant::now() + ctx.limits().at_least(MAX_READ_TIME);
-    while read.live < MAX_READ_BYTES && Instant::now() < end {
+
+    while scan.live < MAX_READ_BYTES && Instant::now() < end {
         let query = RangeQuery {
             key: from.clone(),
             end: vec![0],
@@ -282,26 +312,31 @@ async fn scan_keys(ctx: &CallContext<'_>, node: &Node) -> Result<SpaceScan> {
             Ok(page) => page,
             Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
             Err(error) => {
-                read.failed = Some(error.to_single_line());
+                scan.failed = Some(error.to_single_line());
                 break;
             }
         };
+
         let mut page_size = 0;
         for item in &page.items {
             let size = item.key.len() + item.value.len();
             page_size += size;
-            *read.prefixes.entry(prefix_of_key(item)).or_default() += size;
+            *scan.prefixes.entry(prefix_of_key(item)).or_default() += size;
         }
-        read.live += page_size;
-        read.keys += u64::try_from(page.items.len()).unwrap_or_default();
-        let Some(last) = page.items.last().filter(|_| page.more) else {
-            read.whole = true;
+        scan.live += page_size;
+        scan.keys += u64::try_from(page.items.len()).unwrap_or_default();
+
+        if page.more
+            && let Some(last) = page.items.last()
+        {
+            from = [last.key.as_slice(), &[0]].concat();
+            limit = next_limit(limit, page_size);
+        } else {
+            scan.whole = true;
             break;
-        };
-        from = [last.key.as_slice(), &[0]].concat();
-        limit = next_limit(limit, page_size);
+        }
     }
-    Ok(read)
+    Ok(scan)
 }
 
 /// Returns the number of keys for the next page. It fills the page if the keys keep their size. It grows at most fourfold, because they
@@ -318,7 +353,7 @@ fn to_bytes(size: usize) -> ByteSize {
 
 /// Returns the prefix of a key: its first two parts between slashes, or else the part before the last slash.
 fn prefix_of_key(item: &KeyValue) -> String {
-    printable_text(KeyGrouping::default().prefix_of(&item.key)).map_or_else(|| "(binary)".to_owned(), str::to_owned)
+    printable_text(KeyGrouping::default().prefix_of(&item.key)).unwrap_or("(binary)").to_owned()
 }
 
 #[cfg(test)]

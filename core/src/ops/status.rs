@@ -15,7 +15,7 @@ use etcdsh_observe::diagnosis::facts::{
 };
 use etcdsh_observe::diagnosis::finding::ClusterFinding;
 use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
-use etcdsh_observe::members::compare_statuses;
+use etcdsh_observe::members::{compare_statuses, parse_alarm};
 use etcdsh_observe::observe_servers;
 use etcdsh_observe::prediction::assume_started;
 use etcdsh_observe::state::{MemberState, RECOVER_ADVICE};
@@ -95,12 +95,20 @@ impl Operation for StatusOperation {
     type Report = Vec<StatusRow>;
 
     async fn run(ctx: &CallContext<'_>, _args: StatusArgs) -> Result<Vec<StatusRow>> {
-        let observed =
-            observe_servers(ctx, ObserveDepth::Status).await.inspect_err(|_| ctx.show(describe_silence(ctx)));
-        let view = observed.map_err(|error| add_known_rows(ctx, error, |view, m| build_status_row(view, m, None)))?;
+        let view = match observe_servers(ctx, ObserveDepth::Status).await {
+            Ok(view) => view,
+            Err(error) => {
+                ctx.show(describe_silence(ctx));
+                return Err(add_known_rows(ctx, error, |view, member| build_status_row(view, member, None)));
+            }
+        };
+
         let mut facts = ClusterFacts::from_view(&view);
         add_quotas(ctx, &mut facts).await;
-        let build_row = |(m, known)| build_status_row(&view, m, facts.size_and_quota(m, known).map(|(_, quota)| quota));
+
+        let build_row = |(member, known)| {
+            build_status_row(&view, member, facts.size_and_quota(member, known).map(|(_, quota)| quota))
+        };
         let mut rows: Vec<_> = facts.each_member().map(build_row).collect();
         rows.sort_by_key(|row| row.error.is_none());
         Ok(rows)
@@ -117,29 +125,31 @@ impl Operation for StatusOperation {
 
 fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>) -> StatusRow {
     let status = member.known_status();
-    let reported_error =
-        status.and_then(|status| status.errors.iter().find(|e| etcdsh_observe::members::parse_alarm(e).is_none()));
+    let reported_error = status.and_then(|status| status.errors.iter().find(|text| parse_alarm(text).is_none()));
+    let error = match describe_failure(view, member) {
+        Some(why) => Some(shorten_failure(member, &why)),
+        None => reported_error.map(|text| escape_word(text)),
+    };
+
     StatusRow {
         member_id: member.member.id,
         name: member.member.has_started().then(|| member.member.display_name()),
         role: view.member_role(member),
         endpoint: member.endpoint.clone(),
-        version: status.map(|s| etcdsh_base::units::escape_word(&s.version)),
-        storage_version: status.and_then(|s| s.storage_version.as_deref()).map(etcdsh_base::units::escape_word),
-        db_size: status.map(|s| ByteSize(s.db_size)),
-        db_in_use: status.map(|s| ByteSize(s.db_in_use)),
-        db_free: status.map(|s| ByteSize((s.db_size - s.db_in_use).max(0))),
+        version: status.map(|status| escape_word(&status.version)),
+        storage_version: status.and_then(|status| status.storage_version.as_deref()).map(escape_word),
+        db_size: status.map(|status| ByteSize(status.db_size)),
+        db_in_use: status.map(|status| ByteSize(status.db_in_use)),
+        db_free: status.map(|status| ByteSize((status.db_size - status.db_in_use).max(0))),
         db_quota: quota.map(ByteSize),
-        quota_usage: status.and_then(|s| ShareOfWhole::of(s.db_size, quota?)),
-        raft_term: status.map(|s| s.raft_term),
-        raft_index: status.map(|s| s.raft_index),
-        raft_applied_index: status.map(|s| s.raft_applied_index),
+        quota_usage: status.and_then(|status| ShareOfWhole::of(status.db_size, quota?)),
+        raft_term: status.map(|status| status.raft_term),
+        raft_index: status.map(|status| status.raft_index),
+        raft_applied_index: status.map(|status| status.raft_applied_index),
         lag: view.member_lag(member),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: describe_failure(view, member)
-            .map(|why| shorten_failure(member, &why))
-            .or_else(|| reported_error.map(|text| etcdsh_base::units::escape_word(text))),
+        error,
     }
 }
 
@@ -234,15 +244,20 @@ impl HealthOperation {
         let observe = async { complete_view(ctx, observe_with_hosts(ctx, ObserveDepth::Reads).await?).await };
         let read_lock = Box::pin(find_running_change(ctx, ReadConsistency::Serializable));
         let (observed, running) = join(observe_and_diagnose(ctx, observe), read_lock).await;
-        let view = observed.map_err(|error| {
-            ctx.show(describe_silence(ctx));
-            add_known_rows(ctx, error, |view, member| {
-                build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
-            })
-        })?;
+        let view = match observed {
+            Ok(view) => view,
+            Err(error) => {
+                ctx.show(describe_silence(ctx));
+                return Err(add_known_rows(ctx, error, |view, member| {
+                    build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
+                }));
+            }
+        };
         warn_of_set_faults(ctx, &view);
+
         // Causes are only investigated if something is wrong. An unresponsive member would cost another timeout.
-        let has_verdict = |verdict| view.members.iter().any(|m| !m.is_serving() && view.assess_member(m) == verdict);
+        let has_verdict =
+            |verdict| view.members.iter().any(|member| !member.is_serving() && view.assess_member(member) == verdict);
         let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
             gather_ports(ctx, &view).await?
         } else {
@@ -253,22 +268,24 @@ impl HealthOperation {
         }
         let hosts = view.members.iter().zip(&mut facts.members);
         join_all(hosts.map(|(member, known)| add_process_facts(ctx, &view, member, known))).await;
+
         let findings = run_checks(&facts);
         let mut screen = add_profile_step(ctx, Some(&facts), explain_health(&ctx.name_source(), &facts, &findings));
 
         // Without a quorum, the lock of a dead holder cannot expire.
-        match running.filter(|holder| view.accepts_writes() || holder.is_running() == Some(true)) {
-            Some(holder) => {
-                let line = format!("A change is in progress: {}.", holder.describe_holder());
-                screen.parts.insert(0, ScreenPart::Line(line.clone()));
-                // A member may be down on purpose.
-                if holder.takes_members_down() && view.accepts_writes() && screen.next.is_some() {
-                    screen.next = Some("wait until that change has finished, before you repair anything".to_owned());
-                }
-                ctx.show(screen);
-                ctx.inform(line);
+        if let Some(holder) = running
+            && (view.accepts_writes() || holder.is_running() == Some(true))
+        {
+            let line = format!("A change is in progress: {}.", holder.describe_holder());
+            screen.parts.insert(0, ScreenPart::Line(line.clone()));
+            // A member may be down on purpose.
+            if holder.takes_members_down() && view.accepts_writes() && screen.next.is_some() {
+                screen.next = Some("wait until that change has finished, before you repair anything".to_owned());
             }
-            None => ctx.show(screen),
+            ctx.show(screen);
+            ctx.inform(line);
+        } else {
+            ctx.show(screen);
         }
 
         let mut rows: Vec<_> = facts
@@ -314,17 +331,20 @@ async fn wait_until_healthy(ctx: &CallContext<'_>, limit: ElapsedTime) -> Result
     {
         return Ok(rows);
     }
+
     if ctx.replay().is_some()
         && let Ok(mut view) = observe_members(ctx, ObserveDepth::Reads).await
     {
         assume_started(ctx, &mut view, |_| true);
     }
+
     // However the wait has failed, this check reports the cause.
     let rows = HealthOperation::check_members(ctx).await?;
     let names = list_unhealthy(&rows);
     if names.is_empty() {
         return Ok(rows);
     }
+
     let error = Error::from(StillUnhealthy { limit, names });
     // The exit code comes from the rows, unless it would be that of success.
     let has_failure = rows.iter().any(|row| !matches!(row.verdict, MemberVerdict::Healthy | MemberVerdict::NotReached));
@@ -340,12 +360,14 @@ async fn poll_health(ctx: &CallContext<'_>) -> Result<WaitStatus<Vec<HealthRow>>
         }
     };
     let quiet = ctx.for_part().with_events(&keep_screen);
+
     let mut view = observe_members(&quiet, ObserveDepth::Reads).await?.require_access()?;
     assume_started(ctx, &mut view, |_| true);
     let mut rows: Vec<_> = view.members.iter().map(|member| build_health_row(&view, member, &[], None)).collect();
     if list_unhealthy(&rows).is_empty() {
         rows = HealthOperation::check_members(&quiet).await?;
     }
+
     let names = list_unhealthy(&rows).join(", ");
     Ok(if names.is_empty() { WaitStatus::Ready(rows) } else { WaitStatus::NotYet(format!("waiting for {names}")) })
 }
@@ -366,7 +388,7 @@ struct StillUnhealthy {
 /// One recovery repairs all members, so only the first row describes it.
 fn remove_repeated_remedy(rows: &mut [HealthRow], remedy: &str) {
     let end = format!("; {remedy}");
-    for error in rows.iter_mut().filter_map(|row| row.error.as_mut()).filter(|it| it.ends_with(&end)).skip(1) {
+    for error in rows.iter_mut().filter_map(|row| row.error.as_mut()).filter(|error| error.ends_with(&end)).skip(1) {
         error.truncate(error.len() - end.len());
     }
 }
@@ -382,31 +404,8 @@ fn build_health_row(
     view: &ClusterView,
     member: &MemberView,
     findings: &[ClusterFinding],
-    why: Option<String>,
+    outage: Option<String>,
 ) -> HealthRow {
-    let diagnosed =
-        view.find_diagnosis(member).filter(|found| !found.state.is_serving() && !view.is_not_reached(member));
-    let problem = describe_problem(view, member, findings).map(|why| shorten_failure(member, &why));
-    // A finding has its own remedy, and the manual steps are too long for a cell.
-    let advice = diagnosed.filter(|found| {
-        (found.state != MemberState::Unknown || found.names_cause())
-            && problem.as_ref().is_none_or(|it| !it.contains('`'))
-    });
-    // Beside a quorum, a stopped member needs no explanation, and its row fits on one line.
-    let advice = advice.filter(|found| {
-        found.state != MemberState::Stopped
-            || !view.has_quorum()
-            || found.is_unverified()
-            || found.has_supervisor_problem
-    });
-    let why = why.filter(|why| !diagnosed.is_some_and(|found| found.covers_log(why)));
-    let (reason, remedy) = advice.map(|found| (found.reason.clone(), found.remedy.clone())).unzip();
-    let reason = reason
-        .or_else(|| diagnosed.filter(|it| it.is_unverified() || it.state.is_blocked()).map(|it| it.reason.clone()));
-    // Slow hosts leave no time for a diagnosis.
-    let is_undiagnosed = view.diagnosis.is_none() && !member.is_serving() && !view.is_not_reached(member);
-    let reason = if is_undiagnosed { view.diagnosis_failure.clone() } else { reason };
-    let remedy = remedy.or_else(|| is_undiagnosed.then(|| view.suggest_recovery(None)));
     HealthRow {
         state: view.member_state(member),
         member_id: member.member.id,
@@ -419,8 +418,52 @@ fn build_health_row(
         linearizable: matches!(member.linearizable, Some(Ok(()))),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: [problem, reason, why, remedy].into_iter().flatten().reduce(|all, next| format!("{all}; {next}")),
+        error: describe_health_error(view, member, findings, outage),
     }
+}
+
+/// Joins what is known of a member's problem: the symptom, the diagnosed reason, what its host shows, and the remedy.
+fn describe_health_error(
+    view: &ClusterView,
+    member: &MemberView,
+    findings: &[ClusterFinding],
+    mut outage: Option<String>,
+) -> Option<String> {
+    let problem = describe_problem(view, member, findings).map(|why| shorten_failure(member, &why));
+    let mut reason = None;
+    let mut remedy = None;
+
+    if let Some(found) = view.find_diagnosis(member)
+        && !found.state.is_serving()
+        && !view.is_not_reached(member)
+    {
+        let is_conclusive = found.state != MemberState::Unknown || found.names_cause();
+        // A finding has its own remedy, and the manual steps are too long for a cell.
+        let has_own_remedy = problem.as_ref().is_some_and(|problem| problem.contains('`'));
+        // Beside a quorum, a stopped member needs no explanation, and its row fits on one line.
+        let is_plain_stop = found.state == MemberState::Stopped
+            && view.has_quorum()
+            && !found.is_unverified()
+            && !found.has_supervisor_problem;
+
+        if is_conclusive && !has_own_remedy && !is_plain_stop {
+            reason = Some(found.reason.clone());
+            remedy = Some(found.remedy.clone());
+        } else if found.is_unverified() || found.state.is_blocked() {
+            reason = Some(found.reason.clone());
+        }
+        if outage.as_ref().is_some_and(|outage| found.covers_log(outage)) {
+            outage = None;
+        }
+    }
+
+    // Slow hosts leave no time for a diagnosis.
+    if view.diagnosis.is_none() && !member.is_serving() && !view.is_not_reached(member) {
+        reason = view.diagnosis_failure.clone();
+        remedy = Some(view.suggest_recovery(None));
+    }
+
+    [problem, reason, outage, remedy].into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
 }
 
 pub(crate) struct QuorumOperation;
@@ -455,14 +498,15 @@ impl Operation for QuorumOperation {
         };
         let view = observe_and_diagnose(ctx, observe).await?.require_access()?;
         warn_of_set_faults(ctx, &view);
+
         let mut report = correct_verdict(QuorumReport::from_view(&view));
         if view.has_second_cluster() {
             report.healthy = false;
             report.verdict = QuorumVerdict::Degraded;
         }
-        let tolerance = BrokenLinks::read(ctx, &view).await?.limit_tolerance(&view, report.tolerance);
-        let report = QuorumReport { tolerance, ..report };
-        let next = (!report.healthy).then(|| "`health` shows the causes".to_owned());
+        report.tolerance = BrokenLinks::read(ctx, &view).await?.limit_tolerance(&view, report.tolerance);
+
+        let next = if report.healthy { None } else { Some("`health` shows the causes".to_owned()) };
         let screen = ResultScreen::new(describe_cluster(&ctx.name_source(), &view, &report));
         ctx.show(screen.with_lines(report.reason.clone()).with_next(next));
         Ok(report)

@@ -44,16 +44,19 @@ impl Operation for UpgradeCheck {
         let cluster = ctx.require_cluster()?;
         let mut view = observe_cluster(cluster, ObserveDepth::Reads).await?.require_access()?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
+
         let version = version.unwrap_or_else(|| {
             let from = view.oldest_version().unwrap_or(NEWEST_KNOWN_VERSION);
             VersionSpec { version: Version::new(from.major, from.minor.saturating_add(1), 0), exact: false }
         });
+
         let is_new_minor = view.oldest_version().is_some_and(|from| from.first_of_minor() < version.cluster_version());
         let inspection = if is_new_minor {
             inspect_cluster(ctx, &view, version.cluster_version()).await?
         } else {
             ClusterInspection::default()
         };
+
         Ok(check_upgrade(&gather_ports_and_hosts(ctx, &view).await?, version, &inspection))
     }
 

@@ -12,11 +12,14 @@ use super::prelude::*;
 
 /// Checks the name of a new user or role.
 pub(crate) fn check_new_name(argument: &str, name: &str) -> Result<(), BadArgument> {
-    let problem = match name {
-        "" => "is empty",
-        _ if name.contains(':') => "contains a colon, which separates the user name from the password",
-        _ if name.contains(char::is_control) => "contains a control character",
-        _ => return Ok(()),
+    let problem = if name.is_empty() {
+        "is empty"
+    } else if name.contains(':') {
+        "contains a colon, which separates the user name from the password"
+    } else if name.contains(char::is_control) {
+        "contains a control character"
+    } else {
+        return Ok(());
     };
     Err(BadArgument::invalid(argument, problem, "use letters, digits and hyphens"))
 }
@@ -67,11 +70,11 @@ impl Operation for UserList {
                 return Ok(users.map(|user| UserRow::new(&user.name, &user.roles, Some(user.has_password))).collect());
             }
         };
+
         let deadline = cluster.call_deadline();
-        let read = |node: std::sync::Arc<etcdsh_client::rpc::Node>| async move {
+        let read = |node: Arc<Node>| async move {
             let users = node.user_names(deadline).await?;
-            let roles = users.iter().map(|user| node.user_roles(user, deadline));
-            let roles = try_join_all(roles).await?;
+            let roles = try_join_all(users.iter().map(|user| node.user_roles(user, deadline))).await?;
             Ok(users.iter().zip(roles).map(|(user, roles)| UserRow::new(user, &roles, None)).collect())
         };
         cluster.read_any(deadline, read).await
@@ -113,7 +116,7 @@ impl ClusterChange for UserAdd {
     type Args = UserAddArgs;
 
     fn password_request(args: &UserAddArgs) -> Option<PasswordRequest> {
-        (!args.no_password).then(|| PasswordRequest::new(&args.name, args.new_password_file.as_ref()))
+        if args.no_password { None } else { Some(PasswordRequest::new(&args.name, args.new_password_file.as_ref())) }
     }
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: UserAddArgs) -> Result<UserAddArgs> {
@@ -128,24 +131,23 @@ impl ClusterChange for UserAdd {
         check_new_name("name", &name)?;
         if no_password && new_password_file.is_some() {
             let problem = "cannot be combined with a password file";
-            return Err(BadArgument::invalid(
-                "no_password",
-                problem,
-                "pass only one of `--no-password` and `--new-password-file`",
-            )
-            .into());
+            let help = "pass only one of `--no-password` and `--new-password-file`";
+            return Err(BadArgument::invalid("no_password", problem, help).into());
         }
+
         if view.require_access_view()?.users.contains_key(&name) {
             if if_missing {
                 return Ok(ChangePlan::new(Self::SPEC.name, view));
             }
             return Err(UserExists { user: name }.into());
         }
-        let reason = match no_password {
-            true => "the user logs in with a certificate whose common name is the user name; this requires \
-                     --client-cert-auth on every member"
-                .to_owned(),
-            false => format!("the user has no permissions until you run `user grant {} ROLE`", quote_argument(&name)),
+
+        let reason = if no_password {
+            "the user logs in with a certificate whose common name is the user name; this requires \
+             --client-cert-auth on every member"
+                .to_owned()
+        } else {
+            format!("the user has no permissions until you run `user grant {} ROLE`", quote_argument(&name))
         };
         let action = AccessChange::AddUser { user: name, no_password };
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, reason))
@@ -192,6 +194,7 @@ impl ClusterChange for UserPassword {
         args: UserPasswordArgs,
     ) -> Result<UserPasswordArgs> {
         add_access_inputs(ctx, view).await?;
+
         let access = view.require_access_view()?;
         if let Some(roles) = access.users.get(&args.name)
             && lacks_password(ctx, view, &args.name).await?
@@ -205,6 +208,7 @@ impl ClusterChange for UserPassword {
     fn plan(view: &ClusterView, UserPasswordArgs { name, .. }: UserPasswordArgs) -> Result<ChangePlan> {
         let access = view.require_access_view()?;
         access.check_user(&name)?;
+
         let reason = match access.caller.as_deref() {
             Some(caller) if caller == name => {
                 "this connection logs in as the same user, so update the password in your profile afterwards"
@@ -258,6 +262,7 @@ impl ClusterChange for UserDelete {
             return Ok(ChangePlan::new(Self::SPEC.name, view));
         }
         access.check_user(&name)?;
+
         let action = AccessChange::DeleteUser { user: name };
         let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested");
         Ok(plan.with_access_refusals(access))
@@ -296,6 +301,7 @@ impl ClusterChange for UserGrant {
         let access = view.require_access_view()?;
         access.check_user(&name)?;
         access.check_role(&role)?;
+
         let reason = format!(
             "the role is {}{}",
             escape_word(&role),
@@ -349,6 +355,7 @@ impl ClusterChange for UserRevoke {
         }
         access.check_user(&name)?;
         access.check_role(&role)?;
+
         let reason = format!("the role was {}", escape_word(&role));
         let action = AccessChange::RevokeUserRole { user: name, role };
         let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, reason);

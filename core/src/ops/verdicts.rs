@@ -48,27 +48,33 @@ pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumRe
     if healthy_voters == 0 {
         return describe_lost_quorum(name, view);
     }
-    let margin = match tolerance {
-        _ if voters == 1 => "it has a single voter".to_owned(),
-        ..=0 if healthy_voters < voters => {
-            format!("{healthy_voters} of {voters} voters serve, and one more failure stops writes")
-        }
-        ..=0 => format!("{voters} voters serve, but one failure would stop all writes"),
-        _ => format!(
-            "{healthy_voters} of {voters} voters serve, and it tolerates {}",
-            format_count(tolerance, "failure")
-        ),
+
+    let margin = if voters == 1 {
+        "it has a single voter".to_owned()
+    } else if tolerance > 0 {
+        format!("{healthy_voters} of {voters} voters serve, and it tolerates {}", format_count(tolerance, "failure"))
+    } else if healthy_voters < voters {
+        format!("{healthy_voters} of {voters} voters serve, and one more failure stops writes")
+    } else {
+        format!("{voters} voters serve, but one failure would stop all writes")
     };
+
+    if !quorum.healthy {
+        return format!("{name} is degraded: {margin}.");
+    }
     match quorum.not_reached.len() {
-        _ if !quorum.healthy => format!("{name} is degraded: {margin}."),
         0 => format!("{name} is healthy: {margin}."),
         count => format!("{name} has a quorum, but this host does not reach {count} of its members."),
     }
 }
 
 fn describe_alarm(name: &str, view: &ClusterView) -> Option<String> {
-    let alarm = view.alarms.first().filter(|_| view.find_leader().is_some())?;
-    Some(format!("{name} has a {} alarm: writes fail.", alarm.kind.word().to_uppercase()))
+    if let Some(alarm) = view.alarms.first()
+        && view.find_leader().is_some()
+    {
+        return Some(format!("{name} has a {} alarm: writes fail.", alarm.kind.word().to_uppercase()));
+    }
+    None
 }
 
 fn describe_lost_quorum(name: &str, view: &ClusterView) -> String {
@@ -79,11 +85,12 @@ fn describe_lost_quorum(name: &str, view: &ClusterView) -> String {
     let needed = view.quorum_size();
     let is_down = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_down);
     let responds = view.statuses().next().is_some();
-    if view.voters().all(|member| member.known_status().is_some()) || is_down && running >= needed {
+
+    if view.voters().all(|member| member.known_status().is_some()) || (is_down && running >= needed) {
         format!("{name} has no quorum, although {running} of {voters} voters run: writes fail.")
     } else if is_down && voters == 1 {
         format!("{name} is down: reads and writes fail.")
-    } else if is_down || responds && view.has_too_few_running() {
+    } else if is_down || (responds && view.has_too_few_running()) {
         format!("{name} has no quorum: writes fail. {running} of {voters} voters run; {needed} are needed.")
     } else {
         format!("{name} has no quorum that this host can reach: its writes fail.")
@@ -98,10 +105,12 @@ pub(super) fn explain_health(name: &str, facts: &ClusterFacts, findings: &[Clust
     };
     let mut quorum = QuorumReport::from_view(view);
     quorum.healthy = !view.members.iter().any(has_fault);
+
     let screen = ResultScreen::new(describe_cluster(name, view, &quorum));
     if quorum.healthy && quorum.not_reached.is_empty() {
         return screen.with_part(ScreenPart::Columns(&[]));
     }
+
     let mut members: Vec<_> = facts.each_member().collect();
     members.sort_by_key(|(member, _)| !has_fault(member));
     let items = members.into_iter().map(|(member, known)| describe_member(view, member, known, findings));
@@ -125,19 +134,36 @@ fn describe_member(
     if verdict == MemberVerdict::Healthy {
         return ScreenItem::new(&[&name, verdict.word()], view.member_role(member).word());
     }
+
     let is_waiting = view.is_waiting_for_quorum(member) && !view.member_state(member).needs_new_data();
-    let diagnosed = view.find_diagnosis(member).filter(|it| it.names_cause());
+    let diagnosed = view.find_diagnosis(member).filter(|found| found.names_cause());
     let mut parts: Vec<_> = list_own_causes(member, findings).iter().map(|cause| cause.message.clone()).collect();
-    match diagnosed {
-        _ if is_waiting => parts.push("it runs with its data, and waits for the others".to_owned()),
-        Some(found) if matches!(found.state, MemberState::Unstarted | MemberState::Diverged) && !parts.is_empty() => {}
-        Some(found) if !view.is_not_reached(member) => parts.push(found.reason.clone()),
-        _ => parts.extend(describe_failure(view, member).map(|failure| shorten_failure(member, &failure))),
+    let repeats_cause = !parts.is_empty()
+        && diagnosed.is_some_and(|found| matches!(found.state, MemberState::Unstarted | MemberState::Diverged));
+
+    if is_waiting {
+        parts.push("it runs with its data, and waits for the others".to_owned());
+    } else if !repeats_cause {
+        if let Some(found) = diagnosed
+            && !view.is_not_reached(member)
+        {
+            parts.push(found.reason.clone());
+        } else if let Some(failure) = describe_failure(view, member) {
+            parts.push(shorten_failure(member, &failure));
+        }
     }
-    parts.extend(known.outage.clone().filter(|outage| !diagnosed.is_some_and(|found| found.covers_log(outage))));
-    if parts.is_empty() {
-        parts.extend(describe_wrong_cluster(view, member));
+
+    if let Some(outage) = &known.outage
+        && !diagnosed.is_some_and(|found| found.covers_log(outage))
+    {
+        parts.push(outage.clone());
     }
+    if parts.is_empty()
+        && let Some(mismatch) = describe_wrong_cluster(view, member)
+    {
+        parts.push(mismatch);
+    }
+
     let text = if parts.is_empty() { "it has no leader".to_owned() } else { parts.join("; ") };
     ScreenItem::new(&[&name, if is_waiting { "waiting" } else { verdict.word() }], text)
 }
@@ -158,25 +184,33 @@ fn shorten_repeated(items: Vec<ScreenItem>) -> Vec<ScreenItem> {
 
 /// Chooses the remedy that has to come first.
 fn choose_next_step(view: &ClusterView, faulty: &[&MemberView], findings: &[ClusterFinding]) -> Option<String> {
-    let find_remedy =
-        |code, id| findings.iter().find(|it| it.code == code && it.member_id == id).map(|it| it.remedy.clone());
     if let Some(blocked) = faulty.iter().find(|member| view.member_state(member).is_blocked()) {
         return Some(view.suggest_recovery(Some(blocked.member.id)));
     }
+
     let causes: Vec<_> = faulty.iter().flat_map(|member| list_own_causes(member, findings)).collect();
     // No restart helps before such a cause is removed, whereas an alarm waits for the members that are down.
     let do_all_serve = faulty.iter().all(|member| member.is_serving() || !member.member.has_started());
-    if let Some(cause) =
-        causes.iter().find(|it| it.refusal.is_some() || it.code == FindingCode::MANIFEST_PARKED || do_all_serve)
+    if let Some(cause) = causes
+        .iter()
+        .find(|cause| cause.refusal.is_some() || cause.code == FindingCode::MANIFEST_PARKED || do_all_serve)
     {
         return Some(cause.remedy.clone());
     }
-    let own = match faulty {
-        [] => return None,
-        [only] => find_remedy(FindingCode::MEMBER_UNHEALTHY, Some(only.member.id)),
-        _ => None,
-    };
-    Some(find_remedy(FindingCode::NO_QUORUM, None).or(own).unwrap_or_else(|| view.suggest_recovery(None)))
+
+    if faulty.is_empty() {
+        return None;
+    }
+    let find_finding = |code, id| findings.iter().find(|found| found.code == code && found.member_id == id);
+    if let Some(found) = find_finding(FindingCode::NO_QUORUM, None) {
+        return Some(found.remedy.clone());
+    }
+    if let [only] = faulty
+        && let Some(found) = find_finding(FindingCode::MEMBER_UNHEALTHY, Some(only.member.id))
+    {
+        return Some(found.remedy.clone());
+    }
+    Some(view.suggest_recovery(None))
 }
 
 /// Returns the screen of `doctor`. The findings are sorted; `shows_all` gives those for information in full.
@@ -186,9 +220,9 @@ pub(super) fn explain_findings(
     findings: &[ClusterFinding],
     shows_all: bool,
 ) -> ResultScreen {
-    let outage = facts.filter(|_| {
-        findings.iter().any(|found| OUTAGE.contains(&found.code) || found.code == FindingCode::SECOND_CLUSTER)
-    });
+    let has_outage =
+        findings.iter().any(|found| OUTAGE.contains(&found.code) || found.code == FindingCode::SECOND_CLUSTER);
+    let outage = if has_outage { facts } else { None };
     let mut explained: Vec<&ClusterFinding> = Vec::new();
     let mut screen = ResultScreen::default();
     if let Some(facts) = outage {
@@ -199,33 +233,42 @@ pub(super) fn explain_findings(
     let failing = describe_failing_processes(name, findings);
     let is_urgent = outage.is_some() || failing.is_some();
     let lacks_quorum = findings.iter().any(|found| found.code == FindingCode::NO_QUORUM);
+
     let mut shown = Vec::new();
     let mut minor = Vec::new();
     let mut unchecked = Vec::new();
     for found in findings.iter().filter(|found| !explained.contains(found)) {
+        let can_wait = is_urgent && CAN_WAIT.contains(&found.code);
         let is_minor = match found.severity {
-            _ if is_urgent && CAN_WAIT.contains(&found.code) => true,
             ReleaseSeverity::Error => false,
             ReleaseSeverity::Warning => lacks_quorum && !ABOUT_OUTAGES.contains(&found.code),
             ReleaseSeverity::Info => true,
         };
         match found.unchecked {
             Some(subject) => unchecked.push(subject),
-            None if is_minor && !shows_all => minor.push(found.code.word()),
+            None if (can_wait || is_minor) && !shows_all => minor.push(found.code.word()),
             None => shown.push(found.clone()),
         }
     }
+
     let members = facts.map_or(0, |facts| facts.members.len());
     let rows = build_rows(shown, members);
     if outage.is_none() {
-        screen.answer = match count_problems(&rows) {
-            _ if lacks_quorum => format!("No member of {name} responds to this host."),
-            _ if let Some(alarm) = facts.and_then(|facts| describe_alarm(name, &facts.view)) => alarm,
-            _ if let Some(answer) = failing => answer,
-            Some(problems) => format!("{name} has {problems}."),
-            None => format!("{name} is healthy: no problems found in {}.", format_count(members, "member")),
+        screen.answer = if lacks_quorum {
+            format!("No member of {name} responds to this host.")
+        } else if let Some(facts) = facts
+            && let Some(alarm) = describe_alarm(name, &facts.view)
+        {
+            alarm
+        } else if let Some(answer) = failing {
+            answer
+        } else if let Some(problems) = count_problems(&rows) {
+            format!("{name} has {problems}.")
+        } else {
+            format!("{name} is healthy: no problems found in {}.", format_count(members, "member"))
         };
     }
+
     screen = screen.with_problems(list_problems(rows.iter().map(|row| ShownFinding {
         severity: row.severity,
         code: row.code.word(),
@@ -233,6 +276,7 @@ pub(super) fn explain_findings(
         message: &row.message,
         remedy: &row.remedy,
     })));
+
     minor.dedup();
     if !minor.is_empty() {
         let title = if is_urgent { "Less urgent" } else { "For information" };
@@ -294,16 +338,19 @@ fn describe_failing_processes(name: &str, findings: &[ClusterFinding]) -> Option
     }
 
     let has_outsiders = findings.iter().any(|found| found.code == FindingCode::POD_NOT_MEMBER);
-    has_outsiders.then(|| format!("{name} is degraded: not all of its pods are members."))
+    if has_outsiders { Some(format!("{name} is degraded: not all of its pods are members.")) } else { None }
 }
 
 fn count_problems(rows: &[DoctorRow]) -> Option<String> {
     let mut counts = Vec::new();
     for severity in [ReleaseSeverity::Error, ReleaseSeverity::Warning] {
         let count = rows.iter().filter(|row| row.severity == severity).count();
-        counts.extend((count > 0).then(|| format_count(count, severity.word())));
+        if count > 0 {
+            counts.push(format_count(count, severity.word()));
+        }
     }
-    (!counts.is_empty()).then(|| join_with_and(&counts))
+
+    if counts.is_empty() { None } else { Some(join_with_and(&counts)) }
 }
 
 /// A finding of any check.
@@ -333,6 +380,7 @@ pub(super) fn list_problems<'f>(findings: impl Iterator<Item = ShownFinding<'f>>
             None => groups.push((found, Vec::from_iter(member))),
         }
     }
+
     let describe = |(found, members): (ShownFinding<'_>, Vec<&str>)| {
         let place = if members.is_empty() { String::new() } else { format!(" on {}", members.join(", ")) };
         let text = format!("{}{place}: {}", found.code, found.message);

@@ -1,6 +1,6 @@
 //! The operation `wal list`.
 
-use etcdsh_storage::format::wal::{RecordUsage, WalSummary, summarize_wal};
+use etcdsh_storage::format::wal::{RecordUsage, WalSegment, WalSnapshotRecord, WalSummary, summarize_wal};
 
 use super::prelude::*;
 use super::usage::to_signed;
@@ -119,12 +119,13 @@ impl Operation for WalList {
     type Report = WalReport;
 
     async fn run(_: &CallContext<'_>, Args { folder: directory }: Args) -> Result<WalReport> {
-        let wal = [directory.join("member/wal"), directory.join("wal"), directory.clone()];
-        let Some(wal) = wal.into_iter().find(|directory| directory.is_dir()) else {
+        let candidates = [directory.join("member/wal"), directory.join("wal"), directory.clone()];
+        let Some(wal) = candidates.into_iter().find(|directory| directory.is_dir()) else {
             return Err(NotADirectory { exists: directory.exists(), path: directory }.into());
         };
-        let read = wal.clone();
-        let summary = tokio::task::spawn_blocking(move || summarize_wal(&read)).await.map_err(Error::internal)?;
+
+        let path = wal.clone();
+        let summary = tokio::task::spawn_blocking(move || summarize_wal(&path)).await.map_err(Error::internal)?;
         let summary = summary.map_err(|problem| Error::from(problem).for_argument("folder"))?;
         Ok(build_wal_report(&wal, &summary))
     }
@@ -141,25 +142,7 @@ struct NotADirectory {
 
 fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
     let WalSummary { metadata, hard_state, last_term, .. } = summary;
-    let list_kinds = |of: &std::collections::BTreeMap<&'static str, RecordUsage>| {
-        let mut kinds: Vec<_> = of
-            .iter()
-            .map(|(kind, amount)| WalKindCount {
-                kind: (*kind).to_owned(),
-                count: to_signed(amount.count),
-                size: ByteSize::new(amount.bytes),
-            })
-            .collect();
-        kinds.sort_by_key(|kind| std::cmp::Reverse(kind.size));
-        kinds
-    };
-    let convert_segment = |segment: &etcdsh_storage::format::wal::WalSegment| WalFile {
-        name: file_name(&segment.path),
-        sequence: to_signed(segment.sequence),
-        first_index: to_signed(segment.index),
-        size: ByteSize::new(segment.path.metadata().map_or(0, |meta| meta.len())),
-    };
-    let convert_snapshot = |mark: &etcdsh_storage::format::wal::WalSnapshotRecord| WalSnapshot {
+    let convert_snapshot = |mark: &WalSnapshotRecord| WalSnapshot {
         index: to_signed(mark.index),
         term: to_signed(mark.term),
         valid: mark.index <= hard_state.commit,
@@ -170,6 +153,7 @@ fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
         offset: to_signed(problem.file_location().offset.unwrap_or(0)),
         message: problem.error_kind().to_string(),
     });
+
     WalReport {
         path: directory.to_string_lossy().into_owned(),
         member_id: metadata.map(|metadata| metadata.member),
@@ -178,13 +162,37 @@ fn build_wal_report(directory: &Path, summary: &WalSummary) -> WalReport {
         last_index: summary.last.map(to_signed),
         last_term: to_signed(*last_term),
         term: to_signed(hard_state.term),
-        vote: Some(MemberId(hard_state.vote)).filter(|vote| vote.0 != 0),
+        vote: if hard_state.vote == 0 { None } else { Some(MemberId(hard_state.vote)) },
         commit: to_signed(hard_state.commit),
         files: summary.segments.iter().map(convert_segment).collect(),
         records: list_kinds(&summary.records),
         entries: list_kinds(&summary.entries),
         snapshots: summary.snapshots.iter().map(convert_snapshot).collect(),
         broken,
+    }
+}
+
+/// Lists the kinds of records or entries, the largest first.
+fn list_kinds(usage: &BTreeMap<&'static str, RecordUsage>) -> Vec<WalKindCount> {
+    let mut kinds = Vec::new();
+    for (kind, amount) in usage {
+        kinds.push(WalKindCount {
+            kind: (*kind).to_owned(),
+            count: to_signed(amount.count),
+            size: ByteSize::new(amount.bytes),
+        });
+    }
+
+    kinds.sort_by_key(|kind| std::cmp::Reverse(kind.size));
+    kinds
+}
+
+fn convert_segment(segment: &WalSegment) -> WalFile {
+    WalFile {
+        name: file_name(&segment.path),
+        sequence: to_signed(segment.sequence),
+        first_index: to_signed(segment.index),
+        size: ByteSize::new(segment.path.metadata().map_or(0, |meta| meta.len())),
     }
 }
 

@@ -14,7 +14,7 @@ use etcdsh_observe::keys::{
     NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
     read_stored_key, read_stored_keys,
 };
-use etcdsh_observe::local_history::runs::{RunName, RunRecord, find_last_resume, find_run};
+use etcdsh_observe::local_history::runs::{RunName, RunRecord, StepRecord, find_last_resume, find_run};
 use etcdsh_observe::local_history::snapshots::find_final_path;
 use serde::Deserialize;
 
@@ -62,7 +62,10 @@ impl Operation for ChangeUndo {
         if let Some(run) = find_renewal(ctx.caller_dirs(), &args.args.id.0) {
             return Box::pin(undo_renewal(ctx, &run, args.given, &args.options)).await;
         }
-        ctx.cluster.iter().try_for_each(|cluster| cluster.check_not_expired())?;
+
+        if let Some(cluster) = &ctx.cluster {
+            cluster.check_not_expired()?;
+        }
         ChangeOperation::<KeyUndo>::run(ctx, args).await
     }
 
@@ -78,7 +81,10 @@ impl Operation for ChangeUndo {
 /// Loads a run of `cert renew`, with the runs that resumed it.
 fn find_renewal(dirs: &CallerDirs, id: &str) -> Option<ResumeState> {
     let run = find_last_resume(&dirs.state, find_run(&dirs.state, id).ok()?);
-    (run.operation == CertRenew::SPEC.name).then(|| ResumeState::load(&dirs.state, &run))
+    if run.operation != CertRenew::SPEC.name {
+        return None;
+    }
+    Some(ResumeState::load(&dirs.state, &run))
 }
 
 struct KeyUndo;
@@ -92,6 +98,7 @@ impl ClusterChange for KeyUndo {
         if write.cluster != view.cluster_id {
             return Err(ClusterChanged { planned: write.cluster, found: view.cluster_id }.into());
         }
+
         match &write.action {
             ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) => {
                 undo_deletion(ctx, view, &write, keys, args.without_lease).await?
@@ -112,6 +119,7 @@ impl ClusterChange for KeyUndo {
         if let Some(difference) = &view.inputs.difference {
             return Ok(plan.with_difference(difference, &format!("; back to the state before run {}", args.id.0)));
         }
+
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not read"))?;
         let Some(action) = view.inputs.reversal.clone() else { return Ok(plan) };
         let action: ChangeAction = serde_json::from_value(action).map_err(Error::internal)?;
@@ -122,6 +130,7 @@ impl ClusterChange for KeyUndo {
             }
             _ => return Err(Error::internal("the reversal writes no keys")),
         };
+
         let old_state = match &action {
             ChangeAction::RestoreKeys(RestoreKeys { source, .. }) => Some(source.to_arguments()),
             _ => None,
@@ -130,6 +139,7 @@ impl ClusterChange for KeyUndo {
         if observed.count == 0 {
             return Ok(plan);
         }
+
         plan.new_value.clone_from(&view.inputs.new_value);
         let effect = match &action {
             ChangeAction::DeleteKeys(_) => "created by",
@@ -163,32 +173,50 @@ fn find_write(ctx: &CallContext<'_>, id: &RunName) -> Result<RecordedWrite> {
 
 /// Reads the write and its revision from a journal. Without an outcome, it is unknown whether the run has written anything.
 fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
-    let read = |step: &serde_json::Value| ChangeAction::deserialize(step).ok();
-    let (action, revision, last) = run.steps.iter().find_map(|step| {
-        let action = read(&step.action).filter(|action| action.traits().writes_keys)?;
-        let read_revision = |name| step.result.get(name)?.as_i64().map(Revision);
-        let (first, last) =
-            match (read_revision("revision").filter(|_| step.outcome.as_deref() == Some("done")), &action) {
-                (Some(revision), _) => (revision, read_revision("last_revision").unwrap_or(revision)),
-                // Any part of the list may have been changed, with the values that the plan observed.
-                (
-                    None,
-                    ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })
-                    | ChangeAction::EditKeys(EditKeys { revision, .. }),
-                ) => (Revision(revision.0 + 1), Revision(i64::MAX)),
-                (None, _) => return None,
-            };
-        Some((action, first, last))
-    })?;
-    let snapshot = run.steps.iter().find_map(|step| match read(&step.action)? {
-        ChangeAction::SaveSnapshot(SaveSnapshot { path, .. }) => {
-            // A resumed run does not repeat the revision.
-            let revision = step.result.get("revision").and_then(serde_json::Value::as_i64).unwrap_or(i64::MAX);
-            Some((path.as_deref().map(find_final_path).filter(|path| path.exists())?, Revision(revision)))
-        }
-        _ => None,
-    });
+    let (action, revision, last) = run.steps.iter().find_map(read_write_step)?;
+    let snapshot = run.steps.iter().find_map(read_snapshot_step);
     Some(RecordedWrite { run: run.id.clone(), cluster: run.cluster_id, action, revision, last, snapshot })
+}
+
+/// Returns the action of a step that has written keys, with its first and its last revision.
+fn read_write_step(step: &StepRecord) -> Option<(ChangeAction, Revision, Revision)> {
+    let action = ChangeAction::deserialize(&step.action).ok()?;
+    if !action.traits().writes_keys {
+        return None;
+    }
+
+    if step.outcome.as_deref() == Some("done")
+        && let Some(first) = find_result_revision(step, "revision")
+    {
+        let last = find_result_revision(step, "last_revision").unwrap_or(first);
+        return Some((action, first, last));
+    }
+
+    // Any part of the list may have been changed, with the values that the plan observed.
+    let planned = match &action {
+        ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })
+        | ChangeAction::EditKeys(EditKeys { revision, .. }) => *revision,
+        _ => return None,
+    };
+    Some((action, Revision(planned.0 + 1), Revision(i64::MAX)))
+}
+
+/// Returns the snapshot that a step has saved and its revision, if the file still exists.
+fn read_snapshot_step(step: &StepRecord) -> Option<(PathBuf, Revision)> {
+    let Ok(ChangeAction::SaveSnapshot(SaveSnapshot { path, .. })) = ChangeAction::deserialize(&step.action) else {
+        return None;
+    };
+    let path = find_final_path(path.as_deref()?);
+    if !path.exists() {
+        return None;
+    }
+
+    // A resumed run does not repeat the revision.
+    Some((path, find_result_revision(step, "revision").unwrap_or(Revision(i64::MAX))))
+}
+
+fn find_result_revision(step: &StepRecord, name: &str) -> Option<Revision> {
+    step.result.get(name)?.as_i64().map(Revision)
 }
 
 /// Returns the source of the state before a write: the history, or the snapshot if the history is compacted.
@@ -197,6 +225,7 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
     if is_revision_readable(ctx.require_cluster()?, keys, before).await? {
         return Ok(ValueSource::Revision(before));
     }
+
     let Some((path, revision)) = write.snapshot.clone() else {
         return Err(OldStateCompacted::new(write, keys).into());
     };
@@ -229,6 +258,7 @@ async fn undo_deletion(
     let mut kubernetes = None;
     let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
     let missing = count_missing_keys(ctx, keys, &source, NAMED_KEYS, check).await?;
+
     view.inputs.keys = Some(ObservedKeys {
         revision: write.revision,
         count: missing.count,
@@ -236,11 +266,9 @@ async fn undo_deletion(
         mod_revision: None,
         kubernetes: add_older_use(ctx, keys, &source, kubernetes).await?,
     });
-    let keys = keys.clone();
-    let since = write.last;
-    let count = missing.count;
-    set_reversal(view, RestoreKeys { keys, source, since, count, without_lease })?;
-    Ok(())
+
+    let restore = RestoreKeys { keys: keys.clone(), source, since: write.last, count: missing.count, without_lease };
+    set_reversal(view, restore)
 }
 
 /// Plans to write the old value of a key, or to delete a key that the run created, if no client changed the key since.
@@ -255,7 +283,9 @@ async fn undo_put(
     let keys = KeySelection::Key(key.clone());
     let (observed, current) = observe_keys(ctx, &keys).await?;
     let is_ours = observed.mod_revision == Some(write.revision);
-    if unchanged.0 == 0 {
+
+    let was_created = unchanged.0 == 0;
+    if was_created {
         // Without the key there is nothing left to delete.
         if current.is_some() && !is_ours {
             return Err(KeysChanged { keys }.into());
@@ -264,6 +294,7 @@ async fn undo_put(
         view.inputs.keys = Some(observed);
         return Ok(());
     }
+
     let source = find_old_state(ctx, write, &keys).await?;
     let old = read_stored_key(ctx, &keys, &source).await?.filter(|old| old.mod_revision == unchanged);
     let old = old.ok_or_else(|| OldStateCompacted::new(write, &keys))?;
@@ -274,11 +305,10 @@ async fn undo_put(
     if !is_ours {
         return Err(KeysChanged { keys }.into());
     }
+
     let lease = select_lease(ctx, &old, without_lease).await?;
     view.inputs.new_value = Some(NewValue { value: old.value.into(), lease });
-    let key = key.clone();
-    let revision = observed.revision;
-    set_reversal(view, PutKey { key, unchanged: write.revision, revision })?;
+    set_reversal(view, PutKey { key: key.clone(), unchanged: write.revision, revision: observed.revision })?;
     view.inputs.keys = Some(observed);
     Ok(())
 }
@@ -296,57 +326,78 @@ async fn undo_edits(
     if !path.exists() {
         return Err(NothingToUndo { id: write.run.clone() }.into());
     }
+
     let list = EditFile::open(&path)?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let first = KeySelection::List(list_keys(&list.read_edits()?.read_batch(1, 1)?));
     // The keys did not change between the plan and their own transaction.
     let source = find_old_state(ctx, write, &first).await?;
     let now = read_revision(cluster, &node, &first).await?;
+
     let mut reader = list.read_edits()?;
     let mut builder = DifferenceBuilder::new(ctx, now)?;
     let mut skipped = 0;
     let mut is_sent = SentMarks::read(&path);
     while let edits @ [_, ..] = &reader.read_batch(UNDONE_KEYS, usize::MAX)?[..] {
         let keys = list_keys(edits);
-        let mut old = Vec::new();
-        let current = read_listed_keys(cluster, &node, &keys, now, false).await?;
-        let existed = KeySelection::List(
-            edits.iter().filter(|it| it.unchanged.0 != 0).map(|it| KeyBytes(it.key.clone())).collect(),
-        );
-        if !existed.first_key().is_empty() {
-            let collect = async |page| {
-                old.extend(page);
-                Ok(())
-            };
-            read_stored_keys(ctx, &existed, &source, false, collect).await?;
-        }
-        for edit in edits.iter().filter(|_| is_sent.next() == Some(true)) {
-            let find = |items: &[KeyValue]| {
-                items.binary_search_by(|it| it.key.cmp(&edit.key)).ok().and_then(|at| items.get(at).cloned())
-            };
-            let current = find(&current);
-            let old = find(&old);
-            let unchanged = current.as_ref().map_or(Revision(0), |it| it.mod_revision);
-            if old.as_ref().map_or(Revision(0), |it| it.mod_revision) != edit.unchanged {
-                return Err(OldStateCompacted::new(write, &first).into());
-            } else if current.as_ref().map(|it| (&it.value, it.lease)) == old.as_ref().map(|it| (&it.value, it.lease)) {
+        let current_items = read_listed_keys(cluster, &node, &keys, now, false).await?;
+        let existed = edits.iter().filter(|edit| edit.unchanged.0 != 0).map(|edit| KeyBytes(edit.key.clone()));
+        let old_items = read_old_items(ctx, &KeySelection::List(existed.collect()), &source).await?;
+
+        for edit in edits {
+            if is_sent.next() != Some(true) {
                 continue;
-            } else if current.map(|it| hash_value(&it.value)) != edit.value || unchanged > write.last {
+            }
+
+            let current = find_item(&current_items, &edit.key);
+            let old = find_item(&old_items, &edit.key);
+            if old.map_or(Revision(0), |item| item.mod_revision) != edit.unchanged {
+                return Err(OldStateCompacted::new(write, &first).into());
+            }
+            let is_reverted =
+                current.map(|item| (&item.value, item.lease)) == old.map(|item| (&item.value, item.lease));
+            if is_reverted {
+                continue;
+            }
+
+            let unchanged = current.map_or(Revision(0), |item| item.mod_revision);
+            let has_changed_since = current.map(|item| hash_value(&item.value)) != edit.value || unchanged > write.last;
+            if has_changed_since {
                 skipped += 1;
                 continue;
             }
-            let lease = match &old {
+
+            let lease = match old {
                 Some(old) => select_lease(ctx, old, without_lease).await?,
                 None => None,
             };
-            builder.add_edit(&KeyEdit { key: edit.key.clone(), value: old.map(|it| it.value), lease, unchanged })?;
+            let value = old.map(|item| item.value.clone());
+            builder.add_edit(&KeyEdit { key: edit.key.clone(), value, lease, unchanged })?;
         }
     }
+
     if skipped > 0 {
         ctx.warn(format!("keys that are left alone, because another client has changed them since: {skipped}"));
     }
     view.inputs.difference = Some(builder.finish(false)?);
     Ok(())
+}
+
+async fn read_old_items(ctx: &CallContext<'_>, keys: &KeySelection, source: &ValueSource) -> Result<Vec<KeyValue>> {
+    let mut items = Vec::new();
+    if !keys.first_key().is_empty() {
+        let collect = async |page| {
+            items.extend(page);
+            Ok(())
+        };
+        read_stored_keys(ctx, keys, source, false, collect).await?;
+    }
+    Ok(items)
+}
+
+fn find_item<'i>(sorted: &'i [KeyValue], key: &[u8]) -> Option<&'i KeyValue> {
+    let at = sorted.binary_search_by(|item| item.key[..].cmp(key)).ok()?;
+    sorted.get(at)
 }
 
 /// The number of keys whose current and old values are read at once.
@@ -357,10 +408,13 @@ async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool
     let Some(lease) = old.lease else { return Ok(None) };
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    match node.has_lease(lease, cluster.call_deadline()).await? {
-        true => Ok(Some(lease)),
-        false if without_lease => Ok(None),
-        false => Err(OldLeaseGone { lease }.into()),
+
+    if node.has_lease(lease, cluster.call_deadline()).await? {
+        Ok(Some(lease))
+    } else if without_lease {
+        Ok(None)
+    } else {
+        Err(OldLeaseGone { lease }.into())
     }
 }
 

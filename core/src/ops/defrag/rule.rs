@@ -40,35 +40,37 @@ impl Rule {
     ///
     /// # Errors
     /// The rule needs a value that the member does not report, or divides by zero.
-    pub(crate) fn is_fulfilled(&self, of: &MemberVariables<'_>) -> Result<bool, RuleEvaluationError> {
-        Ok(self.condition.evaluate(of)? == RuleValue::Condition(true))
+    pub(crate) fn is_fulfilled(&self, state: &MemberVariables<'_>) -> Result<bool, RuleEvaluationError> {
+        Ok(self.condition.evaluate(state)? == RuleValue::Condition(true))
     }
 }
 
 impl RuleExpression {
-    fn evaluate(&self, of: &MemberVariables<'_>) -> Result<RuleValue, RuleEvaluationError> {
+    fn evaluate(&self, state: &MemberVariables<'_>) -> Result<RuleValue, RuleEvaluationError> {
         match self {
             RuleExpression::Value(value) => Ok(value.clone()),
             RuleExpression::Variable(variable) => {
                 let unknown =
-                    || RuleEvaluationError::UnknownValue { variable: variable.name, member: of.member_label() };
-                variable.read_value(of).ok_or_else(unknown)
+                    || RuleEvaluationError::UnknownValue { variable: variable.name, member: state.member_label() };
+                variable.read_value(state).ok_or_else(unknown)
             }
-            RuleExpression::Negation(part) => Ok(match part.evaluate(of)? {
+            RuleExpression::Negation(part) => Ok(match part.evaluate(state)? {
                 RuleValue::Condition(holds) => RuleValue::Condition(!holds),
                 RuleValue::Number(number) => RuleValue::Number(-number),
                 other => other,
             }),
             RuleExpression::Binary(sign, left, right, position) => {
-                let left = left.evaluate(of)?;
+                let left = left.evaluate(state)?;
                 // If the left side decides the result, the right side may be unknown.
                 match (*sign, &left) {
                     ("&&", RuleValue::Condition(false)) | ("||", RuleValue::Condition(true)) => return Ok(left),
-                    ("&&" | "||", _) => return right.evaluate(of),
+                    ("&&" | "||", _) => return right.evaluate(state),
                     _ => {}
                 }
-                let zero = || RuleEvaluationError::DivisionByZero { position: position.0, member: of.member_label() };
-                apply_operator(sign, &left, &right.evaluate(of)?).ok_or_else(zero)
+
+                let zero =
+                    || RuleEvaluationError::DivisionByZero { position: position.0, member: state.member_label() };
+                apply_operator(sign, &left, &right.evaluate(state)?).ok_or_else(zero)
             }
         }
     }
@@ -77,19 +79,17 @@ impl RuleExpression {
 /// Applies an operator. `None` is a division by zero.
 fn apply_operator(sign: &str, left: &RuleValue, right: &RuleValue) -> Option<RuleValue> {
     if let (RuleValue::Number(a), RuleValue::Number(b)) = (left, right) {
-        let number = match sign {
-            "+" => Some(a + b),
-            "-" => Some(a - b),
-            "*" => Some(a * b),
-            "/" if *b != 0.0 => Some(a / b),
-            "%" if *b != 0.0 => Some(a % b),
-            "/" | "%" => return None,
-            _ => None,
-        };
-        if let Some(number) = number {
-            return Some(RuleValue::Number(number));
+        match sign {
+            "+" => return Some(RuleValue::Number(a + b)),
+            "-" => return Some(RuleValue::Number(a - b)),
+            "*" => return Some(RuleValue::Number(a * b)),
+            "/" | "%" if *b == 0.0 => return None,
+            "/" => return Some(RuleValue::Number(a / b)),
+            "%" => return Some(RuleValue::Number(a % b)),
+            _ => {}
         }
     }
+
     let order = match (left, right) {
         (RuleValue::Number(a), RuleValue::Number(b)) => a.partial_cmp(b),
         (RuleValue::Version(a), RuleValue::Version(b)) => Some(a.cmp(b)),
@@ -144,14 +144,17 @@ impl<'de> Deserialize<'de> for Rule {
         struct Visitor;
         impl<'de> serde::de::Visitor<'de> for Visitor {
             type Value = Rule;
+
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a condition such as \"db_free > 200MB\"")
             }
+
             fn visit_newtype_struct<D: serde::Deserializer<'de>>(self, inner: D) -> Result<Rule, D::Error> {
                 let text = String::deserialize(inner)?;
                 Rule::parse(&text).map_err(BadArgument::into_custom)
             }
         }
+
         // By this name, `args` recognizes the type.
         deserializer.deserialize_newtype_struct("$rule", Visitor)
     }
@@ -211,43 +214,43 @@ impl RuleVariable {
     }
 
     /// Returns the value for a member, if it is known.
-    fn read_value(&self, of: &MemberVariables<'_>) -> Option<RuleValue> {
-        (self.read)(of)
+    fn read_value(&self, state: &MemberVariables<'_>) -> Option<RuleValue> {
+        (self.read)(state)
     }
 }
 
 static VARIABLES: &[RuleVariable] = &[
-    define_variable("db_size", ExpressionType::Number, |of| number_value(of.known_status()?.db_size))
+    define_variable("db_size", ExpressionType::Number, |state| number_value(state.known_status()?.db_size))
         .with_alias("dbSize"),
-    define_variable("db_in_use", ExpressionType::Number, |of| number_value(of.known_status()?.db_in_use))
+    define_variable("db_in_use", ExpressionType::Number, |state| number_value(state.known_status()?.db_in_use))
         .with_alias("dbSizeInUse"),
-    define_variable("db_free", ExpressionType::Number, |of| {
-        number_value((of.known_status()?.db_size - of.known_status()?.db_in_use).max(0))
+    define_variable("db_free", ExpressionType::Number, |state| {
+        number_value((state.known_status()?.db_size - state.known_status()?.db_in_use).max(0))
     })
     .with_alias("dbSizeFree"),
-    define_variable("db_quota", ExpressionType::Number, |of| number_value(of.effective_quota()?)).with_alias("dbQuota"),
-    define_variable("quota_usage", ExpressionType::Number, |of| {
-        Some(RuleValue::Number(
-            to_float(of.known_status()?.db_size) / to_float(of.effective_quota().filter(|quota| *quota > 0)?),
-        ))
+    define_variable("db_quota", ExpressionType::Number, |state| number_value(state.effective_quota()?))
+        .with_alias("dbQuota"),
+    define_variable("quota_usage", ExpressionType::Number, |state| {
+        let quota = state.effective_quota().filter(|quota| *quota > 0)?;
+        Some(RuleValue::Number(to_float(state.known_status()?.db_size) / to_float(quota)))
     })
     .with_alias("dbQuotaUsage"),
-    define_variable("lag", ExpressionType::Number, |of| number_value(of.view.member_lag(of.member)?)),
-    define_variable("raft_term", ExpressionType::Number, |of| number_value(of.known_status()?.raft_term)),
-    define_variable("raft_index", ExpressionType::Number, |of| number_value(of.known_status()?.raft_index)),
-    define_variable("raft_applied_index", ExpressionType::Number, |of| {
-        number_value(of.known_status()?.raft_applied_index)
+    define_variable("lag", ExpressionType::Number, |state| number_value(state.view.member_lag(state.member)?)),
+    define_variable("raft_term", ExpressionType::Number, |state| number_value(state.known_status()?.raft_term)),
+    define_variable("raft_index", ExpressionType::Number, |state| number_value(state.known_status()?.raft_index)),
+    define_variable("raft_applied_index", ExpressionType::Number, |state| {
+        number_value(state.known_status()?.raft_applied_index)
     }),
-    define_variable("role", ExpressionType::Role, |of| text_value(of.view.member_role(of.member).word())),
-    define_variable("is_leader", ExpressionType::Condition, |of| {
-        condition_value(of.view.member_role(of.member) == MemberRole::Leader)
+    define_variable("role", ExpressionType::Role, |state| text_value(state.view.member_role(state.member).word())),
+    define_variable("is_leader", ExpressionType::Condition, |state| {
+        condition_value(state.view.member_role(state.member) == MemberRole::Leader)
     }),
-    define_variable("is_learner", ExpressionType::Condition, |of| condition_value(of.member.member.is_learner)),
-    define_variable("name", ExpressionType::Text, |of| text_value(&of.member.member.name)),
-    define_variable("member_id", ExpressionType::Text, |of| text_value(&of.member.member.id.to_string())),
-    define_variable("version", ExpressionType::Version, |of| of.member.etcd_version().map(RuleValue::Version)),
-    define_variable("storage_version", ExpressionType::Version, |of| {
-        of.known_status()?.storage_version.as_deref().and_then(Version::parse).map(RuleValue::Version)
+    define_variable("is_learner", ExpressionType::Condition, |state| condition_value(state.member.member.is_learner)),
+    define_variable("name", ExpressionType::Text, |state| text_value(&state.member.member.name)),
+    define_variable("member_id", ExpressionType::Text, |state| text_value(&state.member.member.id.to_string())),
+    define_variable("version", ExpressionType::Version, |state| state.member.etcd_version().map(RuleValue::Version)),
+    define_variable("storage_version", ExpressionType::Version, |state| {
+        state.known_status()?.storage_version.as_deref().and_then(Version::parse).map(RuleValue::Version)
     }),
 ];
 
@@ -340,21 +343,23 @@ const OPERATORS: [&str; 15] = ["==", "!=", "<=", ">=", "&&", "||", "<", ">", "+"
 
 /// Splits a rule into tokens.
 fn tokenize(text: &str) -> Result<Vec<(RuleToken, RulePosition)>, RuleError> {
-    let mut words = Vec::new();
+    let mut tokens = Vec::new();
     let mut rest = text;
     let mut position = RulePosition(1);
+
     loop {
         let blank = rest.chars().take_while(|letter| letter.is_whitespace()).count();
         let begin = rest.trim_start();
         position.0 += blank;
         if begin.is_empty() {
-            return Ok(words);
+            return Ok(tokens);
         }
-        let (token, left) = read_token(begin).map_err(|wrong| wrong.at_position(position))?;
-        let length = begin.len() - left.len();
-        words.push((token, position));
+
+        let (token, after) = read_token(begin).map_err(|error| error.at_position(position))?;
+        let length = begin.len() - after.len();
+        tokens.push((token, position));
         position.0 += begin.get(..length).unwrap_or_default().chars().count();
-        rest = left;
+        rest = after;
     }
 }
 
@@ -373,12 +378,17 @@ fn read_token(text: &str) -> Result<(RuleToken, &str), RuleErrorKind> {
         let (name, rest) = split_while(text, |letter| letter.is_alphanumeric() || letter == '_');
         return Ok((RuleToken::Name(name.to_owned()), rest));
     }
-    let sign = OPERATORS.into_iter().chain([")"]).find(|sign| text.starts_with(sign));
-    match sign.and_then(|sign| Some((sign, text.strip_prefix(sign)?))) {
-        Some((sign, rest)) => Ok((RuleToken::Sign(sign), rest)),
-        None if first == '=' => Err(RuleErrorKind::SingleEquals),
-        None if first == '&' || first == '|' => Err(RuleErrorKind::SingleSign(first)),
-        None => Err(RuleErrorKind::UnexpectedCharacter(first)),
+
+    for sign in OPERATORS.into_iter().chain([")"]) {
+        if let Some(rest) = text.strip_prefix(sign) {
+            return Ok((RuleToken::Sign(sign), rest));
+        }
+    }
+
+    match first {
+        '=' => Err(RuleErrorKind::SingleEquals),
+        '&' | '|' => Err(RuleErrorKind::SingleSign(first)),
+        _ => Err(RuleErrorKind::UnexpectedCharacter(first)),
     }
 }
 
@@ -388,9 +398,11 @@ fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
 
 /// Reads a number with an optional fraction, or a size such as `200MB`.
 fn read_number(text: &str) -> Result<f64, RuleErrorKind> {
-    let number = text.parse().ok().filter(|_| !text.contains(|letter: char| letter.is_ascii_alphabetic()));
-    let size = || parse_size(&Value::from(text)).map(to_float);
-    number.or_else(size).ok_or_else(|| RuleErrorKind::InvalidNumber(text.to_owned()))
+    let has_unit = text.contains(|letter: char| letter.is_ascii_alphabetic());
+    if !has_unit && let Ok(number) = text.parse() {
+        return Ok(number);
+    }
+    parse_size(&Value::from(text)).map(to_float).ok_or_else(|| RuleErrorKind::InvalidNumber(text.to_owned()))
 }
 
 // Parser of rules. It finds every error that can be found without a cluster.
@@ -411,14 +423,16 @@ fn parse_rule(text: &str) -> Result<RuleExpression, RuleError> {
     if text.chars().count() > MAX_RULE_LENGTH {
         return Err(RuleErrorKind::TooLong(MAX_RULE_LENGTH).at_position(RulePosition(1)));
     }
-    let words = tokenize(text)?;
-    if words.is_empty() {
+    let tokens = tokenize(text)?;
+    if tokens.is_empty() {
         return Err(RuleErrorKind::Empty.at_position(RulePosition(1)));
     }
+
     let end = RulePosition(text.chars().count() + 1);
-    let mut parser = RuleParser { words: words.into_iter().peekable(), end, depth: 0 };
+    let mut parser = RuleParser { tokens: tokens.into_iter().peekable(), end, depth: 0 };
     let (part, kind) = parser.parse_expression(0)?;
-    if let Some((token, position)) = parser.words.next() {
+
+    if let Some((token, position)) = parser.tokens.next() {
         return Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position));
     }
     if kind != ExpressionType::Condition {
@@ -428,7 +442,7 @@ fn parse_rule(text: &str) -> Result<RuleExpression, RuleError> {
 }
 
 struct RuleParser {
-    words: std::iter::Peekable<std::vec::IntoIter<(RuleToken, RulePosition)>>,
+    tokens: std::iter::Peekable<std::vec::IntoIter<(RuleToken, RulePosition)>>,
     end: RulePosition,
     depth: usize,
 }
@@ -454,11 +468,13 @@ impl RuleParser {
     /// Parses operands and operators of at least this precedence.
     fn parse_expression(&mut self, least: u8) -> Result<TypedExpression, RuleError> {
         let mut left = self.parse_operand()?;
-        while let Some((sign, binds)) = self.peek_operator().filter(|(_, binds)| *binds >= least) {
-            let position = self.words.next().map_or(self.end, |(_, position)| position);
-            let right = self.parse_expression(binds + 1)?;
+        while let Some((sign, precedence)) = self.peek_operator()
+            && precedence >= least
+        {
+            let position = self.tokens.next().map_or(self.end, |(_, position)| position);
+            let right = self.parse_expression(precedence + 1)?;
             let (kind, left_part, right_part) =
-                check_operator(sign, left, right).map_err(|wrong| wrong.at_position(position))?;
+                check_operator(sign, left, right).map_err(|error| error.at_position(position))?;
             left = (RuleExpression::Binary(sign, Box::new(left_part), Box::new(right_part), position), kind);
         }
         Ok(left)
@@ -466,24 +482,25 @@ impl RuleParser {
 
     /// Returns the next operator without consuming it.
     fn peek_operator(&mut self) -> Option<(&'static str, u8)> {
-        match self.words.peek() {
-            Some((RuleToken::Sign(sign), _)) => operator_precedence(sign).map(|binds| (*sign, binds)),
+        match self.tokens.peek() {
+            Some((RuleToken::Sign(sign), _)) => operator_precedence(sign).map(|precedence| (*sign, precedence)),
             _ => None,
         }
     }
 
     fn parse_operand(&mut self) -> Result<TypedExpression, RuleError> {
         self.depth += 1;
-        let Some((token, position)) = self.words.next() else {
+        let Some((token, position)) = self.tokens.next() else {
             return Err(RuleErrorKind::UnexpectedEnd.at_position(self.end));
         };
         if self.depth > MAX_RULE_DEPTH {
             return Err(RuleErrorKind::TooDeep(MAX_RULE_DEPTH).at_position(position));
         }
+
         let found = match token {
             RuleToken::Number(number) => (RuleExpression::Value(RuleValue::Number(number)), ExpressionType::Number),
             RuleToken::Text(text) => (RuleExpression::Value(RuleValue::Text(text)), ExpressionType::Text),
-            RuleToken::Name(name) => parse_name(name).map_err(|wrong| wrong.at_position(position))?,
+            RuleToken::Name(name) => parse_name(name).map_err(|error| error.at_position(position))?,
             RuleToken::Sign("(") => self.parse_parentheses(position)?,
             RuleToken::Sign(sign @ ("-" | "!")) => {
                 let (part, found) = self.parse_expression(UNARY_PRECEDENCE)?;
@@ -498,13 +515,14 @@ impl RuleParser {
                 return Err(RuleErrorKind::ValueExpected(sign.display_text()).at_position(position));
             }
         };
+
         self.depth -= 1;
         Ok(found)
     }
 
     fn parse_parentheses(&mut self, open: RulePosition) -> Result<TypedExpression, RuleError> {
         let inner = self.parse_expression(0)?;
-        match self.words.next() {
+        match self.tokens.next() {
             Some((RuleToken::Sign(")"), _)) => Ok(inner),
             Some((token, position)) => Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position)),
             None => Err(RuleErrorKind::OpenParenthesis.at_position(open)),
@@ -534,15 +552,20 @@ fn check_operator(
     (left, left_kind): TypedExpression,
     (right, right_kind): TypedExpression,
 ) -> Result<(ExpressionType, RuleExpression, RuleExpression), RuleErrorKind> {
-    let both = |kind: ExpressionType, takes: &'static str| match [left_kind, right_kind]
-        .into_iter()
-        .find(|found| *found != kind)
-    {
-        Some(found) => Err(RuleErrorKind::OperandType { sign, found, takes }),
-        None => Ok(()),
+    let require_both = |kind: ExpressionType, takes: &'static str| {
+        for found in [left_kind, right_kind] {
+            if found != kind {
+                return Err(RuleErrorKind::OperandType { sign, found, takes });
+            }
+        }
+        Ok(())
     };
+
     match sign {
-        "&&" | "||" => both(ExpressionType::Condition, CONDITIONS)?,
+        "&&" | "||" => {
+            require_both(ExpressionType::Condition, CONDITIONS)?;
+            Ok((ExpressionType::Condition, left, right))
+        }
         "==" | "!=" | "<" | ">" | "<=" | ">=" => {
             let (left, right) = check_comparable((left, left_kind), (right, right_kind))?;
             let ordered = matches!(left_kind, ExpressionType::Number | ExpressionType::Version)
@@ -550,17 +573,16 @@ fn check_operator(
             if !ordered && !matches!(sign, "==" | "!=") {
                 return Err(RuleErrorKind::OperandType { sign, found: left_kind, takes: "numbers or versions" });
             }
-            return Ok((ExpressionType::Condition, left, right));
+            Ok((ExpressionType::Condition, left, right))
         }
         _ => {
-            both(ExpressionType::Number, NUMBERS)?;
+            require_both(ExpressionType::Number, NUMBERS)?;
             if matches!((sign, &right), ("/" | "%", RuleExpression::Value(RuleValue::Number(zero))) if *zero == 0.0) {
                 return Err(RuleErrorKind::DivisionByZero);
             }
-            return Ok((ExpressionType::Number, left, right));
+            Ok((ExpressionType::Number, left, right))
         }
     }
-    Ok((ExpressionType::Condition, left, right))
 }
 
 /// Checks that two operands can be compared. A string that is compared with a version or a role must be a valid one.
@@ -700,6 +722,7 @@ fn suggest_name(name: &str) -> String {
     if let Some(sign) = find_operator(name) {
         return format!("use {sign} instead of {name}");
     }
+
     let names: Vec<_> = all_names().collect();
     match find_similar_name(name, &names) {
         Some(near) => format!("did you mean {near}?"),
@@ -708,13 +731,13 @@ fn suggest_name(name: &str) -> String {
 }
 
 impl From<RuleError> for BadArgument {
-    fn from(RuleError { kind: wrong, position }: RuleError) -> Self {
-        let position = match wrong {
+    fn from(RuleError { kind: error, position }: RuleError) -> Self {
+        let position = match error {
             RuleErrorKind::Empty | RuleErrorKind::TooLong(_) | RuleErrorKind::NotACondition(_) => String::new(),
             _ => format!(", at character {}", position.0),
         };
-        let problem = escape_word(&wrong.to_string());
-        let help = wrong.help();
+        let problem = escape_word(&error.to_string());
+        let help = error.help();
         BadArgument::Invalid { name: None, problem: format!("{problem}{position}"), help: Some(help) }
     }
 }
