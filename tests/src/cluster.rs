@@ -183,7 +183,7 @@ impl TestCluster {
     pub fn wait_for_leader(&self) -> String {
         wait_until("there is a leader", || {
             let view = self.observe().map_err(|error| format!("{error:?}"))?;
-            view.find_leader().map(|leader| leader.member.name.clone()).ok_or_else(|| "no leader".to_owned())
+            view.leader().map(|leader| leader.member.name.clone()).ok_or_else(|| "no leader".to_owned())
         })
     }
 

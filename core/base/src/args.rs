@@ -232,7 +232,7 @@ impl ParamList {
     }
 
     /// Returns the option that selects keys or members. Users often give its value by position.
-    pub fn find_main_option(&self) -> Option<&'static Param> {
+    pub fn main_option(&self) -> Option<&'static Param> {
         let first = self.all_params().find(|param| !param.positional);
         first.filter(|param| matches!(param.kind, Kind::KeyBytes | Kind::List(Kind::Member)))
     }
@@ -250,7 +250,7 @@ impl ParamList {
         let takes = self.positional_params().count();
         let given = positional.len();
         if given > takes {
-            let option = self.find_main_option().map(|param| param.name);
+            let option = self.main_option().map(|param| param.name);
             return Err(BadArgument::TooMany { operation, takes, given, option });
         }
 

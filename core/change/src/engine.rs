@@ -412,7 +412,7 @@ impl<'r> Executor<'r> {
 
         let id = action.target_member()?;
         let view = self.observe_members().await.ok()?;
-        let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
+        let leads = view.leader().is_some_and(|leader| leader.member.id == id);
         if !leads || find_reason_to_skip(&view, action).is_some() {
             return None;
         }

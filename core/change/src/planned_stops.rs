@@ -11,7 +11,7 @@ use crate::actions::recover_cluster::RecoveryStep;
 use crate::guard::approve_after_catch_up;
 
 pub(crate) fn announce_stops(ctx: &CallContext<'_>, view: &ClusterView, plan: &ChangePlan, allow: &[RefusalCode]) {
-    if ctx.cluster.as_ref().is_none_or(|cluster| cluster.profile().find_statefulset().is_none()) {
+    if ctx.cluster.as_ref().is_none_or(|cluster| cluster.profile().statefulset().is_none()) {
         return;
     }
 

@@ -120,7 +120,7 @@ impl QuorumReport {
             severity,
             tolerance: healthy_voters + voting_waiters - quorum,
             learners: to_i64(view.learners().count()),
-            leader: view.find_leader().map(|leader| leader.member.display_name()),
+            leader: view.leader().map(|leader| leader.member.display_name()),
             revision: view.newest_revision(),
             down: list_names(&down),
             waiting: list_names(&waiting),

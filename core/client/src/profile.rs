@@ -227,13 +227,13 @@ impl Profile {
         self
     }
 
-    pub fn find_statefulset(&self) -> Option<&StatefulSetHosts> {
+    pub fn statefulset(&self) -> Option<&StatefulSetHosts> {
         if let Some(HostsConfig::StatefulSet(set)) = &self.hosts { Some(set) } else { None }
     }
 
     /// Returns true if [`Profile::prepare`] has anything to do.
     pub fn needs_preparation(&self) -> bool {
-        self.discovery.is_some() || self.find_statefulset().is_some()
+        self.discovery.is_some() || self.statefulset().is_some()
     }
 
     /// Gets what a connection needs from DNS and from Kubernetes.
@@ -242,7 +242,7 @@ impl Profile {
     /// The lookup or kubectl failed.
     pub async fn prepare(self) -> crate::error::Result<Profile> {
         let mut profile = discover_endpoints(self).await?;
-        if let Some(set) = profile.find_statefulset().cloned() {
+        if let Some(set) = profile.statefulset().cloned() {
             Box::pin(set.prepare(&mut profile)).await.map_err(crate::error::Error::mark_not_sent)?;
         }
         Ok(profile)
@@ -255,14 +255,14 @@ impl Profile {
 
     /// Returns false for an address that has its meaning only inside Kubernetes. Here it may belong to something else.
     pub fn connects_directly(&self, endpoint: &Endpoint) -> bool {
-        let Some(set) = self.find_statefulset() else { return true };
+        let Some(set) = self.statefulset() else { return true };
         let is_given = self.endpoints.iter().chain(self.metrics.values()).any(|given| given == endpoint);
         is_given && set.find_pod(endpoint).is_none()
     }
 
     /// Returns true if there is a way to an endpoint.
     pub(crate) fn has_route(&self, endpoint: &Endpoint) -> bool {
-        self.connects_directly(endpoint) || self.find_statefulset().is_some_and(|set| set.find_pod(endpoint).is_some())
+        self.connects_directly(endpoint) || self.statefulset().is_some_and(|set| set.find_pod(endpoint).is_some())
     }
 
     /// Returns the name of the cluster in reports: the profile's name, or else its domain or first endpoint.

@@ -278,7 +278,7 @@ impl FoundEtcd {
         self.get(flag).unwrap_or(default).split(',').filter_map(|url| Endpoint::parse(url, false).ok()).collect()
     }
 
-    pub fn list_peer_urls(&self) -> Vec<Endpoint> {
+    pub fn peer_urls(&self) -> Vec<Endpoint> {
         self.parse_urls("initial-advertise-peer-urls", self.get("listen-peer-urls").unwrap_or("http://localhost:2380"))
     }
 
@@ -293,7 +293,7 @@ impl FoundEtcd {
 
     pub fn has_peer_url(&self, member: &Member) -> bool {
         let mut urls = member.peer_urls.iter().filter_map(|url| Endpoint::parse(url, false).ok());
-        self.problem.is_none() && urls.any(|url| self.list_peer_urls().contains(&url))
+        self.problem.is_none() && urls.any(|url| self.peer_urls().contains(&url))
     }
 
     /// Lists the URLs at which this host may reach it, the most promising first.
@@ -307,7 +307,7 @@ impl FoundEtcd {
         let mut urls: Vec<_> = advertised.iter().filter(is_served).cloned().collect();
         urls.extend(listened.iter().cloned());
         for url in listened.iter().filter(|url| is_wildcard(url)) {
-            urls.extend(self.list_peer_urls().iter().filter_map(|peer| replace_host(url, peer.host())));
+            urls.extend(self.peer_urls().iter().filter_map(|peer| replace_host(url, peer.host())));
             if let Some(loopback) = replace_host(url, "127.0.0.1") {
                 urls.push(loopback);
             }
@@ -323,7 +323,7 @@ impl FoundEtcd {
 
     /// Returns the members of `--initial-cluster`, or else only this one. They have no IDs. Those on other hosts are
     /// assumed to have the same client port as this one.
-    pub fn list_initial_members(&self) -> Vec<Member> {
+    pub fn initial_members(&self) -> Vec<Member> {
         let mut entries = Vec::new();
         for entry in self.get("initial-cluster").unwrap_or_default().split(',') {
             if let Some((name, url)) = entry.split_once('=')
@@ -333,7 +333,7 @@ impl FoundEtcd {
             }
         }
         if entries.iter().all(|(name, _)| *name != self.name()) {
-            entries.extend(self.list_peer_urls().into_iter().map(|url| (self.name(), url)));
+            entries.extend(self.peer_urls().into_iter().map(|url| (self.name(), url)));
         }
 
         let own_client_url = self.client_urls().into_iter().find(is_routable);

@@ -107,7 +107,7 @@ impl MemberDriver {
         let log = self.read_log(ctx).await?;
         if !is_responding
             && let Some((cause, quote)) = find_exit_cause(&log)
-            && let Some(obstacle) = cause.find_obstacle()
+            && let Some(obstacle) = cause.obstacle()
         {
             return Ok(Some(format!("{}; {}", obstacle.describe(&quote), obstacle.repair)));
         }

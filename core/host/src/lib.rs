@@ -377,7 +377,7 @@ pub struct HostLeftover {
 /// # Errors
 /// The hosts cannot be queried.
 pub async fn list_leftovers(ctx: &CallerContext<'_>, profile: &Profile) -> Result<Vec<HostLeftover>> {
-    let Some(set) = profile.find_statefulset() else { return Ok(Vec::new()) };
+    let Some(set) = profile.statefulset() else { return Ok(Vec::new()) };
     SetSession::of(ctx, set)?.list_leftovers().await
 }
 
@@ -514,7 +514,7 @@ async fn wait_until_stable(
     };
 
     let log = driver.read_log(ctx).await.unwrap_or_default();
-    let obstacle = process::find_exit_cause(&log).and_then(|(cause, _)| cause.find_obstacle());
+    let obstacle = process::find_exit_cause(&log).and_then(|(cause, _)| cause.obstacle());
     let supervisor = driver.read_supervisor(ctx).await.unwrap_or_default();
 
     // The process of a pod can exit before it is ever seen.

@@ -83,7 +83,7 @@ impl StartObstacle {
 
 impl ExitCause {
     /// Returns none if the cause is in the member's data.
-    pub fn find_obstacle(self) -> Option<StartObstacle> {
+    pub fn obstacle(self) -> Option<StartObstacle> {
         let (problem, repair) = match self {
             Self::DiskFull => (
                 "its disk is full",

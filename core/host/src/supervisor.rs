@@ -189,7 +189,7 @@ impl SupervisorReport {
     }
 
     /// Returns the last exit if the member is in a restart loop.
-    pub fn find_loop(&self) -> Option<&ProcessExit> {
+    pub fn restart_loop(&self) -> Option<&ProcessExit> {
         let exit = self.last_exit.as_ref()?;
         let times = exit.times?;
         if self.is_down() || !self.may_be_looping() {
@@ -204,11 +204,11 @@ impl SupervisorReport {
 
     /// Returns true for a loop whose processes serve before they end. Any other loop is over once the member serves.
     pub fn loops_after_serving(&self) -> bool {
-        self.find_loop().is_some_and(|exit| !exit.is_failed_start)
+        self.restart_loop().is_some_and(|exit| !exit.is_failed_start)
     }
 
     /// Returns the last exit if it explains why the member is down, and no [`ExitCause`](crate::ExitCause) does.
-    pub fn find_failure(&self) -> Option<&ProcessExit> {
+    pub fn failure(&self) -> Option<&ProcessExit> {
         let exit = self.last_exit.as_ref()?;
         if exit.has_known_cause {
             return None;
@@ -216,7 +216,7 @@ impl SupervisorReport {
 
         let may_be_deliberate = matches!(exit.ending, ProcessEnding::Signal(SIGTERM) | ProcessEnding::Unknown);
         let has_failed = self.uptime.is_none() && !may_be_deliberate;
-        (has_failed || self.find_loop().is_some()).then_some(exit)
+        (has_failed || self.restart_loop().is_some()).then_some(exit)
     }
 
     /// Describes what the supervisor shows to be wrong with a member that does not serve.
@@ -225,7 +225,7 @@ impl SupervisorReport {
             return Some(format!("{} is not running on its host, so nothing starts etcd", self.supervisor_name()));
         }
 
-        let Some(exit) = self.find_failure() else { return self.problem.clone() };
+        let Some(exit) = self.failure() else { return self.problem.clone() };
         match &self.problem {
             Some(problem) if exit.is_crash() || exit.ending == ProcessEnding::OutOfMemory => {
                 Some(add_last_line(problem, exit))
@@ -235,7 +235,7 @@ impl SupervisorReport {
     }
 
     pub fn describe_loop(&self) -> Option<String> {
-        let exit = self.find_loop()?;
+        let exit = self.restart_loop()?;
         let text = format!(
             "etcd is in a restart loop: {} counts {} restarts, and {}",
             self.supervisor_name(),
@@ -342,7 +342,7 @@ mod tests {
     #[case::no_quorum(&["failed to publish local member to cluster through raft", STOP])]
     fn loop_of_failed_starts_is_over_once_the_member_serves(#[case] log: &[&str]) {
         let report = build_report(9, 90, 5, Some(2), log);
-        assert!(report.find_loop().is_some());
+        assert!(report.restart_loop().is_some());
         assert!(!report.loops_after_serving());
     }
 

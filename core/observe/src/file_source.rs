@@ -77,7 +77,7 @@ fn find_received_database(database: &Path) -> Option<PathBuf> {
 
     let own = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?.consistent_index.unwrap_or(0);
     let log = find_wal(database).and_then(|wal| wal::summarize_wal(&wal).ok());
-    let is_known = log.is_none_or(|log| log.find_valid_snapshot().is_some_and(|snapshot| snapshot.index == newest));
+    let is_known = log.is_none_or(|log| log.valid_snapshot().is_some_and(|snapshot| snapshot.index == newest));
     (newest > own && is_known).then_some(file)
 }
 

@@ -50,7 +50,7 @@ pub(crate) async fn read_rival_pod(
 
     let report = ask_serving_pod(ctx, name).await?;
     let follows_quorum = report.membership.cluster_id == view.cluster_id
-        && view.find_leader().map(|leader| leader.member.id) == report.leader;
+        && view.leader().map(|leader| leader.member.id) == report.leader;
     if follows_quorum {
         return None;
     }
@@ -87,7 +87,7 @@ fn describe_data(report: ServerReport) -> DataCopy {
 /// Returns the report of a pod that has a leader, unless its volume is open. That of a pod without a leader is open from now on.
 async fn ask_serving_pod(ctx: &CallContext<'_>, name: &str) -> Option<ServerReport> {
     let cluster = ctx.require_cluster().ok()?;
-    cluster.profile().find_statefulset()?;
+    cluster.profile().statefulset()?;
     if ctx.hosts.open_disks.contains(name) {
         return None;
     }

@@ -169,7 +169,7 @@ pub fn choose_member<'v>(
         return Ok(member);
     }
 
-    let leader = view.find_leader().map(|member| member.member.id);
+    let leader = view.leader().map(|member| member.member.id);
     let is_fit = |member: &&MemberView| {
         member.is_serving() && Some(member.member.id) != except && !view.has_alarm(member.member.id, AlarmKind::Corrupt)
     };

@@ -45,7 +45,7 @@ pub fn is_no_response(error: &Error) -> bool {
 
 /// Says what to do if no member responds because a StatefulSet is scaled to zero.
 pub fn suggest_replicas(cluster: &Cluster) -> Option<String> {
-    let layout = cluster.profile().find_layout().filter(|layout| layout.replicas == 0)?;
+    let layout = cluster.profile().layout().filter(|layout| layout.replicas == 0)?;
     Some(format!("{}: {}", layout.describe_replicas(), layout.suggest_scaling_back()))
 }
 

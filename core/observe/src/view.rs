@@ -283,14 +283,14 @@ impl ClusterView {
     /// # Errors
     /// The member's rejection.
     pub fn require_access(self) -> Result<Self> {
-        match self.find_rejection() {
+        match self.rejection() {
             Some(rejection) => Err(rejection.clone().into()),
             None => Ok(self),
         }
     }
 
     /// Returns the failure for which [`Self::require_access`] fails.
-    pub fn find_rejection(&self) -> Option<&MemberFailure> {
+    pub fn rejection(&self) -> Option<&MemberFailure> {
         if self.healthy_voters() > 0 {
             return None;
         }
@@ -384,7 +384,7 @@ impl ClusterView {
     }
 
     /// Returns the leader according to the members with the highest term, if it is in the member list.
-    pub fn find_leader(&self) -> Option<&MemberView> {
+    pub fn leader(&self) -> Option<&MemberView> {
         let newest = self.statuses().filter(|status| status.leader.is_some());
         let leader = newest.max_by_key(|status| status.raft_term).and_then(|status| status.leader)?;
         self.get(leader)
@@ -397,7 +397,7 @@ impl ClusterView {
             MemberRole::Learner
         } else if view.known_status().is_none() {
             MemberRole::Unknown
-        } else if self.find_leader().is_some_and(|leader| leader.member.id == view.member.id) {
+        } else if self.leader().is_some_and(|leader| leader.member.id == view.member.id) {
             MemberRole::Leader
         } else {
             MemberRole::Follower
@@ -449,7 +449,7 @@ impl ClusterView {
     /// Returns the healthy voter with the smallest lag, other than the current leader. A member with a NOSPACE alarm qualifies, because
     /// the alarm blocks writes in the whole cluster.
     pub fn choose_transferee(&self) -> Option<&MemberView> {
-        let leader = self.find_leader().map(|member| member.member.id);
+        let leader = self.leader().map(|member| member.member.id);
         self.voters()
             .filter(|member| Some(member.member.id) != leader && member.is_serving())
             .filter(|member| !self.is_unfit_to_lead(member.member.id))
@@ -514,7 +514,7 @@ impl ClusterView {
 
     /// Returns the voters that serve. The leader comes first, because it knows best which members are connected.
     pub fn list_serving_voters(&self) -> Vec<&MemberView> {
-        let leader = self.find_leader().map(|member| member.member.id);
+        let leader = self.leader().map(|member| member.member.id);
         let mut voters: Vec<_> = self.voters().filter(|member| member.is_serving()).collect();
         voters.sort_by_key(|member| Some(member.member.id) != leader);
         voters
@@ -594,7 +594,7 @@ impl ClusterView {
 
     /// Marks a member as serving, with the status of the leader.
     pub fn mark_serving(&mut self, id: MemberId) {
-        if let Some(leader) = self.find_leader().and_then(MemberView::known_status).cloned()
+        if let Some(leader) = self.leader().and_then(MemberView::known_status).cloned()
             && let Some(member) = self.get_mut(id)
         {
             member.status = Some(Ok(StatusResponse { member_id: id, is_learner: member.member.is_learner, ..leader }));

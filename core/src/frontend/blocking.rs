@@ -183,7 +183,7 @@ fn choose_dirs(dirs: &CallerDirs, source: Option<&DataSource>, is_replay: bool) 
         // Below this path nothing can be read or written.
         "/dev/null".into()
     } else if let Some(DataSource::Cluster(profile)) = source
-        && let Some(set) = profile.find_statefulset()
+        && let Some(set) = profile.statefulset()
     {
         dirs.shared_state().join(SCOPED_STATES).join(set.name_scope())
     } else {

@@ -366,7 +366,7 @@ impl TypedLine {
             return Ok(());
         }
 
-        let option = match (name, self.entry.param_list.find_main_option(), key_count) {
+        let option = match (name, self.entry.param_list.main_option(), key_count) {
             ("profile show" | "profile env", _, 1) => "profile",
             ("compact", _, 1) => "revision",
             (_, Some(param), _) if key_count == 1 || matches!(param.kind, Kind::List(_)) => param.name,

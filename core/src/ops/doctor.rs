@@ -276,7 +276,7 @@ fn describe_backups(backups: &BackupFacts) -> Vec<ReadingGauge> {
     let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
 
     if let Some(times) = restorable {
-        let (from, to) = times.find_current_span().unzip();
+        let (from, to) = times.current_span().unzip();
         let from = from.map(|from| UtcTimestamp(from.0.saturating_add(999_999_999)));
         gauges.extend([
             ReadingGauge::from_time(

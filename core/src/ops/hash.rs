@@ -72,7 +72,7 @@ impl Operation for HashOperation {
         };
 
         let view = observe_cluster(cluster, ObserveDepth::Status).await?;
-        if let Some(leader) = view.find_leader()
+        if let Some(leader) = view.leader()
             && !can_spare(cluster, &view, leader).await
         {
             ctx.warn(

@@ -102,7 +102,7 @@ impl Operation for MemberList {
         };
 
         let build_row = |member: &MemberView| MemberListRow {
-            is_leader: view.find_leader().is_some_and(|leader| leader.member.id == member.member.id),
+            is_leader: view.leader().is_some_and(|leader| leader.member.id == member.member.id),
             reachable: Some(member.known_status().is_some()),
             role: Some(view.member_role(member)),
             version: member.known_status().map(|status| escape_word(&status.version)),
@@ -400,7 +400,7 @@ impl MemberRemove {
         // The ID is stored, because another member may get the name.
         let mut plan = ChangePlan::new(Self::SPEC.name, view).with_resume_argument("member", id.to_string());
 
-        let leads = view.find_leader().is_some_and(|leader| leader.member.id == id);
+        let leads = view.leader().is_some_and(|leader| leader.member.id == id);
         if leads && let Some(next) = view.choose_transferee() {
             let reason = "transfer leadership before the leader is removed, which avoids an election";
             plan = plan.with_step(MoveLeader { to: next.member.id, from: Some(id) }, reason);

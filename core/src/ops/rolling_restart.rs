@@ -188,7 +188,7 @@ async fn plan_ca_reload(
 
     let Ok(facts) = gather_tls_files(ctx).await else { return Ok(None) };
     let view = &facts.view;
-    let unloaded = facts.members.iter().filter(|known| known.find_tls_files().is_some_and(|tls| tls.has_unloaded_ca()));
+    let unloaded = facts.members.iter().filter(|known| known.tls_files().is_some_and(|tls| tls.has_unloaded_ca()));
     let mut members: Vec<_> = unloaded.map(|known| known.id).collect();
     if members.is_empty() || ctx.resume_state().is_some_and(|state| state.cluster_id != view.cluster_id) {
         return Ok(None);
@@ -239,7 +239,7 @@ pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRe
         }
     }
 
-    let leader = view.find_leader().map(|member| member.member.id);
+    let leader = view.leader().map(|member| member.member.id);
     members.sort_by_key(|member| {
         let id = Some(member.member.id);
         let runs = !RestartMember::new(member.member.id, member.member.name.clone()).is_stopped(view);
@@ -262,7 +262,7 @@ pub(crate) fn plan_member_steps(
 ) -> Vec<PlanStep> {
     let starts = action.only_starts(view);
     // A stopped leader still counts as the leader until the others notice.
-    let leads = !starts && view.find_leader().is_some_and(|leader| leader.member.id == member.member.id);
+    let leads = !starts && view.leader().is_some_and(|leader| leader.member.id == member.member.id);
 
     let mut steps = Vec::new();
     if leads && let Some(next) = view.choose_transferee() {

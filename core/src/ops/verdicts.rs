@@ -30,7 +30,7 @@ const ABOUT_OUTAGES: [FindingCode; 2] = [FindingCode::REVISION_LOST, FindingCode
 /// Says in one sentence whether a cluster works.
 pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumReport) -> String {
     let QuorumReport { voters, healthy_voters, tolerance, .. } = *quorum;
-    if view.find_rejection().is_some() {
+    if view.rejection().is_some() {
         return format!("{name} cannot be checked: it rejects the user.");
     }
     if view.accepts_writes() && !view.replaced_endpoints.is_empty() {
@@ -70,7 +70,7 @@ pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumRe
 
 fn describe_alarm(name: &str, view: &ClusterView) -> Option<String> {
     if let Some(alarm) = view.alarms.first()
-        && view.find_leader().is_some()
+        && view.leader().is_some()
     {
         return Some(format!("{name} has a {} alarm: writes fail.", alarm.kind.word().to_uppercase()));
     }

@@ -187,7 +187,7 @@ fn complete_change(
     };
     assert_eq!(end.describe(), expected.describe(), "after {context}");
     if case.operation == MOVE_LEADER.operation {
-        assert_eq!(end.find_leader(), expected.find_leader(), "after {context}");
+        assert_eq!(end.leader(), expected.leader(), "after {context}");
     }
     let done = end.list_effects_without_trace();
     let all = expected.list_effects_without_trace();

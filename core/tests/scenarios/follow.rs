@@ -106,8 +106,7 @@ impl ScenarioOperator<'_> {
 
     /// A recovery does not open the backups of the profile if the operator has chosen an empty cluster.
     fn has_empty_source(&self, request: &RecoveryRequest) -> bool {
-        let has_data =
-            with_plan(self.facts, request.clone(), |diagnosis, _, _| diagnosis.find_best_with_data().is_some());
+        let has_data = with_plan(self.facts, request.clone(), |diagnosis, _, _| diagnosis.best_with_data().is_some());
         request.source.is_some() && has_data == Some(false)
     }
 

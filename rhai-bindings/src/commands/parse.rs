@@ -116,7 +116,9 @@ fn with_tip(mut error: clap::Error, tip: String) -> clap::Error {
 fn hide_password(mut words: Vec<String>) -> Vec<String> {
     let mut is_user = false;
     for word in &mut words {
-        if (is_user || word.starts_with("--user=")) && let Some((name, _)) = word.split_once(':') {
+        if (is_user || word.starts_with("--user="))
+            && let Some((name, _)) = word.split_once(':')
+        {
             *word = format!("{name}:PASSWORD");
         }
         is_user = word == "--user";

@@ -55,7 +55,7 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
     }
 
     // The leader is asked last.
-    let leader = view.find_leader().map(|leader| leader.member.id);
+    let leader = view.leader().map(|leader| leader.member.id);
     let mut voters = view.list_serving_voters();
     voters.sort_by_key(|voter| Some(voter.member.id) == leader);
 

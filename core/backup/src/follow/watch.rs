@@ -242,7 +242,7 @@ impl WatchSource {
         let endpoint = chosen.endpoint.as_ref().ok_or_else(|| Error::internal("a healthy member has no endpoint"))?;
 
         // Probes go to the leader first, and otherwise to the watched member last.
-        let leader = view.find_leader().map(|leader| leader.member.id);
+        let leader = view.leader().map(|leader| leader.member.id);
         let mut voters = view.list_serving_voters();
         voters.sort_by_key(|voter| (Some(voter.member.id) != leader, voter.member.id == chosen.member.id));
         let endpoints = voters.iter().filter_map(|voter| voter.endpoint.clone()).collect();

@@ -31,7 +31,7 @@ impl Action for MoveLeader {
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {
-        let leader = &view.find_leader()?.member;
+        let leader = &view.leader()?.member;
         if leader.id == self.to {
             return Some("the member is already the leader".to_owned());
         }
@@ -82,7 +82,7 @@ impl Action for MoveLeader {
     fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
         let target =
             view.get(self.to).filter(|listed| !listed.member.is_learner).ok_or("etcdserver: bad leader transferee")?;
-        view.find_leader().ok_or("etcdserver: no leader")?;
+        view.leader().ok_or("etcdserver: no leader")?;
         // The server does not check whether the member responds; the leader waits for it to take over.
         target.known_status().ok_or("etcdserver: request timed out, leader transfer took too long")?;
         Ok(())
@@ -90,7 +90,7 @@ impl Action for MoveLeader {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         // Only the leader accepts this request.
-        let voters = match step.view.find_leader() {
+        let voters = match step.view.leader() {
             Some(leader) if !leader.member.is_learner => vec![leader],
             _ => step.view.list_serving_voters(),
         };
@@ -99,7 +99,7 @@ impl Action for MoveLeader {
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
-        step.wait_until_shown(|view| view.find_leader().is_some_and(|leader| leader.member.id == self.to)).await
+        step.wait_until_shown(|view| view.leader().is_some_and(|leader| leader.member.id == self.to)).await
     }
 }
 

@@ -82,7 +82,7 @@ impl Action for PromoteMember {
             return Err("etcdserver: can only promote a learner member".to_owned());
         }
 
-        let leader = view.find_leader().and_then(MemberView::known_status).map(|status| status.raft_index);
+        let leader = view.leader().and_then(MemberView::known_status).map(|status| status.raft_index);
         let learner = target.known_status().map(|status| status.raft_applied_index);
         #[expect(clippy::cast_precision_loss, reason = "the server compares in floats too")]
         let is_in_sync = match (leader, learner) {

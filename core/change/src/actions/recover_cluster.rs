@@ -169,7 +169,7 @@ fn find_id(view: &ClusterView, name: &str) -> Option<MemberId> {
 }
 
 pub(super) fn predict_quorum(view: &mut ClusterView, serving: &[MemberId]) {
-    let leader = match view.find_leader() {
+    let leader = match view.leader() {
         Some(leader) if serving.contains(&leader.member.id) => Some(leader.member.id),
         _ => serving.first().copied(),
     };
@@ -368,7 +368,7 @@ async fn save_best_copy(
         let version = own.database.as_ref().ok().and_then(|database| database.version);
         later = Some(LaterEntries {
             wal: files(log)?.wal.as_deref().ok_or(DisksChanged)?,
-            indexes: own.find_replay_start() + 1..=tail.log.last_index(),
+            indexes: own.replay_start() + 1..=tail.log.last_index(),
             programs: find_programs(ctx, &source.name, version, etcd).await?,
             timeout: step.timeout,
         });

@@ -121,7 +121,7 @@ impl CaOutage {
 
         let idle = join_all(view.members.iter().map(|member| is_idle(cluster, view, member))).await;
 
-        let mut peer_cas = facts.members.iter().filter_map(|known| known.find_tls_files()?.find(TlsRole::PeerCa));
+        let mut peer_cas = facts.members.iter().filter_map(|known| known.tls_files()?.find(TlsRole::PeerCa));
         let has_peer_links =
             peer_cas.all(|file| !file.is_not_loaded && file.certificates.iter().all(|ca| ca.is_valid_at(facts.now)));
 
@@ -138,7 +138,7 @@ impl CaOutage {
             let was_locked =
                 planned.iter().any(|action| matches!(action, ChangeAction::ReloadCa(step) if step.id == id));
             let rejects = is_client_valid && member.has_failed_with(&[codes::TLS_CLIENT_CERTIFICATE_REJECTED]);
-            let has_old_ca = known.find_tls_files().is_some_and(TlsFiles::has_unloaded_ca);
+            let has_old_ca = known.tls_files().is_some_and(TlsFiles::has_unloaded_ca);
             let is_still_locked = was_locked && !member.is_serving();
             if has_expired_file || (has_old_ca && (rejects || is_still_locked)) {
                 outage.locked.push(id);

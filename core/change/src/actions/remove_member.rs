@@ -80,7 +80,7 @@ impl Action for RemoveMember {
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {
-        step.wait_until_shown(|view| view.get(self.id).is_none() && view.find_leader().is_some()).await
+        step.wait_until_shown(|view| view.get(self.id).is_none() && view.leader().is_some()).await
     }
 }
 

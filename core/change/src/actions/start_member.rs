@@ -59,7 +59,7 @@ impl Action for StartMember {
                 && !host.is_disk_skipped(ctx).await
             {
                 // A new member gets the leader's whole file, and etcd keeps a second WAL file ready.
-                let size = view.find_leader().and_then(MemberView::known_status).map_or(0, |status| status.db_size);
+                let size = view.leader().and_then(MemberView::known_status).map_or(0, |status| status.db_size);
                 host.check_free_space(ctx, size.unsigned_abs(), 2 * WAL_SIZE).await?;
             }
             host.precheck_work(ctx, HostWork::Replace).await
@@ -159,7 +159,7 @@ impl Action for StartMember {
 
         let host = require_driver(step.ctx, name)?;
         if start.is_some() || is_stopped && view.hosting.joins_by_wal(name) {
-            let leader = view.find_leader().and_then(MemberView::known_status);
+            let leader = view.leader().and_then(MemberView::known_status);
             host.allow_time_to_join(step.ctx, leader.map(|status| status.db_size.unsigned_abs())).await?;
         }
         host.start(step.ctx, start.as_ref(), step.timeout).await?;

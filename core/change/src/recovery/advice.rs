@@ -59,7 +59,7 @@ pub(super) fn suggest_for_unknown(
              host. Then kill the process, and run `cluster recover`, with the copy as `--backup`"
         ));
     }
-    if let Some(failure) = member.find_access_failure() {
+    if let Some(failure) = member.access_failure() {
         let repair = failure.help.as_deref().unwrap_or("check its certificate, and the TLS settings and the login");
         return Some(format!("{repair}. Then run `cluster recover`"));
     }
@@ -82,7 +82,7 @@ pub fn suggest_for_corrupt_copy(evidence: &ClusterEvidence, failure: &Error) -> 
     };
 
     let new = &evidence.members.iter().find(is_corrupt)?.name;
-    let leader = &evidence.view.find_leader()?.member.name;
+    let leader = &evidence.view.leader()?.member.name;
 
     let argument = quote_argument(leader);
     Some(format!(

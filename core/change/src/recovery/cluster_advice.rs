@@ -125,7 +125,7 @@ fn suggest_for_member(
         };
     }
 
-    if member.has_host && member.state == MemberState::Unknown && member.find_access_failure().is_none() {
+    if member.has_host && member.state == MemberState::Unknown && member.access_failure().is_none() {
         "run `cluster recover --dry-run`, which reads the member's disk if it can".to_owned()
     } else if needs_steps_by_hand(diagnosis, member) {
         STEPS_BY_HAND.to_owned()

@@ -11,7 +11,7 @@ pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
         return format!("on {}, {}. Then run `cluster recover`", member.name, supervisor.suggest_start());
     }
 
-    let obstacle = member.exit.as_ref().and_then(|(cause, _)| cause.find_obstacle());
+    let obstacle = member.exit.as_ref().and_then(|(cause, _)| cause.obstacle());
     let mut repair = obstacle.map_or("remove the cause that its log shows", |obstacle| obstacle.repair).to_owned();
     if let Some(access) = &member.details.access {
         let user = quote_argument(access.user.as_deref().unwrap_or("USER"));
@@ -24,7 +24,7 @@ pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
 /// Suggests what to do about a member whose processes end for a reason that neither its disk nor its log explains.
 pub(super) fn suggest_for_exits(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>) -> Option<String> {
     let supervisor = &member.details.supervisor;
-    let exit = supervisor.find_failure()?;
+    let exit = supervisor.failure()?;
     let has_no_cause = matches!(member.state, MemberState::Stopped | MemberState::Waiting | MemberState::Unknown);
     if member.view.is_none() || !has_no_cause {
         return None;
@@ -38,7 +38,7 @@ pub(super) fn suggest_for_exits(diagnosis: &ClusterDiagnosis<'_>, member: &Diagn
     // Probes and time limits also stop a member that only waits for the others.
     let view = &diagnosis.evidence.view;
     let may_have_waited = exit.is_failed_start && !view.has_quorum() && view.voters().count() > 1;
-    if may_have_waited || supervisor.find_loop().is_none() {
+    if may_have_waited || supervisor.restart_loop().is_none() {
         return None;
     }
     Some(format!("{}. After the repair, run `cluster recover`", supervisor.suggest_for_loop()))

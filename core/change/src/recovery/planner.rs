@@ -356,7 +356,7 @@ impl<'d> Planner<'d> {
 
     /// Returns whether a backup has come further than any disk; none if no disk holds anything.
     fn is_ahead(&self, backup: &BackupCopy) -> Option<bool> {
-        self.diagnosis.find_best_with_data()?;
+        self.diagnosis.best_with_data()?;
         let log = self.diagnosis.choose_log()?.copy?;
 
         let has_revision = backup.revision > self.diagnosis.estimate_revision()?;

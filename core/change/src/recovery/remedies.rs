@@ -40,7 +40,7 @@ async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<(Clu
     let evidence = gathered.evidence;
 
     let mut warnings = gathered.late_hosts;
-    if let Some(Err(problem)) = gathered.cluster.profile().find_statefulset().and_then(|set| set.layout.as_ref()) {
+    if let Some(Err(problem)) = gathered.cluster.profile().statefulset().and_then(|set| set.layout.as_ref()) {
         warnings.push(format!("the replicas and the claims were not compared with the members: {problem}"));
     }
 

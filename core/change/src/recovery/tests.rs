@@ -178,7 +178,7 @@ impl ModelCluster {
     }
 
     /// Returns the member with the fewest writes that can win an election.
-    fn find_leader(&self) -> Option<(usize, ModelDisk)> {
+    fn leader(&self) -> Option<(usize, ModelDisk)> {
         let mut voters: Vec<_> = self.list_running().filter(|(at, _)| self.is_voter(*at)).collect();
         voters.sort_by_key(|(_, disk)| disk.logged);
         voters.get((0..self.hosts.len()).filter(|at| self.is_voter(*at)).count() / 2).copied()
@@ -186,7 +186,7 @@ impl ModelCluster {
 
     /// Gives all running members the log of the leader.
     fn run_raft(&mut self) {
-        let Some((_, leader)) = self.find_leader() else {
+        let Some((_, leader)) = self.leader() else {
             self.has_first_leader = false;
             return;
         };
@@ -196,7 +196,7 @@ impl ModelCluster {
     }
 
     fn observe(&self) -> ClusterView {
-        let leader = self.find_leader().map(|(_, it)| it.member);
+        let leader = self.leader().map(|(_, it)| it.member);
         let running = BTreeMap::from_iter(self.list_running());
         let build = |(at, host): (usize, &ModelHost)| {
             let state = match (running.contains_key(&at), leader) {
@@ -290,10 +290,7 @@ impl ModelCluster {
 
     /// Returns false if the step fails.
     fn perform(&mut self, action: &ChangeAction) -> bool {
-        assert!(
-            self.find_leader().is_some() || matches!(action, ChangeAction::Recovery(_)),
-            "{action:?} has no quorum"
-        );
+        assert!(self.leader().is_some() || matches!(action, ChangeAction::Recovery(_)), "{action:?} has no quorum");
         let mut is_done = true;
         match action {
             ChangeAction::Recovery(RecoveryStep::FenceMembers { members, .. }) => {
@@ -301,7 +298,7 @@ impl ModelCluster {
             }
             ChangeAction::Recovery(RecoveryStep::StartWithData { members, .. }) => {
                 members.iter().for_each(|name| is_done &= self.start(name));
-                assert!(!is_done || self.find_leader().is_some(), "the start gives no quorum");
+                assert!(!is_done || self.leader().is_some(), "the start gives no quorum");
             }
             ChangeAction::Recovery(RecoveryStep::CheckUnused { members }) => {
                 assert!(members.iter().all(|name| self.hosts[find_host(name)].process == ProcessFact::Stopped));
@@ -462,7 +459,7 @@ fn check_recovery(faults: &[Fault], leader: usize) {
             !is_whole || host.disk.unwrap().cluster == cluster.id
         });
     }
-    let Some((_, result)) = cluster.find_leader() else { return assert!(!is_whole) };
+    let Some((_, result)) = cluster.leader() else { return assert!(!is_whole) };
     if cluster.list_values().len() > 1 {
         // The quorum needs the changed member until another one is repaired, and the result says so.
         return assert!(cluster.list_running().all(|(at, disk)| disk.value == 0 || plan.left_alone.contains(&at)));

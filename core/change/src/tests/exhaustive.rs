@@ -113,7 +113,7 @@ fn approved_step_never_costs_the_quorum(#[values(1, 2, 3, 4, 5)] voters: u32) {
                 continue;
             }
             approved += 1;
-            let (left, alive) = count_voters_after(states, &action, view.find_leader().is_some());
+            let (left, alive) = count_voters_after(states, &action, view.leader().is_some());
             assert!(left > 0 && alive > left / 2, "{action:?} in {states:?} leaves {alive} of {left}");
             // The quorum does not depend on it, but a restart brings back a voter that is down.
             let restarts = |id| action.as_restart().is_some_and(|restart| restart.id == MemberId(id));

@@ -74,13 +74,13 @@ pub fn split_object_path(setting: &str, text: &str, form: &str) -> Result<(Strin
 }
 
 impl Profile {
-    pub fn find_layout(&self) -> Option<&SetLayout> {
-        self.find_statefulset()?.find_layout()
+    pub fn layout(&self) -> Option<&SetLayout> {
+        self.statefulset()?.layout()
     }
 
     /// Starts the forward to the pod of an endpoint, so that this does not count against the timeout of a request, which reports a failure.
     pub async fn open_forward(&self, endpoint: &Endpoint) {
-        if let Some(set) = self.find_statefulset()
+        if let Some(set) = self.statefulset()
             && let Some(pod) = set.find_pod(endpoint)
         {
             let _ = set.forwards.open(&set.kubectl, pod, endpoint.port()).await;
@@ -89,7 +89,7 @@ impl Profile {
 
     /// Returns the endpoint of a member's pod. The pods of a StatefulSet differ only in their names.
     pub fn find_pod_endpoint(&self, member: &str) -> Option<Endpoint> {
-        let set = self.find_statefulset()?;
+        let set = self.statefulset()?;
         let pod = &set.members.get(member)?.pod;
 
         let known = self.endpoints.iter().filter_map(|endpoint| Some((endpoint, set.find_pod(endpoint)?)));
@@ -99,13 +99,13 @@ impl Profile {
 }
 
 impl StatefulSetHosts {
-    pub fn find_layout(&self) -> Option<&SetLayout> {
+    pub fn layout(&self) -> Option<&SetLayout> {
         self.layout.as_ref()?.as_ref().ok()
     }
 
     /// Lists the members that should have a pod, by their names.
     pub fn list_replicas(&self) -> impl Iterator<Item = (&String, &MemberPod)> {
-        self.members.iter().filter(|(name, _)| !self.find_layout().is_some_and(|layout| layout.is_scaled_away(name)))
+        self.members.iter().filter(|(name, _)| !self.layout().is_some_and(|layout| layout.is_scaled_away(name)))
     }
 
     pub(super) fn read(settings: HostSettings, members: BTreeMap<String, MemberPod>) -> Result<Self, BadArgument> {

@@ -91,7 +91,7 @@ impl ConnectAttempt<'_> {
     }
 
     fn pod(&self) -> Option<(&StatefulSetHosts, &str)> {
-        let set = self.dialer.profile.find_statefulset()?;
+        let set = self.dialer.profile.statefulset()?;
         Some((set, set.find_pod(self.endpoint)?))
     }
 

@@ -8,7 +8,7 @@ use super::{EtcdStarter, FoundEtcd};
 
 impl FoundEtcd {
     /// Lists the settings of its driver and its directories. Returns none if no driver fits.
-    pub fn list_host_settings(&self) -> Option<Vec<(&'static str, &str)>> {
+    pub fn host_settings(&self) -> Option<Vec<(&'static str, &str)>> {
         let mut settings = Vec::new();
         match &self.starter {
             EtcdStarter::Unit { unit, env_file } => {
@@ -41,14 +41,14 @@ impl FoundEtcd {
             }
             self.add_directories(settings)
         } else {
-            self.list_host_settings()
+            self.host_settings()
         };
 
         let Some(Ok(host)) = settings.as_deref().map(MemberHost::from_settings) else { return Ok(None) };
         Ok(Some(ReadOnlyHosts {
             origin: HostOrigin::Discovery,
             members: [(self.name().to_owned(), host)].into(),
-            initial_members: self.list_initial_members(),
+            initial_members: self.initial_members(),
         }))
     }
 

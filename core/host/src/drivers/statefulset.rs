@@ -393,7 +393,7 @@ impl PodDriver {
 
     fn require_pod<'o>(&self, objects: &'o SetObjects) -> Result<&'o EtcdPod, SetObstacle> {
         let member = &self.site.member;
-        if let Some(layout) = self.hosts.find_layout()
+        if let Some(layout) = self.hosts.layout()
             && layout.is_scaled_away(member)
             && objects.find_pod(&self.member.pod).is_none()
         {

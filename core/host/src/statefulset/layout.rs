@@ -16,7 +16,7 @@ use super::{EtcdPod, SetObjects};
 /// # Errors
 /// As for [`Profile::prepare`]. The members can be asked although the StatefulSet cannot be read.
 pub async fn prepare_with_hosts(profile: Profile) -> Result<Profile> {
-    let Some(mut set) = profile.find_statefulset().cloned() else { return profile.prepare().await };
+    let Some(mut set) = profile.statefulset().cloned() else { return profile.prepare().await };
 
     let (prepared, layout) = Box::pin(join(profile.prepare(), read_layout(&mut set))).await;
     set.layout = Some(layout.map_err(|error| error.to_single_line()));
@@ -28,7 +28,7 @@ async fn read_layout(set: &mut StatefulSetHosts) -> Result<SetLayout> {
     let known: Vec<_> = set.members.values().map(|member| member.pod.clone()).collect();
     let read_objects = async {
         let objects = SetObjects::read(&set.kubectl, &set.name, &known).await?;
-        let pods = objects.list_pod_names();
+        let pods = objects.pod_names();
         if pods.iter().all(|pod| known.contains(pod)) {
             return Ok(objects);
         }
@@ -47,7 +47,7 @@ impl SetObjects {
             kubectl: self.kubectl.clone(),
             name: self.name().to_owned(),
             first_ordinal: usize::try_from(first_ordinal).unwrap_or(0),
-            replicas: self.list_pod_names().len(),
+            replicas: self.pod_names().len(),
             ..SetLayout::default()
         };
         layout.claims = claims.map(|claims| self.select_claims(&layout, claims));

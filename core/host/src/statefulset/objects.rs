@@ -62,7 +62,7 @@ impl SetObjects {
     }
 
     /// Lists the names of the pods that it should have.
-    pub fn list_pod_names(&self) -> Vec<String> {
+    pub fn pod_names(&self) -> Vec<String> {
         let first = get_value(&self.set, "/spec/ordinals/start").as_u64().unwrap_or(0);
         let count = get_value(&self.set, "/spec/replicas").as_u64().unwrap_or(1);
         (first..first + count).map(|ordinal| format!("{}-{ordinal}", self.name())).collect()
@@ -98,7 +98,7 @@ impl SetObjects {
             return None;
         }
 
-        let mut earlier = self.list_pod_names().into_iter().take_while(|name| name != pod);
+        let mut earlier = self.pod_names().into_iter().take_while(|name| name != pod);
         earlier.find(|name| !self.find_pod(name).is_some_and(EtcdPod::is_ready))
     }
 

@@ -92,7 +92,7 @@ impl SetObstacle {
 /// # Errors
 /// It is.
 pub fn check_has_replicas(profile: &Profile) -> Result<(), SetObstacle> {
-    let Some(layout) = profile.find_layout().filter(|layout| layout.replicas == 0) else { return Ok(()) };
+    let Some(layout) = profile.layout().filter(|layout| layout.replicas == 0) else { return Ok(()) };
 
     Err(SetObstacle::ScaledAway {
         replicas: layout.describe_replicas(),
@@ -118,7 +118,7 @@ impl SetObjects {
             return Err(SetObstacle::Owned { set, owner: escape_word(&owner) });
         }
 
-        let replicas = self.list_pod_names().len();
+        let replicas = self.pod_names().len();
         if replicas != members.len() {
             return Err(SetObstacle::Scaled { set, replicas, members: members.len() });
         }

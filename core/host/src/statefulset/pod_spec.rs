@@ -119,7 +119,7 @@ impl EtcdPod {
         sources.find_map(|source| find_secret_key(source, file))
     }
 
-    pub fn find_password_secret(&self) -> Option<SecretKey> {
+    pub fn password_secret(&self) -> Option<SecretKey> {
         match get_named(&self.container, "/env", ROOT_PASSWORD).pointer("/valueFrom/secretKeyRef") {
             Some(secret) => {
                 Some(SecretKey { name: get_text(secret, "/name").to_owned(), key: get_text(secret, "/key").to_owned() })

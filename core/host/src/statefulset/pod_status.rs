@@ -148,7 +148,7 @@ impl EtcdPod {
     }
 
     /// Returns why its container cannot start, or has ended.
-    pub(super) fn find_failure(&self) -> Option<String> {
+    pub(super) fn failure(&self) -> Option<String> {
         if get_text(&self.object, "/status/phase") == "Failed" && self.container_status().is_null() {
             return Some(format!(
                 "was rejected by its node: {}",
@@ -204,7 +204,7 @@ impl EtcdPod {
             why
         } else if self.held_image().is_some() {
             "is held by etcdsh, so it runs no etcd".to_owned()
-        } else if let Some(failure) = self.find_failure() {
+        } else if let Some(failure) = self.failure() {
             failure
         } else {
             let reason = self.container_status().pointer("/state/waiting/reason")?.as_str()?;

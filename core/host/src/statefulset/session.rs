@@ -259,7 +259,7 @@ impl SetSession {
     pub(super) async fn require_own_pod(&self, name: &str) -> Result<EtcdPod> {
         let failed = |why| Error::from(HostError::PodUnavailable { pod: name.to_owned(), why });
         let pod = self.read_own_pod(name).await?.ok_or_else(|| failed("was deleted".to_owned()))?;
-        match pod.find_failure() {
+        match pod.failure() {
             Some(why) => Err(failed(why)),
             None => Ok(pod),
         }

@@ -46,7 +46,7 @@ fn settings_come_from_the_pod_or_the_template(
     let pod = SetObjects::from_items(read_items(name)).unwrap().predict_pod("etcd-2");
     assert_eq!((pod.name_member(), pod.find_setting("data-dir")), ("etcd-2", Some(data_dir)));
     assert!(pod.find_setting("initial-advertise-peer-urls").unwrap().contains("://etcd-2.etcd"));
-    assert_eq!(pod.find_secret("key-file").or(pod.find_password_secret()).map(|it| it.to_string()).as_deref(), secret);
+    assert_eq!(pod.find_secret("key-file").or(pod.password_secret()).map(|it| it.to_string()).as_deref(), secret);
     assert_eq!((pod.is_bitnami(), pod.listens_on_loopback()), (name.starts_with("bitnami"), true));
 }
 

@@ -163,7 +163,7 @@ pub fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
 /// for minutes, so a link of the leader counts only if responses to its heartbeats arrive. Followers send each other
 /// nothing that their metrics count.
 async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<MemberId>> {
-    let leader = view.find_leader().map(|leader| leader.member.id);
+    let leader = view.leader().map(|leader| leader.member.id);
     let witness = list_witnesses(view).min_by_key(|member| Some(member.member.id) != leader)?;
     let node = super::facts::metrics_node(cluster, witness)?;
     let read = async || {

@@ -177,13 +177,13 @@ impl RecoveryWindow {
 
     /// Returns the newest span. One that ends in the future is from a wrong clock, and must not hide that
     /// `backup follow` has stopped.
-    pub fn find_current_span(&self) -> Option<(UtcTimestamp, UtcTimestamp)> {
+    pub fn current_span(&self) -> Option<(UtcTimestamp, UtcTimestamp)> {
         self.spans.iter().rfind(|(_, to)| to.0 <= self.listed.0.saturating_add(60_000_000_000)).copied()
     }
 
     /// Returns true if the recovery window ends at most a minute ago.
     pub fn is_current(&self) -> bool {
-        self.find_current_span().is_some_and(|(_, to)| self.listed.0 - to.0 <= 60_000_000_000)
+        self.current_span().is_some_and(|(_, to)| self.listed.0 - to.0 <= 60_000_000_000)
     }
 
     /// Lists the last restorable time before each gap, and the first one after it.
@@ -316,7 +316,7 @@ impl MemberFacts {
         if is_automatic { None } else { Some(presented) }
     }
 
-    pub fn find_tls_files(&self) -> Option<&TlsFiles> {
+    pub fn tls_files(&self) -> Option<&TlsFiles> {
         self.tls.as_ref()?.as_ref().ok()
     }
 
@@ -860,7 +860,7 @@ pub async fn add_process_facts(
     }
     let Ok(cluster) = ctx.require_cluster() else { return };
     let profile = cluster.profile();
-    if profile.find_layout().is_some_and(|layout| layout.is_scaled_away(&member.member.name)) {
+    if profile.layout().is_some_and(|layout| layout.is_scaled_away(&member.member.name)) {
         return;
     }
     if known.tls.is_none() && !member.is_serving() {

@@ -147,18 +147,18 @@ impl DataCopy {
     }
 
     /// Returns the index after which the writes of a log are missing in the database.
-    pub fn find_replay_start(&self) -> u64 {
+    pub fn replay_start(&self) -> u64 {
         self.find_last_write(self.database.as_ref().map_or(0, |database| database.applied))
     }
 
     /// Returns true if the writes of its log can be applied to the database of the other copy.
     pub fn continues(&self, base: &DataCopy) -> bool {
-        self.lone_database().is_none() && self.log.start <= base.find_replay_start() && self.covers(base)
+        self.lone_database().is_none() && self.log.start <= base.replay_start() && self.covers(base)
     }
 
     /// Counts the writes of its log that the database of a copy lacks.
     pub fn count_writes_after(&self, base: &DataCopy) -> usize {
-        let start = base.find_replay_start();
+        let start = base.replay_start();
         if self.continues(base) { self.log.list_writes().take_while(|index| *index > start).count() } else { 0 }
     }
 

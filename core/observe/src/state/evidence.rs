@@ -104,7 +104,7 @@ impl MemberEvidence {
     }
 
     /// Returns the failure of a running member that may be serving clients with other certificates or another login.
-    pub fn find_access_failure(&self) -> Option<&MemberFailure> {
+    pub fn access_failure(&self) -> Option<&MemberFailure> {
         if !self.may_run() {
             return None;
         }

@@ -262,7 +262,7 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result
     let mut hosts = Vec::new();
     let mut late_hosts = Vec::new();
     // A StatefulSet has no spares.
-    let has_outsiders = profile.find_statefulset().is_some() && drivers.len() > view.members.len();
+    let has_outsiders = profile.statefulset().is_some() && drivers.len() > view.members.len();
     if is_suspect || has_outsiders || !all_serve || may_differ(view) {
         let inspected = ctx.run_cancellable(async { Ok(join_all(drivers.iter().map(inspect)).await) }).await?;
         for (driver, host) in drivers.iter().zip(inspected) {

@@ -28,7 +28,7 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
     if all.is_not_reached(member) {
         return unknown("it is unreachable from this host, but nothing shows that it has failed".to_owned());
     }
-    if member.find_access_failure().is_some() {
+    if member.access_failure().is_some() {
         return unknown(format!("it is running, but this host cannot connect to it: {}", failure.unwrap_or_default()));
     }
 
@@ -106,7 +106,7 @@ fn judge_known_process(all: &ClusterEvidence, member: &MemberEvidence) -> (Membe
 
 fn judge_failed_start(member: &MemberEvidence) -> Option<(MemberState, String)> {
     let (cause, quote) = member.exit.as_ref()?;
-    let obstacle = cause.find_obstacle()?;
+    let obstacle = cause.obstacle()?;
     if *cause == ExitCause::DiskFull {
         return Some((MemberState::DiskFull, format!("{} ({quote})", obstacle.problem)));
     }

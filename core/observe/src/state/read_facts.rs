@@ -51,7 +51,7 @@ pub(super) fn read_profile_facts(ctx: &CallContext<'_>, id: ClusterId) -> Result
         endpoints: cluster.profile().endpoints.len(),
         pinned: cluster.profile().cluster_id,
         is_tls: cluster.profile().tls.is_set(),
-        layout: cluster.profile().find_layout().cloned(),
+        layout: cluster.profile().layout().cloned(),
         setup: ClusterSetup::of_call(ctx, &[]),
         last_members: last.map(|list| list.members).unwrap_or_default(),
         all_members: cluster.list_members_ever_seen(&ctx.caller_dirs().state, id),

@@ -164,7 +164,7 @@ async fn add_exit(
         }
     };
 
-    match (remains, cause.find_obstacle()) {
+    match (remains, cause.obstacle()) {
         (Some(false), _) => {}
         (None, Some(obstacle)) if depth != EvidenceDepth::Quick => {
             known.details.earlier_failure = Some(obstacle.problem.to_owned());

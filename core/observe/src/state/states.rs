@@ -481,7 +481,7 @@ impl<'e> ClusterDiagnosis<'e> {
     /// Lists the disks without a usable database whose WAL has every committed write, if no valid database can get those. The newest
     /// comes first.
     pub fn list_worth_repairing(&self, source: Option<&str>) -> Vec<&DiagnosedMember<'e>> {
-        if self.find_best_with_data().is_some() && self.find_orphaned_log().is_none() {
+        if self.best_with_data().is_some() && self.find_orphaned_log().is_none() {
             return Vec::new();
         }
 
@@ -507,7 +507,7 @@ impl<'e> ClusterDiagnosis<'e> {
     }
 
     /// Returns the best copy, unless it holds nothing.
-    pub fn find_best_with_data(&self) -> Option<&DiagnosedMember<'e>> {
+    pub fn best_with_data(&self) -> Option<&DiagnosedMember<'e>> {
         self.get(self.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()))
     }
 

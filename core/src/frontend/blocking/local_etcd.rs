@@ -178,7 +178,7 @@ async fn replace_default(ctx: &CallContext<'_>, spec: &OperationSpec, default: &
     {
         let members = match etcd.read_stored(ctx).await {
             Some((_, stored)) => stored.members,
-            None => etcd.list_initial_members(),
+            None => etcd.initial_members(),
         };
         let others = members.iter().filter_map(|member| list_routable(&member.client_urls).next());
         local.profile.endpoints.extend(others.filter(|other| !cluster.seed_endpoints().contains(other)));

@@ -69,7 +69,7 @@ impl ClusterFiles {
         add_resume_inputs(&mut facts.view, ctx.resume_state());
 
         let of_members =
-            facts.each_member().filter_map(|(view, known)| Some((Some(&view.member.name), known.find_tls_files()?)));
+            facts.each_member().filter_map(|(view, known)| Some((Some(&view.member.name), known.tls_files()?)));
         let mut files = Vec::new();
         for (member, tls) in of_members.chain([(None, &own)]) {
             let host = find_tls_host(ctx, member.map(String::as_str))?;
@@ -192,7 +192,7 @@ impl ClusterFiles {
 
             let mut is_valid = true;
             for (role, url) in [(TlsRole::Server, client_port(cluster, member)), (TlsRole::Peer, peer_url)] {
-                let Some(leaf) = known.find_tls_files().and_then(|tls| tls.find_leaf(role)) else { continue };
+                let Some(leaf) = known.tls_files().and_then(|tls| tls.find_leaf(role)) else { continue };
                 is_valid &= leaf.is_valid_at(facts.now);
                 check.known.push(leaf.fingerprint());
                 if runs

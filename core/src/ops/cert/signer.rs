@@ -211,7 +211,7 @@ impl<'s> CertificateSigner<'s> {
     /// Lists the current time on this host and on those of the members.
     fn list_clocks(&self) -> impl Iterator<Item = UtcTimestamp> {
         let facts = &self.cluster.facts;
-        let offsets = facts.members.iter().filter_map(|known| Some(known.find_tls_files()?.clock_offset));
+        let offsets = facts.members.iter().filter_map(|known| Some(known.tls_files()?.clock_offset));
         offsets.chain([0]).map(|offset| UtcTimestamp(facts.now.0.saturating_add(offset)))
     }
 

@@ -53,7 +53,7 @@ pub(super) async fn print_cronjob(
     profile: Profile,
     rules: &MaintainRules,
 ) -> Result<MaintainReport> {
-    if profile.find_statefulset().is_some() {
+    if profile.statefulset().is_some() {
         let help = "omit it, and install the timer on a host that has kubectl";
         return Err(
             BadArgument::invalid("cronjob", "is for the etcd of a control plane, not for a StatefulSet", help).into()

@@ -99,7 +99,7 @@ async fn discover_host(ctx: &CallContext<'_>, name: &str, destination: &str) -> 
     }
 
     let etcd = node.choose(Some(name)).or_else(|_| node.choose(None))?;
-    let (EtcdStarter::Unit { .. }, Some(settings)) = (&etcd.starter, etcd.list_host_settings()) else {
+    let (EtcdStarter::Unit { .. }, Some(settings)) = (&etcd.starter, etcd.host_settings()) else {
         return Err(NewHostUnknown::NoUnit { place }.into());
     };
     Ok(MemberHost {

@@ -21,7 +21,7 @@ pub(super) fn check_platform(ctx: &CallContext<'_>, joins: bool, retires: Option
     let (platform, join, retire) = match Platform::of_call(ctx) {
         Platform::Plain | Platform::Docker => return Ok(()),
         Platform::StatefulSet => {
-            let set = ctx.require_settings()?.find_statefulset();
+            let set = ctx.require_settings()?.statefulset();
             let steps = match set.and_then(|set| set.layout.as_ref()?.as_ref().ok()) {
                 Some(layout) => suggest_scaling(layout, joins, retires),
                 None => "scale it as docs/guides/statefulset.md shows".to_owned(),

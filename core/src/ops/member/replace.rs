@@ -353,7 +353,7 @@ impl<'v> MemberReplacement<'v> {
     }
 
     fn plan_transfer(&self, view: &ClusterView, must_resign: impl Fn(MemberId) -> bool) -> Option<PlanStep> {
-        let from = view.find_leader()?.member.id;
+        let from = view.leader()?.member.id;
         if !must_resign(from) {
             return None;
         }

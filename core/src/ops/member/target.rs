@@ -96,7 +96,7 @@ impl<'v> StepTarget<'v> {
     /// Plans the transfer of leadership, if the member has it.
     pub(super) fn plan_transfer(&self, view: &ClusterView) -> Option<PlanStep> {
         let id = self.listed?.member.id;
-        if view.find_leader()?.member.id != id {
+        if view.leader()?.member.id != id {
             return None;
         }
 

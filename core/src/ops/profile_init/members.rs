@@ -130,7 +130,7 @@ fn describe_found(
         row.error = Some(format!("{problem}, as after a start without data; see `cluster recover --dry-run`"));
     } else if settings.is_some() {
         row.state = HostCheck::Verified;
-        let configured: Vec<_> = etcd.list_peer_urls().iter().map(ToString::to_string).collect();
+        let configured: Vec<_> = etcd.peer_urls().iter().map(ToString::to_string).collect();
         if !etcd.has_peer_url(member)
             && let Some(url) = list_routable(&configured).next()
         {
@@ -155,7 +155,7 @@ fn describe_found(
 }
 
 fn list_settings(etcd: &FoundEtcd, member: &Member, host: Option<&str>, needs_sudo: bool) -> Option<SettingList> {
-    let texts = host.map(|host| ("host", host)).into_iter().chain(etcd.list_host_settings()?);
+    let texts = host.map(|host| ("host", host)).into_iter().chain(etcd.host_settings()?);
     let mut settings: SettingList = texts.map(|(name, text)| (name, text.into())).collect();
     if let Ok(urls) = parse_peer_urls(&member.peer_urls) {
         settings.push(("peer_urls", urls.into()));

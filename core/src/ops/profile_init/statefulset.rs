@@ -52,7 +52,7 @@ pub(super) async fn draft_profile(
 ) -> Result<TestedProfile> {
     let (namespace, name) = split_object_path("statefulset", set, "NAMESPACE/NAME")?;
     let kubectl = pin_context(ctx, args, namespace).await?;
-    let names = SetObjects::read(&kubectl, &name, &[]).await?.list_pod_names();
+    let names = SetObjects::read(&kubectl, &name, &[]).await?.pod_names();
     let objects = SetObjects::read(&kubectl, &name, &names).await?;
     let pods: Vec<_> = names.iter().map(|pod| objects.predict_pod(pod)).collect();
     let Some(first) = pods.first() else {
@@ -109,7 +109,7 @@ pub(super) async fn draft_profile(
 }
 
 async fn warn_of_missing_replicas(ctx: &CallContext<'_>, profile: &Profile) {
-    let Some(layout) = profile.find_layout() else { return };
+    let Some(layout) = profile.layout() else { return };
     let Some(endpoint) = profile.endpoints.first() else { return };
     let replicas = layout.describe_replicas();
 
@@ -187,7 +187,7 @@ async fn list_secrets(args: &Args, kubectl: &Kubectl, pod: &EtcdPod) -> Result<S
         Some(text) => {
             Some(split_object_path("password_secret", text, "NAME/KEY").map(|(name, key)| SecretKey { name, key })?)
         }
-        None => pod.find_password_secret(),
+        None => pod.password_secret(),
     };
 
     let all = [("cacert_secret", cacert), ("cert_secret", cert), ("key_secret", key), ("password_secret", password)];
@@ -211,7 +211,7 @@ fn describe_host(pod: &EtcdPod) -> HostDraft {
 
 /// Says early what a later outage would show.
 fn describe_obstacle(profile: &Profile, objects: &SetObjects, pod: &EtcdPod) -> Option<String> {
-    let members: Vec<_> = profile.find_statefulset()?.members.values().collect();
+    let members: Vec<_> = profile.statefulset()?.members.values().collect();
     let obstacle = objects.check_set(&members).and_then(|()| pod.check_can_restart(members.len() > 1)).err()?;
     Some(format!("restarts and restores can be refused, because {obstacle}: {}", obstacle.help()?))
 }

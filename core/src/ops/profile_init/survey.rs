@@ -85,7 +85,7 @@ impl MemberSearch<'_> {
         // A member that is alone may have lost its data, and bootstrapped a cluster of its own.
         let mut unvisited = match &first.known {
             Some(known) if known.members.len() > 1 => known.members.clone(),
-            _ => self.first.list_initial_members(),
+            _ => self.first.initial_members(),
         };
         let mut listed = unvisited.clone();
         let mut visited: Vec<(Member, HostFinding)> = Vec::new();
@@ -234,6 +234,6 @@ fn choose_members(first: &ExaminedEtcd, examined: &[ExaminedEtcd]) -> (Option<Cl
         return (cluster_id, newest.members.clone());
     }
 
-    let initial = examined.iter().map(|found| found.etcd.list_initial_members()).filter(|members| has_first(members));
-    (cluster_id, initial.max_by_key(Vec::len).unwrap_or_else(|| first.etcd.list_initial_members()))
+    let initial = examined.iter().map(|found| found.etcd.initial_members()).filter(|members| has_first(members));
+    (cluster_id, initial.max_by_key(Vec::len).unwrap_or_else(|| first.etcd.initial_members()))
 }

@@ -101,7 +101,7 @@ impl Args {
             let member = find_named(evidence, "lost", name)?;
             let responds = |view: &MemberView| view.known_status().is_some() || evidence.view.is_not_reached(view);
             if member.process == ProcessFact::Running
-                || member.find_access_failure().is_some()
+                || member.access_failure().is_some()
                 || member.view.as_ref().is_some_and(responds)
             {
                 let help = "stop the member first, or leave it out of `--lost`";

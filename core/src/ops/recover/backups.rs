@@ -90,7 +90,7 @@ impl RoundInput<'_> {
     }
 
     fn best_database(&self) -> Option<&DatabaseFacts> {
-        self.diagnosis.find_best_with_data()?.copy?.database.as_ref().ok()
+        self.diagnosis.best_with_data()?.copy?.database.as_ref().ok()
     }
 
     async fn compare_backup(&self, path: &Path, is_named: bool, request: &mut RecoveryRequest) -> Result<()> {

@@ -53,7 +53,7 @@ impl RoundInput<'_> {
 
         let view = self.backed_up_cluster();
         let revision = self.diagnosis.estimate_revision().unwrap_or(Revision(i64::MAX));
-        let limit = if view.accepts_writes() && self.diagnosis.find_best_with_data().is_some() {
+        let limit = if view.accepts_writes() && self.diagnosis.best_with_data().is_some() {
             ctx.limits().at_least(LISTING_TIMEOUT)
         } else {
             Duration::MAX

@@ -12,7 +12,7 @@ use crate::ops::prelude::*;
 /// Describes the followers that cannot connect to the leader.
 pub(super) async fn describe_one_way_links(input: &RoundInput<'_>) -> Vec<String> {
     let evidence = &input.gathered.evidence;
-    let Some(leader) = evidence.view.find_leader() else { return Vec::new() };
+    let Some(leader) = evidence.view.leader() else { return Vec::new() };
     // An outdated peer URL has its own advice.
     if evidence.members.iter().any(|member| member.name == leader.member.name && member.new_peer_urls.is_some()) {
         return Vec::new();

@@ -23,7 +23,7 @@ impl RestartLoops {
             if let Some(view) = &member.view
                 && member.state.can_start()
                 && report.loops_after_serving()
-                && report.find_failure().is_some()
+                && report.failure().is_some()
             {
                 self.0.insert(view.member.id, report.clone());
             }

@@ -366,7 +366,7 @@ fn add_next_step(diagnosis: &ClusterDiagnosis<'_>, error: Error) -> Error {
     };
 
     let supervisor = &failed.details.supervisor;
-    if supervisor.find_failure().is_some_and(|exit| !exit.is_crash()) {
+    if supervisor.failure().is_some_and(|exit| !exit.is_crash()) {
         return error.with_help(&supervisor.suggest_for_loop());
     }
     match suggest_replacement(diagnosis, failed) {

@@ -180,8 +180,8 @@ impl ModelCluster {
         hidden.map(|action| (action.word(), action.target_member())).collect()
     }
 
-    pub(super) fn find_leader(&self) -> Option<MemberId> {
-        self.state.find_leader().map(|leader| leader.member.id)
+    pub(super) fn leader(&self) -> Option<MemberId> {
+        self.state.leader().map(|leader| leader.member.id)
     }
 
     /// Describes the members, their hosts and the data, without IDs and without the leader: they may differ between runs.

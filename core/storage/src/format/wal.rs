@@ -472,7 +472,7 @@ pub struct WalSummary {
 
 impl WalSummary {
     /// Returns the newest snapshot that the commit index covers.
-    pub fn find_valid_snapshot(&self) -> Option<&WalSnapshotRecord> {
+    pub fn valid_snapshot(&self) -> Option<&WalSnapshotRecord> {
         self.snapshots.iter().rev().find(|snapshot| snapshot.index <= self.hard_state.commit)
     }
 

@@ -104,7 +104,7 @@ fn restore_changes_only_the_members() {
         assert_eq!((applied.consistent_index, applied.term, applied.scheduled_compact), (Some(1), Some(1), None));
         assert_eq!((checked.records.members, checked.records.alarms.len()), (restored.members.clone(), 2));
         let log = wal::summarize_wal(&restored.wal_dir).unwrap();
-        assert!(log.read_error.is_none() && log.last == Some(1) && log.find_valid_snapshot().unwrap().index == 1);
+        assert!(log.read_error.is_none() && log.last == Some(1) && log.valid_snapshot().unwrap().index == 1);
         assert_eq!(log.metadata.map(|own| (own.member, own.cluster)), Some((restored.member, restored.cluster)));
         let snap = SnapFile::read(&data.join("member/snap/0000000000000001-0000000000000001.snap")).unwrap();
         let store = V2Store::parse(&snap.store).unwrap();

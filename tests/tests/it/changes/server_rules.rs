@@ -56,7 +56,7 @@ fn describe_state(view: &ClusterView) -> String {
 fn send_action(cluster: &TestCluster, action: &ChangeAction, view: &ClusterView) -> Result<String, String> {
     let answering = || view.members.iter().find(|m| m.known_status().is_some()).unwrap();
     let endpoint =
-        view.find_leader().filter(|m| m.known_status().is_some()).unwrap_or_else(answering).endpoint.clone().unwrap();
+        view.leader().filter(|m| m.known_status().is_some()).unwrap_or_else(answering).endpoint.clone().unwrap();
     let mut etcdctl = cluster.etcdctl_for_profile(&Profile { endpoints: vec![endpoint], ..cluster.profile() });
     etcdctl.arg("--command-timeout=3s");
     let hex = |id: &MemberId| id.to_string();
@@ -202,8 +202,7 @@ fn check_two_members(cluster: &TestCluster, follower: &str) {
     assert!(check_prediction(cluster, &add_learner(&new)) && remove_member(cluster, &new));
     // The second member never starts, so the quorum is lost for good.
     assert!(check_prediction(cluster, &add_voter(&new)));
-    let lost =
-        || if cluster.observe().is_ok_and(|view| view.find_leader().is_none()) { Ok(()) } else { Err(String::new()) };
+    let lost = || if cluster.observe().is_ok_and(|view| view.leader().is_none()) { Ok(()) } else { Err(String::new()) };
     wait_until("there is no leader", lost);
     assert!(
         !check_prediction(cluster, &add_voter(&newer))
@@ -224,8 +223,7 @@ fn check_two_members_with_one_down(version: &str) {
     assert!(check_prediction(cluster, &add_learner(&new)) && remove_member(cluster, &new));
     cluster.use_default_timeouts();
     kill_member(cluster, &follower);
-    let lost =
-        || if cluster.observe().is_ok_and(|view| view.find_leader().is_none()) { Ok(()) } else { Err(String::new()) };
+    let lost = || if cluster.observe().is_ok_and(|view| view.leader().is_none()) { Ok(()) } else { Err(String::new()) };
     wait_until("there is no leader", lost);
     assert!(
         !check_prediction(cluster, &add_learner(&new))

@@ -68,7 +68,7 @@ fn calls_and_steps_are_logged(#[values("nu", "rhai")] front_end: &str) {
     let about = members.iter().find(|member| member.starts_with(&target)).unwrap();
     assert!(step.contains("step{number=1 step=\"move_leader\"}"), "{step}");
     assert_eq!((log_field(step, "member"), log_field(step, "outcome")), (Some(about.as_str()), Some("done")), "{step}");
-    let leader = view.find_leader().unwrap().endpoint.as_ref().unwrap().to_string();
+    let leader = view.leader().unwrap().endpoint.as_ref().unwrap().to_string();
     assert!(step.contains(&format!("endpoint={leader} ")), "{step}");
     // A call of a step names the step.
     let sent = calls.iter().find(|call| log_field(call, "method") == Some("MoveLeader")).unwrap();

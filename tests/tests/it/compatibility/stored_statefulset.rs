@@ -52,7 +52,7 @@ esac
 #[test]
 fn statefulset_profile_of_8aea351b_has_the_same_meaning() {
     let profile = copy_stored_home().profile(&[]).unwrap();
-    let set = profile.find_statefulset().unwrap();
+    let set = profile.statefulset().unwrap();
     assert_eq!(set.access_image, "registry.example/debian:12-slim");
     assert_eq!((set.members.len(), profile.endpoints.len()), (3, 3));
 

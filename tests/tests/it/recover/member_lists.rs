@@ -211,7 +211,7 @@ fn depose_leader(cluster: &TestCluster, names: [&'static str; 3]) -> Vec<&'stati
     for client in &mut clients {
         client.stdin.take().unwrap().write_all(b"\nput /key/unacknowledged v\n\n\n").unwrap();
     }
-    wait_until("the leader has resigned", || match cluster.observe().map(|view| view.find_leader().is_none()) {
+    wait_until("the leader has resigned", || match cluster.observe().map(|view| view.leader().is_none()) {
         Ok(true) => Ok(()),
         other => Err(format!("{other:?}")),
     });

@@ -23,7 +23,7 @@ pub(in crate::recovery) fn needs_steps_by_hand(diagnosis: &ClusterDiagnosis<'_>,
 
     (may_be_down || member.state.needs_new_data())
         && HostProblem::find(diagnosis, member).is_some_and(HostProblem::allows_login)
-        && member.find_access_failure().is_none()
+        && member.access_failure().is_none()
         && misplaced::suggest_for_pair(diagnosis, member).is_none()
 }
 

@@ -147,7 +147,7 @@ impl<'d> Planner<'d> {
     }
 
     fn plan_leader_move(&self, plan: &mut RecoveryPlan<'_>) {
-        let leader = self.diagnosis.evidence.view.find_leader().map(|leader| leader.member.id);
+        let leader = self.diagnosis.evidence.view.leader().map(|leader| leader.member.id);
         let failing = self.select(|member| self.is_failing(member));
         if !failing.iter().any(|member| find_id(member) == leader) {
             return;

@@ -128,7 +128,7 @@ fn check_changes(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             "run {}, or check its log if it is already running",
             format_command("backup follow", location, status)
         );
-        let age = times.find_current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));
+        let age = times.current_span().map_or(Value::Null, |(_, to)| Value::Elapsed(times.listed.0 - to.0));
         found.push(
             ClusterFinding::new(Warning, FindingCode::FOLLOWER_STOPPED, message, remedy).with_evidence("age", age),
         );

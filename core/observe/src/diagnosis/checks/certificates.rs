@@ -23,7 +23,7 @@ const DAY: i64 = 86_400_000_000_000;
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
-        let find_file = |role| known.find_tls_files()?.find_leaf(role);
+        let find_file = |role| known.tls_files()?.find_leaf(role);
         let at_client_port = known.client_port.iter().flatten().filter_map(|presented| presented.chain.first());
         let servers = at_client_port.chain(find_file(TlsRole::Server));
         let at_peer_port = known.peer_certificates().and_then(|presented| presented.chain.first());
@@ -57,7 +57,7 @@ pub(super) fn suggest_renewal(facts: &ClusterFacts, is_for_ca: bool) -> String {
         is_for_ca || list_used_cas(facts).iter().any(|ca| ca.not_after.0.saturating_sub(facts.now.0) <= 30 * DAY);
     let has_hosts = facts.has_hosts || facts.members.iter().any(|known| known.tls.is_some());
 
-    let remedy = match facts.members.iter().find_map(|known| known.find_tls_files()?.owner) {
+    let remedy = match facts.members.iter().find_map(|known| known.tls_files()?.owner) {
         Some(owner) if needs_ca => return format!("the CA belongs to {}, so renew it there", owner.name()),
         Some(owner) => owner.suggest_renewal(),
         None if needs_ca && has_hosts => "run `cert renew --ca`, which also extends the CA and restarts the members",
@@ -72,8 +72,7 @@ pub(super) fn suggest_renewal(facts: &ClusterFacts, is_for_ca: bool) -> String {
 
 /// Checks the client certificate on a member's host that expires first.
 fn check_host_clients(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
-    let files =
-        known.find_tls_files()?.files.iter().filter(|file| matches!(file.role, TlsRole::Client | TlsRole::Gateway));
+    let files = known.tls_files()?.files.iter().filter(|file| matches!(file.role, TlsRole::Client | TlsRole::Gateway));
     let (file, leaf) =
         files.filter_map(|file| Some((file, file.certificates.first()?))).min_by_key(|(_, leaf)| leaf.not_after)?;
     let (severity, end) = assess_validity(leaf, facts.now)?;
@@ -221,7 +220,7 @@ pub fn list_used_cas(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
         .members
         .iter()
         .flat_map(|member| [member.client_port.iter().flatten().next(), member.peer_certificates()]);
-    let files = || facts.members.iter().filter_map(MemberFacts::find_tls_files).flat_map(|tls| &tls.files);
+    let files = || facts.members.iter().filter_map(MemberFacts::tls_files).flat_map(|tls| &tls.files);
     let mut chains: Vec<_> = ports.flatten().map(|presented| &presented.chain).collect();
     chains.extend(files().filter(|file| file.role.is_leaf()).map(|file| &file.certificates));
 

@@ -61,7 +61,7 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let voters = view.voters().count();
     let quorum = view.quorum_size();
 
-    if let Some(rejection) = view.find_rejection() {
+    if let Some(rejection) = view.rejection() {
         let message = format!("the quorum cannot be checked, because the user is rejected: {}", rejection.message);
         let remedy = rejection.help.as_deref().unwrap_or("log in as root with `--user`");
         found.push(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy));

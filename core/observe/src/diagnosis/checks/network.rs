@@ -288,7 +288,7 @@ fn check_links(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 /// Reports the followers that cannot connect to the leader, unless another finding has the cause.
 fn check_forwarding(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
-    let Some(leader) = facts.view.find_leader() else { return };
+    let Some(leader) = facts.view.leader() else { return };
     let has_bad_port = found.iter().any(|finding| {
         finding.member_id == Some(leader.member.id)
             && [FindingCode::PEER_SCHEME_DIFFERS, FindingCode::PEER_URL_UNREACHABLE].contains(&finding.code)

@@ -452,7 +452,7 @@ fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     let target = if is_fsync { "WAL" } else { "database" };
     let range = describe_range(writes.durations.range_above(threshold)?);
 
-    let leads = facts.newest_view().find_leader().is_some_and(|leader| leader.member.id == member.member.id);
+    let leads = facts.newest_view().leader().is_some_and(|leader| leader.member.id == member.member.id);
     // Another member with a slow disk is no better leader.
     let is_fast = |other: &&MemberView| {
         let other = facts.members.iter().find(|known| known.id == other.member.id);

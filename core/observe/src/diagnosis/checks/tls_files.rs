@@ -24,7 +24,7 @@ const FIRST_WITHOUT_OLD_CRLS: Version = Version::new(3, 6, 0);
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
-        let Some(tls) = known.find_tls_files() else { continue };
+        let Some(tls) = known.tls_files() else { continue };
 
         let mut own = Vec::new();
         for file in tls.files.iter().filter(|file| !matches!(file.role, TlsRole::Client | TlsRole::Kubernetes)) {
@@ -98,7 +98,7 @@ fn check_loaded(facts: &ClusterFacts, member: &MemberView, file: &HostTlsFile) -
 
 /// Reports a revocation list that etcd 3.6 cannot read. That is an error if the member runs, or will run, such a version.
 pub(super) fn check_crl_format(known: &MemberFacts, version: Option<Version>) -> Option<ClusterFinding> {
-    let files = &known.find_tls_files()?.files;
+    let files = &known.tls_files()?.files;
     let file = files.iter().find(|file| file.revoked.as_ref().is_some_and(|list| list.has_old_format))?;
 
     let message = format!(
@@ -118,7 +118,7 @@ fn check_ca(facts: &ClusterFacts, file: &HostTlsFile) -> Option<ClusterFinding> 
     let (mut chains, whose): (Vec<_>, _) = match file.role {
         TlsRole::ClientCa => (vec![&facts.own_certificates], "the configured client certificate"),
         TlsRole::PeerCa if facts.members.len() > 1 => {
-            let peers = facts.members.iter().filter_map(|known| known.find_tls_files()?.find(TlsRole::Peer));
+            let peers = facts.members.iter().filter_map(|known| known.tls_files()?.find(TlsRole::Peer));
             (peers.map(|peer| &peer.certificates).collect(), "any peer certificate")
         }
         _ => return None,
@@ -163,7 +163,7 @@ fn check_peers(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> {
     let trusted =
         tls.find(TlsRole::PeerCa).filter(|ca| !ca.certificates.is_empty() && check_ca(facts, ca).is_none())?;
     for (other, known) in facts.each_member() {
-        let Some(files) = known.find_tls_files().filter(|files| !std::ptr::eq(*files, tls)) else { continue };
+        let Some(files) = known.tls_files().filter(|files| !std::ptr::eq(*files, tls)) else { continue };
         let name = other.member.display_name();
 
         let mut presented = [TlsRole::Peer, TlsRole::PeerClient].into_iter().filter_map(|role| files.find(role));
@@ -220,7 +220,7 @@ fn check_usages(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> 
 fn check_revocations(facts: &ClusterFacts, tls: &TlsFiles) -> Option<ClusterFinding> {
     let remedy = "issue a certificate with a new key";
     let mut lists =
-        facts.members.iter().filter_map(|known| known.find_tls_files()?.find(TlsRole::PeerCrl)?.revoked.as_ref());
+        facts.members.iter().filter_map(|known| known.tls_files()?.find(TlsRole::PeerCrl)?.revoked.as_ref());
     if let Some(leaf) = tls.find_leaf(TlsRole::PeerClient).or(tls.find_leaf(TlsRole::Peer))
         && lists.any(|list| list.contains(leaf))
     {

@@ -182,7 +182,7 @@ impl CertificateList {
     fn add_members(&mut self, facts: &ClusterFacts) {
         for (member, known) in facts.each_member() {
             let name = member.member.display_name();
-            for file in known.find_tls_files().iter().flat_map(|tls| &tls.files) {
+            for file in known.tls_files().iter().flat_map(|tls| &tls.files) {
                 let usage = match file.role {
                     TlsRole::Server => CertificateUse::Server,
                     TlsRole::Peer | TlsRole::PeerClient => CertificateUse::Peer,

@@ -16,7 +16,7 @@ const ATTEMPTS: usize = 2;
 
 /// Lists the followers that serve, but cannot forward a request to the leader.
 pub async fn list_one_way_followers(cluster: &Cluster, view: &ClusterView) -> Vec<MemberId> {
-    let Some(leader) = view.find_leader() else { return Vec::new() };
+    let Some(leader) = view.leader() else { return Vec::new() };
     let mut suspects = view.list_serving_voters();
     suspects.retain(|voter| voter.member.id != leader.member.id);
 

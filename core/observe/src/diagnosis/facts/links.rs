@@ -106,7 +106,7 @@ impl BrokenLinks {
 /// such a link for good, if a request to a former address of the peer fails after the connection is made.
 pub(crate) fn is_link_in_use(view: &ClusterView, one: MemberId, other: MemberId) -> bool {
     let ends = [one, other];
-    let has_leader = view.find_leader().is_some_and(|leader| ends.contains(&leader.member.id));
+    let has_leader = view.leader().is_some_and(|leader| ends.contains(&leader.member.id));
     has_leader && ends.into_iter().all(|id| view.get(id).is_some_and(is_healthy_voter))
 }
 

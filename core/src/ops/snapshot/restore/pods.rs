@@ -6,7 +6,7 @@ use crate::ops::prelude::*;
 impl PlannedRestore {
     /// Checks that no further replicas could start the old cluster, and tells the driver which pods are stopped.
     pub(super) fn prepare_pods(&self, ctx: &CallContext<'_>) -> Result<()> {
-        if let Some(layout) = ctx.require_cluster()?.profile().find_layout()
+        if let Some(layout) = ctx.require_cluster()?.profile().layout()
             && !self.allows(RestoreRefusalCode::ClaimsRemain)
         {
             let old = self.list_old_members();

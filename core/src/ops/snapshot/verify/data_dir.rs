@@ -112,7 +112,7 @@ pub(super) fn check_positions(
 ) -> Vec<SnapshotFinding> {
     let mut found = Vec::new();
     let applied = records.applied.consistent_index.unwrap_or(0);
-    let last = log.last.max(log.find_valid_snapshot().map(|snapshot| snapshot.index)).unwrap_or(0);
+    let last = log.last.max(log.valid_snapshot().map(|snapshot| snapshot.index)).unwrap_or(0);
 
     // The end of a corrupt WAL is unknown.
     let is_whole = log.read_error.as_ref().is_none_or(is_torn);
@@ -148,7 +148,7 @@ fn check_same_cluster(
 ) -> Result<Option<SnapshotFinding>, StorageError> {
     let is_known = |id: MemberId| records.members.iter().any(|member| member.id == id) || records.removed.contains(&id);
     // A restore by etcd 3.4 leaves the old members in the database until the new ones have run.
-    let has_run = log.last > log.find_valid_snapshot().map(|snapshot| snapshot.index);
+    let has_run = log.last > log.valid_snapshot().map(|snapshot| snapshot.index);
     let Some(own) = log.metadata.map(|metadata| metadata.member) else { return Ok(None) };
     if is_known(own) || records.members.is_empty() || !has_run {
         return Ok(None);

@@ -112,7 +112,7 @@ fn wal_with_two_files_is_read() {
         None,
     )
     "#);
-    let valid = summary.find_valid_snapshot().unwrap();
+    let valid = summary.valid_snapshot().unwrap();
     assert_eq!((valid.index, summary.snapshots.len(), summary.segments.len()), (3, 3, 2));
     let mut log = WalReader::open(directory.path()).unwrap();
     let mut changes = Vec::new();
