@@ -134,8 +134,8 @@ impl OperationList for FullCatalogue {
     }
 }
 
-/// Functions that one front end defines itself, because they belong to its language and not to etcd: the name there, and the
-/// reason. The parity test allows exactly these besides the catalogue.
+/// Functions that one front end defines itself, because they belong to its language and not to etcd: the name there,
+/// and the reason. The parity test allows exactly these besides the catalogue.
 pub const HAND_WRITTEN: &[(&str, &str)] = &[
     ("nu: etcd", "shows the help of all subcommands, which is not an operation on a cluster"),
     ("nu: etcd display", "formats a result for the hook, as the other front ends do by themselves"),
@@ -262,8 +262,8 @@ const SYNONYMS: &[(&str, Option<&str>)] = &[
     ("version", None),
 ];
 
-/// Suggests an operation for an unknown name, such as `endpoint status` or `member lst`. All words must fit the operation: a wrong
-/// suggestion is worse than none.
+/// Suggests an operation for an unknown name, such as `endpoint status` or `member lst`. All words must fit the
+/// operation: a wrong suggestion is worse than none.
 pub fn suggest_operation(words: &str) -> Option<&'static OperationSpec> {
     let words: Vec<&str> = words.split([' ', '_', '-']).collect();
     let spaced = words.join(" ");

@@ -2,9 +2,9 @@
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 //!
-//! A front end takes an entry of the [`catalogue`], which has a [`spec`], parameters and columns, and runs it in [`frontend::blocking`]. The
-//! operation, in [`ops`], gets a [`context`] with its cluster or file. It reads and returns rows, or it plans a [`change`], whose
-//! steps send requests or act on a [`host`].
+//! A front end takes an entry of the [`catalogue`], which has a [`spec`], parameters and columns, and runs it in
+//! [`frontend::blocking`]. The operation, in [`ops`], gets a [`context`] with its cluster or file. It reads and returns
+//! rows, or it plans a [`change`], whose steps send requests or act on a [`host`].
 //!
 //! The modules of the crates below this one are re-exported here, so that a front end needs only this crate.
 //!

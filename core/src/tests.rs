@@ -1,4 +1,5 @@
-//! Errors and refusals as users see them. `tests/messages.txt` has all their texts, so most tests compare only the data in them.
+//! Errors and refusals as users see them. `tests/messages.txt` has all their texts, so most tests compare only the data
+//! in them.
 
 mod arguments;
 mod changes;

@@ -125,8 +125,8 @@ impl ColumnOrder {
         ColumnOrder(order.iter().map(|column| column.name).collect())
     }
 
-    /// Orders the fields of a record. In a loop they become columns, of which only the first are drawn, so the answer comes first
-    /// and tables last. The important tables end the record, because the last lines stay on the screen.
+    /// Orders the fields of a record. In a loop they become columns, of which only the first are drawn, so the answer
+    /// comes first and tables last. The important tables end the record, because the last lines stay on the screen.
     fn for_record(record: &Record, columns: &'static [Column]) -> Self {
         let mut follows_empty = true;
         let mut ranked = Vec::new();

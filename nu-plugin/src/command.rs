@@ -171,8 +171,8 @@ impl OperationCommand {
     }
 }
 
-/// Runs the editor in Nushell's process group, because that of a plugin may not read from the terminal. Asking for the foreground
-/// would suspend a Nushell that runs a script.
+/// Runs the editor in Nushell's process group, because that of a plugin may not read from the terminal. Asking for the
+/// foreground would suspend a Nushell that runs a script.
 fn open_editor(shell: &CallerShell<'_>, path: &Path) -> Result<()> {
     run_editor(&shell.dirs, path, getpgid(getppid()).ok())
 }
@@ -195,7 +195,8 @@ fn cancel_on_interrupt(engine: &EngineInterface, cancel: &CancelToken) -> Result
     Ok(guard)
 }
 
-/// Returns the function that stops a closure. A plugin can do that only as Ctrl-C does, which also ends the pipeline or script.
+/// Returns the function that stops a closure. A plugin can do that only as Ctrl-C does, which also ends the pipeline or
+/// script.
 fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
     let shell = getppid()?;
     let programs = Arc::new(ProcessTree::watch(shell));
@@ -255,7 +256,8 @@ fn closure_callback<'a>(
     })
 }
 
-/// Returns whether a program was ended by a signal, or has reported Ctrl-C with its exit code. A plugin gets that code only as text.
+/// Returns whether a program was ended by a signal, or has reported Ctrl-C with its exit code. A plugin gets that code
+/// only as text.
 fn is_ended_by_signal(error: &ShellError) -> bool {
     let labeled = LabeledError::from(error.clone());
     match labeled.code.as_deref() {

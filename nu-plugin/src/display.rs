@@ -1,7 +1,8 @@
 //! Shows results as the command line does, through Nushell's `display_output` hook. Pipelines keep the whole value.
 //!
-//! A result carries a content type with its span. Most filters keep the content type, but give their output another span, so the hook
-//! passes that on without reading it. `etcd display` then compares the rest with the result that the plugin has kept.
+//! A result carries a content type with its span. Most filters keep the content type, but give their output another
+//! span, so the hook passes that on without reading it. `etcd display` then compares the rest with the result that the
+//! plugin has kept.
 
 use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
@@ -145,7 +146,8 @@ impl RecentResults {
     }
 }
 
-/// Prints the messages of findings on a terminal without the hook. Nushell draws only one column of long text, which is the remedy.
+/// Prints the messages of findings on a terminal without the hook. Nushell draws only one column of long text, which is
+/// the remedy.
 fn print_findings(result: &NuValue, shape: ReportShape) {
     let Ok(rows) = result.as_list() else { return };
     if !is_findings_table(shape.columns()) || !std::io::stderr().is_terminal() {
@@ -276,7 +278,8 @@ fn build_hook(pass_on: &str) -> String {
     )
 }
 
-/// Returns the code that replaces the results in a list by their answers. It calls the plugin only if the first item begins like a result.
+/// Returns the code that replaces the results in a list by their answers. It calls the plugin only if the first item
+/// begins like a result.
 fn build_list_hook(pass_on: &str) -> String {
     let columns = CATALOGUE.iter().flat_map(|entry| entry.shape.columns());
     let names = columns.filter(|column| is_answer(column)).map(|column| column.name).unique().join(" ");

@@ -9,7 +9,8 @@ use nu_protocol::{PipelineData, Span, Value as NuValue};
 use crate::settings::wrap_shell_error;
 use crate::value::NuValueReader;
 
-/// Marks the input that the plugin itself gives a closure, with an empty span. A variable that holds it has a span of its own.
+/// Marks the input that the plugin itself gives a closure, with an empty span. A variable that holds it has a span of
+/// its own.
 pub fn mark_closure_input(input: NuValue) -> NuValue {
     let end = input.span().end;
     input.with_span(Span::new(end, end))

@@ -5,7 +5,8 @@ use std::io::IsTerminal;
 use nu_plugin::{EngineInterface, EvaluatedCall};
 use nu_protocol::{PipelineData, Span};
 
-/// Returns whether a call stands at the prompt, outside any block. The user then sees its result, and nothing can catch its error.
+/// Returns whether a call stands at the prompt, outside any block. The user then sees its result, and nothing can catch
+/// its error.
 pub(crate) fn is_typed_at_prompt(engine: &EngineInterface, head: Span) -> bool {
     std::io::stderr().is_terminal() && read_input_before(engine, head).is_some_and(|typed| !typed.contains(&b'{'))
 }

@@ -63,7 +63,8 @@ pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
     signature
 }
 
-/// Returns the types of input. Nushell refuses all others, unless `nothing` is the only one. So `any` lets a loop pass its item.
+/// Returns the types of input. Nushell refuses all others, unless `nothing` is the only one. So `any` lets a loop pass
+/// its item.
 fn list_input_types(entry: &CatalogueEntry) -> Vec<Type> {
     let names = Type::list(Type::String);
     let rows = Type::table();

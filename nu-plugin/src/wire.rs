@@ -1,5 +1,6 @@
-//! The connection to Nushell. `nu-plugin` serves only its own minor version and ends the process at a message that it cannot decode,
-//! so the plugin reads and writes the messages itself, and tells each side that the other has the same version.
+//! The connection to Nushell. `nu-plugin` serves only its own minor version and ends the process at a message that it
+//! cannot decode, so the plugin reads and writes the messages itself, and tells each side that the other has the same
+//! version.
 
 mod msgpack;
 mod translate;
@@ -202,7 +203,8 @@ impl MessageWriter {
                     }
                 }
             }
-            // The form of metadata has changed often, so it is sent only with the content type that the user's hook needs.
+            // The form of metadata has changed often, so it is sent only with the content type that the user's hook
+            // needs.
             PluginCallResponse::PipelineData(PipelineDataHeader::Value(_, metadata)) => {
                 let content_type = metadata.take().and_then(|metadata| metadata.content_type);
                 *metadata =

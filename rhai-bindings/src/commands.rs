@@ -1,5 +1,5 @@
-//! The command line, which the interactive shell accepts too: `etcdsh member replace infra2 --dry-run`. Names, parameters, help,
-//! completion and manual pages come from the specs of the operations.
+//! The command line, which the interactive shell accepts too: `etcdsh member replace infra2 --dry-run`. Names,
+//! parameters, help, completion and manual pages come from the specs of the operations.
 
 pub mod call;
 pub mod cli;

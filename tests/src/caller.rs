@@ -44,8 +44,8 @@ impl TestCaller {
         resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, &self.dirs)
     }
 
-    /// Runs an operation through core, and returns its result as a value of core, which keeps the order of columns, and bytes.
-    /// A stream is read to its end.
+    /// Runs an operation through core, and returns its result as a value of core, which keeps the order of columns, and
+    /// bytes. A stream is read to its end.
     ///
     /// # Errors
     /// The operation failed.
@@ -67,7 +67,8 @@ impl TestCaller {
         self.call_for_value_with_closures(profile, name, args, events, &[], CancelToken::new())
     }
 
-    /// Like [`call_for_value_with_events`](Self::call_for_value_with_events), with closures for the arguments that refer to one, and with a token that stands for Ctrl-C.
+    /// Like [`call_for_value_with_events`](Self::call_for_value_with_events), with closures for the arguments that
+    /// refer to one, and with a token that stands for Ctrl-C.
     ///
     /// # Errors
     /// The operation failed.

@@ -116,7 +116,8 @@ pub fn write_file(directory: &Path, name: &str, content: &str) -> PathBuf {
     path
 }
 
-/// Takes a certificate, its CA and the CA's key as PEM, and returns the certificate with an expiry that is this far from now.
+/// Takes a certificate, its CA and the CA's key as PEM, and returns the certificate with an expiry that is this far
+/// from now.
 pub fn set_expiry(pem: &str, seconds: i64) -> String {
     let certificates = CertificateFacts::parse_pem(pem);
     let keys = PrivateKey::parse_pem(pem.as_bytes()).expect("a key");

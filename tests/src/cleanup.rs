@@ -1,5 +1,5 @@
-//! Removes the processes and directories of a test binary that was killed. A killed process does not drop the guards of its sandboxes. So a
-//! shell waits for the end of this process, and then kills what was started from its homes.
+//! Removes the processes and directories of a test binary that was killed. A killed process does not drop the guards of
+//! its sandboxes. So a shell waits for the end of this process, and then kills what was started from its homes.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// Reads directories until their writer has exited. Each process of a sandbox has a path below its home among its arguments. The name of a
-/// home is unique, so no other process has it. One search serves all homes.
+/// Reads directories until their writer has exited. Each process of a sandbox has a path below its home among its
+/// arguments. The name of a home is unique, so no other process has it. One search serves all homes.
 const CLEANUP_SCRIPT: &str = r#"
 while read -r home; do set -- "$@" "$home"; done
 [ $# -gt 0 ] || exit

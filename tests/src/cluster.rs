@@ -50,8 +50,8 @@ impl TestCluster {
         TestCluster { sandbox, dirs, tools, caller }
     }
 
-    /// Starts one member and adds the others one at a time, as kubeadm does. Each keeps the `--initial-cluster` of its first start,
-    /// so without its data the first one bootstraps a cluster with the original ID.
+    /// Starts one member and adds the others one at a time, as kubeadm does. Each keeps the `--initial-cluster` of its
+    /// first start, so without its data the first one bootstraps a cluster with the original ID.
     pub fn grow(minor: &str, options: SandboxOptions) -> Self {
         let SandboxOptions { members, wait, .. } = options;
         let flags = [list_election_flags(members), options.flags].concat();
@@ -161,13 +161,14 @@ impl TestCluster {
         shared_runner().block_on(observe_cluster(&cluster, ObserveDepth::Reads))
     }
 
-    /// Waits until all members have the storage version of their etcd. They serve for some seconds before that. From 3.6 on they
-    /// report the storage version, and snapshots contain it.
+    /// Waits until all members have the storage version of their etcd. They serve for some seconds before that. From
+    /// 3.6 on they report the storage version, and snapshots contain it.
     pub fn wait_for_storage_version(&self) {
         self.wait_for_storage_version_of(self.tools.minor());
     }
 
-    /// Like [`wait_for_storage_version`](Self::wait_for_storage_version), after an upgrade or downgrade to a minor version.
+    /// Like [`wait_for_storage_version`](Self::wait_for_storage_version), after an upgrade or downgrade to a minor
+    /// version.
     pub fn wait_for_storage_version_of(&self, minor: &str) {
         let expected = (!matches!(minor, "3.4" | "3.5")).then(|| format!("{minor}.0"));
         wait_until("all members have the storage version", || {
@@ -261,7 +262,8 @@ impl TestCluster {
         run_command(self.etcdctl_for_profile(&self.profile()).args(args), input)
     }
 
-    /// Removes a member. A server refuses that for some seconds after its start, and the removed one may exit before it responds.
+    /// Removes a member. A server refuses that for some seconds after its start, and the removed one may exit before it
+    /// responds.
     pub fn remove_with_etcdctl(&self, id: &str) {
         let mut is_repeated = false;
         crate::wait_until("the member is removed", || {

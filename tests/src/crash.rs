@@ -29,8 +29,8 @@ pub enum CrashOutcome {
 }
 
 impl TestHome {
-    /// Runs an operation in its own process, which crashes at the event with this number. Only events of these kinds are counted, from 1.
-    /// Without a number it does not crash. A kind may name a step: `outcome remove_member`.
+    /// Runs an operation in its own process, which crashes at the event with this number. Only events of these kinds
+    /// are counted, from 1. Without a number it does not crash. A kind may name a step: `outcome remove_member`.
     ///
     /// # Panics
     /// The process ended in another way.

@@ -1,4 +1,5 @@
-//! Runs operations that have to fail, and checks every error: it comes in time, nothing panicked, and it contains no password.
+//! Runs operations that have to fail, and checks every error: it comes in time, nothing panicked, and it contains no
+//! password.
 
 use std::fmt::Write;
 use std::panic::PanicHookInfo;
@@ -122,9 +123,10 @@ impl CaseTable {
         self.add_row(&format!("{case}\n  {seen}"));
     }
 
-    /// Adds a case with the fields of its error. The error has to have a remedy, and to name some data, such as a number or the text of a
-    /// server. If only the data distinguishes its message from that of an earlier case, the row ends with `like` and that case. So the
-    /// snapshot shows which causes the messages tell apart, without their wording.
+    /// Adds a case with the fields of its error. The error has to have a remedy, and to name some data, such as a
+    /// number or the text of a server. If only the data distinguishes its message from that of an earlier case, the row
+    /// ends with `like` and that case. So the snapshot shows which causes the messages tell apart, without their
+    /// wording.
     pub fn add_error(&mut self, case: &str, error: &Error, data: &str) {
         let text = error_text(error);
         assert!(text.contains(data), "{case}: {data:?} is not in {text}");

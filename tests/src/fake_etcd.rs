@@ -1,4 +1,5 @@
-//! A fake etcd server that returns wrong answers on request, over real gRPC. By default it behaves like a one-member cluster.
+//! A fake etcd server that returns wrong answers on request, over real gRPC. By default it behaves like a one-member
+//! cluster.
 
 pub mod wire;
 
@@ -244,7 +245,8 @@ async fn answer_request(
             AnswerStep::Hold(until) => until.notified().await,
             AnswerStep::Forever(message) => loop {
                 send_message(&mut stream, &message).await?;
-                // Small messages never wait for capacity. Without this, the task that writes to the connection would never run.
+                // Small messages never wait for capacity. Without this, the task that writes to the connection would
+                // never run.
                 tokio::task::yield_now().await;
             },
             // If the stream were dropped, the client would see its end.

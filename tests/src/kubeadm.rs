@@ -1,5 +1,5 @@
-//! A Kubernetes cluster with the real kubeadm, kubelet and containerd, on machines that `tests/machines/nodes.sh` boots.
-//! Each of `node1`, `node2` and so on has a control plane with etcd, and also accepts other pods.
+//! A Kubernetes cluster with the real kubeadm, kubelet and containerd, on machines that `tests/machines/nodes.sh`
+//! boots. Each of `node1`, `node2` and so on has a control plane with etcd, and also accepts other pods.
 
 use std::ops::{Deref, RangeInclusive};
 use std::path::PathBuf;
@@ -41,7 +41,8 @@ impl KubeadmCluster {
         self.home.path().join(format!("machines/{node}/root"))
     }
 
-    /// Repeats a shell line on a node until it succeeds, and returns its output. Its kubectl uses that node's API server.
+    /// Repeats a shell line on a node until it succeeds, and returns its output. Its kubectl uses that node's API
+    /// server.
     pub fn wait_for_shell(&self, node: usize, line: &str) -> String {
         let flags =
             format!("--kubeconfig /etc/kubernetes/admin.conf -s https://10.99.0.{node}:6443 --request-timeout 10s");

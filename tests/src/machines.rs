@@ -94,7 +94,8 @@ impl RealMachines {
         self.power_on(machine);
     }
 
-    /// Waits until etcdctl finds a serving voter of the same cluster on each machine, and returns the IDs of these members.
+    /// Waits until etcdctl finds a serving voter of the same cluster on each machine, and returns the IDs of these
+    /// members.
     pub fn wait_for_one_cluster(&self) -> Vec<u64> {
         wait_until("one cluster serves", || {
             let read_header = |machine| {

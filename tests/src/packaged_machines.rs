@@ -1,5 +1,5 @@
-//! Real machines on which etcd was just installed as by Debian's package: each runs a cluster of its own on localhost, and reads
-//! `/etc/default/etcd`. The operator has no profile.
+//! Real machines on which etcd was just installed as by Debian's package: each runs a cluster of its own on localhost,
+//! and reads `/etc/default/etcd`. The operator has no profile.
 
 use std::ops::Deref;
 

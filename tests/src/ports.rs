@@ -11,8 +11,8 @@ use tokio::net::TcpListener;
 
 use crate::background::{BackgroundTask, listen_on_free_port};
 
-/// The ports of all servers that tests start themselves. A sandbox that `etcdsh` starts outlives the claim on its ports, so this range
-/// is below that of sandboxes. It is also below that of outgoing connections.
+/// The ports of all servers that tests start themselves. A sandbox that `etcdsh` starts outlives the claim on its
+/// ports, so this range is below that of sandboxes. It is also below that of outgoing connections.
 pub(crate) static TEST_PORTS: PortPool = PortPool::new(4_096..14_016);
 
 /// Returns a free port, which no other test gets, in this process or another.

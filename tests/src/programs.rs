@@ -1,5 +1,5 @@
-//! Finds the real programs. `cargo xtask setup` installs each one when a test first asks for it. If this host cannot have it,
-//! the test is skipped.
+//! Finds the real programs. `cargo xtask setup` installs each one when a test first asks for it. If this host cannot
+//! have it, the test is skipped.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

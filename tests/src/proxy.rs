@@ -1,4 +1,5 @@
-//! A TCP proxy on loopback that injects network faults. It counts them, because a test proves nothing if its fault never fired.
+//! A TCP proxy on loopback that injects network faults. It counts them, because a test proves nothing if its fault
+//! never fired.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
@@ -46,7 +47,8 @@ pub enum FaultEffect {
     Flip,
     /// Delays all further data in this direction.
     Delay(Duration),
-    /// Forwards the request but discards the answer. Resets the connection after the server had time to apply the request.
+    /// Forwards the request but discards the answer. Resets the connection after the server had time to apply the
+    /// request.
     DiscardAnswer,
 }
 

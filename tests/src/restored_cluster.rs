@@ -26,8 +26,8 @@ pub struct MemberConfig {
 }
 
 impl MemberConfig {
-    /// Returns configurations with free ports for a number of members, with their data directories in a directory. With `wal_dirs`, each has a separate
-    /// WAL directory.
+    /// Returns configurations with free ports for a number of members, with their data directories in a directory. With
+    /// `wal_dirs`, each has a separate WAL directory.
     pub fn for_members(members: usize, directory: &Path, wal_dirs: bool) -> Vec<Self> {
         let url = || format!("http://127.0.0.1:{}", find_free_port());
         let config = |number: usize| MemberConfig {

@@ -14,7 +14,8 @@ static STARTED_CALLS: Mutex<Vec<RpcCall>> = Mutex::new(Vec::new());
 /// The calls that have ended.
 static ENDED_CALLS: Mutex<Vec<RpcCall>> = Mutex::new(Vec::new());
 
-/// Logging stays off until the subscriber is installed. A call that another thread made in between would be disabled for good.
+/// Logging stays off until the subscriber is installed. A call that another thread made in between would be disabled
+/// for good.
 static IS_INSTALLED: AtomicBool = AtomicBool::new(false);
 
 /// An RPC that core made.
@@ -24,7 +25,8 @@ struct RpcCall {
     endpoint: String,
 }
 
-/// Runs a function, and returns its result and the methods that it called on an endpoint, in the order in which the calls ended.
+/// Runs a function, and returns its result and the methods that it called on an endpoint, in the order in which the
+/// calls ended.
 ///
 /// # Panics
 /// This process has another log subscriber.

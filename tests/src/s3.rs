@@ -83,7 +83,8 @@ impl S3Server {
         list_variables(self.endpoint()).into_iter().chain(cacert).collect()
     }
 
-    /// Returns the file or directory in which the server keeps an address such as `s3://bucket/prod/a.db`. Its time is that of the object.
+    /// Returns the file or directory in which the server keeps an address such as `s3://bucket/prod/a.db`. Its time is
+    /// that of the object.
     pub fn path_of(&self, address: impl AsRef<Path>) -> PathBuf {
         let address = address.as_ref().to_string_lossy();
         self.home.path().join("data").join(address.strip_prefix("s3://").expect("an address"))
@@ -126,7 +127,8 @@ impl S3Server {
         move_times_back(&self.path_of(address), by);
     }
 
-    /// Sends a signed request to a server without TLS, and returns the answer. The target is encoded, and its query is sorted.
+    /// Sends a signed request to a server without TLS, and returns the answer. The target is encoded, and its query is
+    /// sorted.
     ///
     /// # Panics
     /// The server refused.
@@ -209,7 +211,8 @@ pub enum S3Fault {
     FlipRequest,
     /// Flips a bit in the body of the answer.
     FlipAnswer,
-    /// Does not respond until the client has gone. The server sees nothing. [`S3Proxy::run_until_held`] kills the program there.
+    /// Does not respond until the client has gone. The server sees nothing. [`S3Proxy::run_until_held`] kills the
+    /// program there.
     HoldBefore,
     /// The same, after the server has done it.
     HoldAfter,

@@ -10,8 +10,9 @@ use crate::caller::TestCaller;
 use crate::cluster::TestCluster;
 use crate::home::TestHome;
 
-/// Three members of etcd 3.6 without keys, and a user of one test who has them as the profile `sandbox`. Tests that run at the same time
-/// use the same members. The last one stops them, because idle members cost as much CPU time in ten seconds as a new start.
+/// Three members of etcd 3.6 without keys, and a user of one test who has them as the profile `sandbox`. Tests that run
+/// at the same time use the same members. The last one stops them, because idle members cost as much CPU time in ten
+/// seconds as a new start.
 pub struct SharedCluster {
     pub caller: TestCaller,
     cluster: Arc<TestCluster>,

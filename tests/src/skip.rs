@@ -1,4 +1,5 @@
-//! Skips the tests that this host cannot run. The fixture that lacks something calls [`skip`], so a test has nothing to check.
+//! Skips the tests that this host cannot run. The fixture that lacks something calls [`skip`], so a test has nothing to
+//! check.
 
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -149,7 +149,8 @@ impl TestStatefulSet {
         self.node.try_shell(1, &self.define_functions(line))
     }
 
-    /// Runs a shell line on the node. There, `sts` is `set.sh` for this set, and `kubectl` is the administrator's in its namespace.
+    /// Runs a shell line on the node. There, `sts` is `set.sh` for this set, and `kubectl` is the administrator's in
+    /// its namespace.
     pub fn run_shell(&self, line: &str) -> String {
         self.node.run_shell(1, &self.define_functions(line))
     }
@@ -250,7 +251,8 @@ impl TestStatefulSet {
         self.wait_for_shell(&format!("sts etcdctl {member} get key -w fields | grep MemberID"))
     }
 
-    /// Checks that the pods are the voters of one cluster, which has all acknowledged writes, and that etcdsh has left nothing.
+    /// Checks that the pods are the voters of one cluster, which has all acknowledged writes, and that etcdsh has left
+    /// nothing.
     pub fn check_healthy(&self) {
         self.check_healthy_without(&[]);
     }

@@ -12,8 +12,8 @@ pub(crate) fn is_timed_test() -> bool {
     name.contains("under_load") || name.contains("by_the_clock")
 }
 
-/// Returns the flags with which a leader survives a stall of some seconds. A single member cannot lose its leadership, and would
-/// only start later.
+/// Returns the flags with which a leader survives a stall of some seconds. A single member cannot lose its leadership,
+/// and would only start later.
 pub(crate) fn list_election_flags(members: usize) -> Vec<String> {
     if members == 1 || is_timed_test() {
         return Vec::new();

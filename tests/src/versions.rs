@@ -26,8 +26,9 @@ impl VersionSetup {
     }
 }
 
-/// Returns the versions for a long test that hardly depends on the version: this one, or all of `versions` with `cargo xtask test --full`.
-/// Each test names another version, so that all are tested. If this host cannot have the version, all are returned too.
+/// Returns the versions for a long test that hardly depends on the version: this one, or all of `versions` with
+/// `cargo xtask test --full`. Each test names another version, so that all are tested. If this host cannot have the
+/// version, all are returned too.
 pub fn select_versions(version: &str, versions: &'static [&'static str]) -> &'static [&'static str] {
     let position = versions.iter().position(|known| *known == version);
     match position {
@@ -89,7 +90,8 @@ pub fn run_on_versions(versions: &[&'static str], test: impl Fn(VersionSetup) + 
     });
 }
 
-/// The right to run a test on one version. Each test has up to four of them, and all at once would be too many clusters.
+/// The right to run a test on one version. Each test has up to four of them, and all at once would be too many
+/// clusters.
 struct TestSlot;
 
 /// The slots that are taken, in all tests of this process.

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 /// The usual timeout. It is long, because two cores may run many clusters at once.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The shortest and the longest pause between two checks. The pauses grow with the time that has passed, and with the time
-/// that a check takes. So neither a long wait nor one that starts programs takes the CPUs from other tests.
+/// The shortest and the longest pause between two checks. The pauses grow with the time that has passed, and with the
+/// time that a check takes. So neither a long wait nor one that starts programs takes the CPUs from other tests.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
 /// Repeats a check until it succeeds, and returns its result. `condition` completes the sentence "waited until …".

@@ -1,5 +1,5 @@
-//! `cargo xtask kube-schema VERSION`: adds a Kubernetes release to the schema table of core. A Go program reads the types of that release,
-//! and the table keeps what only other releases have.
+//! `cargo xtask kube-schema VERSION`: adds a Kubernetes release to the schema table of core. A Go program reads the
+//! types of that release, and the table keeps what only other releases have.
 
 mod schema_table;
 

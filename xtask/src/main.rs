@@ -1,4 +1,5 @@
-//! Development tasks, run as `cargo xtask …`. This crate needs no other crate of the workspace, so it builds in seconds.
+//! Development tasks, run as `cargo xtask …`. This crate needs no other crate of the workspace, so it builds in
+//! seconds.
 
 mod bench;
 mod cache;

@@ -147,7 +147,8 @@ impl TestRun<'_> {
         Ok(())
     }
 
-    /// A test with its own nodes needs two cores. Those of StatefulSets share one node, and mostly wait for its kubelet.
+    /// A test with its own nodes needs two cores. Those of StatefulSets share one node, and mostly wait for its
+    /// kubelet.
     fn run_kubeadm_tests(&mut self) -> Result<()> {
         let mut nodes = self.integration_command(true)?;
         nodes.args([KUBEADM_TESTS, &exclude(STATEFULSET_TESTS)]).env("RUST_TEST_THREADS", "1");
@@ -208,8 +209,8 @@ impl TestRun<'_> {
     }
 }
 
-/// Lets clippy compile the workspace, with each warning as an error. `cargo clippy` would check all dependencies a second time, which takes
-/// five minutes in a new clone.
+/// Lets clippy compile the workspace, with each warning as an error. `cargo clippy` would check all dependencies a
+/// second time, which takes five minutes in a new clone.
 fn lint_while_compiling(settings: &TaskSettings, cargo: &mut Command) -> Result<()> {
     let driver = settings.cargo.with_file_name("clippy-driver");
     if !driver.is_file() {

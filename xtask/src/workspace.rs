@@ -49,7 +49,8 @@ pub(crate) fn build_release(settings: &TaskSettings) -> Result<BuiltPrograms> {
 
 /// Makes a debug build. Leaving out the plugin saves compiling Nushell's crates.
 pub(crate) fn build_for_tour(settings: &TaskSettings, has_plugin: bool) -> Result<BuiltPrograms> {
-    // There are no examples, but the flag makes cargo enable the features that the tests use. So they can reuse this build.
+    // There are no examples, but the flag makes cargo enable the features that the tests use. So they can reuse this
+    // build.
     let mut cargo = cargo_command(settings, &["build", "--workspace", "--locked", "--examples", "--bin", "etcdsh"]);
     if has_plugin {
         cargo.args(["--bin", "nu_plugin_etcd"]);

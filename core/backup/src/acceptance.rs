@@ -1,5 +1,5 @@
-//! Histories that the operator has given up, because the cluster went back on purpose. An empty file in the location says so to all
-//! hosts. It ends the reports of a loss, and never causes a deletion.
+//! Histories that the operator has given up, because the cluster went back on purpose. An empty file in the location
+//! says so to all hosts. It ends the reports of a loss, and never causes a deletion.
 
 use etcdsh_base::file::NewFile;
 use etcdsh_observe::ClusterView;

@@ -1,4 +1,5 @@
-//! The last failure of `backup run` for a location. A failure leaves nothing there, so this host records it for monitoring.
+//! The last failure of `backup run` for a location. A failure leaves nothing there, so this host records it for
+//! monitoring.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use etcdsh_base::caller_dirs::CallerDirs;
@@ -14,7 +15,8 @@ fn failure_file(dirs: &CallerDirs, location: &Path) -> LineFile {
     LineFile::new(dirs, &format!("{}.failure.txt", to_hex(hash.as_ref())))
 }
 
-/// Records the outcome of a run. One that had invalid arguments, was interrupted or gave way to another run is no attempt.
+/// Records the outcome of a run. One that had invalid arguments, was interrupted or gave way to another run is no
+/// attempt.
 pub fn record_attempt(dirs: &CallerDirs, location: &Path, error: Option<&Error>) {
     let ignored = [codes::INVALID_ARGUMENT, codes::INTERRUPTED, codes::BACKUP_IN_PROGRESS];
     if error.is_some_and(|error| ignored.contains(&error.code())) {
@@ -28,7 +30,8 @@ pub fn record_attempt(dirs: &CallerDirs, location: &Path, error: Option<&Error>)
     }
 }
 
-/// Returns the time of the last attempt, if it failed. On a full disk the file is empty, and has only its modification time.
+/// Returns the time of the last attempt, if it failed. On a full disk the file is empty, and has only its modification
+/// time.
 pub(crate) fn find_last_failure(dirs: &CallerDirs, location: &Path) -> Option<UtcTimestamp> {
     let file = failure_file(dirs, location);
     if let Some(recorded) = file.read_lines(|line| parse_time(&line.into())).pop() {

@@ -1,7 +1,8 @@
 //! Backups in a bucket: how they are listed and deleted.
 //!
-//! A backup counts when its metadata file exists, so that file is written last and deleted first. An interruption leaves at most a
-//! snapshot without metadata, which a later run deletes. Buckets have no locks, so a random tag in each name keeps runs apart.
+//! A backup counts when its metadata file exists, so that file is written last and deleted first. An interruption
+//! leaves at most a snapshot without metadata, which a later run deletes. Buckets have no locks, so a random tag in
+//! each name keeps runs apart.
 
 use etcdsh_base::file::ABANDONED_AFTER;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -142,7 +143,8 @@ pub(crate) async fn clear_uploads(ctx: &CallContext<'_>, files: &Location) {
     }
 }
 
-/// Lists the objects that look like snapshots by their size or name, in a location and one level below, the newest first.
+/// Lists the objects that look like snapshots by their size or name, in a location and one level below, the newest
+/// first.
 pub(crate) async fn find_snapshot_objects(files: &Location) -> Result<Vec<(PathBuf, StoredFile)>> {
     let listing = files.list().await?;
     let mut all: Vec<_> = listing.files.into_iter().map(|file| (files.address().join(&file.name), file)).collect();

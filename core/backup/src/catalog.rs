@@ -122,7 +122,8 @@ impl BackupHistory<'_> {
         self.last_write() < start && (last < start || day_later < new.last_time())
     }
 
-    /// Lists the candidates for the newest state: one, unless the revision went back between backups that were not compared.
+    /// Lists the candidates for the newest state: one, unless the revision went back between backups that were not
+    /// compared.
     fn list_newest_routes(&self) -> Vec<RecoveryRoute> {
         let mut routes: Vec<_> = self.backups.iter().map(|backup| RecoveryRoute::for_snapshot(backup)).collect();
         routes.extend(self.log.iter().flat_map(|log| log.list_last_routes()));
@@ -155,8 +156,9 @@ struct HistoryRestore {
     is_in_place: bool,
 }
 
-/// Lists the histories that a cluster was restored from, as this host has recorded it. That record has only cluster IDs, so it decides
-/// among several histories with one ID only by their URLs. A cluster below its first revision has lost the restored data.
+/// Lists the histories that a cluster was restored from, as this host has recorded it. That record has only cluster
+/// IDs, so it decides among several histories with one ID only by their URLs. A cluster below its first revision has
+/// lost the restored data.
 pub(crate) fn list_recorded_sources(
     dirs: &CallerDirs,
     histories: &[&BackupHistory<'_>],
@@ -228,7 +230,8 @@ impl BackupCatalog {
             }
 
             for old in histories.iter().filter(|old| old.id != new.id && old.has_ended_before(new)) {
-                // Whatever ran at the same URLs before a restored cluster is gone, such as an empty cluster or an earlier attempt.
+                // Whatever ran at the same URLs before a restored cluster is gone, such as an empty cluster or an
+                // earlier attempt.
                 let is_in_place = old.origin().is_known_same(&new.origin());
                 if is_in_place || sources.contains(&old.id) {
                     restores.push(HistoryRestore { old: old.id, new: new.id, is_in_place });
@@ -238,8 +241,8 @@ impl BackupCatalog {
         restores
     }
 
-    /// Lists the histories that one has replaced, directly or through others. The flag is true if it has taken over their URLs. Otherwise
-    /// it may be a clone, and they may still run.
+    /// Lists the histories that one has replaced, directly or through others. The flag is true if it has taken over
+    /// their URLs. Otherwise it may be a clone, and they may still run.
     pub(crate) fn list_replaced_by(&self, dirs: &CallerDirs, id: HistoryId) -> BTreeMap<HistoryId, bool> {
         let restores = self.list_restores(dirs);
         let mut found = BTreeMap::new();
@@ -256,8 +259,8 @@ impl BackupCatalog {
         found
     }
 
-    /// Lists the histories that a restore has replaced at their own URLs, if their successor can be restored, and those that were given
-    /// up. No remedy names them.
+    /// Lists the histories that a restore has replaced at their own URLs, if their successor can be restored, and those
+    /// that were given up. No remedy names them.
     pub(crate) fn list_superseded(&self, dirs: &CallerDirs) -> BTreeSet<HistoryId> {
         let restores = self.list_restores(dirs).into_iter();
         restores
@@ -267,14 +270,16 @@ impl BackupCatalog {
             .collect()
     }
 
-    /// Returns the newest history with the origin of a planned backup, unless the revision went back. It compares no data.
+    /// Returns the newest history with the origin of a planned backup, unless the revision went back. It compares no
+    /// data.
     pub fn guess_history(&self, planned: &BackupFile) -> Option<HistoryId> {
         let is_earlier = |backup: &&BackupFile| backup.metadata.verified && backup.is_related_to(planned);
         let last = self.snapshots.backups.iter().find(is_earlier);
         last.filter(|last| last.metadata.revision <= planned.metadata.revision).map(BackupFile::history_id)
     }
 
-    /// Continues the change logs with the events that writers on this host have not sent. Returns true if there are some.
+    /// Continues the change logs with the events that writers on this host have not sent. Returns true if there are
+    /// some.
     pub async fn add_unsent(&mut self, ctx: &CallContext<'_>, which: UnsentEvents) -> bool {
         let list_ends = |logs: &[ChangeLog]| -> Vec<_> {
             logs.iter().flat_map(ChangeLog::list_last_routes).map(|route| route.revision).collect()
@@ -440,8 +445,8 @@ impl BackupCatalog {
         retained
     }
 
-    /// Refuses to add unencrypted data after encrypted data. A restored cluster has a new ID, so a cluster without backups here
-    /// follows all others.
+    /// Refuses to add unencrypted data after encrypted data. A restored cluster has a new ID, so a cluster without
+    /// backups here follows all others.
     ///
     /// # Errors
     /// A history has encrypted data, and no unencrypted snapshot of the same cluster follows it.

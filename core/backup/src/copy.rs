@@ -24,8 +24,8 @@ pub struct BackupCopier<'c> {
 }
 
 impl BackupCatalog {
-    /// Lists the valid snapshots that another location lacks, the newest first. Its name selects the history of a base snapshot, so two
-    /// histories with a common past each get their own.
+    /// Lists the valid snapshots that another location lacks, the newest first. Its name selects the history of a base
+    /// snapshot, so two histories with a common past each get their own.
     pub fn list_missing_in(&self, other: &BackupCatalog) -> Vec<BackupFile> {
         let is_missing = |backup: &&BackupFile| {
             let is_base =
@@ -62,8 +62,8 @@ impl BackupCatalog {
 }
 
 impl BackupCopier<'_> {
-    /// Copies snapshots that already have the histories of the target. One that has changed is left out, and the first such failure is
-    /// returned at the end.
+    /// Copies snapshots that already have the histories of the target. One that has changed is left out, and the first
+    /// such failure is returned at the end.
     ///
     /// # Errors
     /// A snapshot was not copied.
@@ -108,11 +108,12 @@ impl BackupCopier<'_> {
         }
     }
 
-    /// Copies what the target lacks of the change log of a history, with its base snapshots. The ID is that in the target. Returns the
-    /// number of segments.
+    /// Copies what the target lacks of the change log of a history, with its base snapshots. The ID is that in the
+    /// target. Returns the number of segments.
     ///
     /// # Errors
-    /// A location failed, or the target lacks a file that is corrupt or missing in the source. All other files are copied then.
+    /// A location failed, or the target lacks a file that is corrupt or missing in the source. All other files are
+    /// copied then.
     pub async fn copy_log(&self, ctx: &CallContext<'_>, history: HistoryId) -> Result<usize> {
         repeat_if_moved(async || {
             let from = self.histories.apply_to(self.from.read_catalog().await?);

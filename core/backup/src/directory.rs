@@ -1,11 +1,12 @@
 //! Backups in a directory: how they are listed, locked, added and deleted.
 //!
-//! A snapshot is saved and checked as `.unfinished`, and renamed when its metadata file is complete. Deleting works in reverse order. So a killed
-//! run never leaves an incomplete backup under a final name, and the next run recognizes leftovers by their names.
+//! A snapshot is saved and checked as `.unfinished`, and renamed when its metadata file is complete. Deleting works in
+//! reverse order. So a killed run never leaves an incomplete backup under a final name, and the next run recognizes
+//! leftovers by their names.
 //!
-//! One run at a time holds the lock of a cluster. Many network shares lock only within one host, so a `.maker` file identifies the
-//! lock of the run that saves a backup. It is created first and reserves the name. Unfinished backups under other locks are removed only if they
-//! have not changed for an hour.
+//! One run at a time holds the lock of a cluster. Many network shares lock only within one host, so a `.maker` file
+//! identifies the lock of the run that saves a backup. It is created first and reserves the name. Unfinished backups
+//! under other locks are removed only if they have not changed for an hour.
 
 #[cfg(test)]
 mod tests;
@@ -92,8 +93,8 @@ pub(crate) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
     Ok(contents.sort())
 }
 
-/// Reports a metadata file without its snapshot. While a backup is added or deleted, its snapshot has one of two names. On deletion, the metadata is
-/// removed before the second name.
+/// Reports a metadata file without its snapshot. While a backup is added or deleted, its snapshot has one of two names.
+/// On deletion, the metadata is removed before the second name.
 fn find_orphaned_metadata(metadata: &Path) -> Option<InvalidBackup> {
     let ends: &[&str] = if BackupFileName::from_path(metadata)?.is_tagged { &SNAPSHOT_ENDS } else { &["db"] };
     let exists =
@@ -110,8 +111,8 @@ pub(crate) fn is_gone(path: &Path) -> bool {
     matches!(path.symlink_metadata(), Err(error) if error.kind() == io::ErrorKind::NotFound)
 }
 
-/// Reserves the path of a new backup. The name starts with the cluster ID, so that clusters can share a directory. Its number is higher than
-/// all others of that second, even if earlier backups were deleted.
+/// Reserves the path of a new backup. The name starts with the cluster ID, so that clusters can share a directory. Its
+/// number is higher than all others of that second, even if earlier backups were deleted.
 fn reserve_path(directory: &Path, cluster_id: ClusterId, time: DateTime<Utc>, maker: &str) -> io::Result<PathBuf> {
     let prefix = format!("{cluster_id}-{}", time.format(NAME_TIME_FORMAT));
     let mut last = 0;
@@ -264,7 +265,8 @@ impl BackupDirLock {
         Ok(results)
     }
 
-    /// Returns true if no run works on these files any more. Runs with the same lock scope have ended, because this run holds the lock.
+    /// Returns true if no run works on these files any more. Runs with the same lock scope have ended, because this run
+    /// holds the lock.
     fn is_abandoned(&self, path: &Path, names: &[String]) -> bool {
         match std::fs::read_to_string(maker_path(path)) {
             Ok(maker) if self.locked && maker == self.scope => true,

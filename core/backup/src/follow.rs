@@ -1,8 +1,9 @@
 //! The process behind `backup follow`: it saves a base snapshot, and then every event of a cluster.
 //!
-//! Three tasks run side by side, and none waits for another. The `watch` passes events to the `recorder`, which writes them into the
-//! spool on the local disk. The sender moves sealed segments from there into the change log. `housekeeping` saves base snapshots,
-//! compares hashes, merges and deletes. `ownership` decides which log that is, and makes a second process wait as a standby.
+//! Three tasks run side by side, and none waits for another. The `watch` passes events to the `recorder`, which writes
+//! them into the spool on the local disk. The sender moves sealed segments from there into the change log.
+//! `housekeeping` saves base snapshots, compares hashes, merges and deletes. `ownership` decides which log that is, and
+//! makes a second process wait as a standby.
 
 mod cluster_state;
 mod continuity;
@@ -123,8 +124,8 @@ pub async fn plan_follow(
     Ok((outcome, expiry::list_expired(ctx, &catalog, log.manifest.history_id, &settings)))
 }
 
-/// Applies changes of the profile and of the files of keys. Encryption is never turned off this way. It returns only if a pod has to
-/// restart to see a file; the next process sends the spool.
+/// Applies changes of the profile and of the files of keys. Encryption is never turned off this way. It returns only if
+/// a pod has to restart to see a file; the next process sends the spool.
 async fn reload_settings(
     ctx: &CallContext<'_>,
     shared: &FollowShared,
@@ -248,7 +249,8 @@ impl FollowRun<'_> {
 
     /// Records, and waits while another process does.
     ///
-    /// The first start fails on any error, because its settings may be wrong. A later one records at once, and waits for whatever is down.
+    /// The first start fails on any error, because its settings may be wrong. A later one records at once, and waits
+    /// for whatever is down.
     async fn run_sessions(&mut self) -> Result<()> {
         let mut spool = self.lock_spool().await?;
         let mut resumed = block_in_place(|| spool.recover().or_else(|_| spool.read_position()))?;
@@ -363,7 +365,8 @@ impl FollowRun<'_> {
         self.shared.lock_state().writer = Some(Arc::new(writer));
     }
 
-    /// Claims the log that the spool was recording when the last process ended. Returns false if it is no longer this spool's.
+    /// Claims the log that the spool was recording when the last process ended. Returns false if it is no longer this
+    /// spool's.
     async fn resume(&mut self, spool: &SegmentSpool, position: &ChainPosition) -> Result<bool> {
         let Some(writer) = self.keeper.claimer.resume(spool, position, &self.shared.settings()).await? else {
             return Ok(false);

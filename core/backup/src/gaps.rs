@@ -1,5 +1,5 @@
-//! Backups with a gap in their revisions. They count as valid, because a cluster may have no better ones, so whatever lists or chooses
-//! one says so.
+//! Backups with a gap in their revisions. They count as valid, because a cluster may have no better ones, so whatever
+//! lists or chooses one says so.
 
 use etcdsh_base::caller_dirs::CallerDirs;
 
@@ -38,8 +38,8 @@ impl BackupCatalog {
         self.find_base(route).is_some_and(|base| base.metadata.lacks_revisions)
     }
 
-    /// Lists the newest complete state of each history that some backups belong to, unless a restore has replaced it. The backups and
-    /// the result are sorted, the newest first.
+    /// Lists the newest complete state of each history that some backups belong to, unless a restore has replaced it.
+    /// The backups and the result are sorted, the newest first.
     pub(crate) fn list_complete_states(&self, dirs: &CallerDirs, backups: Vec<&BackupFile>) -> Vec<RecoveryRoute> {
         let mut skipped = self.list_superseded(dirs);
         let mut states = Vec::new();

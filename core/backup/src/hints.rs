@@ -1,5 +1,5 @@
-//! The backups that this host knows of: the locations of `backup run`, and the snapshots that changes saved first. Messages name them
-//! where etcd's history does not reach back far enough.
+//! The backups that this host knows of: the locations of `backup run`, and the snapshots that changes saved first.
+//! Messages name them where etcd's history does not reach back far enough.
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::member::Member;
@@ -73,7 +73,8 @@ impl EarlierBackups {
     }
 }
 
-/// Finds the backups of a cluster up to a revision. Their state is the newest one from before `since`, or else the oldest one.
+/// Finds the backups of a cluster up to a revision. Their state is the newest one from before `since`, or else the
+/// oldest one.
 pub async fn find_earlier_backups(
     ctx: &CallContext<'_>,
     cluster: ClusterId,
@@ -141,7 +142,8 @@ pub struct RestoreSource {
     pub losses: Vec<String>,
 }
 
-/// Looks up a snapshot by its metadata file, or a point in time by its change log. Returns none for files of other tools.
+/// Looks up a snapshot by its metadata file, or a point in time by its change log. Returns none for files of other
+/// tools.
 pub async fn find_backup(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSource> {
     if let Some(point) = ctx.find_point_in_time(file) {
         let (revision, seen) = point.newest;

@@ -1,5 +1,6 @@
-//! Finds the history that a copy has in its target. A history ID is unique only within one location: a location that was emptied gives
-//! the same ID to whichever cluster writes there next, and two locations may have different IDs for one history.
+//! Finds the history that a copy has in its target. A history ID is unique only within one location: a location that
+//! was emptied gives the same ID to whichever cluster writes there next, and two locations may have different IDs for
+//! one history.
 
 use etcdsh_storage::format::history_digest::HistoryMatch;
 
@@ -141,7 +142,8 @@ impl BackupHistory<'_> {
         self.backups.iter().map(|backup| &backup.metadata).filter(move |metadata| !known.contains(&metadata.time))
     }
 
-    /// Returns true if a backup did not know an earlier one that the same location had saved: that location was rolled back.
+    /// Returns true if a backup did not know an earlier one that the same location had saved: that location was rolled
+    /// back.
     fn has_skipped(&self, other: &BackupHistory<'_>) -> bool {
         self.backups.iter().map(|backup| &backup.metadata).any(|own| {
             let Some(BackupLineage { since, previous: Some(previous), .. }) = &own.lineage else { return false };
@@ -161,7 +163,8 @@ impl BackupHistory<'_> {
             .filter(move |chain| find(chain.id).is_none_or(|known| known.revision < chain.revision && !known.is_closed))
     }
 
-    /// Returns true if the other history had a lower revision after this one had reached a higher one, which the other does not know.
+    /// Returns true if the other history had a lower revision after this one had reached a higher one, which the other
+    /// does not know.
     fn is_ahead_of(&self, other: &BackupHistory<'_>) -> bool {
         let chains = self.list_longer_chains(other).map(|chain| (chain.time, chain.revision));
         let later: Vec<_> = other.list_missing_in(self).collect();
@@ -170,8 +173,8 @@ impl BackupHistory<'_> {
         })
     }
 
-    /// Returns the last time that the two have in common: that of a backup, of their first backup, or of a base snapshot in their change
-    /// logs. It shows a common past, and not that one continues the other.
+    /// Returns the last time that the two have in common: that of a backup, of their first backup, or of a base
+    /// snapshot in their change logs. It shows a common past, and not that one continues the other.
     fn find_last_shared(&self, other: &BackupHistory<'_>) -> Option<UtcTimestamp> {
         let is_related = self.id == other.id || self.origin().is_same(&other.origin());
         if self.cluster_id != other.cluster_id || !is_related {
@@ -200,7 +203,8 @@ fn find_content<'b>(backup: &'b BackupFile, new: Option<NewBackup<'b>>) -> &'b P
     }
 }
 
-/// Returns true if one of two histories continues the other. Both may go on from one backup, as after a host was rolled back.
+/// Returns true if one of two histories continues the other. Both may go on from one backup, as after a host was rolled
+/// back.
 async fn is_one_history(
     ctx: &CallContext<'_>,
     (source, target): (&BackupHistory<'_>, &BackupHistory<'_>),

@@ -1,8 +1,9 @@
-//! Which history a cluster or a snapshot has. A cluster ID does not tell: clusters with the same peer URLs share one, and a cluster keeps
-//! its ID when it starts again with empty or old data directories.
+//! Which history a cluster or a snapshot has. A cluster ID does not tell: clusters with the same peer URLs share one,
+//! and a cluster keeps its ID when it starts again with empty or old data directories.
 //!
-//! The data decide where they can: the rows of a snapshot against the digest of an earlier one, and the cluster's recent events against
-//! those of a change log. A compaction can remove both. Then the client URLs of the members decide.
+//! The data decide where they can: the rows of a snapshot against the digest of an earlier one, and the cluster's
+//! recent events against those of a change log. A compaction can remove both. Then the client URLs of the members
+//! decide.
 
 use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -27,11 +28,12 @@ use crate::log::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, RecentEvents, Repla
 use crate::log::{ChangeLog, time_text};
 use crate::metadata::BackupFile;
 
-/// The number of revisions that a cluster may be ahead of a log for its events to be read again. The server loads all of them.
+/// The number of revisions that a cluster may be ahead of a log for its events to be read again. The server loads all
+/// of them.
 const MAX_REPLAY_DISTANCE: i64 = 20_000;
 const REPLAY_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
-/// The time for the events of a revision that a compaction may have removed completely, besides a round trip. Silence is a
-/// normal result, so a long timeout would always be used up.
+/// The time for the events of a revision that a compaction may have removed completely, besides a round trip. Silence
+/// is a normal result, so a long timeout would always be used up.
 const COMPACTED_SILENCE: Duration = Duration::from_secs(1);
 /// The number of a history's backups in which the source of a restored cluster is searched.
 const MAX_RESTORE_SOURCES: usize = 8;
@@ -132,7 +134,8 @@ pub trait LiveHistory: Sync {
     /// Reads the current revision with a linearizable read.
     async fn read_revision(&self) -> Result<Revision>;
 
-    /// Reads the events of up to `count` revisions that end with `last`. A compaction leaves fewer, and so does a quorum at risk.
+    /// Reads the events of up to `count` revisions that end with `last`. A compaction leaves fewer, and so does a
+    /// quorum at risk.
     async fn replay_events(&self, last: Revision, count: usize) -> Result<ReplayedEvents>;
 }
 
@@ -178,7 +181,8 @@ impl LiveCluster {
         LiveCluster { healthy: Some(endpoint.clone()), ..self }
     }
 
-    /// Returns how many of some revisions may be read. A cluster of one never has a member to spare, so its backups have no other way.
+    /// Returns how many of some revisions may be read. A cluster of one never has a member to spare, so its backups
+    /// have no other way.
     async fn limit_revisions(&self, count: usize) -> usize {
         if let Some(member) = self.view.members.iter().find(|member| member.endpoint == self.healthy)
             && can_spare(&self.cluster, &self.view, member).await
@@ -327,8 +331,8 @@ pub(crate) async fn compare_with_backup(
     Ok(Some(if differs { HistoryMatch::Differs } else { found }))
 }
 
-/// Returns true if a snapshot still has the revision of an earlier backup, but other keys or values at it. This reads both files, and
-/// finds what a compaction hides from a digest.
+/// Returns true if a snapshot still has the revision of an earlier backup, but other keys or values at it. This reads
+/// both files, and finds what a compaction hides from a digest.
 async fn has_other_keys(ctx: &CallContext<'_>, snapshot: &Path, old: &BackupFile) -> Result<bool> {
     let read_range = |image: &BoltFile| read_revision_range(image, &read_applied_state(image)?);
     if read_file(ctx, "folder", snapshot, read_range).await?.compacted_revision() > Some(old.metadata.revision.0) {
@@ -414,7 +418,8 @@ impl HistoryFinder<'_> {
     }
 }
 
-/// Compares a running cluster, of which a snapshot was just saved, with a history. Unless it differs, it counts as continuing that.
+/// Compares a running cluster, of which a snapshot was just saved, with a history. Unless it differs, it counts as
+/// continuing that.
 pub(crate) async fn match_history(
     ctx: &CallContext<'_>,
     history: &BackupHistory<'_>,
@@ -451,7 +456,8 @@ pub(crate) async fn match_history(
     }
 }
 
-/// Decides from a comparison of data whether two backups have one history. The weaker it is, the more their origins must agree.
+/// Decides from a comparison of data whether two backups have one history. The weaker it is, the more their origins
+/// must agree.
 pub(crate) fn is_same_history(comparison: Option<HistoryMatch>, own: &ClusterOrigin, other: &ClusterOrigin) -> bool {
     match comparison {
         Some(HistoryMatch::Differs) => false,

@@ -1,5 +1,5 @@
-//! The last state of each history in a location, by its metadata alone. A recovery compares those with the data that it would keep, so it
-//! needs no key to see that an encrypted backup has more.
+//! The last state of each history in a location, by its metadata alone. A recovery compares those with the data that it
+//! would keep, so it needs no key to see that an encrypted backup has more.
 
 use etcdsh_observe::ClusterView;
 use etcdsh_storage::format::history_digest::HistoryDigest;
@@ -15,7 +15,8 @@ pub struct LastState {
     pub revision: Revision,
     pub time: UtcTimestamp,
     pub is_encrypted: bool,
-    /// True if the cluster should have its writes: it has the cluster's ID or ran at its URLs, and no restore has replaced it.
+    /// True if the cluster should have its writes: it has the cluster's ID or ran at its URLs, and no restore has
+    /// replaced it.
     pub is_of_cluster: bool,
     /// True after `backup accept`.
     pub is_given_up: bool,

@@ -1,9 +1,10 @@
 //! Backups: snapshots and change logs in a directory or a bucket. The commands are in `ops/backup`.
 //!
-//! A [`BackupRepository`] lists, adds, reads and deletes at one [`BackupLocation`]. Each snapshot has a [`metadata`] file, which alone
-//! makes it a backup. Clusters often share an ID, so [`identity`] assigns each backup to a history. A history may have a change
-//! [`log`], which [`follow`] writes and a manifest describes. The [`catalog`] puts both together, and finds the newest state of a
-//! location. [`selection`] finds the state for a time or revision, and [`point_in_time`] opens it for an operation.
+//! A [`BackupRepository`] lists, adds, reads and deletes at one [`BackupLocation`]. Each snapshot has a [`metadata`]
+//! file, which alone makes it a backup. Clusters often share an ID, so [`identity`] assigns each backup to a history. A
+//! history may have a change [`log`], which [`follow`] writes and a manifest describes. The [`catalog`] puts both
+//! together, and finds the newest state of a location. [`selection`] finds the state for a time or revision, and
+//! [`point_in_time`] opens it for an operation.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 

@@ -1,9 +1,10 @@
 //! The change log of a history: every event of a cluster, as segments that continue base snapshots.
 //!
-//! A log lives in `changes/HISTORY/`. Its `manifest` names the one `writer`, the chains of revisions with their base snapshots, and
-//! the times that are proven. Whatever the manifest does not name does not count, so a writer can be killed or replaced at any point.
-//! A `route` leads from a base snapshot through [`segment`]s to a time or revision. Events wait in a local `spool` until they are
-//! sent. `legacy` describes the logs of versions without a manifest in the same terms.
+//! A log lives in `changes/HISTORY/`. Its `manifest` names the one `writer`, the chains of revisions with their base
+//! snapshots, and the times that are proven. Whatever the manifest does not name does not count, so a writer can be
+//! killed or replaced at any point. A `route` leads from a base snapshot through [`segment`]s to a time or revision.
+//! Events wait in a local `spool` until they are sent. `legacy` describes the logs of versions without a manifest in
+//! the same terms.
 
 pub(crate) mod cleanup;
 pub mod copy;

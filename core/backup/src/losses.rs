@@ -1,7 +1,9 @@
-//! The histories whose data a cluster may have lost. `doctor`, `backup run` and `backup list` take their advice from here.
+//! The histories whose data a cluster may have lost. `doctor`, `backup run` and `backup list` take their advice from
+//! here.
 //!
-//! Members that lose their disks after a restore bootstrap with their original settings, or find their old data directories. So a lost
-//! history can have another cluster ID than the running one, and can have begun after it. A later backup never accepts a loss.
+//! Members that lose their disks after a restore bootstrap with their original settings, or find their old data
+//! directories. So a lost history can have another cluster ID than the running one, and can have begun after it. A
+//! later backup never accepts a loss.
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_observe::state::lineage::{MIN_REVISION_BUMP, is_revision_raised};
@@ -28,7 +30,8 @@ impl BackupCatalog {
         histories.filter_map(|history| self.find_newest_of(history.id).map(|end| (history, end.revision))).collect()
     }
 
-    /// Lists the histories that ran at the URLs of a running cluster, and are ahead of it. The cluster needs no backup of its own.
+    /// Lists the histories that ran at the URLs of a running cluster, and are ahead of it. The cluster needs no backup
+    /// of its own.
     pub(crate) fn list_histories_ahead(
         &self,
         dirs: &CallerDirs,
@@ -84,8 +87,8 @@ impl BackupCatalog {
         earlier
     }
 
-    /// Returns a warning if the newest valid one of a cluster's backups has a lower revision than one that was complete before it began.
-    /// The backups must be sorted, the newest first.
+    /// Returns a warning if the newest valid one of a cluster's backups has a lower revision than one that was complete
+    /// before it began. The backups must be sorted, the newest first.
     pub fn describe_lost_revisions<'b>(
         &self,
         dirs: &CallerDirs,

@@ -1,6 +1,7 @@
 //! The metadata file beside each snapshot, the names of both, and the listing of a location's snapshots.
 //!
-//! Compressed or encrypted backups and those in a bucket have a random tag in their names. Versions without encryption ignore such names.
+//! Compressed or encrypted backups and those in a bucket have a random tag in their names. Versions without encryption
+//! ignore such names.
 
 use std::io;
 
@@ -126,7 +127,8 @@ impl BackupMetadata {
         (self.timestamp(), self.revision)
     }
 
-    /// Returns true if this snapshot was complete before another one was requested. Only then a lower revision of that one is a loss.
+    /// Returns true if this snapshot was complete before another one was requested. Only then a lower revision of that
+    /// one is a loss.
     pub(crate) fn precedes(&self, later: &BackupMetadata) -> bool {
         self.timestamp() <= later.started.unwrap_or(later.timestamp())
     }
@@ -206,7 +208,8 @@ pub struct InvalidBackup {
     /// True if it is in an archive storage class, and may well be valid.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_archived: bool,
-    /// True if the snapshot and its metadata file both exist. One of them alone is what an interrupted run or deletion leaves.
+    /// True if the snapshot and its metadata file both exist. One of them alone is what an interrupted run or deletion
+    /// leaves.
     #[serde(skip)]
     pub has_both_files: bool,
 }
@@ -311,7 +314,8 @@ pub(crate) fn assess_backup(
     }
 }
 
-/// The parsed name of a backup's file: cluster ID, time, a tag or a number if a second has several backups, and the extension.
+/// The parsed name of a backup's file: cluster ID, time, a tag or a number if a second has several backups, and the
+/// extension.
 #[derive(Clone, Copy)]
 pub(crate) struct BackupFileName<'n> {
     pub(crate) cluster_id: ClusterId,

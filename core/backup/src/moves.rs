@@ -1,12 +1,14 @@
-//! Histories whose client URLs have all changed at once. The cluster may have moved, or a copy of its disks may have continued its backups.
-//! Nothing tells the two apart, so the last backup from the old URLs is kept, and readers are told.
+//! Histories whose client URLs have all changed at once. The cluster may have moved, or a copy of its disks may have
+//! continued its backups. Nothing tells the two apart, so the last backup from the old URLs is kept, and readers are
+//! told.
 
 use super::prelude::*;
 use crate::catalog::BackupCatalog;
 use crate::identity::{ClusterOrigin, HistoryId};
 use crate::metadata::BackupFile;
 
-/// Lists the last backup from each set of URLs that is not connected with the current one. The backups must be sorted, the newest first.
+/// Lists the last backup from each set of URLs that is not connected with the current one. The backups must be sorted,
+/// the newest first.
 pub(crate) fn list_last_elsewhere<'b>(
     current: ClusterOrigin,
     backups: impl Iterator<Item = &'b BackupFile>,

@@ -1,9 +1,10 @@
-//! Opens a past state of a cluster like a snapshot: `--at`, `--revision`, or a backup location without either, which means its newest
-//! state.
+//! Opens a past state of a cluster like a snapshot: `--at`, `--revision`, or a backup location without either, which
+//! means its newest state.
 //!
-//! Before an operation runs, its argument and the limit become one name, `LOCATION@TIME` or `LOCATION@rREVISION`, and a temporary
-//! snapshot stands for that name. So no operation knows of segments, and reports and journals have a name that can be passed again. A
-//! base snapshot in place of the location fixes the file byte for byte, which all members of a restored cluster need.
+//! Before an operation runs, its argument and the limit become one name, `LOCATION@TIME` or `LOCATION@rREVISION`, and a
+//! temporary snapshot stands for that name. So no operation knows of segments, and reports and journals have a name
+//! that can be passed again. A base snapshot in place of the location fixes the file byte for byte, which all members
+//! of a restored cluster need.
 
 use etcdsh_base::args::from_value;
 use etcdsh_base::caller_dirs::is_bucket_url;
@@ -117,7 +118,8 @@ fn announce_time(ctx: &CallContext<'_>, given: &Value, time: UtcTimestamp) {
     }
 }
 
-/// Opens the past states in the arguments, and puts their names there. Returns the file to read, if one takes the place of the source.
+/// Opens the past states in the arguments, and puts their names there. Returns the file to read, if one takes the place
+/// of the source.
 ///
 /// # Errors
 /// A state cannot be restored.
@@ -216,7 +218,8 @@ pub async fn open_points_in_time(
     Ok(file)
 }
 
-/// Opens a snapshot, a point in time or the newest state of a location, and returns a name that always means that state.
+/// Opens a snapshot, a point in time or the newest state of a location, and returns a name that always means that
+/// state.
 ///
 /// # Errors
 /// The location cannot restore it.
@@ -255,7 +258,8 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
     .await
 }
 
-/// Selects a state and reads it. If its base snapshot is corrupt, an older one with the segments after it gives the same state.
+/// Selects a state and reads it. If its base snapshot is corrupt, an older one with the segments after it gives the
+/// same state.
 ///
 /// # Errors
 /// The state cannot be restored.
@@ -381,8 +385,8 @@ pub async fn is_backup_location(ctx: &CallContext<'_>, path: &Path) -> Result<bo
     Ok(!is_object)
 }
 
-/// Finds the state of the restore that a token resumes. Since then, `10min` has come to mean another time, another base snapshot may
-/// serve it, and the location may have a newer state.
+/// Finds the state of the restore that a token resumes. Since then, `10min` has come to mean another time, another base
+/// snapshot may serve it, and the location may have a newer state.
 fn find_resumed(
     ctx: &CallContext<'_>,
     args: &Record,
@@ -409,8 +413,8 @@ fn find_resumed(
     if is_same && base.starts_with(location) { Some(pinned) } else { None }
 }
 
-/// Reads the profile's `backups`, if they have a change log that the call's cluster continues. The cluster can respond without it, so
-/// an error is only a warning.
+/// Reads the profile's `backups`, if they have a change log that the call's cluster continues. The cluster can respond
+/// without it, so an error is only a warning.
 pub async fn find_profile_log(ctx: &CallContext<'_>) -> Option<(BackupCatalog, HistoryId)> {
     let cluster = ctx.cluster.as_ref()?;
     let location = BackupLocation::parse(cluster.profile().backups.clone()?);
@@ -455,8 +459,8 @@ pub fn warn_not_read(ctx: &CallContext<'_>, location: &BackupLocation, problem: 
     ctx.warn(format!("the change log in {location} is not used: {problem}"));
 }
 
-/// Opens a state of the call's cluster from the profile's backups. An operation with its own `--at` or `--revision` can use the
-/// cluster's history instead.
+/// Opens a state of the call's cluster from the profile's backups. An operation with its own `--at` or `--revision` can
+/// use the cluster's history instead.
 async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit: PastLimit) -> Result<Option<PathBuf>> {
     let argument = if matches!(limit, PastLimit::Time(_)) { AT } else { REVISION };
     let has_own = entry.has_own_param(argument);

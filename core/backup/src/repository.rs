@@ -1,4 +1,5 @@
-//! One interface for the backups in a directory and in a bucket. `directory` and `bucket` have what differs between the two.
+//! One interface for the backups in a directory and in a bucket. `directory` and `bucket` have what differs between the
+//! two.
 
 use etcdsh_base::caller_dirs::is_bucket_url;
 use etcdsh_client::profile::Profile;
@@ -186,7 +187,8 @@ impl BackupRepository {
         found
     }
 
-    /// Counts the deleted objects that a bucket with versioning still has. Errors count as none, because only a hint needs this.
+    /// Counts the deleted objects that a bucket with versioning still has. Errors count as none, because only a hint
+    /// needs this.
     pub async fn count_deleted_versions(&self) -> usize {
         self.files.count_deleted_versions().await.unwrap_or(0)
     }

@@ -1,7 +1,8 @@
 //! Deletes the backups that have expired, in a directory or a bucket.
 //!
-//! A backup is deleted only if the `rules` expire it among the backups of its own history, no change log needs it, and the new
-//! snapshot does not contradict it. If a compaction leaves nothing to compare, the URLs in its metadata decide; without those it is kept.
+//! A backup is deleted only if the `rules` expire it among the backups of its own history, no change log needs it, and
+//! the new snapshot does not contradict it. If a compaction leaves nothing to compare, the URLs in its metadata decide;
+//! without those it is kept.
 
 mod rules;
 
@@ -85,7 +86,8 @@ pub async fn apply_rules(
     }
 
     let can_delete = ctx.run_cancellable(is_clock_right(ctx, repository)).await?;
-    // A corrupt or incomplete backup replaces no valid one. Older corrupt ones are deleted, because they would fill the disk.
+    // A corrupt or incomplete backup replaces no valid one. Older corrupt ones are deleted, because they would fill the
+    // disk.
     let is_complete = newest.metadata.verified && !newest.metadata.lacks_revisions;
     outcome.removed.retain(|backup| can_delete && (is_complete || !backup.metadata.verified));
     let (expired, has_other_history) =
@@ -131,7 +133,8 @@ async fn delete_abandoned(
     }
 }
 
-/// Returns what the rules would do after a planned backup. It takes that for the newest history of its origin, and compares no data.
+/// Returns what the rules would do after a planned backup. It takes that for the newest history of its origin, and
+/// compares no data.
 ///
 /// # Errors
 /// The bucket does not respond.
@@ -165,8 +168,8 @@ fn may_have_same_history(old: &BackupFile, new: &BackupFile) -> bool {
     old.metadata.lineage.is_none() || old.history_id() == new.history_id()
 }
 
-/// Selects the expired backups; `kept` still has all of the cluster. The rules ignore renamed backups. The new backup is never deleted,
-/// even if the clock is wrong.
+/// Selects the expired backups; `kept` still has all of the cluster. The rules ignore renamed backups. The new backup
+/// is never deleted, even if the clock is wrong.
 fn select_for_deletion(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
@@ -259,7 +262,8 @@ pub(crate) async fn list_unlocked<'b>(
     Ok(backups.iter().zip(locks).filter(|(_, is_locked)| !is_locked).map(|(backup, _)| backup).collect())
 }
 
-/// Deletes backups, the oldest first, and reports each. A failure does not stop the others. Returns the number of locked ones.
+/// Deletes backups, the oldest first, and reports each. A failure does not stop the others. Returns the number of
+/// locked ones.
 ///
 /// # Errors
 /// A backup cannot be deleted.
@@ -288,7 +292,8 @@ pub(crate) async fn delete_backups(
     result.map(|()| locked)
 }
 
-/// Lists the earlier histories of the cluster that no restore has replaced: those that it is not shown to continue, and the others.
+/// Lists the earlier histories of the cluster that no restore has replaced: those that it is not shown to continue, and
+/// the others.
 pub(crate) async fn check_earlier_histories(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
@@ -338,8 +343,8 @@ pub fn describe_future_times(count: usize, handling: &str) -> String {
     format!("backups with a time in the future: {count}. A clock was wrong; they are {handling}")
 }
 
-/// Returns the older backups that the new one continues. Others are kept with a warning: they may be the last copy of their cluster. The
-/// flag is true if one has another history.
+/// Returns the older backups that the new one continues. Others are kept with a warning: they may be the last copy of
+/// their cluster. The flag is true if one has another history.
 async fn filter_continued(
     ctx: &CallContext<'_>,
     repository: &BackupRepository,

@@ -162,8 +162,8 @@ impl BackupCatalog {
         routes
     }
 
-    /// Returns the highest revision that the clients of a history may have seen, also if it cannot be restored, and the last time that
-    /// is known. A cluster that was restored has another history, and the same clients.
+    /// Returns the highest revision that the clients of a history may have seen, also if it cannot be restored, and the
+    /// last time that is known. A cluster that was restored has another history, and the same clients.
     pub(crate) fn find_highest_revision(&self, id: HistoryId) -> Option<(Revision, UtcTimestamp)> {
         let histories = self.list_histories();
         let origin = histories.iter().find(|history| history.id == id)?.origin();
@@ -282,7 +282,8 @@ impl BackupCatalog {
     }
 }
 
-/// Finds the routes to a revision. Chains of earlier versions may have other data for it, if the revision went back between them.
+/// Finds the routes to a revision. Chains of earlier versions may have other data for it, if the revision went back
+/// between them.
 fn list_distinct_routes(log: &ChangeLog, limit: PastLimit) -> Vec<RecoveryRoute> {
     let mut routes = log.list_routes(limit);
     let is_continued = log

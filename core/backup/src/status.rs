@@ -172,7 +172,8 @@ pub async fn has_larger_backup(ctx: &CallContext<'_>, list: &ClusterMembership) 
     list_own_backups(&catalog, view, None).into_iter().any(is_larger)
 }
 
-/// Finds a backup of the history that has reached the highest revision. The flag is true if the end of that history is ahead of the cluster.
+/// Finds a backup of the history that has reached the highest revision. The flag is true if the end of that history is
+/// ahead of the cluster.
 fn find_fullest<'c>(
     ctx: &CallContext<'_>,
     catalog: &'c BackupCatalog,
@@ -261,8 +262,8 @@ async fn find_own_log<'c>(
     }
 }
 
-/// Lists the backups of a cluster, also from before a loss of its data, but not those of another cluster with the same ID. The host is
-/// not compared, because this may be another one than that which saves the backups.
+/// Lists the backups of a cluster, also from before a loss of its data, but not those of another cluster with the same
+/// ID. The host is not compared, because this may be another one than that which saves the backups.
 fn list_own_backups<'c>(
     catalog: &'c BackupCatalog,
     view: &ClusterView,
@@ -355,7 +356,8 @@ fn find_recovery_window(
         return Some(log.summarize(now));
     }
 
-    // A restored cluster has a new history, so a continuous backup that has not come back shows only by the log of the old one.
+    // A restored cluster has a new history, so a continuous backup that has not come back shows only by the log of the
+    // old one.
     let logs =
         || catalog.logs.logs.iter().filter(|other| other.manifest.origin.shares_urls(&ClusterOrigin::of_view(view)));
     let was_followed = logs().next().is_some() && !logs().any(|other| other.summarize(now).is_current());

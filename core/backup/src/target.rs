@@ -1,7 +1,8 @@
 //! Adds a backup to a directory or a bucket, from a cluster or from a local file, and compresses or encrypts it.
 //!
-//! A check needs the whole plain snapshot in a file. Unless that file is the backup itself, it has no name, so that no kill leaves it
-//! behind; for an encrypted base snapshot it is in memory, if it fits. The upload follows the file while it grows, and is completed after the check.
+//! A check needs the whole plain snapshot in a file. Unless that file is the backup itself, it has no name, so that no
+//! kill leaves it behind; for an encrypted base snapshot it is in memory, if it fits. The upload follows the file while
+//! it grows, and is completed after the check.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -75,7 +76,8 @@ fn explain_work_file(ctx: &CallContext<'_>, source: Error) -> Error {
     }
 }
 
-/// Creates the file for a plain snapshot, and opens it. Without /proc it needs a name, and a later call removes it after a kill.
+/// Creates the file for a plain snapshot, and opens it. Without /proc it needs a name, and a later call removes it
+/// after a kill.
 pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result<(DatabaseFile, File)> {
     let state = &ctx.caller_dirs().state;
     let work = if in_memory {
@@ -95,8 +97,8 @@ pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result
     Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
 }
 
-/// Returns true if a file takes at most a quarter of the memory that the host has available, and of each limit of this process's
-/// control groups. The host may be that of a member.
+/// Returns true if a file takes at most a quarter of the memory that the host has available, and of each limit of this
+/// process's control groups. The host may be that of a member.
 fn fits_in_memory(size: i64) -> bool {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     let memory = read("/proc/meminfo".as_ref());
@@ -185,7 +187,8 @@ impl CheckedSnapshot {
         Ok(CheckedSnapshot { metadata, path: path.to_owned(), origin: None, _work: None })
     }
 
-    /// Takes an existing backup, with its bytes in a local file. They are compared with the metadata while they are sent.
+    /// Takes an existing backup, with its bytes in a local file. They are compared with the metadata while they are
+    /// sent.
     pub(crate) fn from_backup(backup: &BackupFile, path: &Path) -> Self {
         let metadata = backup.metadata.clone();
         let origin = Some(backup.path.clone());
@@ -251,7 +254,8 @@ impl<'t> BackupTarget<'t> {
         self
     }
 
-    /// Saves and checks a snapshot of the cluster, and adds it. A corrupt one is kept only in a directory, as a plain file.
+    /// Saves and checks a snapshot of the cluster, and adds it. A corrupt one is kept only in a directory, as a plain
+    /// file.
     ///
     /// # Errors
     /// The snapshot cannot be saved or stored, or the call was interrupted.
@@ -344,7 +348,8 @@ impl<'t> BackupTarget<'t> {
             revision: saved.revision,
             started: Some(started),
             is_base: self.job == BackupJob::ChangeLog,
-            // The snapshot may have writes from after the request. A restore to a point in time must not include later data.
+            // The snapshot may have writes from after the request. A restore to a point in time must not include later
+            // data.
             ..BackupMetadata::for_planned_backup(view.cluster_id, Utc::now())
         };
         Ok((origin, written))
@@ -431,8 +436,8 @@ impl<'t> BackupTarget<'t> {
         Ok(())
     }
 
-    /// Sends a file while `describe` makes its metadata and its checksum, and then commits both. Returns the backup, and the metadata
-    /// of the local file.
+    /// Sends a file while `describe` makes its metadata and its checksum, and then commits both. Returns the backup,
+    /// and the metadata of the local file.
     async fn send(
         &self,
         ctx: &CallContext<'_>,

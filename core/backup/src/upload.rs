@@ -137,7 +137,8 @@ fn encode_file(source: &GrowingFile, encoding: &SnapshotEncoding, mut sender: Ch
     Ok(SentSums { read, encoded: sender.sum.map(|sum| to_hex(sum.finish().as_ref())) })
 }
 
-/// Writes a file to an upload. Progress is shown once `is_alone` is set; before that, the snapshot and its check report theirs.
+/// Writes a file to an upload. Progress is shown once `is_alone` is set; before that, the snapshot and its check report
+/// theirs.
 pub(crate) async fn send_chunks(
     ctx: &CallContext<'_>,
     source: GrowingFile,

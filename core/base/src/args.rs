@@ -34,8 +34,8 @@ impl Param {
         self.doc.trim()
     }
 
-    /// Returns whether it is a duration that may also be typed as a number of seconds, as in etcdctl. Others need a unit, because an
-    /// age of 7 may mean days.
+    /// Returns whether it is a duration that may also be typed as a number of seconds, as in etcdctl. Others need a
+    /// unit, because an age of 7 may mean days.
     pub fn takes_seconds(&self) -> bool {
         self.name == "ttl"
     }
@@ -79,16 +79,16 @@ pub trait Args: Sized {
     /// An argument has the wrong type or an invalid value.
     fn read(record: Record) -> Result<Self, BadArgument>;
 
-    /// Checks one value without the other arguments. An unknown parameter accepts any value. Both a check of a script and a
-    /// call read the value with the same type.
+    /// Checks one value without the other arguments. An unknown parameter accepts any value. Both a check of a script
+    /// and a call read the value with the same type.
     ///
     /// # Errors
     /// The value has the wrong type or is invalid.
     fn fits(name: &str, value: Value) -> Result<(), BadArgument>;
 }
 
-/// Completes the caller's arguments: refuses unknown names, fills in defaults, and reports a missing argument. Paths become
-/// absolute here, because the process may have a different working directory than its caller.
+/// Completes the caller's arguments: refuses unknown names, fills in defaults, and reports a missing argument. Paths
+/// become absolute here, because the process may have a different working directory than its caller.
 ///
 /// # Errors
 /// An argument is unknown or missing.
@@ -304,8 +304,8 @@ fn absent_value(kind: Kind) -> Value {
     }
 }
 
-/// Declares the arguments of an operation: positional ones in parentheses, named ones in braces. Each has a doc comment, a type
-/// and, after `=`, an optional default.
+/// Declares the arguments of an operation: positional ones in parentheses, named ones in braces. Each has a doc
+/// comment, a type and, after `=`, an optional default.
 ///
 /// ```
 /// etcdsh_base::args! {
@@ -618,7 +618,8 @@ impl BadArgument {
     }
 }
 
-// Detection of `--dry-run` in any spelling. A user who writes it wants no change, so it is never read as another argument.
+// Detection of `--dry-run` in any spelling. A user who writes it wants no change, so it is never read as another
+// argument.
 
 /// Name of the dry-run parameter, which every change has.
 pub const DRY_RUN: &str = "dry_run";
@@ -673,7 +674,8 @@ mod tests {
         assert!(["remove", "move_leader", found].iter().all(|word| message.contains(word)), "{message}");
     }
 
-    // Detection of `--dry-run` in any spelling. A user who writes it wants no change, so it is never read as another argument.
+    // Detection of `--dry-run` in any spelling. A user who writes it wants no change, so it is never read as another
+    // argument.
 
     #[rstest]
     #[case("--dry-run", true)]

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use crate::error::{ErrorInfo, Result, SendState};
 
-/// The directory with a state directory for each StatefulSet. The state is stored by URLs and IDs, and one chart gives the same ones to
-/// its clusters in staging and in production.
+/// The directory with a state directory for each StatefulSet. The state is stored by URLs and IDs, and one chart gives
+/// the same ones to its clusters in staging and in production.
 pub const SCOPED_STATES: &str = "statefulsets";
 
 /// Directories of a caller.

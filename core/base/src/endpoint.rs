@@ -93,8 +93,8 @@ impl Endpoint {
         Ok(Endpoint { tls, address: EndpointAddress::Tcp { host: host.to_owned(), port } })
     }
 
-    /// Parses lists of endpoints, separated by commas, semicolons or white space. Quotes and brackets around a list are ignored. So are
-    /// paths after the port, as in etcdctl.
+    /// Parses lists of endpoints, separated by commas, semicolons or white space. Quotes and brackets around a list are
+    /// ignored. So are paths after the port, as in etcdctl.
     ///
     /// # Errors
     /// An endpoint is invalid, or there are only empty entries.
@@ -124,8 +124,8 @@ impl Endpoint {
         self.tls
     }
 
-    /// Returns the host, without the brackets of an IPv6 address. For a Unix socket it is the file name, which etcdctl expects as the
-    /// server name in the certificate.
+    /// Returns the host, without the brackets of an IPv6 address. For a Unix socket it is the file name, which etcdctl
+    /// expects as the server name in the certificate.
     pub fn host(&self) -> &str {
         match &self.address {
             EndpointAddress::Tcp { host, .. } => host.trim_start_matches('[').trim_end_matches(']'),
@@ -168,7 +168,8 @@ impl Endpoint {
     }
 }
 
-/// Splits the URL of a Unix socket into its TLS flag and path. As in etcdctl, `unix:PATH` and `unix://PATH` are the same.
+/// Splits the URL of a Unix socket into its TLS flag and path. As in etcdctl, `unix:PATH` and `unix://PATH` are the
+/// same.
 fn parse_socket_url(text: &str) -> Option<(bool, &str)> {
     let (scheme, path) = text.split_once(':')?;
     let tls = match scheme {

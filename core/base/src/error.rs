@@ -1,5 +1,6 @@
-//! Error type of core. Each area declares its errors with their text (`#[error]`), code (`#[info]`) and remedy (`#[help]`): see the
-//! derive [`macro@ErrorInfo`]. [`Error`] carries any of them to a front end, with context such as the argument or the endpoint.
+//! Error type of core. Each area declares its errors with their text (`#[error]`), code (`#[info]`) and remedy
+//! (`#[help]`): see the derive [`macro@ErrorInfo`]. [`Error`] carries any of them to a front end, with context such as
+//! the argument or the endpoint.
 
 use std::any::Any;
 use std::fmt;
@@ -120,7 +121,8 @@ impl Error {
         InternalError(problem.to_string()).into()
     }
 
-    /// Creates an error from a closure's failure. It keeps the front end's own error, which the front end gets back unchanged.
+    /// Creates an error from a closure's failure. It keeps the front end's own error, which the front end gets back
+    /// unchanged.
     pub fn from_closure(message: impl Into<String>, native: impl Any + Send + Sync) -> Self {
         let mut error = Error::from(ClosureFailed(message.into()));
         error.0.native = Some(Box::new(native));
@@ -232,7 +234,8 @@ impl Error {
         self.0.sent.or_else(|| self.0.info.send_state())
     }
 
-    /// Returns the outcome of a change, if the error does not make it clear. Reading operations have none: they can be repeated.
+    /// Returns the outcome of a change, if the error does not make it clear. Reading operations have none: they can be
+    /// repeated.
     pub fn outcome_text(&self) -> Option<String> {
         let outcome = self.0.info.outcome_text();
         if !self.0.changes {
@@ -362,8 +365,8 @@ struct ClosureFailed(String);
 #[info(code = "interrupted")]
 pub struct CallInterrupted;
 
-/// Finds the known name that is most similar, if it is similar enough and no other is equally similar. For infra4, none of infra1,
-/// infra2 and infra3 is suggested.
+/// Finds the known name that is most similar, if it is similar enough and no other is equally similar. For infra4, none
+/// of infra1, infra2 and infra3 is suggested.
 pub fn find_similar_name(name: &str, known: &[&str]) -> Option<String> {
     let likeness = |known: &&str| strsim::jaro_winkler(name, known);
     let near = known.iter().filter(|known| is_similar(name, known));
@@ -373,7 +376,8 @@ pub fn find_similar_name(name: &str, known: &[&str]) -> Option<String> {
     if has_rival { None } else { Some((*nearest).to_owned()) }
 }
 
-/// Returns true if a name may be a misspelling of another: one letter in four may differ, or one may be the start of the other.
+/// Returns true if a name may be a misspelling of another: one letter in four may differ, or one may be the start of
+/// the other.
 fn is_similar(name: &str, known: &str) -> bool {
     let length = |text: &str| text.chars().count();
     let is_begun = length(name) > 1 && known.starts_with(name);

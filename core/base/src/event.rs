@@ -114,8 +114,8 @@ pub enum OperationEvent {
     },
     /// Findings and metrics for a monitoring system. This event is never displayed.
     Reading(ClusterReading),
-    /// The result for people, which a front end shows in place of the value. The last one counts. Summaries that follow it are for
-    /// those who get the value.
+    /// The result for people, which a front end shows in place of the value. The last one counts. Summaries that follow
+    /// it are for those who get the value.
     Screen(#[serde(skip)] ResultScreen),
 }
 
@@ -125,7 +125,8 @@ impl OperationEvent {
         escape_text(&self.to_string()).replace(['\n', '\t'], " ")
     }
 
-    /// Returns the event with changed sentences, so that a front end can write the commands in them in its own language.
+    /// Returns the event with changed sentences, so that a front end can write the commands in them in its own
+    /// language.
     #[must_use]
     pub fn map_messages(&self, change: impl Fn(&str) -> String) -> OperationEvent {
         let mut event = self.clone();
@@ -154,7 +155,8 @@ impl OperationEvent {
         }
     }
 
-    /// Returns the event as one line of JSON with its time, for programs. Durations are in nanoseconds, as in all JSON output.
+    /// Returns the event as one line of JSON with its time, for programs. Durations are in nanoseconds, as in all JSON
+    /// output.
     pub fn to_json(&self, at: UtcTimestamp) -> String {
         #[derive(Serialize)]
         struct TimedEvent<'e> {

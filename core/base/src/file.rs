@@ -71,7 +71,8 @@ impl NewFile {
             return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
         };
 
-        // The rename would replace a device or pipe, or the link to it. /dev/stdout is such a link, even if it leads to a file.
+        // The rename would replace a device or pipe, or the link to it. /dev/stdout is such a link, even if it leads to
+        // a file.
         let is_stream = path.read_link().is_ok_and(|target| target.starts_with("/proc"));
         if is_stream || path.metadata().is_ok_and(|meta| !meta.is_file()) {
             return Err(FileWriteError::NotAFile { path: path.to_owned() }.into());
@@ -286,8 +287,8 @@ impl Drop for NewFile {
     }
 }
 
-/// Deletes the part file when it is dropped. A caller that moves the [`NewFile`] to another thread keeps this guard. The part file is
-/// then gone when the caller gets an error and may end the process.
+/// Deletes the part file when it is dropped. A caller that moves the [`NewFile`] to another thread keeps this guard.
+/// The part file is then gone when the caller gets an error and may end the process.
 pub struct PartFileGuard(PathBuf);
 
 impl Drop for PartFileGuard {
@@ -297,8 +298,9 @@ impl Drop for PartFileGuard {
     }
 }
 
-/// Lets the disk write each [`WRITEBACK_SIZE`] that the last write has completed, without waiting. Otherwise the final sync would write the
-/// whole file. A sync in between is no alternative: a mounted bucket would upload the file each time.
+/// Lets the disk write each [`WRITEBACK_SIZE`] that the last write has completed, without waiting. Otherwise the final
+/// sync would write the whole file. A sync in between is no alternative: a mounted bucket would upload the file each
+/// time.
 pub fn start_writeback(file: &File, written: Range<u64>) {
     let start = written.start - written.start % WRITEBACK_SIZE;
     let end = written.end - written.end % WRITEBACK_SIZE;
@@ -415,8 +417,8 @@ pub fn to_hex(bytes: &[u8]) -> String {
 
 // Temporary directories, in which other directories are created.
 //
-// A staging dir is beside its target, as `.NAME.tmp-NONCE`, and stays locked while its process lives. The next one beside the same
-// target removes those that are no longer locked.
+// A staging dir is beside its target, as `.NAME.tmp-NONCE`, and stays locked while its process lives. The next one
+// beside the same target removes those that are no longer locked.
 
 /// A temporary directory. Dropping it removes it, unless it was renamed.
 pub struct StagingDir {
@@ -455,7 +457,8 @@ impl StagingDir {
         Ok(Some(StagingDir { path, _locked: locked }))
     }
 
-    /// Removes the staging dirs whose processes have ended. Each stays locked meanwhile, so that no call begins to use it.
+    /// Removes the staging dirs whose processes have ended. Each stays locked meanwhile, so that no call begins to use
+    /// it.
     fn remove_abandoned(&self, prefix: &str) {
         let Some(parent) = self.path.parent() else { return };
         let Ok(entries) = std::fs::read_dir(parent) else { return };
@@ -731,8 +734,8 @@ mod tests {
 
     // Temporary directories, in which other directories are created.
     //
-    // A staging dir is beside its target, as `.NAME.tmp-NONCE`, and stays locked while its process lives. The next one beside the same
-    // target removes those that are no longer locked.
+    // A staging dir is beside its target, as `.NAME.tmp-NONCE`, and stays locked while its process lives. The next one
+    // beside the same target removes those that are no longer locked.
 
     #[test]
     fn concurrent_calls_keep_their_staging_dirs() {

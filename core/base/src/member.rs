@@ -82,7 +82,8 @@ pub fn check_member_name(name: String) -> Result<String, BadArgument> {
         !letter.is_control() && !matches!(letter, ',' | '=' | '/' | '\\' | '"' | '\'') && !letter.is_whitespace()
     };
     if name.is_empty() || name.starts_with(['-', '.']) || !name.chars().all(is_allowed) {
-        // The name becomes part of ETCD_INITIAL_CLUSTER, where some characters are separators, and of paths on the host.
+        // The name becomes part of ETCD_INITIAL_CLUSTER, where some characters are separators, and of paths on the
+        // host.
         let help = "use a name such as infra4, without spaces, commas, equals signs, quotes or slashes";
         return Err(BadArgument::invalid("name", format!("cannot be {name:?}"), help));
     }

@@ -1,5 +1,5 @@
-//! Progress display for a terminal: permanent lines, and below them one line that is rewritten and finally erased. This module creates
-//! the text only; a front end writes it.
+//! Progress display for a terminal: permanent lines, and below them one line that is rewritten and finally erased. This
+//! module creates the text only; a front end writes it.
 
 use std::time::{Duration, Instant};
 
@@ -62,8 +62,8 @@ impl StepTimer {
         }
     }
 
-    /// Estimates the remaining time from finished steps with the same action. Steps of another kind take another time, so there is no
-    /// estimate before the second restart.
+    /// Estimates the remaining time from finished steps with the same action. Steps of another kind take another time,
+    /// so there is no estimate before the second restart.
     fn estimate_remaining(&self, now: Instant) -> Option<ElapsedTime> {
         let current = self.current.as_ref()?;
         let similar: Vec<_> = self.finished.iter().filter(|(action, _)| *action == current.action).collect();
@@ -132,8 +132,8 @@ impl ProgressDisplay {
         }
     }
 
-    /// Returns the text to write for an event. The temporary line is cut to the terminal's width, because a wrapped line cannot be
-    /// erased.
+    /// Returns the text to write for an event. The temporary line is cut to the terminal's width, because a wrapped
+    /// line cannot be erased.
     pub fn render_event(&mut self, event: &OperationEvent, width: usize) -> String {
         self.render_event_at(event, width, Instant::now())
     }
@@ -223,7 +223,8 @@ impl ProgressDisplay {
     }
 }
 
-/// Describes an event after the other parts of its line. If a wait does not fit, its status matters more than its condition.
+/// Describes an event after the other parts of its line. If a wait does not fit, its status matters more than its
+/// condition.
 fn describe_activity(event: &OperationEvent, parts: &[String], room: usize) -> String {
     let line = event.to_line();
     let OperationEvent::Waiting { status, elapsed, .. } = event else { return line };

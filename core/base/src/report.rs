@@ -1,5 +1,5 @@
-//! Results of operations. [`record!`](crate::record!) declares a row once. It yields the serializable struct and the columns that
-//! help, tables and the reference pages show.
+//! Results of operations. [`record!`](crate::record!) declares a row once. It yields the serializable struct and the
+//! columns that help, tables and the reference pages show.
 
 use std::marker::PhantomData;
 
@@ -125,9 +125,9 @@ fn to_output<T: Serialize>(report: &T) -> Result<OperationOutput> {
     to_value(report).map(OperationOutput::Value).map_err(Error::internal)
 }
 
-/// Declares a row as a struct whose fields are the columns. The doc comment of a field is the help text of its column. A column with
-/// messages from etcdsh, which may mention commands, has the attribute `serde(serialize_with = "serialize_message")`.
-/// The attribute `role` sets its [`ColumnRole`].
+/// Declares a row as a struct whose fields are the columns. The doc comment of a field is the help text of its column.
+/// A column with messages from etcdsh, which may mention commands, has the attribute
+/// `serde(serialize_with = "serialize_message")`. The attribute `role` sets its [`ColumnRole`].
 ///
 /// ```
 /// etcdsh_base::record! {

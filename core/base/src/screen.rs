@@ -1,5 +1,5 @@
-//! A result as people read it: first the answer, then what explains it, and at most one next step. An operation says what belongs
-//! there; `output/display/screen.rs` in core gives it the same form in every front end.
+//! A result as people read it: first the answer, then what explains it, and at most one next step. An operation says
+//! what belongs there; `output/display/screen.rs` in core gives it the same form in every front end.
 
 /// The content of a screen. Its texts are messages, whose commands a front end translates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,8 +66,8 @@ impl ResultScreen {
         self.with_part(ScreenPart::Items(items.into_iter().collect()))
     }
 
-    /// Adds problems, each with its remedy. One that they all share is the next step, unless there is one already; any other
-    /// follows the last problem that it solves.
+    /// Adds problems, each with its remedy. One that they all share is the next step, unless there is one already; any
+    /// other follows the last problem that it solves.
     #[must_use]
     pub fn with_problems(mut self, problems: Vec<(ScreenItem, String)>) -> Self {
         let mut groups: Vec<(Vec<ScreenItem>, String)> = Vec::new();

@@ -1,5 +1,6 @@
-//! Streams for long results. A producer sends pages through a small bounded channel, so memory use stays constant. A front end reads
-//! them as a plain iterator. The end is an explicit message: a channel that closes without it is an error, never a short result.
+//! Streams for long results. A producer sends pages through a small bounded channel, so memory use stays constant. A
+//! front end reads them as a plain iterator. The end is an explicit message: a channel that closes without it is an
+//! error, never a short result.
 
 use std::panic::AssertUnwindSafe;
 
@@ -54,7 +55,8 @@ impl<T> PageSender<T> {
 }
 
 impl<T: Send + 'static> RowStream<T> {
-    /// Starts a producer in the background, and waits for its first page, so that an early failure is an ordinary error.
+    /// Starts a producer in the background, and waits for its first page, so that an early failure is an ordinary
+    /// error.
     pub async fn start_producer<P, F>(cancel: &CancellationToken, kind: StreamKind, produce: P) -> Result<Self>
     where
         P: FnOnce(PageSender<T>) -> F,
@@ -109,8 +111,8 @@ impl<T: Serialize + Send + 'static> RowStream<T> {
         let is_live = self.kind == StreamKind::Live;
         let mut whole = self;
         let pages = std::iter::from_fn(move || {
-            // This borrow makes the closure capture the whole struct. With single fields, `_stop` would be dropped at once and would
-            // stop the producer.
+            // This borrow makes the closure capture the whole struct. With single fields, `_stop` would be dropped at
+            // once and would stop the producer.
             let rows = &mut whole;
             let message = match rows.first.take() {
                 Some(first) => Some(first),

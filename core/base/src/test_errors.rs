@@ -9,7 +9,8 @@ pub fn format_errors(errors: impl IntoIterator<Item = Error>) -> String {
     format_errors_with(errors, str::to_owned)
 }
 
-/// Formats errors like [`format_errors`], but with the data of each text instead of its wording. A missing help is a missing line.
+/// Formats errors like [`format_errors`], but with the data of each text instead of its wording. A missing help is a
+/// missing line.
 pub fn summarize_errors(errors: impl IntoIterator<Item = Error>) -> String {
     format_errors_with(errors, extract_data)
 }
@@ -25,7 +26,8 @@ fn format_errors_with(errors: impl IntoIterator<Item = Error>, format_text: impl
     lines.iter().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
-/// Returns the data in a text, sorted: commands, quoted words, paths, URLs, and words with a digit, such as names of members.
+/// Returns the data in a text, sorted: commands, quoted words, paths, URLs, and words with a digit, such as names of
+/// members.
 pub fn extract_data(text: &str) -> String {
     let mut data = BTreeSet::new();
     for (number, part) in text.split('`').enumerate() {

@@ -1,5 +1,5 @@
-//! Text files in UTF-8 or UTF-16, with or without a byte order mark, and with the line ends of any system. All files that users write for
-//! etcdsh are read here.
+//! Text files in UTF-8 or UTF-16, with or without a byte order mark, and with the line ends of any system. All files
+//! that users write for etcdsh are read here.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -56,7 +56,8 @@ pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
     Err(io::Error::new(io::ErrorKind::InvalidData, EncodingError::Byte { byte, line }))
 }
 
-/// Reads a secret from a file. A byte order mark, and line ends and blank lines after the secret, are removed. Spaces in its line are kept.
+/// Reads a secret from a file. A byte order mark, and line ends and blank lines after the secret, are removed. Spaces
+/// in its line are kept.
 ///
 /// # Errors
 /// The file cannot be read, or is neither UTF-8 nor UTF-16.
@@ -79,7 +80,8 @@ pub fn decode_secret(bytes: &[u8]) -> io::Result<String> {
     Ok(text)
 }
 
-/// Converts a text file to UTF-8, without a byte order mark and with line feeds as line ends. Bytes in another encoding stay unchanged.
+/// Converts a text file to UTF-8, without a byte order mark and with line feeds as line ends. Bytes in another encoding
+/// stay unchanged.
 pub fn to_utf8(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
     // A unit of UTF-16 has at most three bytes in UTF-8. The buffer never grows, so no copy of a key stays in memory.
     let mut utf8 = Zeroizing::new(Vec::with_capacity(bytes.len() * 3 / 2 + 1));
@@ -91,7 +93,8 @@ pub fn to_utf8(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
     utf8
 }
 
-/// Appends decoded UTF-16. Without a byte order mark, the first character must be ASCII, and all zero bytes must be upper halves.
+/// Appends decoded UTF-16. Without a byte order mark, the first character must be ASCII, and all zero bytes must be
+/// upper halves.
 fn read_utf16(bytes: &[u8], text: &mut Vec<u8>) -> Option<()> {
     let has_zeros_at = |parity: usize| bytes.iter().enumerate().all(|(at, byte)| *byte != 0 || at % 2 == parity);
     let (units, is_little_endian) = match bytes {

@@ -1,5 +1,5 @@
-//! Quantities with a unit. Each serializes as a named newtype, so that a front end can show a size as a size, while JSON has the plain
-//! number. The modules `value` and `args` recognize these names.
+//! Quantities with a unit. Each serializes as a named newtype, so that a front end can show a size as a size, while
+//! JSON has the plain number. The modules `value` and `args` recognize these names.
 
 use std::time::Duration;
 
@@ -200,8 +200,9 @@ impl<'de> Deserialize<'de> for KeyBytes {
     }
 }
 
-/// Returns bytes as text if they are safe to print: UTF-8 without control characters other than tab and line feed, and without
-/// characters that reorder text. Other keys stay bytes, so that they can neither control the terminal nor look like another key.
+/// Returns bytes as text if they are safe to print: UTF-8 without control characters other than tab and line feed, and
+/// without characters that reorder text. Other keys stay bytes, so that they can neither control the terminal nor look
+/// like another key.
 pub fn printable_text(bytes: &[u8]) -> Option<&str> {
     // Most keys are plain ASCII and need no decoding, which matters for a million keys.
     let is_printable_ascii = |byte: &u8| matches!(byte, 0x20..=0x7e | b'\t' | b'\n');
@@ -215,8 +216,8 @@ pub fn escape_text(text: &str) -> String {
     escape_if(text, is_unsafe_to_print)
 }
 
-/// Escapes unsafe characters, line feeds and tabs. It is used for words from a server, such as names, URLs and versions, so that one
-/// word cannot look like several.
+/// Escapes unsafe characters, line feeds and tabs. It is used for words from a server, such as names, URLs and
+/// versions, so that one word cannot look like several.
 pub fn escape_word(text: &str) -> String {
     escape_if(text, |character| character.is_control() || is_unsafe_to_print(character))
 }

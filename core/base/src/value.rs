@@ -1,5 +1,5 @@
-//! The common value tree. Reports are converted into a [`Value`] once, by [`to_value`]. Arguments are read from one, in [`args`](mod@crate::args). A
-//! front end only converts between `Value` and its own language.
+//! The common value tree. Reports are converted into a [`Value`] once, by [`to_value`]. Arguments are read from one, in
+//! [`args`](mod@crate::args). A front end only converts between `Value` and its own language.
 
 mod parse;
 mod ser;

@@ -31,8 +31,8 @@ impl Version {
         Version { patch: 0, ..self }
     }
 
-    /// Returns true if this version includes a change that was backported. `since` lists the first patch release for each minor
-    /// version; all later minor versions include the change.
+    /// Returns true if this version includes a change that was backported. `since` lists the first patch release for
+    /// each minor version; all later minor versions include the change.
     pub fn has_backport(self, since: &[Version]) -> bool {
         match since.iter().find(|first| first.first_of_minor() == self.first_of_minor()) {
             Some(first) => self >= *first,

@@ -37,8 +37,8 @@ pub enum WaitStatus<T> {
 
 /// Checks a condition until it is true, and sends its status to the caller once a second.
 ///
-/// The last check begins after the timeout. One that has waited for a member that hangs may have taken all the time, and its
-/// responses from the other members are as old.
+/// The last check begins after the timeout. One that has waited for a member that hangs may have taken all the time,
+/// and its responses from the other members are as old.
 ///
 /// # Errors
 /// The timeout passed, the call was interrupted, or a check failed.

@@ -119,7 +119,8 @@ pub async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView> {
 }
 
 impl ChangePlan {
-    /// Adds the refusals of all steps that take access away from the caller or from Kubernetes, or the last way to enable authentication.
+    /// Adds the refusals of all steps that take access away from the caller or from Kubernetes, or the last way to
+    /// enable authentication.
     #[must_use]
     pub fn with_access_refusals(mut self, access: &AccessView) -> Self {
         let mut after = access.clone();
@@ -283,8 +284,8 @@ fn rate_api_server_access(access: &AccessView, user: &str, prefix: &[u8]) -> Api
     }
 }
 
-/// Returns the users that seem to be API servers: etcd does not tell who its clients are. They have a name that distributions use, or
-/// a permission that was made for the storage prefix.
+/// Returns the users that seem to be API servers: etcd does not tell who its clients are. They have a name that
+/// distributions use, or a permission that was made for the storage prefix.
 fn list_api_servers<'a>(access: &'a AccessView, prefix: &[u8]) -> Vec<&'a str> {
     let is_for_prefix = |permission: &&PermissionRecord| {
         permission.access != KeyAccess::Read && permission.key.strip_suffix(b"/").unwrap_or(&permission.key) == prefix
@@ -370,8 +371,8 @@ fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<Ste
     None
 }
 
-// While authentication is disabled, etcd checks no password. So the hash of the password is read from a snapshot. This changes nothing,
-// unlike a trial with authentication enabled, which could leave no user who may disable it again.
+// While authentication is disabled, etcd checks no password. So the hash of the password is read from a snapshot. This
+// changes nothing, unlike a trial with authentication enabled, which could leave no user who may disable it again.
 
 /// Checks the password of this connection's user.
 pub async fn check_login(ctx: &CallContext<'_>, view: &ClusterView, user: &UserCredentials) -> LoginCheck {

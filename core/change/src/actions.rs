@@ -181,8 +181,8 @@ impl ChangeAction {
 
 /// The interface of an action to the planner, the guards and the executor. Only `async` methods do I/O.
 ///
-/// The defaults are safe: an action takes the lock, needs a quorum, is never repeated after a lost response, and counts as done only
-/// when the cluster shows it.
+/// The defaults are safe: an action takes the lock, needs a quorum, is never repeated after a lost response, and counts
+/// as done only when the cluster shows it.
 #[async_trait(?Send)]
 pub trait Action {
     // Description.
@@ -425,8 +425,8 @@ impl ActionTraits {
     }
 }
 
-/// Returns why an action has nothing to do, if so. This needs a member list that a quorum confirmed. Without a quorum the list cannot
-/// change, so the last known one is enough for actions that voters have to agree on.
+/// Returns why an action has nothing to do, if so. This needs a member list that a quorum confirmed. Without a quorum
+/// the list cannot change, so the last known one is enough for actions that voters have to agree on.
 pub fn find_reason_to_skip(view: &ClusterView, action: &ChangeAction) -> Option<String> {
     let is_settled = action.traits().needs_agreement && view.healthy_voters() < view.quorum_size();
     if view.confirmed || is_settled { action.find_done_reason(view) } else { None }
@@ -488,8 +488,9 @@ impl MemberSelector {
     }
 }
 
-// The rules in `check_accepted` come from etcd's `server/etcdserver/server.go` and `server/etcdserver/api/membership/cluster.go`. They
-// apply with `--strict-reconfig-check`, which is on by default. A member is "started" once it has published its name.
+// The rules in `check_accepted` come from etcd's `server/etcdserver/server.go` and
+// `server/etcdserver/api/membership/cluster.go`. They apply with `--strict-reconfig-check`, which is on by default. A
+// member is "started" once it has published its name.
 
 const NOT_ENOUGH_STARTED: &str = "etcdserver: re-configuration failed due to not enough started members";
 const UNHEALTHY_CLUSTER: &str = "etcdserver: unhealthy cluster";
@@ -502,8 +503,8 @@ fn has_started(member: &&MemberView) -> bool {
     member.member.has_started()
 }
 
-/// etcd calls a member connected if the one that gets the request has had a connection to it for five seconds. Here, a member that
-/// responds, or is merely unreachable from this host, counts as connected.
+/// etcd calls a member connected if the one that gets the request has had a connection to it for five seconds. Here, a
+/// member that responds, or is merely unreachable from this host, counts as connected.
 fn is_connected(member: &&MemberView) -> bool {
     member.known_status().is_some() || member.evidence != PeerEvidence::None
 }

@@ -1,4 +1,5 @@
-//! The executor of approved plans: journal, lock, the steps in order, and the report. It knows actions only by [`Action`].
+//! The executor of approved plans: journal, lock, the steps in order, and the report. It knows actions only by
+//! [`Action`].
 //!
 //! [`Action`]: crate::actions::Action
 
@@ -106,8 +107,8 @@ pub async fn run_on_hosts(
 /// Executes a plan.
 ///
 /// # Errors
-/// [`ChangeStopped`], with the report so far, if a step failed or Ctrl-C was pressed; a journal error before anything was changed; or
-/// another change holds the lock.
+/// [`ChangeStopped`], with the report so far, if a step failed or Ctrl-C was pressed; a journal error before anything
+/// was changed; or another change holds the lock.
 pub(crate) async fn execute_plan(
     ctx: &CallContext<'_>,
     approved: ApprovedPlan,
@@ -202,7 +203,8 @@ pub fn confirm_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView
     confirmation.obtain(&report.build_question(&ctx.name_source()))
 }
 
-/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no lock.
+/// Only one change at a time may change the membership or take members down. A change with nothing left to do needs no
+/// lock.
 async fn acquire_lock(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -401,7 +403,8 @@ impl<'r> Executor<'r> {
         results
     }
 
-    /// Returns a leadership transfer that is needed before a member is taken down. The member may have become the leader after planning.
+    /// Returns a leadership transfer that is needed before a member is taken down. The member may have become the
+    /// leader after planning.
     async fn find_leader_transfer(&self, action: &ChangeAction) -> Option<PlanStep> {
         if action.traits().downtime == MemberDowntime::None
             || self.is_skipped(action)

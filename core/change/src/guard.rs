@@ -1,5 +1,5 @@
-//! Guards: refusals of dangerous steps, even if the server would accept them. A refusal has a message with numbers and a remedy. Only its
-//! own code overrides it.
+//! Guards: refusals of dangerous steps, even if the server would accept them. A refusal has a message with numbers and
+//! a remedy. Only its own code overrides it.
 
 use etcdsh_base::error::{ErrorInfo, Result};
 use etcdsh_base::id::MemberId;
@@ -80,8 +80,8 @@ pub fn approve_plan(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode])
     }
 }
 
-/// Makes each test that plans a change on a cluster of the fixtures, in any crate, also a test of the declared overrides.
-/// The binaries of a test build have this feature too, so other clusters are exempt.
+/// Makes each test that plans a change on a cluster of the fixtures, in any crate, also a test of the declared
+/// overrides. The binaries of a test build have this feature too, so other clusters are exempt.
 #[cfg(any(test, feature = "fixtures"))]
 fn assert_overrides_declared(plan: &ChangePlan, refusals: &[StepRefusal]) {
     let command = plan.operation;
@@ -108,7 +108,8 @@ pub fn approve_after_catch_up(
         .or_else(|refused| approve_plan(plan, &view.predict_caught_up(), allow).map_err(|_| refused))
 }
 
-/// Removes the allowed refusals. Refusals that only follow from a missing quorum are removed too, unless that one is allowed.
+/// Removes the allowed refusals. Refusals that only follow from a missing quorum are removed too, unless that one is
+/// allowed.
 fn remove_allowed(mut refusals: Vec<StepRefusal>, allow: &[RefusalCode]) -> Vec<StepRefusal> {
     refusals.retain(|refusal| !allow.contains(&refusal.code));
     // Allowing a missing quorum also allows one that is unreachable from this host.
@@ -126,8 +127,8 @@ pub fn check_action(action: &ChangeAction, view: &ClusterView) -> Vec<StepRefusa
     check_step(action, view, false)
 }
 
-/// Checks an action as a step of a plan. If it is the only step, a rejection by the server changes nothing, so some of them are left to the
-/// server.
+/// Checks an action as a step of a plan. If it is the only step, a rejection by the server changes nothing, so some of
+/// them are left to the server.
 fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<StepRefusal> {
     let mut refusals = Vec::new();
     if find_reason_to_skip(view, action).is_some() {
@@ -174,7 +175,8 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
 /// Checks that enough voters stay healthy for a quorum during and after the action.
 pub(crate) fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
     let ActionTraits { downtime, stops_process, quorum_risk: (doing, remedy), .. } = action.traits();
-    // A member counts as down although it returns. In a cluster of one, requests wait for it as long as its process runs.
+    // A member counts as down although it returns. In a cluster of one, requests wait for it as long as its process
+    // runs.
     let is_down = downtime == MemberDowntime::Temporary && (stops_process || view.voters().count() > 1);
     let next = match action.target_member() {
         Some(id) if is_down => view.predict_without(id),
@@ -279,8 +281,8 @@ fn suggest_tolerance(view: &ClusterView, except: Option<MemberId>) -> String {
     remedy.to_owned()
 }
 
-/// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so that the help of an
-/// error has it once.
+/// Suggests how to make the voters other than `except` healthy. All refusals with this cause have the same remedy, so
+/// that the help of an error has it once.
 fn suggest_healthy_voters(view: &ClusterView, except: Option<MemberId>) -> String {
     let unhealthy: Vec<_> =
         view.voters().filter(|voter| Some(voter.member.id) != except && !voter.is_serving()).collect();

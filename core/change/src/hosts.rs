@@ -118,7 +118,8 @@ impl ClosureCall {
         Self::new(closures.host?, &HostTask { task: task.to_owned(), name: name.to_owned(), member_id, start })
     }
 
-    /// Calls the closure. Returns nothing if its programs were only simulated: in a test, the sandbox's host driver then does the task.
+    /// Calls the closure. Returns nothing if its programs were only simulated: in a test, the sandbox's host driver
+    /// then does the task.
     pub(crate) fn call(self, ctx: &CallContext<'_>) -> Result<Option<StepEffect>> {
         let count_simulated = || ctx.simulated_runs.map(|count| count());
         let before = count_simulated();
@@ -144,7 +145,8 @@ pub(crate) fn require_driver(ctx: &CallContext<'_>, name: &str) -> Result<Member
     find_driver(ctx, name)?.ok_or_else(|| NoHostDriver { member: name.to_owned() }.into())
 }
 
-/// Runs work for all hosts at the same time. It waits for all of them, so that a failure on one interrupts nothing on the others.
+/// Runs work for all hosts at the same time. It waits for all of them, so that a failure on one interrupts nothing on
+/// the others.
 pub async fn run_on_all<H, T>(
     hosts: impl IntoIterator<Item = H>,
     work: impl AsyncFn(H) -> Result<T>,
@@ -152,8 +154,8 @@ pub async fn run_on_all<H, T>(
     join_all(hosts.into_iter().map(|host| work(host))).await.into_iter().collect()
 }
 
-/// Stops members, first those without a WAL. They fail to start only while another member tells them that their cluster exists, and
-/// could otherwise bootstrap it again.
+/// Stops members, first those without a WAL. They fail to start only while another member tells them that their cluster
+/// exists, and could otherwise bootstrap it again.
 pub(crate) async fn stop_in_order(
     ctx: &CallContext<'_>,
     hosts: &[MemberDriver],
@@ -321,8 +323,8 @@ pub(crate) fn find_foreign_data(view: &ClusterView, host: &HostView) -> Option<S
     Some(refusal(RefusalCode::DataInUse, message, remedy))
 }
 
-/// Checks that a started member still has its data. Without it the member cannot rejoin (etcd issues 10254, 20269 and 21178): its log is
-/// empty, but the leader continues after the last entry that the member acknowledged.
+/// Checks that a started member still has its data. Without it the member cannot rejoin (etcd issues 10254, 20269 and
+/// 21178): its log is empty, but the leader continues after the last entry that the member acknowledged.
 pub(crate) fn check_data_present(
     view: &ClusterView,
     member: Option<&MemberView>,

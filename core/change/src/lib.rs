@@ -1,5 +1,5 @@
-//! Changes of a cluster: observe, plan, approve, execute. Only the first and the last phase communicate with the cluster; the others are
-//! pure. A plan consists of [`actions`]; [`guard`] approves it, and [`engine`] executes it.
+//! Changes of a cluster: observe, plan, approve, execute. Only the first and the last phase communicate with the
+//! cluster; the others are pure. A plan consists of [`actions`]; [`guard`] approves it, and [`engine`] executes it.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 
@@ -112,13 +112,14 @@ pub trait ClusterChange: 'static {
         None
     }
 
-    /// Returns the user who gets a new password, if the change sets one. It is read after the plan is approved, and the plan never has it.
+    /// Returns the user who gets a new password, if the change sets one. It is read after the plan is approved, and the
+    /// plan never has it.
     fn password_request(_args: &Self::Args) -> Option<PasswordRequest> {
         None
     }
 
-    /// Runs before the cluster is observed, and without the lock. Returns the profile for the change, if that needs a host which the
-    /// call's own profile lacks.
+    /// Runs before the cluster is observed, and without the lock. Returns the profile for the change, if that needs a
+    /// host which the call's own profile lacks.
     fn prepare_call(
         _ctx: &CallContext<'_>,
         _args: &Self::Args,
@@ -155,7 +156,8 @@ pub struct HostRequirements {
     pub extra_members: Vec<String>,
 }
 
-/// The plan of a change: complete steps, based on one view of the cluster. The plan that a user reads is the plan that runs.
+/// The plan of a change: complete steps, based on one view of the cluster. The plan that a user reads is the plan that
+/// runs.
 #[derive(Debug, Clone, Serialize)]
 pub struct ChangePlan {
     pub operation: &'static str,
@@ -163,14 +165,14 @@ pub struct ChangePlan {
     /// The members at the time of planning. If they change, the plan is stale.
     pub members: Vec<MemberId>,
     pub steps: Vec<PlanStep>,
-    /// The arguments for planning again after an interruption, with all decisions made. They differ from the given ones if the cluster can
-    /// no longer resolve those, such as the name of a removed member.
+    /// The arguments for planning again after an interruption, with all decisions made. They differ from the given ones
+    /// if the cluster can no longer resolve those, such as the name of a removed member.
     #[serde(rename = "again")]
     pub resume_args: Record,
     /// Set if a closure acts on the hosts.
     pub by_closure: bool,
-    /// The refusals of the change as a whole. Each step may be safe although the change is a mistake, such as the replacement of a healthy
-    /// member.
+    /// The refusals of the change as a whole. Each step may be safe although the change is a mistake, such as the
+    /// replacement of a healthy member.
     #[serde(skip)]
     pub refusals: Vec<StepRefusal>,
     /// Set if the checks of the whole plan are repeated after each restart.
@@ -373,8 +375,8 @@ fn may_follow_from_dry_run(ctx: &CallContext<'_>, error: &Error) -> bool {
 const MISSING_INPUT_CODES: [&str; 4] =
     [codes::LEASE_NOT_FOUND, codes::MEMBER_NOT_FOUND, codes::ROLE_NOT_FOUND, codes::USER_NOT_FOUND];
 
-/// Observes the cluster, plans the change, and carries it out. This is compiled for each change, so what does not depend on
-/// `C` is in other functions.
+/// Observes the cluster, plans the change, and carries it out. This is compiled for each change, so what does not
+/// depend on `C` is in other functions.
 async fn run_change<C: ClusterChange>(
     ctx: &CallContext<'_>,
     ChangeArgs { args, given, options }: ChangeArgs<C::Args>,
@@ -537,8 +539,8 @@ pub fn add_resume_inputs(view: &mut ClusterView, resumed: Option<&ResumeState>) 
     view.inputs.removed = resumed.map(resume::list_removed).unwrap_or_default();
 }
 
-/// Waits up to five seconds for members that are still starting or have no leader. An interrupted run may have just started them. After
-/// that, the members are assessed as they are.
+/// Waits up to five seconds for members that are still starting or have no leader. An interrupted run may have just
+/// started them. After that, the members are assessed as they are.
 async fn wait_until_members_healthy(
     ctx: &CallContext<'_>,
     view: &mut ClusterView,
@@ -562,8 +564,8 @@ async fn wait_until_members_healthy(
     .map_err(|error| error.mark_not_sent())
 }
 
-/// The longest wait for starting members. A small database opens within a second, and an election takes as long. While a large one opens,
-/// observing the member already waits for a response.
+/// The longest wait for starting members. A small database opens within a second, and an election takes as long. While
+/// a large one opens, observing the member already waits for a response.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds the report of a dry run: the plan, its refusals, and the predicted quorum.

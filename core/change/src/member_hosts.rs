@@ -15,8 +15,8 @@ use serde::Deserialize;
 
 use crate::actions::ChangeAction;
 
-/// Finds the name of a member that has never started: the one with which it was added, or else that of the host with its
-/// peer URLs.
+/// Finds the name of a member that has never started: the one with which it was added, or else that of the host with
+/// its peer URLs.
 ///
 /// # Errors
 /// The host settings in the profile are invalid.

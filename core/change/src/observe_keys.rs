@@ -287,7 +287,8 @@ impl KubernetesSearch<'_> {
         self.find_prefixes_of(items.iter().map(|item| &item.key[..]), prefix.len()).await
     }
 
-    /// Finds the storage prefixes of keys: beginnings of at least `shortest` bytes below which there is the namespace `kube-system`.
+    /// Finds the storage prefixes of keys: beginnings of at least `shortest` bytes below which there is the namespace
+    /// `kube-system`.
     async fn find_prefixes_of<'k>(
         &self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -363,7 +364,8 @@ const API_SERVER_HELP: &str = "change Kubernetes objects through the API server,
      delete. The API server validates objects and serves them from a cache, which a direct write to etcd can make \
      stale";
 
-/// Returns how to change an object through the API server or, with the arguments that select an older state, how to create it again.
+/// Returns how to change an object through the API server or, with the arguments that select an older state, how to
+/// create it again.
 fn suggest_api_server(keys: &KeySelection, old_state: Option<&str>) -> String {
     let Some(old_state) = old_state else { return API_SERVER_HELP.to_owned() };
     let parsed = match keys {

@@ -1,5 +1,5 @@
-//! The refusal of replacements and restores on k3s and RKE2. A start of their unit rewrites the settings of etcd, and RKE2's manifest,
-//! which undoes what a host driver has done. They also keep the member's name in a file of their own.
+//! The refusal of replacements and restores on k3s and RKE2. A start of their unit rewrites the settings of etcd, and
+//! RKE2's manifest, which undoes what a host driver has done. They also keep the member's name in a file of their own.
 
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, SendState};

@@ -1,5 +1,5 @@
-//! Tells the driver of a StatefulSet which members a plan stops. It may mount only their volumes, and a preStop hook may remove none
-//! that stays.
+//! Tells the driver of a StatefulSet which members a plan stops. It may mount only their volumes, and a preStop hook
+//! may remove none that stays.
 
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::RefusalCode;

@@ -1,5 +1,5 @@
-//! The `planner` that leads from the states of the members back to health. `health` and `doctor` take their remedies from it too, but
-//! read less than `cluster recover`.
+//! The `planner` that leads from the states of the members back to health. `health` and `doctor` take their remedies
+//! from it too, but read less than `cluster recover`.
 
 mod advice;
 pub mod by_hand;

@@ -79,7 +79,8 @@ fn list_actions<'p>(view: &'p ClusterView, plan: &'p ChangePlan) -> impl Iterato
     plan.steps.iter().map(|step| &step.action).filter(|action| find_reason_to_skip(view, action).is_none())
 }
 
-/// Checks the version with which a plan restarts running members. Starting a stopped member takes nothing down, whatever its version.
+/// Checks the version with which a plan restarts running members. Starting a stopped member takes nothing down,
+/// whatever its version.
 async fn refuse_expected_version(
     ctx: &CallContext<'_>,
     facts: &ClusterFacts,
@@ -132,7 +133,8 @@ pub fn refuse_by_tls_files(facts: &ClusterFacts, is_affected: impl Fn(&Member) -
     refusals
 }
 
-/// Returns the faults with which a member would run, but never serve. A file that etcd cannot load shows at once in a start.
+/// Returns the faults with which a member would run, but never serve. A file that etcd cannot load shows at once in a
+/// start.
 pub fn refuse_futile_starts(facts: &ClusterFacts, is_started: impl Fn(&Member) -> bool) -> Vec<StepRefusal> {
     let mut refusals = Vec::new();
     for found in check_tls(facts).into_iter().filter(|found| found.code != FindingCode::CERT_FILE_INVALID) {
@@ -192,8 +194,8 @@ fn find_lost_voter(view: &ClusterView, action: &ChangeAction) -> Option<MemberId
     if is_lost && member.is_serving() && !member.member.is_learner { Some(member.member.id) } else { None }
 }
 
-/// Refuses a plan that takes down a voter on which the others depend, because they are not connected to each other. Members whose
-/// peer URL is `closed` lose the link between them when one of them restarts.
+/// Refuses a plan that takes down a voter on which the others depend, because they are not connected to each other.
+/// Members whose peer URL is `closed` lose the link between them when one of them restarts.
 fn refuse_by_links(
     view: &ClusterView,
     plan: &ChangePlan,

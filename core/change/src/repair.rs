@@ -1,5 +1,5 @@
-//! The two halves of a repair, which `data-dir repair` and `cluster recover` share: finding a database that the WAL continues, and
-//! letting etcd apply the WAL to it.
+//! The two halves of a repair, which `data-dir repair` and `cluster recover` share: finding a database that the WAL
+//! continues, and letting etcd apply the WAL to it.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -32,8 +32,8 @@ pub struct CompleteBase {
     pub seen_revision: i64,
 }
 
-/// Finds a valid database that the WAL of a disk continues without a gap. Unless that is the disk's own, it is written to the
-/// directory `scratch`. No etcd is started.
+/// Finds a valid database that the WAL of a disk continues without a gap. Unless that is the disk's own, it is written
+/// to the directory `scratch`. No etcd is started.
 ///
 /// # Errors
 /// A file cannot be read or written.
@@ -69,7 +69,8 @@ pub struct SnapshotParts<'p> {
     pub is_temporary: bool,
     /// None if the base has all writes.
     pub later: Option<LaterEntries<'p>>,
-    /// The members and the Raft index that the snapshot gets; by default those that follow from the base and the entries.
+    /// The members and the Raft index that the snapshot gets; by default those that follow from the base and the
+    /// entries.
     pub identity: Option<ClusterIdentity>,
 }
 

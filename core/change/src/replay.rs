@@ -29,7 +29,8 @@ pub(crate) fn apply_step(recording: &mut Recording, action: &ChangeAction) {
     replace_view(recording, view);
 }
 
-/// Applies a step, with the loss or the return of the quorum. If no member responds, one that starts gets the `former` status.
+/// Applies a step, with the loss or the return of the quorum. If no member responds, one that starts gets the `former`
+/// status.
 pub(crate) fn simulate_with_election(view: &mut ClusterView, action: &ChangeAction, former: Option<&StatusResponse>) {
     simulate_step(view, action);
 

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use crate::ChangePlan;
 use crate::actions::{ChangeAction, find_reason_to_skip};
 
-/// Returns the plan of the run if all of it is done. It may be impossible to plan again: a removed member is gone, and another one may
-/// have its name.
+/// Returns the plan of the run if all of it is done. It may be impossible to plan again: a removed member is gone, and
+/// another one may have its name.
 pub(crate) fn find_completed_plan(
     resumed: &ResumeState,
     operation: &'static str,

@@ -1,4 +1,5 @@
-//! Tests of single guard cases: a step that is already done, one that only needs time, and peer URLs that disconnect a member.
+//! Tests of single guard cases: a step that is already done, one that only needs time, and peer URLs that disconnect a
+//! member.
 
 mod evidence;
 pub(crate) mod exhaustive;

@@ -28,8 +28,8 @@ use s3::{Bucket, BucketUpload, MAX_DELETED_KEYS};
 /// The beginning of the name of a temporary file that tests what a location supports.
 const PROBE_PREFIX: &str = ".etcdsh-probe-";
 
-/// A function that tests use to refuse or delay requests. It gets the kind of request (`list`, `find`, `read`, `write` or
-/// `delete`) and its path.
+/// A function that tests use to refuse or delay requests. It gets the kind of request (`list`, `find`, `read`, `write`
+/// or `delete`) and its path.
 #[doc(hidden)]
 pub type RequestHook = Arc<dyn Fn(&'static str, &Path) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
@@ -148,8 +148,8 @@ impl Location {
         self.list_range(None, usize::MAX).await
     }
 
-    /// Returns the first `limit` files whose names sort after `after`, in name order; fewer only if there are no more. In a
-    /// bucket, a limit up to 1,000 takes one request, unless directories or skipped keys are in that range.
+    /// Returns the first `limit` files whose names sort after `after`, in name order; fewer only if there are no more.
+    /// In a bucket, a limit up to 1,000 takes one request, unless directories or skipped keys are in that range.
     pub async fn list_after(&self, after: Option<&str>, limit: usize) -> Result<Vec<StoredFile>> {
         Ok(self.list_range(after, limit).await?.files)
     }
@@ -227,9 +227,9 @@ impl Location {
         bucket.download(&path, copy, progress).await
     }
 
-    /// Returns true if [`Location::create`] is exclusive even among concurrent writers. For a bucket, the first call writes
-    /// and deletes a probe object, since some servers ignore `If-None-Match`; `create` then looks the name up first. A
-    /// directory needs hard links.
+    /// Returns true if [`Location::create`] is exclusive even among concurrent writers. For a bucket, the first call
+    /// writes and deletes a probe object, since some servers ignore `If-None-Match`; `create` then looks the name up
+    /// first. A directory needs hard links.
     pub async fn has_conditional_create(&self) -> Result<bool> {
         match &self.bucket {
             Some(bucket) => bucket.has_conditional_create(&self.address).await,
@@ -237,7 +237,8 @@ impl Location {
         }
     }
 
-    /// Writes a small file if none of that name exists. Returns true if these bytes are there now. After an error they may be.
+    /// Writes a small file if none of that name exists. Returns true if these bytes are there now. After an error they
+    /// may be.
     pub async fn create(&self, name: &str, bytes: impl Into<Vec<u8>>) -> Result<bool> {
         let bytes = bytes.into();
         let path = self.address.join(name);
@@ -308,8 +309,8 @@ impl Location {
     /// Deletes files that were written in this order, with one request for 1,000 objects. Missing files are no error.
     ///
     /// # Errors
-    /// If the last file is locked, the error is `object_locked` and nothing is deleted. The others are not checked, since
-    /// their retention ends earlier. After any other error, some of the files may be deleted.
+    /// If the last file is locked, the error is `object_locked` and nothing is deleted. The others are not checked,
+    /// since their retention ends earlier. After any other error, some of the files may be deleted.
     pub async fn delete_all(&self, names: &[String]) -> Result<()> {
         let Some(last) = names.last() else { return Ok(()) };
         // A bucket with locks would accept the request, and hide the object behind a marker.
@@ -371,8 +372,8 @@ enum UploadTarget {
 }
 
 impl Upload {
-    /// Announces the approximate size, before the first write. Beyond 43 GiB, this keeps the parts small and of equal size,
-    /// which Cloudflare R2 requires.
+    /// Announces the approximate size, before the first write. Beyond 43 GiB, this keeps the parts small and of equal
+    /// size, which Cloudflare R2 requires.
     pub fn set_expected_size(&mut self, size: u64) {
         if let UploadTarget::Bucket(upload) = &mut self.target {
             upload.set_expected_size(size);

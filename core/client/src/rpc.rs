@@ -1,8 +1,8 @@
 //! Calls to etcd over gRPC. Only this module uses etcd-client, tonic and protobuf.
 //!
-//! A [`Cluster`] has one [`Node`] for each endpoint, and tries them in order for a read. A request of a node (`node`, `keys`, `watch`,
-//! `snapshot`, `writer`) passes through `call`, which gets a token (`auth`) and a connection (`connection`, `dial`, `tls`), and decides
-//! whether it may be sent again. `error` classifies its failure.
+//! A [`Cluster`] has one [`Node`] for each endpoint, and tries them in order for a read. A request of a node (`node`,
+//! `keys`, `watch`, `snapshot`, `writer`) passes through `call`, which gets a token (`auth`) and a connection
+//! (`connection`, `dial`, `tls`), and decides whether it may be sent again. `error` classifies its failure.
 
 mod auth;
 mod call;
@@ -111,7 +111,8 @@ impl Cluster {
         Self::with_tls(TlsSetup::new(&profile.tls)?, profile)
     }
 
-    /// Like [`Cluster::new`], but accepts a certificate or CA that has expired. That is not used until its file is renewed.
+    /// Like [`Cluster::new`], but accepts a certificate or CA that has expired. That is not used until its file is
+    /// renewed.
     ///
     /// # Errors
     /// An endpoint cannot be used, or a TLS file has another fault.
@@ -254,7 +255,8 @@ impl Cluster {
         read_cache(self.context.cache.lock().as_ref()?)
     }
 
-    /// Lists all members that a cluster has been seen with through the endpoints in the profile, with or without its `cluster_id`.
+    /// Lists all members that a cluster has been seen with through the endpoints in the profile, with or without its
+    /// `cluster_id`.
     pub fn list_members_ever_seen(&self, state: &Path, cluster: ClusterId) -> Vec<Member> {
         let paths = [None, Some(cluster)]
             .map(|cluster_id| build_path(state, &Profile { cluster_id, ..self.profile().clone() }));
@@ -334,8 +336,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a read to the endpoints in order until one succeeds. The next endpoint is tried after a failure, or after 250 ms
-    /// without a response. Only reads may use it, because several endpoints may receive the request.
+    /// Sends a read to the endpoints in order until one succeeds. The next endpoint is tried after a failure, or after
+    /// 250 ms without a response. Only reads may use it, because several endpoints may receive the request.
     ///
     /// # Errors
     /// All endpoints failed. The error lists each cause.
@@ -435,8 +437,8 @@ impl ClusterContext {
     }
 }
 
-/// Tries the next endpoint after a failure, or after `step` without a response. `is_final` detects an error that every other
-/// endpoint would return too.
+/// Tries the next endpoint after a failure, or after `step` without a response. `is_final` detects an error that every
+/// other endpoint would return too.
 pub async fn try_in_order<N, T, E, F>(
     nodes: impl Iterator<Item = Result<N, E>>,
     step: Duration,
@@ -473,8 +475,8 @@ where
     }
 }
 
-/// Returns true if the error depends on the user, not on the endpoint. If the cluster ID is set, some endpoints may belong to another
-/// cluster, with another password.
+/// Returns true if the error depends on the user, not on the endpoint. If the cluster ID is set, some endpoints may
+/// belong to another cluster, with another password.
 fn is_user_error(profile: &Profile, code: &str) -> bool {
     code == codes::PERMISSION_DENIED || code == codes::UNAUTHENTICATED && profile.cluster_id.is_none()
 }

@@ -1,5 +1,5 @@
-//! Verifies certificates, and signs them again. The parts of a certificate are copied as DER, so whatever is not replaced
-//! stays byte for byte.
+//! Verifies certificates, and signs them again. The parts of a certificate are copied as DER, so whatever is not
+//! replaced stays byte for byte.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -114,8 +114,8 @@ impl CertificateFacts {
     }
 }
 
-/// Finds the trusted certificate that vouches for a chain, and expires last. Dates are not checked, and a signature that
-/// cannot be verified counts as valid.
+/// Finds the trusted certificate that vouches for a chain, and expires last. Dates are not checked, and a signature
+/// that cannot be verified counts as valid.
 pub fn find_trust_anchor<'t>(
     chain: &[CertificateFacts],
     trusted: &'t [CertificateFacts],
@@ -132,7 +132,8 @@ pub fn find_trust_anchor<'t>(
     None
 }
 
-/// Replaces the certificate with this fingerprint in a PEM file, and keeps everything else. Returns none if it is not there.
+/// Replaces the certificate with this fingerprint in a PEM file, and keeps everything else. Returns none if it is not
+/// there.
 pub fn replace_in_pem(file: &[u8], fingerprint: &str, new: &CertificateFacts) -> Option<Vec<u8>> {
     let mut result = Vec::new();
     let mut block_start = 0;

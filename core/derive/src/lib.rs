@@ -20,16 +20,19 @@ use syn::{Attribute, Data, DeriveInput, Expr, Fields, Ident, LitStr, Token};
 /// struct UserNotFound { name: String, suggestion: Option<String> }
 /// ```
 ///
-/// `#[info]` takes `code`, and optionally `argument`, `sent`, `retryable`, `member`, `endpoint`, `outcome` and `report`. Each is an
-/// expression of the type that its method returns, with or without `Some`. `retryable` alone is true; `member` or `endpoint` alone is
-/// the field of that name. `sent` needs the import of `SendState`, and `report` that of `Value`.
+/// `#[info]` takes `code`, and optionally `argument`, `sent`, `retryable`, `member`, `endpoint`, `outcome` and
+/// `report`. Each is an expression of the type that its method returns, with or without `Some`. `retryable` alone is
+/// true; `member` or `endpoint` alone is the field of that name. `sent` needs the import of `SendState`, and `report`
+/// that of `Value`.
 ///
 /// Each string in `code` must be declared in `etcdsh_base::codes`, or the error does not compile.
 ///
-/// `#[help]` takes the arguments of `format!`, or an expression. Of several, the first one whose condition holds is used.
+/// `#[help]` takes the arguments of `format!`, or an expression. Of several, the first one whose condition holds is
+/// used.
 ///
-/// Expressions see `self`, and the fields by reference; those of a tuple are `_0`, `_1`. The `#[info]` of an enum is the default of its
-/// variants. Its `#[help]` is for the variants without a code of their own. A struct with a literal code gets the constant `CODE`.
+/// Expressions see `self`, and the fields by reference; those of a tuple are `_0`, `_1`. The `#[info]` of an enum is
+/// the default of its variants. Its `#[help]` is for the variants without a code of their own. A struct with a literal
+/// code gets the constant `CODE`.
 #[proc_macro_derive(ErrorInfo, attributes(info, help))]
 pub fn derive_error_info(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     syn::parse(input).and_then(|input| implement_trait(&input)).unwrap_or_else(syn::Error::into_compile_error).into()

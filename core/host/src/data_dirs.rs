@@ -434,8 +434,8 @@ fn find_first_wal<'n>(names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     names.filter(|name| parse_name(name, ".wal").is_some()).min()
 }
 
-/// Reads the owner from the first bytes of a WAL file. etcd writes both IDs there and never changes them: a member that is removed and
-/// added again gets a new ID, and its old files keep the old one.
+/// Reads the owner from the first bytes of a WAL file. etcd writes both IDs there and never changes them: a member that
+/// is removed and added again gets a new ID, and its old files keep the old one.
 fn parse_owner(head: &[u8]) -> DataOwner {
     match find_metadata(head) {
         Some(WalMetadata { member, cluster }) => DataOwner::Member { member, cluster },

@@ -59,7 +59,8 @@ impl MemberDriver {
         if part == CopiedPart::LogEnd {
             segments.drain(..segments.len().saturating_sub(LAST_FILES));
         } else {
-            // A database that the leader has sent replaces the member's own at its next start, if the WAL has its index.
+            // A database that the leader has sent replaces the member's own at its next start, if the WAL has its
+            // index.
             let names = machine.list_dir(ctx, &snap).await??.unwrap_or_default();
             snapshot = list_numbered_files(ctx, machine, &snap, ".snap").await?.pop();
             let received = snapshot.as_ref().map(|((_, index), _)| format!("{index:016x}.snap.db"));
@@ -104,7 +105,8 @@ impl MemberDriver {
         for (from, to) in &files {
             ctx.run_cancellable(machine.download(from, to, &report_progress)).await?;
 
-            // A copy of a database that was written meanwhile looks corrupt. A WAL only grows, and takes much longer to read.
+            // A copy of a database that was written meanwhile looks corrupt. A WAL only grows, and takes much longer to
+            // read.
             if copy.database.as_ref() == Some(to) {
                 let after = machine.read_output(ctx, &stat).await?;
                 if after.lines().next() != before.lines().next() {

@@ -50,13 +50,15 @@ pub trait MemberLocation: Debug + Send + Sync {
         &self.site().dirs
     }
 
-    /// Returns the member's directories as paths on its host. Fails with `disk_not_read` if this call may not reach them.
+    /// Returns the member's directories as paths on its host. Fails with `disk_not_read` if this call may not reach
+    /// them.
     async fn resolve_dirs(&self, _: &CallerContext<'_>) -> Result<&MemberDirs> {
         Ok(self.known_dirs())
     }
 }
 
-/// Stops, starts and observes a member's process. The defaults work on any Linux host: they find the process by its data directory.
+/// Stops, starts and observes a member's process. The defaults work on any Linux host: they find the process by its
+/// data directory.
 #[async_trait(?Send)]
 pub trait ProcessControl: MemberLocation {
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState>;
@@ -73,7 +75,8 @@ pub trait ProcessControl: MemberLocation {
         Ok(())
     }
 
-    /// Returns whether `start` can pass a start configuration. If not, a new member gets a join WAL through [`DiskAccess`].
+    /// Returns whether `start` can pass a start configuration. If not, a new member gets a join WAL through
+    /// [`DiskAccess`].
     fn join_method(&self) -> JoinMethod;
 
     /// Returns the method that a change uses, which may also depend on the member's settings.
@@ -95,7 +98,8 @@ pub trait ProcessControl: MemberLocation {
     /// Restarts the process with this flag of `defragment_flag`.
     async fn restart_defragmented(&self, ctx: &CallerContext<'_>, flag: &str, timeout: Duration) -> Result<()>;
 
-    /// Keeps the process manager from killing a new member while it receives a database of this size. The member is still stopped.
+    /// Keeps the process manager from killing a new member while it receives a database of this size. The member is
+    /// still stopped.
     async fn allow_time_to_join(&self, _: &CallerContext<'_>, _db_size: Option<u64>) -> Result<()> {
         Ok(())
     }
@@ -224,8 +228,8 @@ pub trait EtcdRunner: ProcessControl {
     }
 }
 
-/// The checks before anything is stopped, and what keeps an etcd without data from bootstrapping a new cluster. None has a
-/// default: a driver that does not need one says why.
+/// The checks before anything is stopped, and what keeps an etcd without data from bootstrapping a new cluster. None
+/// has a default: a driver that does not need one says why.
 #[async_trait(?Send)]
 pub trait SafetyGuards: MemberLocation {
     /// Checks that the platform lets etcdsh recover this member. It is called before a plan is made.

@@ -21,7 +21,8 @@ use crate::{HostError, MemberDriver, SHOWN_LOG_LINES, StartSetting};
 
 /// The number of bytes of a file that one command reads.
 const PIECE: usize = 1024 * 1024;
-/// The number of zero pieces that mark the end of a WAL file, which etcd preallocates. A single one may belong to a value.
+/// The number of zero pieces that mark the end of a WAL file, which etcd preallocates. A single one may belong to a
+/// value.
 const TRAILING_ZERO_PIECES: usize = 2;
 /// The most WAL files that are copied. Each has 64 MB.
 const MAX_SEGMENTS: usize = 4;
@@ -119,8 +120,8 @@ impl MemberDriver {
         Ok(find_last_error(&log).map(|error| format!("last error in the member's log: {}", quote_log_line(&error))))
     }
 
-    /// Copies the files that the member reads at its start besides the database: the newest `.snap` file to `snap`, and the WAL from there
-    /// on to `wal`.
+    /// Copies the files that the member reads at its start besides the database: the newest `.snap` file to `snap`, and
+    /// the WAL from there on to `wal`.
     pub async fn copy_wal(&self, ctx: &CallerContext<'_>, into: &Path) -> Result<()> {
         let dirs = self.resolve_dirs(ctx).await?;
         let machine = &dirs.machine;

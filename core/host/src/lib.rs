@@ -1,8 +1,9 @@
 //! Host drivers: they stop and start a member's process, and archive its data directory. etcd has no API for that, so
 //! the profile configures a driver for each member under `hosts`.
 //!
-//! A driver implements the traits of [`HostDriver`]. [`MemberDriver`] adds what is the same for all of them. A driver does not
-//! decide whether an action is safe; `change` does. It returns when the action has taken effect. No driver ever deletes data.
+//! A driver implements the traits of [`HostDriver`]. [`MemberDriver`] adds what is the same for all of them. A driver
+//! does not decide whether an action is safe; `change` does. It returns when the action has taken effect. No driver
+//! ever deletes data.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 
@@ -290,7 +291,8 @@ impl MemberDriver {
         Ok(end_of_log(&self.read_log(ctx).await?, SHOWN_LOG_LINES))
     }
 
-    /// Checks that the member can be replaced on its host: etcd would use a new start configuration, and the old data can be renamed.
+    /// Checks that the member can be replaced on its host: etcd would use a new start configuration, and the old data
+    /// can be renamed.
     pub async fn check_preflight(&self, ctx: &CallerContext<'_>, with: Option<&StartConfiguration>) -> Result<()> {
         self.check_start_config(ctx, with).await?;
         self.check_can_archive(ctx).await
@@ -312,7 +314,8 @@ impl MemberDriver {
         self.resolve_dirs(ctx).await?.check_can_receive_data(ctx, size, is_created).await
     }
 
-    /// Returns true if this call may not reach the member's disk. It can then change nothing there, and its plan is provisional.
+    /// Returns true if this call may not reach the member's disk. It can then change nothing there, and its plan is
+    /// provisional.
     pub async fn is_disk_skipped(&self, ctx: &CallerContext<'_>) -> bool {
         let is_skipped = self.resolve_dirs(ctx).await.is_err_and(|error| error.code() == codes::DISK_NOT_READ);
         ctx.hosts.has_skipped_disk.fetch_or(is_skipped, Ordering::Relaxed);

@@ -218,7 +218,8 @@ impl HostMachine {
     pub(crate) async fn run_action_with_input(&self, words: &[&str], input: &[u8]) -> Result<CommandOutput, HostError> {
         self.check_writable()?;
 
-        // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for systemctl is enough.
+        // systemd does the work, and goes on if systemctl is ended. Without `timeout` before it, a sudo rule for
+        // systemctl is enough.
         let term_after = self.remote_timeout().as_secs().to_string();
         let kill_after = (self.timeout / 6).as_secs().to_string();
         let is_limited = !self.is_local() && words.first() != Some(&"systemctl");
@@ -295,7 +296,8 @@ impl HostMachine {
         Ok(())
     }
 
-    /// Copies a file to this host, and reports the number of bytes. Runs of zeros take no space. There is no time limit while data moves.
+    /// Copies a file to this host, and reports the number of bytes. Runs of zeros take no space. There is no time limit
+    /// while data moves.
     pub(crate) async fn download(&self, path: &str, to: &Path, moved: &dyn Fn(u64)) -> Result<()> {
         // After a failure, `cat` shows whether the member's file or the copy is at fault.
         if self.is_direct() && copy_local_file(Path::new(path), to, self.timeout, moved).await.is_ok() {
@@ -350,7 +352,8 @@ impl HostMachine {
         Ok(())
     }
 
-    /// `kubectl exec` can lose the end of a long output when its command exits, so in a pod that waits until its input is closed.
+    /// `kubectl exec` can lose the end of a long output when its command exits, so in a pod that waits until its input
+    /// is closed.
     fn spawn_download(&self, words: &[&str]) -> Result<Child, HostError> {
         if let Transport::Pod { access: Some(shell), .. } = &self.transport {
             let script = format!("{MARKING_SCRIPT}; cat >/dev/null");
@@ -363,7 +366,8 @@ impl HostMachine {
         Ok(child)
     }
 
-    /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they allow everything.
+    /// Asks sudo whether its rules allow a command that cannot be tried. An earlier command has shown whether they
+    /// allow everything.
     pub(crate) async fn check_sudo_rule(&self, ctx: &CallerContext<'_>, words: &[&str]) -> Result<()> {
         if !self.has_narrow_sudo.load(Ordering::Relaxed) {
             return Ok(());
@@ -624,7 +628,8 @@ async fn exchange_limited_io(
     Ok((status, output, errors))
 }
 
-/// Copies one stream to another. Fails if no data moved within the timeout. If the reader has ended, its exit code tells why.
+/// Copies one stream to another. Fails if no data moved within the timeout. If the reader has ended, its exit code
+/// tells why.
 async fn copy_stream(
     from: Option<impl AsyncRead + Unpin>,
     into: Option<impl AsyncWrite + Unpin>,

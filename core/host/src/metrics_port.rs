@@ -10,7 +10,8 @@ use etcdsh_client::rpc::HttpPage;
 use crate::MemberDriver;
 use crate::discovery::{is_wildcard, replace_host};
 
-/// Requests the metrics from the address `$0` and the port `$1`. More hosts have bash than curl, and sshd may forbid forwards.
+/// Requests the metrics from the address `$0` and the port `$1`. More hosts have bash than curl, and sshd may forbid
+/// forwards.
 const REQUEST_SCRIPT: &str = r#"exec 3<>"/dev/tcp/$0/$1" && printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3 && cat <&3"#;
 
 /// The way to a member's metrics port.

@@ -71,7 +71,8 @@ impl MemberDriver {
         }
     }
 
-    /// Reads the owner of the data that the next start would use, also if they have moved since the profile was written.
+    /// Reads the owner of the data that the next start would use, also if they have moved since the profile was
+    /// written.
     pub async fn read_next_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
         let settings = self.read_settings(ctx).await?;
         if self.reaches_host()
@@ -107,7 +108,8 @@ fn describe_changes(running: &EtcdSettings, next: &EtcdSettings) -> Vec<String> 
     changes
 }
 
-/// Leaves out what only the first start reads, paths that differ inside a container, the options of a shell, and secrets.
+/// Leaves out what only the first start reads, paths that differ inside a container, the options of a shell, and
+/// secrets.
 fn is_compared(name: &str) -> bool {
     let is_secret = ["password", "secret", "access-key"].iter().any(|word| name.contains(word));
     !name.starts_with("initial-") && !name.ends_with("-dir") && name.len() > 3 && !is_secret

@@ -1,4 +1,5 @@
-//! Connects to a port from a member's host. Peer ports are often open only to the members, so a test from here would prove nothing.
+//! Connects to a port from a member's host. Peer ports are often open only to the members, so a test from here would
+//! prove nothing.
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::endpoint::Endpoint;

@@ -138,7 +138,8 @@ impl ExitCause {
     }
 }
 
-/// The first row whose texts are all in the message decides. Errors of the system come first, because etcd wraps them in its own.
+/// The first row whose texts are all in the message decides. Errors of the system come first, because etcd wraps them
+/// in its own.
 const EXIT_MESSAGES: &[(&[&str], ExitCause)] = &[
     (&["no space left on device"], ExitCause::DiskFull),
     (&["disk quota exceeded"], ExitCause::DiskFull),
@@ -204,7 +205,8 @@ fn parse_last_index(line: &str) -> Option<u64> {
     index.parse().ok()
 }
 
-/// Shortens and escapes a message of etcd, which begins most errors of its start with words that have nothing to do with them.
+/// Shortens and escapes a message of etcd, which begins most errors of its start with words that have nothing to do
+/// with them.
 pub(crate) fn quote_log_line(line: &str) -> String {
     let quote: String = line.trim_start_matches("discovery failed: ").chars().take(MAX_QUOTE).collect();
     escape_text(&quote.replace('`', "'"))

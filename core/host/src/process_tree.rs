@@ -1,5 +1,6 @@
-//! The processes that a caller's command has started. The command stays in the process group of its caller, so that it can use the
-//! terminal. So its processes are found through their parents, in `/proc`. One that has detached itself is not found.
+//! The processes that a caller's command has started. The command stays in the process group of its caller, so that it
+//! can use the terminal. So its processes are found through their parents, in `/proc`. One that has detached itself is
+//! not found.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -408,8 +408,8 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
     },
 ];
 
-// Settings that only some releases of etcd support. They were found by starting a server of each minor version with each setting. A test
-// repeats this.
+// Settings that only some releases of etcd support. They were found by starting a server of each minor version with
+// each setting. A test repeats this.
 
 /// Settings that a release added or removed.
 #[derive(Debug)]

@@ -199,8 +199,8 @@ impl Sandbox {
         names.iter().map(|name| self.member(name)?.to_row()).collect()
     }
 
-    /// Starts the members that have exited, but not those that were stopped. A supervisor calls this at intervals, so from now on the
-    /// host driver expects such members to start again.
+    /// Starts the members that have exited, but not those that were stopped. A supervisor calls this at intervals, so
+    /// from now on the host driver expects such members to start again.
     pub async fn restart_exited(&self) -> Result<()> {
         let mut session = self.lock_and_load().await?;
         if !session.state.supervised {
@@ -338,7 +338,8 @@ pub struct SandboxOptions {
     pub environment: Vec<(String, String)>,
     /// Options for single members, by name.
     pub only: BTreeMap<String, MemberOptions>,
-    /// Start the processes in their own session. Otherwise Ctrl-C in the terminal stops them, which is right for a test.
+    /// Start the processes in their own session. Otherwise Ctrl-C in the terminal stops them, which is right for a
+    /// test.
     pub detached: bool,
     /// The time that the members may take to become healthy.
     pub wait: Duration,

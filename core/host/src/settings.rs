@@ -1,5 +1,5 @@
-//! The one reader and writer of etcd's settings: flags, environment variables, environment files and config files. A flag overrides a
-//! variable, and with a config file etcd ignores both.
+//! The one reader and writer of etcd's settings: flags, environment variables, environment files and config files. A
+//! flag overrides a variable, and with a config file etcd ignores both.
 
 use std::iter::Peekable;
 use std::ops::Range;
@@ -233,8 +233,8 @@ pub fn parse_command_line(line: &[u8]) -> Vec<StartSetting> {
     parse_flags(&String::from_utf8_lossy(line).split('\0').collect::<Vec<_>>())
 }
 
-/// Go accepts one dash or two, and `--flag=value` or `--flag value`. Quotes are removed: a unit that starts etcd with a shell, as on RHEL,
-/// has them in the command line.
+/// Go accepts one dash or two, and `--flag=value` or `--flag value`. Quotes are removed: a unit that starts etcd with a
+/// shell, as on RHEL, has them in the command line.
 fn parse_flags(words: &[&str]) -> Vec<StartSetting> {
     let mut flags = Vec::new();
     for (at, word) in words.iter().enumerate() {
@@ -257,7 +257,8 @@ pub(crate) fn split_script(script: &str) -> Vec<&str> {
     script.lines().filter(|line| !line.trim_start().starts_with('#')).flat_map(str::split_whitespace).collect()
 }
 
-/// Finds a value that a script gives to a variable itself. One that has a variable or a pattern may come from elsewhere.
+/// Finds a value that a script gives to a variable itself. One that has a variable or a pattern may come from
+/// elsewhere.
 pub(crate) fn find_fixed_variable<'w>(words: &[&'w str], variable: &str) -> Option<&'w str> {
     let mut values =
         words.iter().filter_map(|word| word.trim_matches(['"', '\'']).strip_prefix(variable)?.strip_prefix('='));
@@ -358,16 +359,16 @@ pub(crate) async fn with_flag_in_config_file(
     restarted
 }
 
-// Environment files, as systemd reads them. Unlike in a shell, ` #` is part of a value, a quoted value may have several lines, and
-// variables are not expanded.
+// Environment files, as systemd reads them. Unlike in a shell, ` #` is part of a value, a quoted value may have several
+// lines, and variables are not expanded.
 
 /// Returns the variables in file order.
 pub(crate) fn parse_env_file(text: &str) -> Vec<(String, String)> {
     parse_assignments(text).into_iter().map(|found| (found.name, found.value)).collect()
 }
 
-/// Sets variables in an environment file, but none for a flag of the command: etcd refuses to start with both, even if they are
-/// equal. All other lines stay.
+/// Sets variables in an environment file, but none for a flag of the command: etcd refuses to start with both, even if
+/// they are equal. All other lines stay.
 pub(crate) fn set_in_env_file(text: &str, variables: &[(&str, String)], command: &[&str]) -> String {
     // Removing from the end keeps the earlier spans valid.
     let mut kept = text.to_owned();

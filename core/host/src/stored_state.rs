@@ -1,4 +1,5 @@
-//! Reads the state of a stopped member from its disk: the newest revision, the member list, and the writes that only its WAL has.
+//! Reads the state of a stopped member from its disk: the newest revision, the member list, and the writes that only
+//! its WAL has.
 //!
 //! The database may be large and on another host, so only the pages that are needed are copied.
 
@@ -103,8 +104,8 @@ impl MemberDriver {
         })
     }
 
-    /// Lists the writes in the member's WAL that its database lacks, as [`wal::list_unapplied_writes`] does. After a kill, the last writes
-    /// are only in the WAL.
+    /// Lists the writes in the member's WAL that its database lacks, as [`wal::list_unapplied_writes`] does. After a
+    /// kill, the last writes are only in the WAL.
     ///
     /// # Errors
     /// The host cannot be queried, or the WAL is missing.
@@ -179,8 +180,9 @@ impl<'m> PartialCopy<'m> {
         Ok(PartialCopy { machine, from, path, file, length, copied: BTreeSet::new() })
     }
 
-    /// Reads the file as a database. A missing page reads as zeros and causes an error; it is copied then, and the read is repeated.
-    /// A block may end inside a page, and those zeros would pass as data. So the reader gets another file, with only whole pages.
+    /// Reads the file as a database. A missing page reads as zeros and causes an error; it is copied then, and the read
+    /// is repeated. A block may end inside a page, and those zeros would pass as data. So the reader gets another file,
+    /// with only whole pages.
     async fn read_database<T>(
         &mut self,
         ctx: &CallerContext<'_>,

@@ -47,7 +47,8 @@ pub struct SupervisorReport {
     pub restarts: Option<u64>,
     /// The age of the current process.
     pub uptime: Option<Duration>,
-    /// None after a deliberate stop, restart or reboot. Beside a running process, it is read only if that may be in a loop.
+    /// None after a deliberate stop, restart or reboot. Beside a running process, it is read only if that may be in a
+    /// loop.
     pub last_exit: Option<ProcessExit>,
     /// What keeps etcd from running, according to the status of its pod.
     pub problem: Option<String>,

@@ -1,5 +1,5 @@
-//! Lets etcd apply the end of a WAL to a copy of a database. The copy is a cluster of one member that listens only on Unix sockets in
-//! a private directory, so no client or peer can reach it.
+//! Lets etcd apply the end of a WAL to a copy of a database. The copy is a cluster of one member that listens only on
+//! Unix sockets in a private directory, so no client or peer can reach it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -56,8 +56,8 @@ pub struct EtcdProgram {
 }
 
 impl MemberDriver {
-    /// Finds the binaries that can start with the member's data: the one that the user names, the member's own, and one on this host.
-    /// `data` is the cluster version in the database.
+    /// Finds the binaries that can start with the member's data: the one that the user names, the member's own, and one
+    /// on this host. `data` is the cluster version in the database.
     ///
     /// # Errors
     /// There is none.
@@ -104,8 +104,8 @@ fn format_minor(version: Version) -> String {
     format!("{}.{}", version.major, version.minor)
 }
 
-/// The search for an etcd binary on one host. It runs no script: one that starts a container would ignore the flags, and start the
-/// member itself.
+/// The search for an etcd binary on one host. It runs no script: one that starts a container would ignore the flags,
+/// and start the member itself.
 struct ProgramSearch {
     machine: HostMachine,
     directory: String,

@@ -17,8 +17,9 @@ use itertools::Itertools;
 use crate::call::context::CallContext;
 use crate::keys::{NAMED_KEYS, ObservedKeys};
 
-/// The first bytes of such a file, with the version of its format. Each edit follows as four numbers of eight bytes, little-endian: the
-/// lengths of the key and the value (all ones for a deletion), the lease and the revision. Then come the key and the value.
+/// The first bytes of such a file, with the version of its format. Each edit follows as four numbers of eight bytes,
+/// little-endian: the lengths of the key and the value (all ones for a deletion), the lease and the revision. Then come
+/// the key and the value.
 const HEADER: &[u8] = b"etcdsh edits 1\n";
 const DELETION: u64 = u64::MAX;
 
@@ -170,8 +171,8 @@ impl EditReader<'_> {
     }
 }
 
-/// A file beside a list of edits, with one byte for each: 1 if the edit may have been applied. It is written before each request, so that
-/// the undo of an interrupted run leaves the other keys alone.
+/// A file beside a list of edits, with one byte for each: 1 if the edit may have been applied. It is written before
+/// each request, so that the undo of an interrupted run leaves the other keys alone.
 pub struct SentMarks(File, PathBuf);
 
 impl SentMarks {

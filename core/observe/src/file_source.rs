@@ -62,8 +62,8 @@ pub fn find_database(path: &Path) -> Result<PathBuf> {
     Err(DatabaseNotFound { path: path.to_owned(), snapshot: find_snapshots(path).next() }.into())
 }
 
-/// Finds a database that a leader sent, if the member was killed before it replaced its own. etcd replaces it at the next
-/// start. The WAL must have the snapshot, if the WAL is at its default path.
+/// Finds a database that a leader sent, if the member was killed before it replaced its own. etcd replaces it at the
+/// next start. The WAL must have the snapshot, if the WAL is at its default path.
 fn find_received_database(database: &Path) -> Option<PathBuf> {
     if !database.ends_with("db") {
         return None;
@@ -101,8 +101,8 @@ pub fn suggest_repair(directory: &Path) -> String {
     )
 }
 
-/// Checks that a file is not a member's own database that is older than its Raft snapshot. Errors of reading are ignored here,
-/// because the operation itself reports them.
+/// Checks that a file is not a member's own database that is older than its Raft snapshot. Errors of reading are
+/// ignored here, because the operation itself reports them.
 ///
 /// # Errors
 /// The database is older.
@@ -142,16 +142,16 @@ struct DatabaseOutdated {
     snapshot: u64,
 }
 
-/// Describes a WAL with entries that its database lacks. etcd does not immediately record an entry that changed nothing, such
-/// as a transaction whose comparison failed.
+/// Describes a WAL with entries that its database lacks. etcd does not immediately record an entry that changed
+/// nothing, such as a transaction whose comparison failed.
 pub fn describe_unapplied(count: usize) -> String {
     format!(
         "the WAL has {count} write requests that are not applied to the database, though they may not change any data"
     )
 }
 
-/// Warns if the file is a member's own database, and its WAL has more entries. Errors are ignored here, because the operation
-/// itself reports them.
+/// Warns if the file is a member's own database, and its WAL has more entries. Errors are ignored here, because the
+/// operation itself reports them.
 pub async fn warn_of_unapplied(ctx: &CallContext<'_>, file: &Path) {
     let path = file.to_owned();
     let description = tokio::task::spawn_blocking(move || {
@@ -268,7 +268,8 @@ async fn open_and_run<T: Send + 'static>(
     result.map_err(|error| add_argument(argument, error))
 }
 
-/// Finds the database for an argument. It fetches an object, adds the keys to an encrypted file, and unpacks a compressed one.
+/// Finds the database for an argument. It fetches an object, adds the keys to an encrypted file, and unpacks a
+/// compressed one.
 ///
 /// # Errors
 /// The directory is not a data directory; the object cannot be fetched; no key matches; the archive is corrupt or too
@@ -458,8 +459,8 @@ pub fn modified_time(path: &Path) -> Option<SystemTime> {
     path.metadata().and_then(|meta| meta.modified()).ok()
 }
 
-/// Returns whether a file looks like a snapshot, without reading all of it. A database without a SHA-256 may be the copy of a
-/// live one.
+/// Returns whether a file looks like a snapshot, without reading all of it. A database without a SHA-256 may be the
+/// copy of a live one.
 fn is_snapshot(path: &Path) -> bool {
     match ArchiveKind::detect_format(path) {
         None if path.to_str().is_some_and(|name| name.ends_with(".age") && !name.ends_with(".pb.gz.age")) => {

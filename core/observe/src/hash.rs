@@ -1,5 +1,6 @@
-//! Comparison of the members' data by hash. The members hash the newest revision one at a time. Only hashes of the same revision and the
-//! same compacted revision are compared. A member that applied every committed entry and still lacks the revision has different data.
+//! Comparison of the members' data by hash. The members hash the newest revision one at a time. Only hashes of the same
+//! revision and the same compacted revision are compared. A member that applied every committed entry and still lacks
+//! the revision has different data.
 
 mod hasher;
 pub mod keys;
@@ -85,7 +86,8 @@ pub const HASH_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(60);
 const MAX_ATTEMPTS: u32 = 7;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
-/// Compares the data of all members at a revision, by default the newest of any voter. The time limit applies to each member.
+/// Compares the data of all members at a revision, by default the newest of any voter. The time limit applies to each
+/// member.
 ///
 /// # Errors
 /// All members refuse to hash, or none has that revision.
@@ -109,7 +111,8 @@ pub async fn compare_members(
 
         let answers = async {
             let mut answers = Vec::new();
-            // Hashing blocks the writes of a member (hashByRev in etcd's mvcc/kvstore.go), so the members hash one at a time.
+            // Hashing blocks the writes of a member (hashByRev in etcd's mvcc/kvstore.go), so the members hash one at a
+            // time.
             for member in view.voters().filter(|member| member.known_status().is_some()) {
                 let at = point.revision_for(member.member.id);
                 let hash = if hasher.may_ask(cluster, &view, member).await {
@@ -213,7 +216,8 @@ struct CommonPoint {
 }
 
 impl CommonPoint {
-    /// Finds the revision to compare: the given one, or the newest of any voter. Returns `None` if no voter has a revision.
+    /// Finds the revision to compare: the given one, or the newest of any voter. Returns `None` if no voter has a
+    /// revision.
     async fn find(
         ctx: &CallContext<'_>,
         cluster: &Arc<Cluster>,
@@ -324,8 +328,8 @@ fn find_common_error(answers: &[HashResult], revision_is_given: bool) -> Option<
     (about_question && answers.iter().all(|asked| has_error_code(asked, first.code))).then_some(first)
 }
 
-/// Returns the hashed and the compacted revision. Only hashes that agree in both are comparable. Servers before 3.6 do not report the
-/// hashed revision; it is the requested one.
+/// Returns the hashed and the compacted revision. Only hashes that agree in both are comparable. Servers before 3.6 do
+/// not report the hashed revision; it is the requested one.
 fn comparable_revisions(hash: &StoreHash, asked: Option<Revision>) -> (Option<Revision>, Option<Revision>) {
     (hash.hash_revision.or(asked), hash.compact_revision)
 }
@@ -396,8 +400,8 @@ impl HashRow {
     }
 }
 
-/// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision, so that a majority
-/// of such voters is found too.
+/// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision,
+/// so that a majority of such voters is found too.
 fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashResult]) -> HashReport {
     let newest = |voter: &MemberView| point.newest_of(voter.member.id);
     let hashed = collect_hashes(view, answers);
@@ -489,8 +493,9 @@ fn describe_difference(same: &str, others: &str, majority: bool) -> String {
     }
 }
 
-/// Returns true if nothing was written since a compaction to the newest revision. Servers of 3.4 return no hash then. Servers of 3.5 and
-/// later return the hash that they computed during the compaction, or another one if they were restarted since.
+/// Returns true if nothing was written since a compaction to the newest revision. Servers of 3.4 return no hash then.
+/// Servers of 3.5 and later return the hash that they computed during the compaction, or another one if they were
+/// restarted since.
 fn is_compacted_to_newest(answers: &[HashResult], revision: Option<Revision>) -> bool {
     let is_at_edge = |hash: &StoreHash| hash.compact_revision.is_some() && hash.compact_revision >= revision;
     let none = !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED));
@@ -540,13 +545,13 @@ fn describe_compaction(hash: &StoreHash) -> String {
     hash.compact_revision.map_or_else(|| "never".to_owned(), |revision| format!("to {revision}"))
 }
 
-/// First versions whose compaction keeps a deletion at the compacted revision itself. Older versions drop it, so their hashes differ from
-/// those of newer versions, although the data is equal.
-/// Source: etcd's pull request 18274, and its backports in the changelogs of 3.4 and 3.5.
+/// First versions whose compaction keeps a deletion at the compacted revision itself. Older versions drop it, so their
+/// hashes differ from those of newer versions, although the data is equal. Source: etcd's pull request 18274, and its
+/// backports in the changelogs of 3.4 and 3.5.
 const KEEPS_DELETIONS: [Version; 3] = [Version::new(3, 4, 34), Version::new(3, 5, 16), Version::new(3, 6, 0)];
 
-/// Finds a reason for different hashes of equal data: the versions of the members compact differently, and members that compact the same
-/// way have the same hash.
+/// Finds a reason for different hashes of equal data: the versions of the members compact differently, and members that
+/// compact the same way have the same hash.
 fn find_version_difference(alike: &[&HashedVoter<'_>]) -> Option<String> {
     let keeps_deletions =
         |one: &&HashedVoter<'_>| one.voter.etcd_version().is_some_and(|version| version.has_backport(&KEEPS_DELETIONS));

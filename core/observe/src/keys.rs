@@ -1,5 +1,5 @@
-//! The keys that a change writes, deletes or restores: their selection, their older values, and their history. Reads of many keys use
-//! constant memory.
+//! The keys that a change writes, deletes or restores: their selection, their older values, and their history. Reads of
+//! many keys use constant memory.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -38,7 +38,8 @@ pub enum KeySelection {
 }
 
 impl KeySelection {
-    /// Returns the first key, and the end of the range, which is empty for one key. The range of a list has other keys too.
+    /// Returns the first key, and the end of the range, which is empty for one key. The range of a list has other keys
+    /// too.
     pub fn to_range(&self) -> (Vec<u8>, Vec<u8>) {
         match self {
             KeySelection::Key(key) => (key.0.clone(), Vec::new()),
@@ -151,7 +152,8 @@ impl ObservedKeys {
     }
 }
 
-/// The value that a change writes. It has no `Serialize`, and its `Debug` hides it: a value may be a secret, and no journal holds one.
+/// The value that a change writes. It has no `Serialize`, and its `Debug` hides it: a value may be a secret, and no
+/// journal holds one.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewValue {
     pub value: Arc<[u8]>,
@@ -202,8 +204,8 @@ impl KeySink for PageQueue {
     }
 }
 
-/// Reads the selected keys from a source, in order, and passes them to `accept` page by page. It returns only after `accept` has
-/// returned, so that no write is dropped halfway.
+/// Reads the selected keys from a source, in order, and passes them to `accept` page by page. It returns only after
+/// `accept` has returned, so that no write is dropped halfway.
 ///
 /// # Errors
 /// `accept` failed, or the source cannot be read to its end.
@@ -259,7 +261,8 @@ pub async fn read_stored_keys(
     consumed.and(produced)
 }
 
-/// Reads keys one by one, because those between them may be many, or denied to the user. The member must have reached the revision.
+/// Reads keys one by one, because those between them may be many, or denied to the user. The member must have reached
+/// the revision.
 pub async fn read_listed_keys(
     cluster: &Cluster,
     node: &Node,
@@ -560,7 +563,8 @@ pub struct DeletedKeys {
 }
 
 impl DeletedKeys {
-    /// Adds the deletions from one revision to another. A list is divided until the user may read the range of each part.
+    /// Adds the deletions from one revision to another. A list is divided until the user may read the range of each
+    /// part.
     pub async fn scan_keys(
         &mut self,
         cluster: &Arc<Cluster>,

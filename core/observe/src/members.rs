@@ -1,5 +1,5 @@
-//! Observation of a cluster. No other core module asks members about their health. All members are asked at once, so one that does not
-//! respond delays no other.
+//! Observation of a cluster. No other core module asks members about their health. All members are asked at once, so
+//! one that does not respond delays no other.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -37,10 +37,12 @@ pub enum ObserveDepth {
 
 /// Observes a cluster.
 ///
-/// The serializable member list arrives at once and names the members to ask. A quorum confirms the list at the same time. So a lost quorum
-/// or a frozen member never takes longer than one time limit. Members from the previous observation are asked without waiting for the list.
+/// The serializable member list arrives at once and names the members to ask. A quorum confirms the list at the same
+/// time. So a lost quorum or a frozen member never takes longer than one time limit. Members from the previous
+/// observation are asked without waiting for the list.
 ///
-/// If another cluster runs in place of a member, for example after a restore of that member alone, only that member fails.
+/// If another cluster runs in place of a member, for example after a restore of that member alone, only that member
+/// fails.
 ///
 /// # Errors
 /// No endpoint responded, or the endpoints lead to several clusters and it is unclear which one is meant.
@@ -81,7 +83,8 @@ pub async fn observe_members(ctx: &CallContext<'_>, depth: ObserveDepth) -> Resu
     Ok(predict_members(ctx, real))
 }
 
-/// Observes a cluster. If the endpoints lead only to learners or gRPC proxies, the members behind them are observed, without their names.
+/// Observes a cluster. If the endpoints lead only to learners or gRPC proxies, the members behind them are observed,
+/// without their names.
 ///
 /// # Errors
 /// As for [`observe_cluster`].
@@ -186,8 +189,8 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
     Ok((view, answers))
 }
 
-/// Checks that the given endpoints that respond as one member are one process. Members that have each bootstrapped a cluster with the same
-/// settings have the same IDs.
+/// Checks that the given endpoints that respond as one member are one process. Members that have each bootstrapped a
+/// cluster with the same settings have the same IDs.
 async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), SharedMemberId> {
     let given = answers.iter().filter(|answer| cluster.seed_endpoints().contains(&answer.endpoint));
     let given: Vec<_> =
@@ -239,7 +242,8 @@ struct SharedMemberId {
     endpoints: String,
 }
 
-/// Checks that members with different leaders are only in an election. Otherwise each side confirms a member list of its own.
+/// Checks that members with different leaders are only in an election. Otherwise each side confirms a member list of
+/// its own.
 async fn check_one_quorum(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), TwoQuorums> {
     let sides = answers.iter().filter_map(|answer| Some((answer.status.as_ref().ok()?.leader?, &answer.endpoint)));
     let sides: BTreeMap<_, _> = sides.collect();
@@ -302,7 +306,8 @@ async fn ask_changed_members(
     answers.extend(more);
 }
 
-/// Asks all endpoints at once. A given endpoint may lead to a member that advertises another address, for example through a forwarded port.
+/// Asks all endpoints at once. A given endpoint may lead to a member that advertises another address, for example
+/// through a forwarded port.
 async fn ask_all(
     cluster: &Arc<Cluster>,
     members: &[Member],
@@ -470,9 +475,9 @@ async fn probe_read(node: &Node, consistency: ReadConsistency, deadline: Instant
 /// The delay before a member without a leader is asked again.
 const LEADER_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Collects the alarms from the errors in the members' status, for example `memberID:10501334649042878790 alarm:NOSPACE`. The alarm RPC
-/// would return the same, but every call is a raft proposal. That is a write, which an observation should not cause, and which fails
-/// without a quorum.
+/// Collects the alarms from the errors in the members' status, for example
+/// `memberID:10501334649042878790 alarm:NOSPACE`. The alarm RPC would return the same, but every call is a raft
+/// proposal. That is a write, which an observation should not cause, and which fails without a quorum.
 pub(crate) fn collect_alarms(views: &[MemberView]) -> Vec<Alarm> {
     let errors = views.iter().filter_map(MemberView::known_status).flat_map(|status| &status.errors);
     let mut alarms: Vec<Alarm> = errors.filter_map(|text| parse_alarm(text)).collect();

@@ -31,7 +31,8 @@ impl Platform {
         ctx.require_settings().map(Self::from_profile).unwrap_or_default()
     }
 
-    /// Like [`Self::of_call`], and asks a member if the settings show nothing, as with TLS files that were copied to a workstation.
+    /// Like [`Self::of_call`], and asks a member if the settings show nothing, as with TLS files that were copied to a
+    /// workstation.
     pub async fn read(ctx: &CallContext<'_>, view: &ClusterView) -> Self {
         let platform = Self::of_call(ctx);
         let has_hosts = ctx.require_settings().is_ok_and(|profile| profile.hosts.is_some());
@@ -41,7 +42,8 @@ impl Platform {
         read_rancher_product(ctx, view).await.map_or(platform, Self::Rancher)
     }
 
-    /// Returns true if `hosts` in the profile can let etcdsh stop and start the members. k3s runs etcd inside its own process.
+    /// Returns true if `hosts` in the profile can let etcdsh stop and start the members. k3s runs etcd inside its own
+    /// process.
     pub fn has_driver(self) -> bool {
         self != Self::Rancher(RancherProduct::K3s)
     }
@@ -159,7 +161,8 @@ impl Platform {
         format!("start etcd with the settings that this prints; {method}")
     }
 
-    /// Says how a new or reinstalled host takes the place of a removed member, if the platform has a procedure for that.
+    /// Says how a new or reinstalled host takes the place of a removed member, if the platform has a procedure for
+    /// that.
     pub fn describe_new_node(self) -> Option<String> {
         match self {
             Self::Plain | Self::Docker | Self::StatefulSet => None,

@@ -1,5 +1,5 @@
-//! The dry run of a script. Each of its changes leaves its predicted effects here, and later calls apply them to what they
-//! observe. So a step is planned on the result of the earlier ones, while its checks still reach the real hosts.
+//! The dry run of a script. Each of its changes leaves its predicted effects here, and later calls apply them to what
+//! they observe. So a step is planned on the result of the earlier ones, while its checks still reach the real hosts.
 
 use std::collections::HashMap;
 
@@ -98,7 +98,8 @@ pub fn predict_access(ctx: &CallContext<'_>, access: AccessView) -> AccessView {
     prediction.apply_to(view).inputs.access.unwrap_or(access)
 }
 
-/// Returns a view with the real members, if the predicted ones differ. Only real members have data that can be compared.
+/// Returns a view with the real members, if the predicted ones differ. Only real members have data that can be
+/// compared.
 pub fn find_real_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterView> {
     let prediction = find_prediction(ctx)?;
     let real = prediction.real.clone();
@@ -109,7 +110,8 @@ pub fn find_real_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<Clust
     Some(ClusterView { hosting: view.hosting.clone(), inputs: view.inputs.clone(), ..real })
 }
 
-/// Returns whether a member exists, runs or is down only in the prediction, so that its ports and its log say nothing about it.
+/// Returns whether a member exists, runs or is down only in the prediction, so that its ports and its log say nothing
+/// about it.
 pub(crate) fn is_only_predicted(ctx: &CallContext<'_>, id: MemberId) -> bool {
     let Some(prediction) = find_prediction(ctx) else { return false };
 

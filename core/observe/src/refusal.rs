@@ -1,11 +1,11 @@
 //! The reasons for which a step is refused. The diagnosis names them, and the guards of a change apply them.
 
-/// The largest lag, in log entries, of a member that counts as caught up. The server promotes a learner with nine tenths of the leader's
-/// log, so on an old cluster it could lack millions of entries.
+/// The largest lag, in log entries, of a member that counts as caught up. The server promotes a learner with nine
+/// tenths of the leader's log, so on an old cluster it could lack millions of entries.
 pub const MAX_LAG: i64 = 100;
 
-/// The largest allowed lag of the other members, in log entries, when a member is taken down. Members are not asked at the same instant, so
-/// under many writes they always appear to lag.
+/// The largest allowed lag of the other members, in log entries, when a member is taken down. Members are not asked at
+/// the same instant, so under many writes they always appear to lag.
 pub const MAX_OTHERS_LAG: i64 = 1_000;
 
 etcdsh_base::code_subset! {

@@ -1,4 +1,5 @@
-//! Keeps commands away from a cluster that a rebuild or a restore has replaced. Its lost members can return and serve again.
+//! Keeps commands away from a cluster that a rebuild or a restore has replaced. Its lost members can return and serve
+//! again.
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
@@ -9,7 +10,8 @@ use crate::call::context::CallContext;
 use crate::state::rebuilds::read_lineage;
 use crate::view::ClusterView;
 
-/// Lets a client read the records of a state directory. They are read at each use, because a client can outlast a rebuild.
+/// Lets a client read the records of a state directory. They are read at each use, because a client can outlast a
+/// rebuild.
 pub(crate) fn attach_rebuild_records(cluster: &Cluster, dirs: &CallerDirs) {
     let dirs = dirs.clone();
     cluster.set_successor_lookup(Box::new(move |id, revision| read_successor(&dirs, id, revision)));

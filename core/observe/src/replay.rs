@@ -1,5 +1,5 @@
-//! A recording of a cluster, and its replay. A call on a replay has neither connections nor settings, so it can reach nothing. The functions
-//! that observe ask `CallContext::replay` first; all others fail with `not_recorded`.
+//! A recording of a cluster, and its replay. A call on a replay has neither connections nor settings, so it can reach
+//! nothing. The functions that observe ask `CallContext::replay` first; all others fail with `not_recorded`.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -24,7 +24,8 @@ pub const RECORDING_FORMAT: u32 = 1;
 /// A recording has some 100 kB for each member.
 const MAX_RECORDING_SIZE: u64 = 32 << 20;
 
-/// The content of the file. A field that is added to any of its types needs a default, so that older recordings can be read.
+/// The content of the file. A field that is added to any of its types needs a default, so that older recordings can be
+/// read.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Recording {
     pub form: u32,

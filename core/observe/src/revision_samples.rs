@@ -1,10 +1,11 @@
-//! Revision samples: the revision that a cluster had at a certain time. etcd does not store this, and a compaction by age needs it. So
-//! every change records a sample.
+//! Revision samples: the revision that a cluster had at a certain time. etcd does not store this, and a compaction by
+//! age needs it. So every change records a sample.
 //!
-//! A result may be too old, but never too new, because compacted history is lost. So a sample that contradicts its neighbours is ignored: a
-//! clock may be wrong until it is set, and a cluster may be recreated under the same ID.
+//! A result may be too old, but never too new, because compacted history is lost. So a sample that contradicts its
+//! neighbours is ignored: a clock may be wrong until it is set, and a cluster may be recreated under the same ID.
 //!
-//! A line holds the time, the revision, the raft term, the system's boot id and the nanoseconds since boot, separated by blanks.
+//! A line holds the time, the revision, the raft term, the system's boot id and the nanoseconds since boot, separated
+//! by blanks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -103,8 +104,8 @@ pub fn record_revision(dirs: &CallerDirs, view: &ClusterView) {
     file.append_line(&now.format_line());
 }
 
-/// Returns the samples of the current cluster. A lower revision or term means that the cluster was recreated, so older samples belong to
-/// its predecessor.
+/// Returns the samples of the current cluster. A lower revision or term means that the cluster was recreated, so older
+/// samples belong to its predecessor.
 fn find_current_samples<'w>(written: &'w [RevisionSample], now: &RevisionSample) -> &'w [RevisionSample] {
     let pairs = written.iter().zip(written.iter().skip(1).chain([now])).enumerate();
     let breaks = pairs.filter(|(_, (earlier, later))| !later.can_follow(earlier)).map(|(at, _)| at + 1);
@@ -128,7 +129,8 @@ fn filter_plausible(current_samples: &[RevisionSample], now: &RevisionSample) ->
     let mut plausible = Vec::new();
     for sample in current_samples {
         let time = corrected_time(sample);
-        // Samples from a clock that was ahead lie after the current time, those from one that was behind lie before an earlier sample.
+        // Samples from a clock that was ahead lie after the current time, those from one that was behind lie before an
+        // earlier sample.
         if latest <= time && time <= now.time {
             latest = time;
             plausible.push(RevisionSample { time, ..sample.clone() });
@@ -249,8 +251,9 @@ pub fn descends_from(dirs: &CallerDirs, cluster: ClusterId, origin: ClusterId) -
     descendants(dirs, vec![origin.to_string()]).contains(&cluster.to_string())
 }
 
-/// Records that a cluster was restored, and its first revision. A source is a snapshot, named by its SHA-256, or the data of another
-/// cluster, named by its ID. Clients of the old cluster may use the new one, so a later restore has to begin above this revision.
+/// Records that a cluster was restored, and its first revision. A source is a snapshot, named by its SHA-256, or the
+/// data of another cluster, named by its ID. Clients of the old cluster may use the new one, so a later restore has to
+/// begin above this revision.
 pub fn record_restore(
     dirs: &CallerDirs,
     sources: impl IntoIterator<Item = String>,

@@ -1,5 +1,5 @@
-//! Asks the pods of a StatefulSet what their disks would tell. A second mount can lock etcd out of its volume, so that of a pod that
-//! serves any cluster is left alone until a plan stops it.
+//! Asks the pods of a StatefulSet what their disks would tell. A second mount can lock etcd out of its volume, so that
+//! of a pod that serves any cluster is left alone until a plan stops it.
 
 use std::time::Instant;
 
@@ -28,7 +28,8 @@ pub async fn open_unless_serving(ctx: &CallContext<'_>, host: &MemberDriver) -> 
     Some(DataOwner::Member { member: report.member_id, cluster: report.membership.cluster_id })
 }
 
-/// Describes a pod outside the quorum by its responses, if it serves under another leader. Otherwise its disk has to be read.
+/// Describes a pod outside the quorum by its responses, if it serves under another leader. Otherwise its disk has to be
+/// read.
 pub(crate) async fn read_rival_pod(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -84,7 +85,8 @@ fn describe_data(report: ServerReport) -> DataCopy {
     DataCopy::new(Ok(database), log)
 }
 
-/// Returns the report of a pod that has a leader, unless its volume is open. That of a pod without a leader is open from now on.
+/// Returns the report of a pod that has a leader, unless its volume is open. That of a pod without a leader is open
+/// from now on.
 async fn ask_serving_pod(ctx: &CallContext<'_>, name: &str) -> Option<ServerReport> {
     let cluster = ctx.require_cluster().ok()?;
     cluster.profile().statefulset()?;

@@ -1,5 +1,6 @@
-//! The state of each member. `gather` finds the cluster, and the `read_` modules, `compare` and `rebuilds` read the `facts` about it. All
-//! else is pure: `inference` turns the facts into `evidence`, and `states` gives each member one state.
+//! The state of each member. `gather` finds the cluster, and the `read_` modules, `compare` and `rebuilds` read the
+//! `facts` about it. All else is pure: `inference` turns the facts into `evidence`, and `states` gives each member one
+//! state.
 
 mod advice;
 pub mod cluster_choice;

@@ -1,4 +1,5 @@
-//! The view of a cluster without a responding member. The members' hosts provide the member list on disk and the state of the processes.
+//! The view of a cluster without a responding member. The members' hosts provide the member list on disk and the state
+//! of the processes.
 
 use std::time::Duration;
 
@@ -252,7 +253,8 @@ pub(crate) async fn read_view(ctx: &CallContext<'_>, may_assume: bool) -> Result
     Ok(Some(ClusterView { hosting: HostAccess::Drivers(hosts), ..ClusterView::unconfirmed(cluster_id, members) }))
 }
 
-/// Returns a member for each host, and the others in the settings of a discovered etcd. One without a WAL has its position as its ID.
+/// Returns a member for each host, and the others in the settings of a discovered etcd. One without a WAL has its
+/// position as its ID.
 fn assume_members(profile: &Profile, hosts: &[HostObservation]) -> Vec<Member> {
     let assume = |(number, host): (u64, &HostObservation)| Member {
         id: if let DataOwner::Member { member, .. } = host.view.data { member } else { MemberId(number) },
@@ -316,7 +318,8 @@ fn find_successor_on_hosts(cluster: &Cluster, hosts: &[HostObservation]) -> Opti
     on_disks.iter().filter_map(|id| cluster.find_successor(*id, None)).find(|new| on_disks.contains(new))
 }
 
-/// Returns the stored members. Older versions do not store the name of an added member, so the host with its data provides it.
+/// Returns the stored members. Older versions do not store the name of an added member, so the host with its data
+/// provides it.
 fn name_members(stored: StoredState, hosts: &[HostObservation]) -> Vec<Member> {
     let find_name = |member: &Member| {
         let has_own_data =

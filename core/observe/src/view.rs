@@ -63,7 +63,8 @@ impl MemberView {
         status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|result| result.as_ref().err())))
     }
 
-    /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as before 3.6.
+    /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as
+    /// before 3.6.
     pub fn size_and_quota(&self, quota: Option<i64>) -> Option<(i64, i64)> {
         self.known_status().and_then(|status| Some((status.db_size, status.db_quota.or(quota)?)))
     }
@@ -72,7 +73,8 @@ impl MemberView {
         self.known_status().and_then(|status| Version::parse(&status.version))
     }
 
-    /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a learner.
+    /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a
+    /// learner.
     pub fn is_serving(&self) -> bool {
         let is_ok = |answer: &Option<MemberResponse<()>>| matches!(answer, Some(Ok(())));
         let reads = if self.member.is_learner { is_ok(&self.serializable) } else { is_ok(&self.linearizable) };
@@ -146,7 +148,8 @@ impl MemberFailure {
     }
 }
 
-/// Shortens the message of a failure for the row of its member: without the member's endpoint, and the number of a system error.
+/// Shortens the message of a failure for the row of its member: without the member's endpoint, and the number of a
+/// system error.
 pub fn shorten_failure(member: &MemberView, message: &str) -> String {
     let own = member.endpoint.as_ref().and_then(|endpoint| message.strip_prefix(&format!("{endpoint}: ")));
     let cause = own.unwrap_or(message);
@@ -271,14 +274,15 @@ impl ClusterView {
         self.members.iter().filter(|member| member.member.is_learner)
     }
 
-    /// Returns the number of voters that serve linearizable reads. Alarms do not matter, because a member with an alarm still votes.
+    /// Returns the number of voters that serve linearizable reads. Alarms do not matter, because a member with an alarm
+    /// still votes.
     pub fn healthy_voters(&self) -> usize {
         self.voters().filter(|member| member.is_serving()).count()
     }
 
-    /// Returns this view, unless missing permissions hide the members' health. That is the case if a member rejects the user and no voter
-    /// serves. A server of 3.4 lists the members for every user, and one of 3.6 before 3.6.12 reports its status only to root. An existing
-    /// quorum would then seem lost.
+    /// Returns this view, unless missing permissions hide the members' health. That is the case if a member rejects the
+    /// user and no voter serves. A server of 3.4 lists the members for every user, and one of 3.6 before 3.6.12 reports
+    /// its status only to root. An existing quorum would then seem lost.
     ///
     /// # Errors
     /// The member's rejection.
@@ -307,7 +311,8 @@ impl ClusterView {
         self.confirmed && self.healthy_voters() >= self.quorum_size()
     }
 
-    /// Returns whether too few voters run for a quorum. A member that is started then does not serve until others run too.
+    /// Returns whether too few voters run for a quorum. A member that is started then does not serve until others run
+    /// too.
     pub fn has_too_few_running(&self) -> bool {
         let runs = |member: &&MemberView| {
             !matches!(self.assess_member(member), MemberVerdict::Down | MemberVerdict::Unstarted)
@@ -315,8 +320,9 @@ impl ClusterView {
         self.voters().filter(runs).count() < self.quorum_size()
     }
 
-    /// Returns the members that run or respond but do not serve, if they and the serving ones are enough for a quorum. They may be
-    /// starting, or have lost their leader. Members that hang are excluded, because the observation already waited for them.
+    /// Returns the members that run or respond but do not serve, if they and the serving ones are enough for a quorum.
+    /// They may be starting, or have lost their leader. Members that hang are excluded, because the observation already
+    /// waited for them.
     pub fn list_starting(&self) -> Vec<String> {
         let has_process = |member: &MemberView| {
             self.hosting
@@ -355,8 +361,8 @@ impl ClusterView {
         self.get(id).ok_or_else(|| Error::internal("the view lacks a member of its own membership list"))
     }
 
-    /// Returns the ID of the member with this name, ID or URL. The ID of a removed member is accepted while it has an alarm, because etcd
-    /// keeps the alarms of removed members.
+    /// Returns the ID of the member with this name, ID or URL. The ID of a removed member is accepted while it has an
+    /// alarm, because etcd keeps the alarms of removed members.
     ///
     /// # Errors
     /// No member or more than one matches.
@@ -409,7 +415,8 @@ impl ClusterView {
         if self.is_not_reached(view) { MemberVerdict::NotReached } else { view.assess_with_alarms(&self.alarms) }
     }
 
-    /// Returns the alarms without a current member: the member was removed, or is unknown. They count for the whole cluster.
+    /// Returns the alarms without a current member: the member was removed, or is unknown. They count for the whole
+    /// cluster.
     pub fn orphaned_alarms(&self) -> impl Iterator<Item = &Alarm> {
         self.alarms.iter().filter(|alarm| self.get(alarm.member_id).is_none())
     }
@@ -425,7 +432,8 @@ impl ClusterView {
         self.statuses().map(|status| status.revision).max()
     }
 
-    /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters count.
+    /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters
+    /// count.
     pub fn common_revision(&self) -> Option<Revision> {
         let find_lowest = |needs_leader: bool| {
             let known = self.voters().filter_map(MemberView::known_status);
@@ -439,15 +447,15 @@ impl ClusterView {
         self.members.iter().filter_map(MemberView::etcd_version).min()
     }
 
-    /// Returns whether a member has different data than the majority, or an alarm that prevents it from leading. NOSPACE does not, because
-    /// it affects the whole cluster.
+    /// Returns whether a member has different data than the majority, or an alarm that prevents it from leading.
+    /// NOSPACE does not, because it affects the whole cluster.
     pub fn is_unfit_to_lead(&self, id: MemberId) -> bool {
         self.has_different_data(id)
             || self.alarms.iter().any(|alarm| alarm.member_id == id && alarm.kind != AlarmKind::NoSpace)
     }
 
-    /// Returns the healthy voter with the smallest lag, other than the current leader. A member with a NOSPACE alarm qualifies, because
-    /// the alarm blocks writes in the whole cluster.
+    /// Returns the healthy voter with the smallest lag, other than the current leader. A member with a NOSPACE alarm
+    /// qualifies, because the alarm blocks writes in the whole cluster.
     pub fn choose_transferee(&self) -> Option<&MemberView> {
         let leader = self.leader().map(|member| member.member.id);
         self.voters()
@@ -479,8 +487,9 @@ impl ClusterView {
         }
     }
 
-    /// Returns the member that was added with these peer URLs but has never started. An existing voter also satisfies a request for a
-    /// learner, which is only the usual first step. An existing learner does not satisfy a request for a voter.
+    /// Returns the member that was added with these peer URLs but has never started. An existing voter also satisfies a
+    /// request for a learner, which is only the usual first step. An existing learner does not satisfy a request for a
+    /// voter.
     pub fn find_unstarted(&self, peer_urls: &[String], learner: bool) -> Option<&MemberView> {
         let is_waiting = |member: &&MemberView| !member.member.has_started() && (learner || !member.member.is_learner);
         self.members.iter().filter(is_waiting).find(|member| same_urls(&member.member.peer_urls, peer_urls))
@@ -525,7 +534,8 @@ impl ClusterView {
         self.get(id).map_or_else(|| id.to_string(), |member| member.member.display_name_with_id())
     }
 
-    /// Returns true if another member has the name of one. etcd lists a member under the `--name` of the last process on its data.
+    /// Returns true if another member has the name of one. etcd lists a member under the `--name` of the last process
+    /// on its data.
     pub fn shares_name(&self, one: &Member) -> bool {
         one.has_started() && self.members.iter().any(|other| other.member.id != one.id && other.member.name == one.name)
     }
@@ -603,7 +613,8 @@ impl ClusterView {
         }
     }
 
-    /// Replaces a leader that is down. The remaining voters elect another one if they have a quorum, but which one is unknown.
+    /// Replaces a leader that is down. The remaining voters elect another one if they have a quorum, but which one is
+    /// unknown.
     pub fn replace_leader(&mut self, id: MemberId) {
         let next =
             self.voters().find(|member| member.member.id != id && member.is_serving()).map(|member| member.member.id);

@@ -1,5 +1,5 @@
-//! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a panic in a
-//! plugin would also end all other calls of that plugin.
+//! Synchronous entry point to the asynchronous core. It handles Ctrl-C, and turns a panic into an error, because a
+//! panic in a plugin would also end all other calls of that plugin.
 
 mod local_etcd;
 mod multi_cluster;
@@ -328,8 +328,8 @@ impl OperationRunner {
         if matches!(source, Some(DataSource::File(_))) { Ok(None) } else { Ok(Some(replay)) }
     }
 
-    /// Runs a call to its end on the caller's thread. Ctrl-C drops a reading operation at once. A changing operation continues to
-    /// its next safe point, and reports its progress.
+    /// Runs a call to its end on the caller's thread. Ctrl-C drops a reading operation at once. A changing operation
+    /// continues to its next safe point, and reports its progress.
     ///
     /// # Errors
     /// The operation failed.

@@ -183,7 +183,8 @@ fn suggest_for_first_words(words: &[String], length: usize) -> Option<(&'static 
     Some((find_entry(spec.name)?, length))
 }
 
-/// Returns the short form of a flag on the command line, unless kubectl or the user's own command may have the same one.
+/// Returns the short form of a flag on the command line, unless kubectl or the user's own command may have the same
+/// one.
 pub fn find_short_flag(entry: &CatalogueEntry, param: &Param) -> Option<char> {
     let short = param.short_flag()?;
     let is_foreign = OPTIONS.iter().any(|(operations, options, _)| {
@@ -213,7 +214,8 @@ fn is_option(word: &str) -> bool {
     word.len() > 1 && word.starts_with('-')
 }
 
-/// Splits words into options, as `--name` or `--name=value`, and operands. In a command of etcdctl, `--prefix` is a switch.
+/// Splits words into options, as `--name` or `--name=value`, and operands. In a command of etcdctl, `--prefix` is a
+/// switch.
 fn split_words(
     words: &[String],
     entry: Option<&'static CatalogueEntry>,

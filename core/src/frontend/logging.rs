@@ -1,4 +1,5 @@
-//! Logging, which is off by default. `ETCDSH_LOG` sets the level. The log goes to standard error, or to the file in `ETCDSH_LOG_FILE`.
+//! Logging, which is off by default. `ETCDSH_LOG` sets the level. The log goes to standard error, or to the file in
+//! `ETCDSH_LOG_FILE`.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;

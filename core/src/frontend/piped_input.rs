@@ -1,5 +1,5 @@
-//! Applies the input of a pipeline to a call. Lists and bytes are used or refused. A single item is used only where it is clearly meant,
-//! because a loop also passes its item to commands that do not want it.
+//! Applies the input of a pipeline to a call. Lists and bytes are used or refused. A single item is used only where it
+//! is clearly meant, because a loop also passes its item to commands that do not want it.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -141,7 +141,8 @@ impl PipedCall {
         self.list_targets().iter().map(|param| param.name).find(|name| is_given(&self.args, name))
     }
 
-    /// Returns whether the call passes null for a target that it needs, as after a failed lookup. The item of a loop is not meant then.
+    /// Returns whether the call passes null for a target that it needs, as after a failed lookup. The item of a loop is
+    /// not meant then.
     fn has_null_target(&self) -> bool {
         // Without an optional member, the operation would choose one itself.
         let is_needed = |param: &Param| param.required || self.entry.spec.input != Some(PipedInput::Members);
@@ -339,8 +340,8 @@ impl PipedCall {
         if is_same { Ok(()) } else { Err(self.refuse_input("list")) }
     }
 
-    /// Returns the items of each argument that a list may repeat, and those of all positional ones together. If the call names a target,
-    /// only that counts. A prefix stands for other keys than itself.
+    /// Returns the items of each argument that a list may repeat, and those of all positional ones together. If the
+    /// call names a target, only that counts. A prefix stands for other keys than itself.
     fn list_named_items(&self) -> Vec<BTreeSet<Vec<u8>>> {
         let mut target = self.given_target();
         if target.is_none() && is_given(&self.args, "prefix") {
@@ -383,7 +384,8 @@ impl PipedCall {
         Some(read.map(|_| content))
     }
 
-    /// Makes a single item the target if it names a member of the cluster. So does a misspelled name, which the operation then refuses.
+    /// Makes a single item the target if it names a member of the cluster. So does a misspelled name, which the
+    /// operation then refuses.
     ///
     /// # Errors
     /// The members are not known, so the item may have been meant.
@@ -423,7 +425,8 @@ impl PipedCall {
         Ok(())
     }
 
-    /// Runs the call: once, or once for each piped backup. A backup whose run fails gets a warning, and a row that is not `ok`.
+    /// Runs the call: once, or once for each piped backup. A backup whose run fails gets a warning, and a row that is
+    /// not `ok`.
     ///
     /// # Errors
     /// All runs failed, or one was interrupted.

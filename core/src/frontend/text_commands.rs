@@ -137,7 +137,8 @@ fn parse_arguments(words: &[String], params: &[KnownParam]) -> Option<Vec<Comman
     Some(arguments)
 }
 
-/// Finds an option by its name. Options of several commands may share it, and then one with a value is preferred to a switch.
+/// Finds an option by its name. Options of several commands may share it, and then one with a value is preferred to a
+/// switch.
 fn find_option(name: &str, params: &[KnownParam]) -> Option<KnownParam> {
     let named = || params.iter().filter(|(param, _)| !param.positional && param.name == name);
     named().find(|(param, _)| param.kind != Kind::Bool).or_else(|| named().next()).copied()

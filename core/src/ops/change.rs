@@ -419,7 +419,8 @@ fn convert_json(json: serde_json::Value) -> Value {
     }
 }
 
-/// Converts a JSON field of a journal. Sizes and durations are stored as plain numbers and recognized by the name of the field.
+/// Converts a JSON field of a journal. Sizes and durations are stored as plain numbers and recognized by the name of
+/// the field.
 fn convert_field(name: String, json: serde_json::Value) -> (String, Value) {
     let value = match (name.as_str(), convert_json(json)) {
         ("freed" | "size" | "quota" | "db_size_before" | "db_size_after", Value::Int(bytes)) => Value::Size(bytes),

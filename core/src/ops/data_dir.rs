@@ -388,7 +388,8 @@ impl RepairPlan {
     fn plan_member_files(&self, ctx: &CallContext<'_>, saved: SavedDatabase) -> Result<NewMemberFiles> {
         let member = self.only_member()?;
         let mut identity = self.identity.clone();
-        // An etcd that is waiting for the lock has opened the old database. It exits, because that is behind the new WAL.
+        // An etcd that is waiting for the lock has opened the old database. It exits, because that is behind the new
+        // WAL.
         identity.index += 1;
 
         let old = self.survey.wal.owner;

@@ -95,7 +95,8 @@ impl ClusterChange for DefragOperation {
         }
 
         for member in order_members(view, members.as_deref())? {
-            // Learners are skipped unless they are named. The guard refuses those, because etcd does not defragment learners.
+            // Learners are skipped unless they are named. The guard refuses those, because etcd does not defragment
+            // learners.
             if member.member.is_learner && members.is_none() {
                 continue;
             }
@@ -151,8 +152,9 @@ const SIZES_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// Number of checks that must see a write before the sizes count as current.
 const MIN_CHECKS_WITH_WRITES: u32 = 4;
 
-/// Waits until the reported sizes are current and reads them again. Pages that a compaction freed count as free only after some commits,
-/// and a member commits only when there are writes. Without writes, the sizes prove nothing, but a defragmentation also disturbs no client.
+/// Waits until the reported sizes are current and reads them again. Pages that a compaction freed count as free only
+/// after some commits, and a member commits only when there are writes. Without writes, the sizes prove nothing, but a
+/// defragmentation also disturbs no client.
 async fn refresh_sizes(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<bool> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.lock().facts.newest_view().newest_revision() > view.newest_revision());

@@ -14,7 +14,8 @@ use serde::Deserialize;
 use crate::ops::prelude::*;
 use crate::ops::put::read_input;
 
-/// The largest size of keys and values that are deleted at once. The members load them into memory to compare their revisions.
+/// The largest size of keys and values that are deleted at once. The members load them into memory to compare their
+/// revisions.
 const MAX_DELETED_BYTES: i64 = 1 << 30;
 
 args! {
@@ -33,7 +34,8 @@ args! {
         stdin: bool,
         /// Delete the key only if it still has this mod_revision.
         mod_revision: Option<i64>,
-        /// Rows of `keys` to delete, in a script. Nothing is deleted unless each key still has the mod_revision of its row.
+        /// Rows of `keys` to delete, in a script. Nothing is deleted unless each key still has the mod_revision of its
+        /// row.
         rows: Option<Vec<RowGroup>>,
         /// File with such rows, in JSON or JSON Lines.
         rows_file: Option<PathBuf>,

@@ -244,8 +244,8 @@ impl ClusterChange for DowngradeCancel {
     }
 }
 
-/// Checks the settings of the members against an older version. etcd does not check them, and a member with unsupported settings does not
-/// start.
+/// Checks the settings of the members against an older version. etcd does not check them, and a member with unsupported
+/// settings does not start.
 async fn check_older_settings(ctx: &CallContext<'_>, view: &ClusterView, to: Version) -> Result<Vec<VersionFinding>> {
     let inspection = inspect_cluster(ctx, view, to).await?;
     let mut findings = Vec::new();

@@ -1,5 +1,5 @@
-//! Kubernetes objects, from a cluster or a file. Only `kube repair` writes. This file finds the objects of a store: the storage prefix,
-//! and the resource of a kind.
+//! Kubernetes objects, from a cluster or a file. Only `kube repair` writes. This file finds the objects of a store: the
+//! storage prefix, and the resource of a kind.
 
 pub(crate) mod get;
 pub(crate) mod list;
@@ -77,7 +77,8 @@ impl ScopeRequest {
         self.kind.as_deref().is_some_and(|kind| find_built_in_resource(kind).is_none())
     }
 
-    /// Returns whether a kind has no definition. API servers of other projects, and newer ones, have kinds that only their keys show.
+    /// Returns whether a kind has no definition. API servers of other projects, and newer ones, have kinds that only
+    /// their keys show.
     fn lacks_definition(&self, definitions: &[CustomResource]) -> bool {
         let is_missing = |kind: &str| !definitions.iter().any(|definition| definition.has_name(kind));
         self.needs_definitions() && self.kind.as_deref().is_some_and(is_missing)

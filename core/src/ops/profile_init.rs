@@ -41,7 +41,8 @@ args! {
         context: Option<String>,
         /// With `--statefulset`, the image of the pods that reach its volumes; by default debian:12-slim.
         access_image: Option<String>,
-        /// With `--statefulset`, the Secret that has a client certificate in tls.crt and tls.key; by default that of the pods.
+        /// With `--statefulset`, the Secret that has a client certificate in tls.crt and tls.key; by default that of
+        /// the pods.
         tls_secret: Option<String>,
         /// With `--statefulset`, the Secret that has the password of root, as NAME/KEY; by default that of the pods.
         password_secret: Option<String>,

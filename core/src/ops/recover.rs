@@ -1,5 +1,6 @@
-//! `cluster recover`: diagnoses all members, carries out the plan, and repeats both until nothing is left to do. A start can show that a
-//! disk is outdated, and only a running member can be compared with a cluster that was compacted since.
+//! `cluster recover`: diagnoses all members, carries out the plan, and repeats both until nothing is left to do. A
+//! start can show that a disk is outdated, and only a running member can be compared with a cluster that was compacted
+//! since.
 
 mod arguments;
 mod backups;
@@ -29,7 +30,8 @@ args! {
     pub struct Args() {
         /// Member whose data are kept if members contradict each other. Data that contradict them are archived.
         source: Option<String>,
-        /// Members whose hosts are gone for good. They are left out of the cluster, and must never start on their old data.
+        /// Members whose hosts are gone for good. They are left out of the cluster, and must never start on their old
+        /// data.
         lost: Vec<String>,
         /// Hosts of the profile that are no members, and should join. Their old data are archived.
         rejoin: Vec<String>,

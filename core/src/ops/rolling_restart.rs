@@ -213,8 +213,8 @@ async fn plan_ca_reload(
     if plan.steps.is_empty() { Ok(None) } else { Ok(Some((plan, facts.view))) }
 }
 
-/// Returns the selected members in order: the member that an interrupted run took down, stopped members, learners, followers,
-/// and the leader last.
+/// Returns the selected members in order: the member that an interrupted run took down, stopped members, learners,
+/// followers, and the leader last.
 pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRef]>) -> Result<Vec<&'v MemberView>> {
     let mut members: Vec<&MemberView> = view.members.iter().filter(|member| member.member.has_started()).collect();
     if let Some(wanted) = wanted {

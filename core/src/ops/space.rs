@@ -88,7 +88,8 @@ impl ClusterChange for SpaceRecover {
         let common = view.common_revision().map_or(newest, |revision| revision.0);
         let revision = args.revision.unwrap_or(common - args.keep).max(1);
 
-        // If the quota is not reported, the size of a database with a NOSPACE alarm stands for it, because that size reached the quota.
+        // If the quota is not reported, the size of a database with a NOSPACE alarm stands for it, because that size
+        // reached the quota.
         let alarmed = view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace);
         let sizes =
             alarmed.clone().filter_map(|alarm| view.get(alarm.member_id)?.known_status().map(|status| status.db_size));
@@ -174,7 +175,8 @@ pub(super) async fn list_sizes_and_quotas(ctx: &CallContext<'_>, view: &ClusterV
     facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known)).collect()
 }
 
-/// Refuses a recovery that cannot succeed: the current values alone fill the quota, or a learner is full, which etcd does not defragment.
+/// Refuses a recovery that cannot succeed: the current values alone fill the quota, or a learner is full, which etcd
+/// does not defragment.
 fn refuse_futile_recovery(view: &ClusterView, quota: Option<i64>) -> Vec<StepRefusal> {
     let refuse =
         |message, remedy: &str| StepRefusal { code: RefusalCode::SpaceNotFree, message, remedy: remedy.to_owned() };
@@ -205,8 +207,8 @@ fn refuse_futile_recovery(view: &ClusterView, quota: Option<i64>) -> Vec<StepRef
 const PAGE_BYTES: usize = 4 << 20;
 /// Number of keys in the first page, because their size is not known yet.
 const FIRST_LIMIT: i64 = 4;
-/// Minimum size of a row without its key and value: page element (16), revision (17), and tags, lengths and numbers of the record
-/// (15; bbolt `internal/common/page.go`, etcd `server/storage/mvcc/revision.go`, `api/mvccpb/kv.proto`).
+/// Minimum size of a row without its key and value: page element (16), revision (17), and tags, lengths and numbers of
+/// the record (15; bbolt `internal/common/page.go`, etcd `server/storage/mvcc/revision.go`, `api/mvccpb/kv.proto`).
 const ROW_OVERHEAD: usize = 48;
 /// Limit for the size of all reads, to spare a cluster that is in trouble.
 const MAX_READ_BYTES: usize = 256 << 20;
@@ -237,8 +239,8 @@ struct SpaceScan {
 /// The name under which a recording stores the result of `analyze_space`.
 pub(crate) const SPACE_BREAKDOWN: &str = "breakdown of the space";
 
-/// Analyzes the space of the largest database, from the status of its member and a limited read of the current keys. Read errors do not
-/// stop the recovery.
+/// Analyzes the space of the largest database, from the status of its member and a limited read of the current keys.
+/// Read errors do not stop the recovery.
 ///
 /// # Errors
 /// Ctrl-C was pressed.
@@ -339,8 +341,8 @@ async fn scan_keys(ctx: &CallContext<'_>, node: &Node) -> Result<SpaceScan> {
     Ok(scan)
 }
 
-/// Returns the number of keys for the next page. It fills the page if the keys keep their size. It grows at most fourfold, because they
-/// may be larger.
+/// Returns the number of keys for the next page. It fills the page if the keys keep their size. It grows at most
+/// fourfold, because they may be larger.
 fn next_limit(limit: i64, page_size: usize) -> i64 {
     let fitting = limit.saturating_mul(i64::try_from(PAGE_BYTES).unwrap_or(i64::MAX))
         / i64::try_from(page_size.max(1)).unwrap_or(i64::MAX);

@@ -163,9 +163,9 @@ record! {
         /// Verdict: healthy, degraded, unresponsive, down, unstarted or not_reached.
         #[role(Verdict)]
         verdict: MemberVerdict,
-        /// State from all evidence, including the member's process, log and disk: healthy, lagging, waiting, frozen, stopped,
-        /// unstarted, no_data, stale_data, corrupt_database, corrupt_wal, diverged, other_cluster, removed, cannot_start,
-        /// disk_full or unknown.
+        /// State from all evidence, including the member's process, log and disk: healthy, lagging, waiting, frozen,
+        /// stopped, unstarted, no_data, stale_data, corrupt_database, corrupt_wal, diverged, other_cluster, removed,
+        /// cannot_start, disk_full or unknown.
         #[role(Detail)]
         state: MemberState,
         /// Problem that was found; null if there is none.
@@ -310,14 +310,16 @@ fn warn_of_set_faults(ctx: &CallContext<'_>, view: &ClusterView) {
     }
 }
 
-/// Returns the screen for a cluster that an earlier call has seen. The error follows it, with the cause for each endpoint.
+/// Returns the screen for a cluster that an earlier call has seen. The error follows it, with the cause for each
+/// endpoint.
 fn describe_silence(ctx: &CallContext<'_>) -> ResultScreen {
     let answer = format!("No member of {} responds to this host: its reads and writes fail.", ctx.name_source());
     ResultScreen::new(answer)
         .with_lines(["If all are down, run `cluster recover --dry-run` before you start any.".to_owned()])
 }
 
-/// Returns the rows once all are healthy. A script must not go on after a timeout, so that is an error, which has the rows too.
+/// Returns the rows once all are healthy. A script must not go on after a timeout, so that is an error, which has the
+/// rows too.
 async fn wait_until_healthy(ctx: &CallContext<'_>, limit: ElapsedTime) -> Result<Vec<HealthRow>> {
     let polling =
         poll_until(ctx, "all members are healthy", limit.to_duration(), async || match poll_health(ctx).await {

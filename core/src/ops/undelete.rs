@@ -170,8 +170,8 @@ const FIRST_SEARCH: i64 = 100;
 /// The factor by which the next, older part of the history is longer.
 const SEARCH_GROWTH: i64 = 8;
 
-/// Returns the revision of the last deletion. A server reads the whole history from the first revision of a scan on, so the search begins
-/// with the newest part. It stops when the next older part has no deletion.
+/// Returns the revision of the last deletion. A server reads the whole history from the first revision of a scan on, so
+/// the search begins with the newest part. It stops when the next older part has no deletion.
 async fn find_last_deletion(
     ctx: &CallContext<'_>,
     view: &ClusterView,

@@ -285,8 +285,8 @@ impl WatchReader {
         Ok(stream)
     }
 
-    /// Checks that the revision before the next one is readable. A server accepts a watch from the compacted revision itself, but some
-    /// versions have removed the deletions at that revision.
+    /// Checks that the revision before the next one is readable. A server accepts a watch from the compacted revision
+    /// itself, but some versions have removed the deletions at that revision.
     async fn check_not_compacted(&self, next: Revision) -> Result<()> {
         let query =
             RangeQuery { revision: (next.0 - 1).max(1), ..build_probe(&self.query, ReadConsistency::Serializable) };

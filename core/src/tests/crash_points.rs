@@ -1,5 +1,6 @@
-//! Changes that crash at every point, on a cluster without servers. They are resumed with their journal, or repeated without it, and have to
-//! end like an uninterrupted run. `tests/tests/it/changes/crash_points.rs` does this at a few points on real clusters.
+//! Changes that crash at every point, on a cluster without servers. They are resumed with their journal, or repeated
+//! without it, and have to end like an uninterrupted run. `tests/tests/it/changes/crash_points.rs` does this at a few
+//! points on real clusters.
 
 pub(super) mod cases;
 mod model_cluster;
@@ -162,7 +163,8 @@ fn run_again(case: &CrashCase, point: &CrashPoint, journal: JournalState, dirs: 
     ModelRun::execute(case, point.clone(), args, Some(&state), dirs)
 }
 
-/// Completes a crashed change, and compares the cluster with that after an uninterrupted run. Returns the further crash points.
+/// Completes a crashed change, and compares the cluster with that after an uninterrupted run. Returns the further crash
+/// points.
 fn complete_change(
     case: &CrashCase,
     point: &CrashPoint,

@@ -158,7 +158,8 @@ fn only_a_learner_that_the_plan_adds_gets_a_join_wal() {
     }
 }
 
-/// The case of etcd issues 10254, 20269 and 21178: a member that has joined and lost its data never starts again under its ID.
+/// The case of etcd issues 10254, 20269 and 21178: a member that has joined and lost its data never starts again under
+/// its ID.
 #[test]
 fn new_member_without_data_is_removed_and_added_again() {
     let lost = with_second_member(

@@ -146,7 +146,8 @@ fn run_command(before: &ClusterView, line: &str) -> Result<ClusterView, Vec<Step
     Ok(view)
 }
 
-/// Returns the commands in a remedy that change the cluster, and need neither a choice of the user nor another repair first.
+/// Returns the commands in a remedy that change the cluster, and need neither a choice of the user nor another repair
+/// first.
 fn list_commands(remedy: &str) -> Vec<&str> {
     let is_whole = |line: &&str| {
         let Some(TextCommand { entry: Some(entry), arguments }) = TextCommand::parse(line) else { return false };

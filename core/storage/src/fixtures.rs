@@ -363,8 +363,8 @@ pub fn database_applied_to(index: u8) -> Vec<u8> {
     database_file(&[("key", vec![]), ("meta", meta)])
 }
 
-/// Writes an executable script. Another process writes it: a program that any other thread starts would inherit the open file for a
-/// moment, and running the script would fail with "Text file busy".
+/// Writes an executable script. Another process writes it: a program that any other thread starts would inherit the
+/// open file for a moment, and running the script would fail with "Text file busy".
 pub fn write_program(path: &Path, text: &str) {
     let mut shell = std::process::Command::new("/bin/sh");
     shell.args(["-c", r#"printf %s "$1" >"$0" && chmod 755 "$0""#]).arg(path).arg(text);

@@ -1,5 +1,5 @@
-//! Readers and writers of etcd's files: the database, the WAL and the `.snap` files. Every length is checked before it is used. A file that
-//! is read is never opened for writing. Output goes to another file, which the caller has created.
+//! Readers and writers of etcd's files: the database, the WAL and the `.snap` files. Every length is checked before it
+//! is used. A file that is read is never opened for writing. Output goes to another file, which the caller has created.
 //!
 //! Modules in reading order: errors with their location ([`storage_error`]), the bbolt file ([`bolt`]), the check that
 //! it belongs to etcd ([`store`]), the rows of keys ([`mvcc`]), etcd's own records ([`schema`]), one sequential read
@@ -8,11 +8,12 @@
 //! ([`usage`]), grouped by prefix ([`prefix`]), the leases ([`leases`]), the differences between two stores ([`diff`]),
 //! the WAL ([`wal`]), the `.snap` files with the v2 store ([`snap`], [`v2`]) and the copy of a file ([`copy`]).
 //! Compressed files are unpacked first ([`archive`]), and encrypted ones are read in place ([`encryption`]). A snapshot
-//! and the events after it make another snapshot ([`changes`]), and so do the remains of a damaged data directory ([`repair`]).
+//! and the events after it make another snapshot ([`changes`]), and so do the remains of a damaged data directory
+//! ([`repair`]).
 //!
-//! The number of reads of a file does not depend on its size. Memory: about 4 MB for the data being read, a bit for each page, up to 24
-//! bytes for each key, and the size of the largest page, which grows with the largest value. Keys are sorted in a fixed amount of memory
-//! (`key_sorter`), with a temporary file if they need more (`spill`).
+//! The number of reads of a file does not depend on its size. Memory: about 4 MB for the data being read, a bit for
+//! each page, up to 24 bytes for each key, and the size of the largest page, which grows with the largest value. Keys
+//! are sorted in a fixed amount of memory (`key_sorter`), with a temporary file if they need more (`spill`).
 
 pub mod archive;
 pub mod bolt;

@@ -1,8 +1,8 @@
 //! Kubernetes in etcd.
 //!
-//! Modules in reading order: keys ([`storage_key`]), names of kinds (`kind_names`), values and their metadata ([`stored_value`]), the
-//! schema of protobuf objects (`schema`), its use (`decode`), and whole objects ([`object`]) with what API servers convert and
-//! what a manifest omits (`manifest`).
+//! Modules in reading order: keys ([`storage_key`]), names of kinds (`kind_names`), values and their metadata
+//! ([`stored_value`]), the schema of protobuf objects (`schema`), its use (`decode`), and whole objects ([`object`])
+//! with what API servers convert and what a manifest omits (`manifest`).
 
 mod decode;
 pub mod json_value;

@@ -1,8 +1,8 @@
 //! Creates the data directory of one member of a new cluster from a snapshot, like `etcdutl snapshot restore`. The
 //! snapshot is read once and never written to. The data directory is created completely or not at all.
 //!
-//! In reading order: the options ([`RestoreSpec`]), the members and their IDs ([`NewCluster`]), the changes to the database,
-//! the WAL and the `.snap` file, and the files on disk (`data_dir_builder`).
+//! In reading order: the options ([`RestoreSpec`]), the members and their IDs ([`NewCluster`]), the changes to the
+//! database, the WAL and the `.snap` file, and the files on disk (`data_dir_builder`).
 //!
 //! Differences from etcdutl: a corrupt file or a full disk leaves nothing behind. A bump counts from the revision of
 //! the store and not from its newest row (etcd issue 17780). The URLs of a member are compared as strings. If the
@@ -71,8 +71,8 @@ pub struct RestoreSpec {
     pub wal_dir: Option<PathBuf>,
     /// The number to add to the revision, so that clients never see an old revision with other content.
     pub bump_revision: Option<u64>,
-    /// Marks all older revisions as compacted, so that watchers resync. As in etcdutl, it is required with a bump, and not
-    /// allowed without.
+    /// Marks all older revisions as compacted, so that watchers resync. As in etcdutl, it is required with a bump, and
+    /// not allowed without.
     pub mark_compacted: bool,
     /// The etcd version to restore for, if it differs from that of the snapshot.
     pub target_version: Option<Version>,
@@ -245,8 +245,9 @@ pub fn plan_cluster(spec: &RestoreSpec) -> Result<NewCluster> {
     Ok(cluster)
 }
 
-/// Writes the database, and returns the verified SHA-256 of the data that was read. The pages are always checked, because etcd
-/// would not start with corrupt ones. If the SHA-256 is not checked, so are the revisions: etcd would start with half of the keys missing.
+/// Writes the database, and returns the verified SHA-256 of the data that was read. The pages are always checked,
+/// because etcd would not start with corrupt ones. If the SHA-256 is not checked, so are the revisions: etcd would
+/// start with half of the keys missing.
 fn write_database(
     image: &BoltFile,
     planned: &RestoreChanges,
@@ -403,8 +404,8 @@ fn plan_changes(image: &BoltFile, cluster: &NewCluster, spec: &RestoreSpec) -> R
     })
 }
 
-/// Adds a bump to a revision. etcd counts from the newest row instead. If that row was compacted, it may be lower than the
-/// revision of the store.
+/// Adds a bump to a revision. etcd counts from the newest row instead. If that row was compacted, it may be lower than
+/// the revision of the store.
 ///
 /// # Errors
 /// The result exceeds the highest revision.
@@ -441,8 +442,8 @@ pub(crate) fn read_rows(
     Ok(rows)
 }
 
-// The WAL and the `.snap` file of a restored member. They are the raft history of a cluster in which the members were added
-// one after another in the order of their IDs, and nothing else happened.
+// The WAL and the `.snap` file of a restored member. They are the raft history of a cluster in which the members were
+// added one after another in the order of their IDs, and nothing else happened.
 //
 // | WAL record | |
 // | ----------------- | --- |
@@ -453,8 +454,8 @@ pub(crate) fn read_rows(
 // | hard state | term 1, a vote for the member with the lowest id, all entries committed |
 // | snapshot | the last index, term 1, all members as voters |
 //
-// The file has the size that etcd allocates, and ends with zeros. The `.snap` file has the same index and term, and the v2
-// store. All versions read this format, which equals that of 3.5 byte by byte. Source: etcd's
+// The file has the size that etcd allocates, and ends with zeros. The `.snap` file has the same index and term, and the
+// v2 store. All versions read this format, which equals that of 3.5 byte by byte. Source: etcd's
 // `etcdutl/snapshot/v3_snapshot.go`.
 
 /// The name of the first WAL file.

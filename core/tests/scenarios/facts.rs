@@ -208,7 +208,8 @@ fn parse_exit_cause(text: &str) -> ExitCause {
     }
 }
 
-/// The entries are `TERM:SIGNS`. A letter is a write, and any other sign is not. Entries are equal if their terms and signs are.
+/// The entries are `TERM:SIGNS`. A letter is a write, and any other sign is not. Entries are equal if their terms and
+/// signs are.
 fn build_log(line: &ScenarioLine<'_>, owner: Option<WalMetadata>) -> RaftLog {
     let mut entries = Vec::new();
     for (term, signs) in line.get_list("entries", |item| item.split_once(':').unwrap()) {

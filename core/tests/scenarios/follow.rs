@@ -200,7 +200,8 @@ pub(crate) fn list_texts(
     texts
 }
 
-/// Returns the request of a printed command, unless it has a placeholder. What the backups and the journal have shown stays.
+/// Returns the request of a printed command, unless it has a placeholder. What the backups and the journal have shown
+/// stays.
 fn apply_options(earlier: &RecoveryRequest, call: &ChangeArgs<Args>) -> Option<RecoveryRequest> {
     let args = &call.args;
     let mut request = RecoveryRequest {

@@ -1,5 +1,5 @@
-//! Plans a recovery from the facts in each file of `tests/scenarios`, and compares the result with its lines that begin with `=>`.
-//! `docs/internals/recovery.md` describes the format. `ETCDSH_UPDATE=1` rewrites those lines.
+//! Plans a recovery from the facts in each file of `tests/scenarios`, and compares the result with its lines that begin
+//! with `=>`. `docs/internals/recovery.md` describes the format. `ETCDSH_UPDATE=1` rewrites those lines.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "this is a test")]
 

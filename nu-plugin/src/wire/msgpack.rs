@@ -8,14 +8,14 @@ use rmp_serde::config::BytesMode;
 use rmp_serde::encode::Error;
 use serde::Serialize;
 
-/// Writes Nushell's MessagePack format, with binary values encoded as bytes. Nushell's own serializer encodes them as arrays
-/// of numbers, which takes four times as long to send. Its reader accepts both.
+/// Writes Nushell's MessagePack format, with binary values encoded as bytes. Nushell's own serializer encodes them as
+/// arrays of numbers, which takes four times as long to send. Its reader accepts both.
 pub(super) fn encode_message(message: &impl Serialize, writer: &mut impl Write) -> Result<(), Error> {
     message.serialize(&mut rmp_serde::Serializer::new(writer).with_struct_map().with_bytes(BytesMode::ForceIterables))
 }
 
-/// Names the encoding in the help that `nu-plugin` prints. Its own serializer would add two unused decoders of all messages to the
-/// binary.
+/// Names the encoding in the help that `nu-plugin` prints. Its own serializer would add two unused decoders of all
+/// messages to the binary.
 #[derive(Clone)]
 pub(super) struct EncodingName;
 

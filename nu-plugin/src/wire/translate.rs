@@ -1,5 +1,5 @@
-//! Translates messages between any Nushell and the version of our crates. The parts that differ between releases are those that the
-//! plugin never reads: metadata, ranges, cell paths, the content of closures, and most of a syntax tree.
+//! Translates messages between any Nushell and the version of our crates. The parts that differ between releases are
+//! those that the plugin never reads: metadata, ranges, cell paths, the content of closures, and most of a syntax tree.
 
 use nu_plugin_protocol::{DynamicCompletionCall, GetCompletionInfo, PluginCall, PluginInput};
 use nu_protocol::ast::{Argument, Call, CellPath, Expr, Expression, ListItem};
@@ -76,7 +76,8 @@ fn simplify_pipeline(header: &mut Tree) -> Result<()> {
     change_at(header, "Value.0", &mut simplify_value)
 }
 
-/// Replaces a range or cell path by any other, because no command takes one, and a closure by one that captures its bytes.
+/// Replaces a range or cell path by any other, because no command takes one, and a closure by one that captures its
+/// bytes.
 fn simplify_value(value: &mut Tree) -> Result<()> {
     let Tree::Map(variant) = value else { return Ok(()) };
     let [(kind, content)] = variant.as_mut_slice() else { return Ok(()) };

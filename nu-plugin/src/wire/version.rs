@@ -6,7 +6,8 @@ use nu_protocol::{LabeledError, ShellError};
 
 /// The tested releases, oldest first.
 const TESTED: &str = include_str!("../../nushell-versions.txt");
-/// The first minor version that sent its version to plugins. A lower number is that of a protocol with its own versions.
+/// The first minor version that sent its version to plugins. A lower number is that of a protocol with its own
+/// versions.
 const FIRST_WITH_HELLO: u32 = 90;
 
 #[derive(Debug, Clone)]

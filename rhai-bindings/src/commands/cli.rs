@@ -42,8 +42,8 @@ pub struct CliArgs {
 pub enum CliCommand {
     /// Run a Rhai script.
     ///
-    /// A script can only read from clusters, unless --allow gives it more capabilities. Options go before FILE. Everything after FILE
-    /// is passed to the script.
+    /// A script can only read from clusters, unless --allow gives it more capabilities. Options go before FILE.
+    /// Everything after FILE is passed to the script.
     Run {
         /// Connection flags.
         #[command(flatten)]
@@ -60,7 +60,8 @@ pub enum CliCommand {
         /// Do not ask before destructive changes, although the profile has confirm = true.
         #[arg(long)]
         yes: bool,
-        /// Hide the progress and the summaries of operations. Warnings, errors and what the script prints are still shown.
+        /// Hide the progress and the summaries of operations. Warnings, errors and what the script prints are still
+        /// shown.
         #[arg(short, long, help_heading = OUTPUT_HEADING)]
         quiet: bool,
         /// Write progress and errors to standard error as JSON, one object per line. An error has the fields of the
@@ -111,8 +112,8 @@ pub enum CliCommand {
     },
     /// Run the tests of Rhai scripts against a recording or a sandbox.
     ///
-    /// A test is a function whose name begins with `test_`. Each test has its own state and cannot reach a real cluster.
-    /// External commands, webhooks and file writes are recorded instead of executed.
+    /// A test is a function whose name begins with `test_`. Each test has its own state and cannot reach a real
+    /// cluster. External commands, webhooks and file writes are recorded instead of executed.
     ///
     /// The exit code is 1 if a test fails.
     Test {
@@ -261,9 +262,9 @@ impl FromArgMatches for ConnectionFlags {
 /// The flag `--allow`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AllowFlag {
-    /// Capabilities of the script in addition to read access: snapshot, maintain, write, repair, membership, auth, certificates,
-    /// restore, sandbox, exec, files, env, or all. Each webhook host needs its own webhook=HOST. The interactive shell and `eval` have all
-    /// capabilities.
+    /// Capabilities of the script in addition to read access: snapshot, maintain, write, repair, membership, auth,
+    /// certificates, restore, sandbox, exec, files, env, or all. Each webhook host needs its own webhook=HOST. The
+    /// interactive shell and `eval` have all capabilities.
     #[arg(long, value_delimiter = ',', value_name = "CAPABILITY,…", value_parser = capability)]
     allow: Vec<AllowValue>,
 }

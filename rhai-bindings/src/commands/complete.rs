@@ -1,5 +1,5 @@
-//! Completion for bash, zsh, fish and Nushell. The shell asks `etcdsh` at each Tab, so that members, profiles and changes are
-//! current.
+//! Completion for bash, zsh, fish and Nushell. The shell asks `etcdsh` at each Tab, so that members, profiles and
+//! changes are current.
 
 use std::ffi::OsString;
 use std::io;

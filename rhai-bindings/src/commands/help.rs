@@ -1,5 +1,6 @@
-//! The layout of `--help`: commands under headings, and examples before options. The options that all commands share are only
-//! named, because `etcdsh options` describes them. Manual pages and completion use the grammar without this layout.
+//! The layout of `--help`: commands under headings, and examples before options. The options that all commands share
+//! are only named, because `etcdsh options` describes them. Manual pages and completion use the grammar without this
+//! layout.
 
 use clap::builder::{Resettable, Styles};
 use clap::{Arg, Command};

@@ -1,5 +1,5 @@
-//! A command that is the caller's own work, as in `etcdsh lock NAME -- COMMAND`. Its words are passed as they are, it uses the standard
-//! streams and the terminal of etcdsh, and its exit code becomes that of etcdsh.
+//! A command that is the caller's own work, as in `etcdsh lock NAME -- COMMAND`. Its words are passed as they are, it
+//! uses the standard streams and the terminal of etcdsh, and its exit code becomes that of etcdsh.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -47,7 +47,8 @@ impl OwnCommand {
         BadArgument::invalid(COMMAND_PARAM, format!("cannot run {:?}: {reason}", self.program), help)
     }
 
-    /// Runs the command. After an interrupt, it returns only when all processes of the command have ended or were killed.
+    /// Runs the command. After an interrupt, it returns only when all processes of the command have ended or were
+    /// killed.
     ///
     /// # Errors
     /// It cannot be started, or was stopped.
@@ -112,7 +113,8 @@ async fn wait_for_cleanup(child: &mut Child) {
     }
 }
 
-/// Lets this process become the parent of the command's processes whose own parent has ended, so that they are still found.
+/// Lets this process become the parent of the command's processes whose own parent has ended, so that they are still
+/// found.
 fn adopt_orphans(is_on: bool) {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(is_on.then(getpid));

@@ -64,7 +64,8 @@ pub struct GrammarOptions {
     pub values: Option<ValueSource>,
 }
 
-/// A group of parameters. An operation and its connection may have parameters of the same name, as `get KEY --key FILE`.
+/// A group of parameters. An operation and its connection may have parameters of the same name, as
+/// `get KEY --key FILE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ParamGroup {
     /// Parameters of the operation.

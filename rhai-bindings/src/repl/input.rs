@@ -209,7 +209,8 @@ impl InputParser<'_> {
         None
     }
 
-    /// Returns a line that has a word and its arguments, such as `del /k`. In Rhai, that word would be an unknown variable.
+    /// Returns a line that has a word and its arguments, such as `del /k`. In Rhai, that word would be an unknown
+    /// variable.
     fn find_other_command(self, text: &str) -> Option<&str> {
         let line = text.trim_start();
         let (word, rest) = line.split_once([' ', '\t'])?;

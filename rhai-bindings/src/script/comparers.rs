@@ -1,4 +1,5 @@
-//! The array functions that compare items with a closure. Rhai's own ignore its errors, and leave the items as they are.
+//! The array functions that compare items with a closure. Rhai's own ignore its errors, and leave the items as they
+//! are.
 
 use rhai::{Array, Dynamic, Engine, FnPtr, FuncRegistration, NativeCallContext};
 

@@ -1,5 +1,5 @@
-//! Conversions from and to text: `parse_json`, `to_json` and `to_csv`. Rhai's own `parse_json` reads large integers as floats, and a
-//! rounded ID could name another member.
+//! Conversions from and to text: `parse_json`, `to_json` and `to_csv`. Rhai's own `parse_json` reads large integers as
+//! floats, and a rounded ID could name another member.
 
 use std::sync::Arc;
 

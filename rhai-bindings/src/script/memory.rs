@@ -12,8 +12,8 @@ use crate::script::session::ScriptSession;
 /// the host.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Divisor of the memory that the host, the cgroup and `ulimit` leave: a script may use a quarter. A script that doubles a value briefly needs three times its
-/// size, and members of the cluster may run on the same host.
+/// Divisor of the memory that the host, the cgroup and `ulimit` leave: a script may use a quarter. A script that
+/// doubles a value briefly needs three times its size, and members of the cluster may run on the same host.
 const MEMORY_DIVISOR: u64 = 4;
 
 /// Upper limit. On a host with much memory, a runaway script would otherwise run for minutes.
@@ -58,7 +58,8 @@ pub(super) fn default_memory_limit() -> u64 {
     free.map_or(MAX_MEMORY, |free| MAX_MEMORY.min(free / MEMORY_DIVISOR))
 }
 
-/// Returns the least memory that is left in the cgroups of the process and their parents. Their page cache counts as free.
+/// Returns the least memory that is left in the cgroups of the process and their parents. Their page cache counts as
+/// free.
 fn find_free_in_cgroups(groups: &str, root: &Path) -> Option<u64> {
     groups.lines().filter_map(|line| find_free_in_hierarchy(line, root)).min()
 }

@@ -1,5 +1,6 @@
-//! Compiles a script, and works around three traps of Rhai. A first pass lists the tokens. If a variable needs help, a second pass
-//! renames it there, which keeps all positions, and [`crate::script::predefined`] acts on the suffix of the name.
+//! Compiles a script, and works around three traps of Rhai. A first pass lists the tokens. If a variable needs help, a
+//! second pass renames it there, which keeps all positions, and [`crate::script::predefined`] acts on the suffix of the
+//! name.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -25,8 +26,8 @@ thread_local! {
     static PASS: RefCell<Option<(Tokens, BTreeMap<usize, &'static str>)>> = const { RefCell::new(None) };
 }
 
-/// Lets the passes see the tokens. It also refuses an integer that is too large: Rhai would read it as a float, and a rounded ID could
-/// name another member.
+/// Lets the passes see the tokens. It also refuses an integer that is too large: Rhai would read it as a float, and a
+/// rounded ID could name another member.
 #[expect(deprecated, reason = "rhai marks this function as unstable, and the version is pinned")]
 pub(super) fn watch_tokens(engine: &mut Engine) {
     engine.on_parse_token(|token, position, _| {
@@ -140,8 +141,8 @@ impl ScriptTokens {
         within.filter(|at| self.find_variable(*at) == Some(name)).collect()
     }
 
-    /// Finds the variables in whose chain of calls one of some methods gets a closure that uses the variable too, each with that
-    /// method. Rhai locks the variable for the whole chain.
+    /// Finds the variables in whose chain of calls one of some methods gets a closure that uses the variable too, each
+    /// with that method. Rhai locks the variable for the whole chain.
     fn list_captured_receivers(&self, methods: &str) -> Vec<(usize, &str)> {
         (0..self.tokens.len()).filter_map(|at| Some((at, self.find_capturing_method(at, methods)?))).collect()
     }
@@ -190,7 +191,8 @@ impl ScriptTokens {
         (0..self.tokens.len()).filter(calls).find_map(|at| Some((self.find_variable(at)?, self.tokens.get(at)?.1)))
     }
 
-    /// Finds the variables of loops in the closures of `defer`. Rhai has one variable for all rounds, so they would see its last value.
+    /// Finds the variables of loops in the closures of `defer`. Rhai has one variable for all rounds, so they would see
+    /// its last value.
     fn list_deferred_loop_variables(&self) -> Vec<usize> {
         let mut found = Vec::new();
         for call in (0..self.tokens.len()).filter(|at| self.find_name(*at) == Some("defer")) {
@@ -223,7 +225,8 @@ impl ScriptTokens {
         found
     }
 
-    /// Finds the variable of each `catch`, and its uses. A thrown map stays as it is in a script that never asks for those fields.
+    /// Finds the variable of each `catch`, and its uses. A thrown map stays as it is in a script that never asks for
+    /// those fields.
     fn list_caught(&self) -> Vec<usize> {
         let may_ask = |at: usize| {
             *self.get(at) == Token::Import || matches!(self.find_name(at), Some("message" | "code" | "hint"))

@@ -105,7 +105,8 @@ fn assigns_etcd(script: &AST) -> bool {
     found
 }
 
-/// Resolves the predefined variables and those that [`crate::script::parsing`] has renamed, and copies captured handles.
+/// Resolves the predefined variables and those that [`crate::script::parsing`] has renamed, and copies captured
+/// handles.
 #[expect(deprecated, reason = "rhai marks these functions as unstable, and the version is pinned")]
 pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<PredefinedVariables>, caught: Arc<CaughtValues>) {
     let values = Arc::clone(predefined);

@@ -230,7 +230,8 @@ async fn read_lines(pipe: Option<impl AsyncRead + Unpin>, show: impl Fn(&str)) -
     const LONGEST_LINE: u64 = 1 << 16;
 
     let Some(mut pipe) = pipe.map(BufReader::new) else { return Ok(Vec::new()) };
-    // The output is copied on its way into the script. An allocation that fails would abort the process, without the script's cleanup.
+    // The output is copied on its way into the script. An allocation that fails would abort the process, without the
+    // script's cleanup.
     let limit = default_memory_limit() / 4;
 
     let mut all = Vec::new();

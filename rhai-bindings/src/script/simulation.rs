@@ -1,5 +1,5 @@
-//! A session without side effects, for `--replay` and for tests. It can reach only its recordings or its sandboxes, and no
-//! other cluster. Programs, webhooks and file writes are recorded instead of executed.
+//! A session without side effects, for `--replay` and for tests. It can reach only its recordings or its sandboxes, and
+//! no other cluster. Programs, webhooks and file writes are recorded instead of executed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,8 @@ use crate::script::webhook::WebhookUrl;
 pub enum SimulatedCluster {
     /// A recording, and its path as the user gave it.
     Recording(Replay, Value),
-    /// The sandbox with the default name, in the session's own state directory, and the arguments that it was started with.
+    /// The sandbox with the default name, in the session's own state directory, and the arguments that it was started
+    /// with.
     Sandbox(Record),
     /// Tests of functions that need no cluster.
     None,

@@ -95,7 +95,8 @@ impl InterruptState {
         self.is_cleaning.load(Ordering::Relaxed)
     }
 
-    /// Starts a call whose operation can interrupt its closure. The rest of the evaluation goes on after the guard is dropped.
+    /// Starts a call whose operation can interrupt its closure. The rest of the evaluation goes on after the guard is
+    /// dropped.
     pub fn begin_scope(self: &Arc<Self>) -> (ScopeGuard<'_>, StopFn) {
         let tokens = self.innermost_tokens().map(|token| token.child_token());
         let [stop, kill] = tokens.clone();

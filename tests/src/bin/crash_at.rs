@@ -1,11 +1,12 @@
-//! Runs one operation in its own process, and aborts at a given event, like a machine that loses power. If it does not abort, it
-//! prints the result as JSON.
+//! Runs one operation in its own process, and aborts at a given event, like a machine that loses power. If it does not
+//! abort, it prints the result as JSON.
 //!
 //! `crash_at [--kinds step,intent,acted,outcome --at N] [--then wait] [--SETTING VALUE …] OPERATION [ARGUMENTS]`
 //!
-//! SETTING is a connection setting, such as `--profile sandbox`. ARGUMENTS is a JSON object. Directories come from the environment.
-//! `--kinds` takes the names of events in JSON, each alone or with a step: `outcome` or `outcome remove_member`.
-//! With `--then wait` it prints the counted events, and waits at that one: a line on standard input continues, and its end is `kill -9`.
+//! SETTING is a connection setting, such as `--profile sandbox`. ARGUMENTS is a JSON object. Directories come from the
+//! environment. `--kinds` takes the names of events in JSON, each alone or with a step: `outcome` or
+//! `outcome remove_member`. With `--then wait` it prints the counted events, and waits at that one: a line on standard
+//! input continues, and its end is `kill -9`.
 #![expect(clippy::disallowed_methods, reason = "it is a front end: it reads the environment and hands it to core")]
 
 use std::cell::RefCell;

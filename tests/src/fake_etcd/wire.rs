@@ -1,4 +1,5 @@
-//! etcd's messages, written by hand. With generated types, the fake server could share errors with the client under test.
+//! etcd's messages, written by hand. With generated types, the fake server could share errors with the client under
+//! test.
 
 /// The header of every response.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -27,8 +27,8 @@ pub struct WriteCheckSummary {
     pub members: usize,
 }
 
-/// Checks that a cluster has all acknowledged writes, except those overwritten by later ones. Also checks that revisions follow
-/// the order of time, that all members have the same data, and that no alarm was raised.
+/// Checks that a cluster has all acknowledged writes, except those overwritten by later ones. Also checks that
+/// revisions follow the order of time, that all members have the same data, and that no alarm was raised.
 ///
 /// # Errors
 /// The failed checks, one per line.
@@ -97,7 +97,8 @@ fn request_any<T>(
     })
 }
 
-/// Finds writes that violate the order of time. A write that began after another was acknowledged must have a later revision.
+/// Finds writes that violate the order of time. A write that began after another was acknowledged must have a later
+/// revision.
 fn find_out_of_order(writes: &[WriteRecord]) -> Vec<String> {
     let mut by_start: Vec<&WriteRecord> = writes.iter().filter(|write| write.revision().is_some()).collect();
     let mut ended = by_start.clone();

@@ -124,7 +124,8 @@ impl TestCluster {
         });
     }
 
-    /// Puts and deletes a key at the same revision. etcd refuses this in one transaction, but accepts it in two nested ones.
+    /// Puts and deletes a key at the same revision. etcd refuses this in one transaction, but accepts it in two nested
+    /// ones.
     ///
     /// # Panics
     /// The cluster refuses the request.
@@ -155,7 +156,8 @@ impl ClientPool {
         ClientPool { dial: EtcdConnector::from_profile(profile), open: Mutex::default() }
     }
 
-    /// Returns a client, and creates it on first use. Other tasks wait for it instead of logging in too, because that is expensive.
+    /// Returns a client, and creates it on first use. Other tasks wait for it instead of logging in too, because that
+    /// is expensive.
     pub(super) async fn get_client(&self, number: usize, url: &str) -> Result<Client, CallFailure> {
         let slot = {
             let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -204,7 +206,8 @@ pub(super) async fn with_time_limit<T>(
     }
 }
 
-/// Returns whether an error proves that the call was not applied: there was no connection, or the server refused the call.
+/// Returns whether an error proves that the call was not applied: there was no connection, or the server refused the
+/// call.
 fn proves_not_applied(error: &Error) -> bool {
     use tonic::Code::{FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted, Unauthenticated};
     let Error::GRpcStatus(status) = error else { return false };

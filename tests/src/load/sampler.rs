@@ -64,7 +64,8 @@ enum ProbeRequest {
 }
 
 impl AvailabilitySampler {
-    /// Starts to probe all members of a cluster, including those that join later. Returns after the first answer of each member.
+    /// Starts to probe all members of a cluster, including those that join later. Returns after the first answer of
+    /// each member.
     ///
     /// # Panics
     /// The cluster does not respond.

@@ -140,8 +140,8 @@ impl AvailabilityReport {
         );
     }
 
-    /// Asserts that at most one voter was unavailable and at most one member defragmented at a time, and that the cluster was without
-    /// quorum for at most the given time.
+    /// Asserts that at most one voter was unavailable and at most one member defragmented at a time, and that the
+    /// cluster was without quorum for at most the given time.
     ///
     /// # Panics
     /// One of these limits was exceeded.
@@ -170,8 +170,8 @@ impl AvailabilityReport {
     }
 }
 
-/// Merges successive probes of one member with the same result. A refused request counts for its last moment only, and a request
-/// without an answer for its whole duration. So no outage is longer than observed.
+/// Merges successive probes of one member with the same result. A refused request counts for its last moment only, and
+/// a request without an answer for its whole duration. So no outage is longer than observed.
 fn merge_probes<'p>(
     probes: impl Iterator<Item = &'p MemberProbe>,
     shows: impl Fn(&ProbeResult) -> Option<(bool, String)>,

@@ -21,7 +21,8 @@ const WORKERS: u32 = 64;
 const CONNECTIONS: usize = 4;
 /// The number of keys of each worker. Each key has only one worker, so its writes have an order.
 const KEYS_PER_WORKER: u64 = 2;
-/// The time limit for an answer. Requests that were forwarded to a leader that died get no answer, so users see this delay too.
+/// The time limit for an answer. Requests that were forwarded to a leader that died get no answer, so users see this
+/// delay too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit for the last answers when the writer stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -177,7 +178,8 @@ impl LoadWriter {
         writer
     }
 
-    /// Waits until more writes are acknowledged. Call it before a fault, so that there is load, and after it, so that the fault is over.
+    /// Waits until more writes are acknowledged. Call it before a fault, so that there is load, and after it, so that
+    /// the fault is over.
     ///
     /// # Panics
     /// The cluster accepts no writes.

@@ -224,8 +224,8 @@ fn only_a_large_database_extends_the_startup_probe() {
     }
 }
 
-/// After the usual restore of a kubeadm cluster, only `hostPath` has changed. The profile may name the directory of the machine or that of
-/// the container, which exists on the machine too and is empty.
+/// After the usual restore of a kubeadm cluster, only `hostPath` has changed. The profile may name the directory of the
+/// machine or that of the container, which exists on the machine too and is empty.
 #[rstest]
 #[case::on_the_machine("data")]
 #[case::in_the_container("inside")]
@@ -298,7 +298,8 @@ fn special_characters_in_paths_reach_another_machine() {
     assert_eq!(host.last_log().unwrap(), ["told"]);
 }
 
-/// A crash between the two moves of a manifest leaves it in the parking directory. If it was recreated meanwhile, it is in both directories.
+/// A crash between the two moves of a manifest leaves it in the parking directory. If it was recreated meanwhile, it is
+/// in both directories.
 #[test]
 #[ignore = "slow"]
 fn a_parked_manifest_is_found() {
@@ -325,7 +326,8 @@ fn a_parked_manifest_is_found() {
     wait_until_healthy(&cluster, "infra4");
 }
 
-/// RKE2 sets the flags in a configuration file. The data directory is read from there, and a start configuration is written there.
+/// RKE2 sets the flags in a configuration file. The data directory is read from there, and a start configuration is
+/// written there.
 #[test]
 #[ignore = "slow"]
 fn a_static_pod_with_a_configuration_file_is_replaced() {
@@ -359,7 +361,8 @@ fn a_member_of_an_idle_cluster_is_replaced() {
     // The leader keeps 5,000 entries, so it has to send a snapshot.
     std::thread::scope(|scope| (0..22).for_each(|_| drop(scope.spawn(|| cluster.put_repeatedly("key", 250)))));
     let args = json!({ "member": "infra2", "allow": ["member_healthy"] });
-    // Whether the member hangs depends on a race. So it is held until the log has grown by more than it can have proposed itself.
+    // Whether the member hangs depends on a race. So it is held until the log has grown by more than it can have
+    // proposed itself.
     let read_index = || {
         let status = run_on_other_thread(|| cluster.run_etcdctl_on("infra1", &["endpoint", "status", "-w", "json"]));
         status.parse::<serde_json::Value>().unwrap()[0]["Status"]["raftIndex"].as_i64().unwrap()

@@ -64,7 +64,8 @@ impl KubeadmOutage {
         self.objects.sort_unstable();
     }
 
-    /// Cuts the power of a node, and runs a shell line in its data directory. Its kubelet will start without an API server.
+    /// Cuts the power of a node, and runs a shell line in its data directory. Its kubelet will start without an API
+    /// server.
     fn damage_node(&self, node: usize, line: &str) {
         self.cluster.cut_power(node);
         let mut shell = self.cluster.command("sh");

@@ -1,4 +1,5 @@
-//! Tests on real clusters and in real shells. They share one binary, because each binary links the whole workspace again.
+//! Tests on real clusters and in real shells. They share one binary, because each binary links the whole workspace
+//! again.
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,

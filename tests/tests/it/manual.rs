@@ -66,7 +66,8 @@ fn machine_runs_the_readme() {
     machines.run_shell(3, "test -s /var/backups/etcd/member/snap/db");
 }
 
-/// Each command must succeed, unless its comment names an exit code, and the output must have each line of the text blocks.
+/// Each command must succeed, unless its comment names an exit code, and the output must have each line of the text
+/// blocks.
 #[test]
 fn tutorial_runs_with_one_etcd_binary() {
     let home = TestHome::new();

@@ -1,4 +1,5 @@
-//! `cluster recover` on real etcd. The faults are injected by signals and by changing files, and etcdctl checks the result.
+//! `cluster recover` on real etcd. The faults are injected by signals and by changing files, and etcdctl checks the
+//! result.
 
 mod by_hand;
 mod cases;

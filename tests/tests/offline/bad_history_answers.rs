@@ -13,7 +13,8 @@ fn key_value(key: &str, revision: i64) -> KeyValueMessage {
     KeyValueMessage { key: key.into(), value, create_revision: 2, mod_revision: revision, version: 1, lease: 0 }
 }
 
-/// Returns the answer to a read: the key `a` with this `mod_revision`, or no key if it is 0. The store is at revision 7.
+/// Returns the answer to a read: the key `a` with this `mod_revision`, or no key if it is 0. The store is at
+/// revision 7.
 fn range_answer(revision: i64) -> Vec<AnswerStep> {
     let kvs = Some(key_value("a", revision)).filter(|_| revision > 0).into_iter().collect();
     vec![send_step(&RangeMessage { header: Some(FakeEtcd::new().correct_header()), kvs, more: false, count: 1 })]
@@ -44,7 +45,8 @@ fn watch_compacted(revision: i64) -> AnswerStep {
     send_step(&WatchMessage { canceled: true, compact_revision: revision, ..watch_response(&[]) })
 }
 
-/// Starts a server that answers these reads and watches of the key `a`. An additional first read checks that the server is healthy.
+/// Starts a server that answers these reads and watches of the key `a`. An additional first read checks that the server
+/// is healthy.
 fn history_server(reads: &[i64], watches: Vec<Vec<AnswerStep>>) -> FakeEtcd {
     let server = FakeEtcd::new();
     server.set_answers("Range", [&[0], reads].concat().into_iter().map(range_answer));

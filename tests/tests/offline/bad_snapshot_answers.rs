@@ -1,4 +1,5 @@
-//! `snapshot save` with servers that send invalid snapshots. It fails with the right code within the timeout, and leaves no file.
+//! `snapshot save` with servers that send invalid snapshots. It fails with the right code within the timeout, and
+//! leaves no file.
 
 use etcdsh_tests::TestCaller;
 use etcdsh_tests::fake_etcd::wire::SnapshotMessage;

@@ -1,5 +1,5 @@
-//! The modules of core and of the `etcdsh` binary form layers. A module is a top-level file or directory of the crate. None imports
-//! another that imports it.
+//! The modules of core and of the `etcdsh` binary form layers. A module is a top-level file or directory of the crate.
+//! None imports another that imports it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

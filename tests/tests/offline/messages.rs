@@ -1,5 +1,5 @@
-//! Collects all messages of errors, refusals and remedies on one page, `tests/messages.txt`, whose diff can be reviewed. Other tests compare
-//! codes and fields.
+//! Collects all messages of errors, refusals and remedies on one page, `tests/messages.txt`, whose diff can be
+//! reviewed. Other tests compare codes and fields.
 
 use std::collections::BTreeSet;
 
@@ -134,8 +134,8 @@ fn add_column_texts(columns: &[Column], texts: &mut Vec<&'static str>) {
     }
 }
 
-/// Replaces each placeholder of `format!` by a word. One directly behind a word is an option that may be missing, and a state
-/// is the option that selects it.
+/// Replaces each placeholder of `format!` by a word. One directly behind a word is an option that may be missing, and a
+/// state is the option that selects it.
 fn fill_placeholders(text: &str) -> String {
     let mut parts = text.split('{');
     let begin = parts.next().unwrap_or_default().to_owned();

@@ -1,5 +1,5 @@
-//! The manifest of a change log has hashes of the `Debug` output of these types. If a type, a field or a variant is renamed, `backup follow`
-//! reports a change of the cluster after an upgrade, and saves a needless base snapshot.
+//! The manifest of a change log has hashes of the `Debug` output of these types. If a type, a field or a variant is
+//! renamed, `backup follow` reports a change of the cluster after an upgrade, and saves a needless base snapshot.
 
 use etcdsh_core::format::schema::{Alarm, AlarmKind, KeyAccess, PermissionRecord, RoleRecord};
 use etcdsh_core::id::MemberId;

@@ -69,7 +69,8 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     Ok(table)
 }
 
-/// Measures `backup run` and `snapshot save`. They use the advertised URL, so a copy of the member advertises a slow link.
+/// Measures `backup run` and `snapshot save`. They use the advertised URL, so a copy of the member advertises a slow
+/// link.
 fn measure_slow_snapshot(cluster: &BenchCluster<'_>, rate: f64) -> Result<[CommandCost; 2]> {
     let bench = cluster.bench;
     let [client, peer] = [listen()?, listen()?].map(|(_, address)| address);

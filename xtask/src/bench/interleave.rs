@@ -1,5 +1,6 @@
-//! Compares the CPU time of a short and a long command. The speed of a shared host changes within seconds, so runs that follow one
-//! another can differ by a quarter. Here the commands take turns in time slices, and one is paused while the other runs.
+//! Compares the CPU time of a short and a long command. The speed of a shared host changes within seconds, so runs that
+//! follow one another can differ by a quarter. Here the commands take turns in time slices, and one is paused while the
+//! other runs.
 
 use std::io::Read;
 use std::process::{Child, Command, Output, Stdio};
@@ -20,7 +21,8 @@ pub(super) struct CpuCost {
     pub(super) memory: f64,
 }
 
-/// Runs the long command once, and repeats the short one meanwhile, in every third time slice. `prepare` is called before each run.
+/// Runs the long command once, and repeats the short one meanwhile, in every third time slice. `prepare` is called
+/// before each run.
 pub(super) fn run_interleaved(
     commands: [Command; 2],
     prepare: impl Fn(&Command) -> Result<()>,

@@ -50,7 +50,8 @@ impl BenchRun {
         Ok(Self { runner, home, size, interrupts, cache: settings.cache.clone(), _lock: lock })
     }
 
-    /// Returns the command for a line of words. The user's variables are not passed on: they could select a real bucket.
+    /// Returns the command for a line of words. The user's variables are not passed on: they could select a real
+    /// bucket.
     pub(super) fn command(&self, line: &str) -> Command {
         self.command_for_version("3.6", line)
     }

@@ -33,7 +33,8 @@ const FROM_CHECKOUT: [(&str, &str); 12] = [
     ("LICENSE-APACHE", "usr/share/doc/etcdsh/LICENSE-APACHE"),
 ];
 
-/// Shells, the files in which they look for completions, and the lines to add there. zsh runs its file at the first Tab.
+/// Shells, the files in which they look for completions, and the lines to add there. zsh runs its file at the first
+/// Tab.
 const COMPLETIONS: [(&str, &str, &str); 3] = [
     ("bash", "usr/share/bash-completion/completions/etcdsh", ""),
     ("fish", "usr/share/fish/vendor_completions.d/etcdsh.fish", ""),

@@ -1,4 +1,5 @@
-//! Builds the root file system of the Kubernetes nodes: Debian with containerd, and the programs of Kubernetes from conda-forge.
+//! Builds the root file system of the Kubernetes nodes: Debian with containerd, and the programs of Kubernetes from
+//! conda-forge.
 
 use std::fs;
 use std::path::PathBuf;

@@ -107,8 +107,8 @@ fn find_installed(settings: &TaskSettings) -> Option<PathBuf> {
     (version.has_same_minor(VERSION) && !is_wrapper_script(&program)).then_some(program)
 }
 
-/// Returns whether this is a wrapper script, as npm and version managers install. A wrapper does not pass on the signals
-/// that tests send to nu.
+/// Returns whether this is a wrapper script, as npm and version managers install. A wrapper does not pass on the
+/// signals that tests send to nu.
 fn is_wrapper_script(program: &Path) -> bool {
     let mut start = [0; 2];
     let read = fs::File::open(program).and_then(|mut file| file.read_exact(&mut start));

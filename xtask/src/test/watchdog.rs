@@ -1,4 +1,5 @@
-//! Ends a run of tests that has stopped making progress, and names the tests that hang. The test harness has no time limit of its own.
+//! Ends a run of tests that has stopped making progress, and names the tests that hang. The test harness has no time
+//! limit of its own.
 
 use std::io::{self, Read, Write};
 use std::process::{Command, Stdio};

@@ -1,6 +1,7 @@
 //! What a snapshot has and no event reports. A change of it calls for a new base snapshot.
 //!
-//! It is read every few seconds, so no request here may be one that is meant to fail: etcd's standard alerts count those.
+//! It is read every few seconds, so no request here may be one that is meant to fail: etcd's standard alerts count
+//! those.
 
 use etcdsh_base::id::MemberId;
 use etcdsh_base::version::Version;
@@ -58,14 +59,16 @@ pub(super) async fn read_cluster_state(
     })
 }
 
-/// Describes the users and roles by their revision. Only if etcd does not tell it, they are listed, which misses a new password.
+/// Describes the users and roles by their revision. Only if etcd does not tell it, they are listed, which misses a new
+/// password.
 async fn describe_access(cluster: &Cluster, view: &ClusterView, node: &Node, metrics: &str) -> Result<String> {
     let is_modern = |version: Version| (version.major, version.minor) >= (3, 5);
     // `AuthStatus` crashes members of 3.4, so every member must be known to be newer.
     let is_safe = view.members.iter().all(|member| member.etcd_version().is_some_and(is_modern))
         && view.downgrade_target().is_none();
     let revision = metrics.lines().find_map(|line| line.strip_prefix(AUTH_REVISION_METRIC));
-    // Only `AuthStatus` shows that authentication was enabled. It is a raft proposal, so a cluster that never had a user is spared it.
+    // Only `AuthStatus` shows that authentication was enabled. It is a raft proposal, so a cluster that never had a
+    // user is spared it.
     if is_safe && revision != Some("1") {
         return Ok(format!("{:?}", node.read_auth_status(cluster.call_deadline()).await?));
     }

@@ -31,7 +31,8 @@ pub(super) fn find_restore(position: &ChainPosition, cluster_id: ClusterId, revi
     None
 }
 
-/// Reads the last revisions of a chain from a cluster again. Returns the evidence that it continues the chain, or the reason for a gap.
+/// Reads the last revisions of a chain from a cluster again. Returns the evidence that it continues the chain, or the
+/// reason for a gap.
 pub(super) async fn compare_events(
     live: &dyn LiveHistory,
     position: &ChainPosition,

@@ -1,4 +1,5 @@
-//! What `backup follow` deletes: its own segments and base snapshots, and those of the clusters that its cluster has replaced.
+//! What `backup follow` deletes: its own segments and base snapshots, and those of the clusters that its cluster has
+//! replaced.
 
 use super::ownership::LogClaimer;
 use super::settings::FollowSettings;

@@ -23,7 +23,8 @@ pub(super) enum HashOutcome {
     Different,
     /// The cluster cannot hash this revision, usually because it was compacted.
     Unknown,
-    /// This host has no key for the stored files, or they are archived, or they are encrypted and the quorum can spare no member.
+    /// This host has no key for the stored files, or they are archived, or they are encrypted and the quorum can spare
+    /// no member.
     Unreadable,
     Corrupt(Error),
 }
@@ -86,8 +87,8 @@ async fn compare_members(ctx: &CallContext<'_>, route: &RecoveryRoute) -> Result
     Ok(outcome)
 }
 
-/// Returns a member's hash at a revision and its compacted revision, if that hash follows from the history alone. A member
-/// that is not spare sends a snapshot instead.
+/// Returns a member's hash at a revision and its compacted revision, if that hash follows from the history alone. A
+/// member that is not spare sends a snapshot instead.
 async fn read_hash(
     ctx: &CallContext<'_>,
     member: &MemberView,
@@ -99,7 +100,8 @@ async fn read_hash(
     let node = cluster.node(endpoint)?;
     let compacted = node.compacted_revision(&[0], cluster.call_deadline()).await?;
 
-    // At the compacted revision a member repeats an older hash. Without any key, it hashes whatever its compaction has left.
+    // At the compacted revision a member repeats an older hash. Without any key, it hashes whatever its compaction has
+    // left.
     if compacted >= Some(revision) {
         return Ok(None);
     }

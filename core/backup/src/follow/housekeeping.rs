@@ -1,8 +1,9 @@
-//! The slow work of `backup follow`: it saves base snapshots, compares hashes, merges segments, and deletes what has expired.
+//! The slow work of `backup follow`: it saves base snapshots, compares hashes, merges segments, and deletes what has
+//! expired.
 //!
-//! Each pass decides from the manifest and a listing, and each step leaves the location valid. So a pass can end anywhere, and the next
-//! one repairs what is missing. A base snapshot is saved while the watch runs: a large one takes longer than the cluster keeps its
-//! history.
+//! Each pass decides from the manifest and a listing, and each step leaves the location valid. So a pass can end
+//! anywhere, and the next one repairs what is missing. A base snapshot is saved while the watch runs: a large one takes
+//! longer than the cluster keeps its history.
 
 use etcdsh_base::wait::{MAX_PAUSE, sleep};
 use etcdsh_observe::replaced_cluster::check_not_replaced;
@@ -42,7 +43,8 @@ const FIRST_BASE_WAIT: Duration = Duration::from_secs(10);
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(120);
 /// The pause after a snapshot or a hash, as a multiple of its duration. It bounds the load on the cluster.
 const PAUSE_FACTOR: u32 = 10;
-/// The size of the segments after a base snapshot from which the next one is saved early, if they are also larger than it.
+/// The size of the segments after a base snapshot from which the next one is saved early, if they are also larger than
+/// it.
 const MAX_SEGMENTS_SIZE: u64 = 256 << 20;
 
 const ACCESS_CHANGED: &str = "users or roles have changed";
@@ -428,7 +430,8 @@ impl<'k> Housekeeper<'k> {
 
     /// Discards the events of a chain after a point, and makes the watch begin a new chain.
     async fn reject_chain(&self, writer: &LogWriter, id: ChainId, end: ChainPoint, problem: &str) -> Result<()> {
-        // The cluster may have been restored during the comparison. The watch has then ended the chain at the right place.
+        // The cluster may have been restored during the comparison. The watch has then ended the chain at the right
+        // place.
         sleep(Duration::from_secs(2)).await;
         let is_current = {
             let state = self.shared.lock_state();
@@ -515,7 +518,8 @@ impl<'k> Housekeeper<'k> {
         Ok(Some((backup, base)))
     }
 
-    /// A snapshot has the history of a chain only if the watch still follows that chain after it. Returns true if it does.
+    /// A snapshot has the history of a chain only if the watch still follows that chain after it. Returns true if it
+    /// does.
     async fn wait_for_confirmation(&self, id: ChainId) -> bool {
         let saved = UtcTimestamp(read_clock().0 + MILLISECOND);
         let start = Instant::now();

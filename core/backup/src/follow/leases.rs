@@ -8,8 +8,8 @@ use etcdsh_storage::format::changes::LeaseLookup;
 
 const MAX_KNOWN_LEASES: usize = 50_000;
 
-/// Decides for which puts the lease is looked up. An ID can be granted again with another TTL, but only after all its keys have left
-/// it. So a TTL stays valid as long as one key stays.
+/// Decides for which puts the lease is looked up. An ID can be granted again with another TTL, but only after all its
+/// keys have left it. So a TTL stays valid as long as one key stays.
 #[derive(Default)]
 pub(super) struct KnownLeases {
     /// The revision of the lookup of each lease, and the TTL once it is known.
@@ -21,7 +21,8 @@ pub(super) struct KnownLeases {
 }
 
 impl KnownLeases {
-    /// Records a change of a key, and returns the lookup that applies to it, if that is known. A deletion has the lease 0.
+    /// Records a change of a key, and returns the lookup that applies to it, if that is known. A deletion has the
+    /// lease 0.
     pub(super) fn add_change(&mut self, key: &[u8], lease: i64, revision: i64) -> Option<LeaseLookup> {
         let key = self.hasher.hash_one(key);
         if let Some(&left) = self.witnesses.get(&key)

@@ -1,5 +1,5 @@
-//! Notices certificates and files of keys that were replaced on the host of a container. The mount of a single file keeps showing the
-//! old one after a rename, so reading it again does not help.
+//! Notices certificates and files of keys that were replaced on the host of a container. The mount of a single file
+//! keeps showing the old one after a rename, so reading it again does not help.
 
 use std::os::unix::fs::MetadataExt;
 

@@ -1,5 +1,5 @@
-//! Decides which change log a process writes, and when it may. Only progress keeps a writer in place: one that records nothing writes no
-//! entries, and is replaced.
+//! Decides which change log a process writes, and when it may. Only progress keeps a writer in place: one that records
+//! nothing writes no entries, and is replaced.
 
 use tokio::task::block_in_place;
 
@@ -37,7 +37,8 @@ impl LogClaimer {
         LogClaimer { repository: repository.clone(), seen: BTreeMap::new(), was_replaced: false, identified: None }
     }
 
-    /// Returns true if a log has no writer that makes progress. The lock of a spool shows that an earlier process with its ID has ended.
+    /// Returns true if a log has no writer that makes progress. The lock of a spool shows that an earlier process with
+    /// its ID has ended.
     pub(super) async fn is_free(&mut self, entry: &ManifestEntry, id: &str) -> Result<bool> {
         let is_active = entry
             .manifest
@@ -81,8 +82,8 @@ impl LogClaimer {
         Ok(writer)
     }
 
-    /// Claims the log whose last chain a spool had recorded up to a position. It needs no cluster. Returns none if another process has
-    /// continued that log.
+    /// Claims the log whose last chain a spool had recorded up to a position. It needs no cluster. Returns none if
+    /// another process has continued that log.
     pub(super) async fn resume(
         &mut self,
         spool: &SegmentSpool,
@@ -189,7 +190,8 @@ impl LogClaimer {
         Ok(ClaimOutcome::Claimed(Box::new(writer)))
     }
 
-    /// Claims the log of the history that a new base snapshot continues or begins. Returns none if another process writes it.
+    /// Claims the log of the history that a new base snapshot continues or begins. Returns none if another process
+    /// writes it.
     pub(super) async fn claim_history(
         &mut self,
         base: &BackupFile,
@@ -230,8 +232,9 @@ impl LogClaimer {
     }
 }
 
-/// Closes the last chain if a spool would continue it from before the revision of a base snapshot. Only the events up to there can be
-/// compared, so the cluster may have been restored to a state between the two. Returns true if the chain is closed.
+/// Closes the last chain if a spool would continue it from before the revision of a base snapshot. Only the events up
+/// to there can be compared, so the cluster may have been restored to a state between the two. Returns true if the
+/// chain is closed.
 fn close_before_base(manifest: &mut LogManifest, spool: &SegmentSpool, position: Option<&ChainPosition>) -> bool {
     let Some(chain) = manifest.chains.last_mut() else { return false };
     let reached = match position {

@@ -1,4 +1,5 @@
-//! Writes the events of one connection into the spool, and proves their times. It sends no request, and is told the time.
+//! Writes the events of one connection into the spool, and proves their times. It sends no request, and is told the
+//! time.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -107,7 +108,8 @@ impl ChangeRecorder {
             } else if revision > self.revision {
                 return Ok(Some(RevisionHole { received: revision }));
             } else if revision < self.revision || !self.is_within {
-                // A watch starts at the last known revision, and etcd 3.4 repeats revisions after it has received a raft snapshot.
+                // A watch starts at the last known revision, and etcd 3.4 repeats revisions after it has received a
+                // raft snapshot.
                 continue;
             }
 
@@ -134,7 +136,8 @@ impl ChangeRecorder {
         self.writer.write_lease(time, lookup).map_err(|source| self.spool.explain(source))
     }
 
-    /// Adds the result of a linearizable read. Progress notifications are not used, because in etcd 3.4 they run ahead of the events.
+    /// Adds the result of a linearizable read. Progress notifications are not used, because in etcd 3.4 they run ahead
+    /// of the events.
     pub(super) fn add_probe(&mut self, probe: RevisionProbe) {
         self.awaited.push_back(probe);
         self.confirm_probes();

@@ -1,5 +1,5 @@
-//! The recipients and retention rules of `backup follow`. They come from its flags, or else from its profile, which is read again while
-//! it runs. Nothing in a backup location can add a recipient or cause a deletion.
+//! The recipients and retention rules of `backup follow`. They come from its flags, or else from its profile, which is
+//! read again while it runs. Nothing in a backup location can add a recipient or cause a deletion.
 
 use etcdsh_base::args::from_value;
 use etcdsh_base::value::{Record, Value};

@@ -1,7 +1,9 @@
-//! A model-based test: seeded sequences of [`steps`] run the real backup code against one directory, with simulated [`cluster`]s and a
-//! simulated clock. After each step, [`checks`] compares what the location offers with what the clusters had.
+//! A model-based test: seeded sequences of [`steps`] run the real backup code against one directory, with simulated
+//! [`cluster`]s and a simulated clock. After each step, [`checks`] compares what the location offers with what the
+//! clusters had.
 //!
-//! `ETCDSH_MODEL_SEEDS=FIRST..END` runs other seeds. A seed fixes the steps, but not the random names or the order of parallel reads.
+//! `ETCDSH_MODEL_SEEDS=FIRST..END` runs other seeds. A seed fixes the steps, but not the random names or the order of
+//! parallel reads.
 
 mod checks;
 mod cluster;

@@ -1,7 +1,9 @@
-//! Watches a cluster, and passes its events to the recorder. It waits for nothing else, so that the watch is never held up.
+//! Watches a cluster, and passes its events to the recorder. It waits for nothing else, so that the watch is never held
+//! up.
 //!
-//! Each connection starts at the last known revision, not at the next one: a server loses events of the revision at which it was
-//! compacted without an error. And each reads the last known revisions again, to see that the cluster still has the same history.
+//! Each connection starts at the last known revision, not at the next one: a server loses events of the revision at
+//! which it was compacted without an error. And each reads the last known revisions again, to see that the cluster
+//! still has the same history.
 
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::format_rfc3339;

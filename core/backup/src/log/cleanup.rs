@@ -1,8 +1,8 @@
 //! Keeps a change log small: merges segments, and deletes what has expired.
 //!
-//! Each step first takes something out of the manifest, and then deletes its files, so it can be interrupted anywhere. The cost of a
-//! pass does not grow with the files that an object lock keeps. The manifest alone never makes a file expire: its time must be before
-//! the period that this process was told to keep.
+//! Each step first takes something out of the manifest, and then deletes its files, so it can be interrupted anywhere.
+//! The cost of a pass does not grow with the files that an object lock keeps. The manifest alone never makes a file
+//! expire: its time must be before the period that this process was told to keep.
 
 use std::io::Cursor;
 
@@ -82,8 +82,8 @@ impl LogExpiry {
 }
 
 impl ChangeLog {
-    /// Finds the chain and the time at which the period to keep begins. Only proven times count, so a wrong clock or a long pause
-    /// deletes nothing.
+    /// Finds the chain and the time at which the period to keep begins. Only proven times count, so a wrong clock or a
+    /// long pause deletes nothing.
     fn find_horizon(&self, keep: ElapsedTime, now: UtcTimestamp) -> Option<(usize, UtcTimestamp)> {
         let mut left = keep.0;
         for (at, chain) in self.manifest.chains.iter().enumerate().rev() {
@@ -184,7 +184,8 @@ impl ChangeLog {
 
 /// Returns true if no base snapshot of a manifest needs a range that ends before the horizon.
 fn is_expired(manifest: &LogManifest, chain: u32, range: SegmentRange, horizon: UtcTimestamp) -> bool {
-    // A base snapshot has the revision of its start and the time of its end, so it may need segments from before its time.
+    // A base snapshot has the revision of its start and the time of its end, so it may need segments from before its
+    // time.
     let is_needed = |chain: &LogChain| {
         chain.bases.is_empty()
             || chain.bases.iter().any(|base| range.last_revision > base.revision || range.to >= base.time)
@@ -192,7 +193,8 @@ fn is_expired(manifest: &LogManifest, chain: u32, range: SegmentRange, horizon: 
     range.to <= horizon && !manifest.find_chain(chain).is_some_and(is_needed)
 }
 
-/// Deletes files that were written in this order, and returns the deleted ones. Files under an object lock are tried again later.
+/// Deletes files that were written in this order, and returns the deleted ones. Files under an object lock are tried
+/// again later.
 async fn delete_oldest<'n>(directory: &Location, names: &'n [String], deleted: &mut Vec<&'n String>) -> Result<()> {
     let mut refused = 0;
     let mut result = Ok(());
@@ -339,7 +341,8 @@ impl LogWriter {
         Ok(true)
     }
 
-    /// Deletes the oldest segments that were merged, those of replaced writers once they have expired, and old manifest entries.
+    /// Deletes the oldest segments that were merged, those of replaced writers once they have expired, and old manifest
+    /// entries.
     pub(super) async fn delete_merged(&self, ctx: &CallContext<'_>, log: &ChangeLog, expiry: &LogExpiry) -> Result<()> {
         let manifest = &log.manifest;
         if manifest.merged_until == 0 {
@@ -419,7 +422,8 @@ async fn merge_segment(merged: &mut MergedWriter<'_>, segment: &LogSegment, copi
 }
 
 impl ChangeLogs {
-    /// Lists the markers of a history's old base snapshots that its log has released. An interruption or an object lock has left them.
+    /// Lists the markers of a history's old base snapshots that its log has released. An interruption or an object lock
+    /// has left them.
     pub(crate) fn list_stale_markers(
         &self,
         log: &ChangeLog,
@@ -442,8 +446,8 @@ impl ChangeLogs {
 }
 
 impl BackupRepository {
-    /// Lists all files of the change log of a history, with the markers of its base snapshots. The manifest comes last, so that a log
-    /// that is partly deleted is still listed.
+    /// Lists all files of the change log of a history, with the markers of its base snapshots. The manifest comes last,
+    /// so that a log that is partly deleted is still listed.
     pub(crate) async fn list_log_files(
         &self,
         logs: &ChangeLogs,

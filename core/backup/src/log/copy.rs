@@ -1,5 +1,5 @@
-//! Copies a change log to another location. The copy has merged segments only, and a manifest of its own, which has no writer between
-//! two runs.
+//! Copies a change log to another location. The copy has merged segments only, and a manifest of its own, which has no
+//! writer between two runs.
 
 use std::io::{Seek, SeekFrom};
 
@@ -34,8 +34,8 @@ pub struct LogCopy<'c> {
 }
 
 impl ChangeLog {
-    /// Returns true if this log and its copy have both continued a chain, each from an earlier point of the other. A copy takes whole
-    /// parts, so otherwise the shorter one ends where a part of the longer one does.
+    /// Returns true if this log and its copy have both continued a chain, each from an earlier point of the other. A
+    /// copy takes whole parts, so otherwise the shorter one ends where a part of the longer one does.
     pub(crate) async fn has_forked_from(&self, ctx: &CallContext<'_>, copy: &ChangeLog) -> bool {
         for own in self.manifest.chains.iter().filter(|chain| !chain.is_closed) {
             let Some(other) = copy.manifest.find_chain(own.id) else { continue };
@@ -84,7 +84,8 @@ impl<'c> LogCopy<'c> {
         let mut chains = Vec::new();
         let mut segments = Vec::new();
         for chain in &source.manifest.chains {
-            // A writer that has continued the copy has other times for the same revisions. The source goes on under another ID then.
+            // A writer that has continued the copy has other times for the same revisions. The source goes on under
+            // another ID then.
             let find = |id: u32| known.and_then(|log| log.manifest.find_chain(id));
             let is_foreign = |old: &LogChain| old.is_closed && !chain.is_closed || old.recorder.is_some();
             let ids = std::iter::successors(Some(chain.id), |id| Some(id.wrapping_add(CHAIN_ID_STEP)));

@@ -1,8 +1,9 @@
-//! Change logs of versions without a manifest. All their files are directly in `changes/`, and their names have to tell what counts.
+//! Change logs of versions without a manifest. All their files are directly in `changes/`, and their names have to tell
+//! what counts.
 //!
-//! Each segment names the hash of the one before it. Merged segments are shortcuts, and a second writer made a branch. This module
-//! picks the line that ends last, and describes it as a chain of a manifest. The first writer of this version stores that manifest, and
-//! continues the chain. The files stay as they are until they expire.
+//! Each segment names the hash of the one before it. Merged segments are shortcuts, and a second writer made a branch.
+//! This module picks the line that ends last, and describes it as a chain of a manifest. The first writer of this
+//! version stores that manifest, and continues the chain. The files stay as they are until they expire.
 
 use super::manifest::{BaseSnapshot, BaseState, ChainPoint, LogChain, LogManifest, ManifestEntry, WriterClaim};
 use super::proof::TimeSpan;
@@ -12,8 +13,8 @@ use super::{MAX_JSON_SIZE, parse_stored, time_text};
 use crate::identity::HistoryId;
 use crate::prelude::*;
 
-/// An empty file whose name says that a snapshot is a base snapshot of a chain. Writers still create it, because it keeps the
-/// `backup run` of an earlier version from deleting the snapshot.
+/// An empty file whose name says that a snapshot is a base snapshot of a chain. Writers still create it, because it
+/// keeps the `backup run` of an earlier version from deleting the snapshot.
 #[derive(Clone)]
 pub(crate) struct BaseMarker {
     pub(crate) id: ChainId,
@@ -166,7 +167,8 @@ impl LegacyFiles {
         Ok(())
     }
 
-    /// Describes a chain, and returns it with its last segment. All of its time counts as proven, as it did; a read warns of a pause.
+    /// Describes a chain, and returns it with its last segment. All of its time counts as proven, as it did; a read
+    /// warns of a pause.
     fn build_chain(&self, id: ChainId, head: Option<&LegacyHead>) -> Option<(LogChain, LogSegment)> {
         let segments = self.segments.get(&id)?;
         let head = head.filter(|head| head.id == id);

@@ -1,7 +1,7 @@
 //! The manifest of a change log, and its entries.
 //!
-//! Each entry has the whole state, and is created only if its number is free. So two writers cannot both continue the same entry, and
-//! no file is ever replaced. The names count down, so the first name of a listing is the newest entry.
+//! Each entry has the whole state, and is created only if its number is free. So two writers cannot both continue the
+//! same entry, and no file is ever replaced. The names count down, so the first name of a listing is the newest entry.
 
 use super::proof::{TimeProof, TimeSpan, add_span};
 use super::recent::RecentWindow;
@@ -82,7 +82,8 @@ pub struct LogChain {
     pub(crate) bases: Vec<BaseSnapshot>,
     /// The times up to which every event is known to be recorded, the oldest first.
     pub(crate) proven: Vec<TimeSpan>,
-    /// True if the cluster is not known to continue it, as after a different hash. What was recorded after its end does not count.
+    /// True if the cluster is not known to continue it, as after a different hash. What was recorded after its end does
+    /// not count.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_closed: bool,
     /// The end of its segments in the layout without a manifest.
@@ -232,7 +233,8 @@ impl LogChain {
         true
     }
 
-    /// Adds the later times that its recorder has proven, as far as the chain has their events. Earlier times never change.
+    /// Adds the later times that its recorder has proven, as far as the chain has their events. Earlier times never
+    /// change.
     pub(super) fn add_proof(&mut self, proof: &TimeProof) {
         let known = self.proven.last().map_or(UtcTimestamp(0), |span| span.to);
         for span in proof.list_spans_until(self.revision, self.time).filter(|span| span.to > known) {

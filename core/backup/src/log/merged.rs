@@ -1,7 +1,8 @@
-//! Merged segments: many parts in one file, so that a week of changes has hundreds of files instead of a hundred thousand.
+//! Merged segments: many parts in one file, so that a week of changes has hundreds of files instead of a hundred
+//! thousand.
 //!
-//! The parts keep their bytes, so merging needs no private key. A merged file is made only of committed parts, so it counts whoever
-//! wrote it. Its index is written last.
+//! The parts keep their bytes, so merging needs no private key. A merged file is made only of committed parts, so it
+//! counts whoever wrote it. Its index is written last.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -122,7 +123,8 @@ async fn replace_file(directory: &Location, name: &str, mut file: &File, shown: 
     directory.replace(name, bytes).await
 }
 
-/// Appends a part to a file, encrypted if there are recipients. Returns its new description, or none if it does not match its hash.
+/// Appends a part to a file, encrypted if there are recipients. Returns its new description, or none if it does not
+/// match its hash.
 pub(super) fn append_part(
     mut output: &File,
     part: &SegmentPart,

@@ -1,15 +1,17 @@
 //! The proof that a change log has every event up to a time.
 //!
-//! Events carry no time, so they get the time at which they are received. That is close to the time of their commit only while the
-//! watch keeps up. A probe is a linearizable read of the cluster's revision. What it finds beyond the previous probe was committed after
-//! that one began, so the time between the two is proven if those revisions were received soon after.
+//! Events carry no time, so they get the time at which they are received. That is close to the time of their commit
+//! only while the watch keeps up. A probe is a linearizable read of the cluster's revision. What it finds beyond the
+//! previous probe was committed after that one began, so the time between the two is proven if those revisions were
+//! received soon after.
 
 use super::{LOG_FORMAT, time_text};
 use crate::prelude::*;
 
 /// The longest time by which an event may have been received late at a proven time.
 const MAX_EVENT_DELAY: i64 = 2 * SECOND;
-/// The longest time between two probes that is proven if the revision has not changed. A longer one may come from a wrong clock.
+/// The longest time between two probes that is proven if the revision has not changed. A longer one may come from a
+/// wrong clock.
 const MAX_IDLE_TIME: i64 = HOUR;
 /// The number of spans of a chain. Beyond it, the shortest is given up.
 const MAX_SPANS: usize = 1000;

@@ -1,5 +1,5 @@
-//! Hashes of the last revisions of a chain. A watch can read those revisions again, so they show without a private key whether a
-//! cluster continues the chain.
+//! Hashes of the last revisions of a chain. A watch can read those revisions again, so they show without a private key
+//! whether a cluster continues the chain.
 
 use std::collections::VecDeque;
 

@@ -28,8 +28,8 @@ pub struct RecoveryRoute {
     /// The revision and the time of the state. The one that is not the limit is an upper bound.
     pub revision: Revision,
     pub time: UtcTimestamp,
-    /// The time with which the state is shown. For the end of a chain, it is the last one that is proven: a writer that lags receives
-    /// old events.
+    /// The time with which the state is shown. For the end of a chain, it is the last one that is proven: a writer that
+    /// lags receives old events.
     pub dated: UtcTimestamp,
 }
 

@@ -1,5 +1,5 @@
-//! Sealed segments as a spool has them: a data file and a metadata file, whose names have the times, the revisions and a hash of the
-//! metadata. Versions without manifests stored the same files in the backup location.
+//! Sealed segments as a spool has them: a data file and a metadata file, whose names have the times, the revisions and
+//! a hash of the metadata. Versions without manifests stored the same files in the backup location.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use etcdsh_base::file::to_hex;
@@ -157,7 +157,8 @@ impl SealedName {
         self.format_file("json")
     }
 
-    /// Parses the metadata file, and checks it against the name. A segment that an earlier version merged has a line for each part.
+    /// Parses the metadata file, and checks it against the name. A segment that an earlier version merged has a line
+    /// for each part.
     pub(super) fn parse_metadata(&self, bytes: &[u8]) -> Result<Vec<SegmentMetadata>, String> {
         let text = decode_text(bytes).map_err(|error| error.to_string())?;
 

@@ -1,8 +1,8 @@
 //! Segments in a backup location: their names, how they are listed, and how they are fetched.
 //!
-//! A writer sends each sealed segment as one file into `segments/`, with all that a reader needs in its name. The names begin with a
-//! number, so a listing can skip those that were merged, even if an object lock keeps them. A file in `merged/` has the bytes of many
-//! parts, and an index beside it.
+//! A writer sends each sealed segment as one file into `segments/`, with all that a reader needs in its name. The names
+//! begin with a number, so a listing can skip those that were merged, even if an object lock keeps them. A file in
+//! `merged/` has the bytes of many parts, and an index beside it.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use chrono::{DateTime, NaiveDateTime};
@@ -186,14 +186,16 @@ pub(super) struct LogFile {
 pub(super) struct SegmentListing {
     pub(super) segments: Vec<LogSegment>,
     pub(super) files: Vec<LogFile>,
-    /// The chain and last revision of each file, whether or not the manifest names it, and the time at which it was written.
+    /// The chain and last revision of each file, whether or not the manifest names it, and the time at which it was
+    /// written.
     pub(super) ends: Vec<(u32, Revision, UtcTimestamp)>,
     /// The revisions at the end of a chain of an earlier version whose segment lacks a file or has the wrong size.
     pub(super) lost_ends: BTreeSet<(Revision, Revision)>,
 }
 
 impl SegmentListing {
-    /// Lists the segments that a manifest names. A merge writes its file before it deletes the parts, so this order misses none.
+    /// Lists the segments that a manifest names. A merge writes its file before it deletes the parts, so this order
+    /// misses none.
     pub(super) async fn add_log_dir(&mut self, log_dir: &Location, manifest: &LogManifest) -> Result<()> {
         self.add_single_files(&log_dir.join(SEGMENT_DIR), manifest).await?;
         self.add_merged_files(&log_dir.join(MERGED_DIR)).await

@@ -1,8 +1,8 @@
-//! The directory of a writer on its own host: the open segment, the position in the chain, the proven times, and sealed segments that
-//! were not sent yet.
+//! The directory of a writer on its own host: the open segment, the position in the chain, the proven times, and sealed
+//! segments that were not sent yet.
 //!
-//! Sealing reads only what is on the disk, so it is also the recovery from a kill, a lost connection or a full disk. It writes the data,
-//! then the metadata, then the position. If it is interrupted before the last, it is repeated.
+//! Sealing reads only what is on the disk, so it is also the recovery from a kill, a lost connection or a full disk. It
+//! writes the data, then the metadata, then the position. If it is interrupted before the last, it is repeated.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, BufWriter, Read, Write};
@@ -251,7 +251,8 @@ impl SegmentSpool {
         Ok(ChangeWriter::new(BufWriter::with_capacity(1 << 16, file)))
     }
 
-    /// Begins or takes over a chain. Its events up to the time `proven` are in a manifest, or in a future base snapshot.
+    /// Begins or takes over a chain. Its events up to the time `proven` are in a manifest, or in a future base
+    /// snapshot.
     pub(crate) fn start_at(&self, position: &ChainPosition, proven: UtcTimestamp) -> Result<()> {
         self.remove_position()?;
         self.create_segment(position)?;
@@ -386,7 +387,8 @@ impl SegmentSpool {
         Ok(position)
     }
 
-    /// Seals the whole revisions of the open segment, so that it ends at a time or later. Returns the position after it.
+    /// Seals the whole revisions of the open segment, so that it ends at a time or later. Returns the position after
+    /// it.
     pub(crate) fn seal_segment(&self, before: &ChainPosition, time: UtcTimestamp) -> Result<ChainPosition> {
         let open = self.open_segment_path(before);
         let file = open_private(&open, OpenOptions::new().truncate(false)).map_err(|source| self.explain(source))?;

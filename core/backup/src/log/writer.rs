@@ -1,8 +1,9 @@
 //! The one process that may change a manifest.
 //!
-//! A writer continues the last entry that it wrote. If that number is taken, it was replaced. Old entries are deleted, so a writer that
-//! was silent for long could find its next number free again. Such an entry does no harm, because readers take the highest number; but
-//! the writer must not trust it. So it looks at the newest entry whenever a takeover was possible, and before it deletes anything.
+//! A writer continues the last entry that it wrote. If that number is taken, it was replaced. Old entries are deleted,
+//! so a writer that was silent for long could find its next number free again. Such an entry does no harm, because
+//! readers take the highest number; but the writer must not trust it. So it looks at the newest entry whenever a
+//! takeover was possible, and before it deletes anything.
 
 use std::fs::File;
 
@@ -50,7 +51,8 @@ struct WriterState {
     entry: ManifestEntry,
     /// The time of the last entry's request; none if its outcome is unknown.
     written: Option<UtcTimestamp>,
-    /// The time of the last entry with the proven times. Those of merges and deletions do not extend the recovery window.
+    /// The time of the last entry with the proven times. Those of merges and deletions do not extend the recovery
+    /// window.
     heartbeat: UtcTimestamp,
 }
 
@@ -186,8 +188,8 @@ impl LogWriter {
         self.state.lock().await.entry.clone()
     }
 
-    /// Returns the last entry, after a check that it is the newest. Whatever it no longer names can be deleted: every later entry
-    /// descends from it.
+    /// Returns the last entry, after a check that it is the newest. Whatever it no longer names can be deleted: every
+    /// later entry descends from it.
     pub(super) async fn verify_entry(&self) -> Result<ManifestEntry> {
         let mut state = self.state.lock().await;
         self.verify_newest(&mut state).await?;
@@ -202,7 +204,8 @@ impl LogWriter {
         ChangeLog::read(&self.repository, self.verify_entry().await?).await
     }
 
-    /// Adds a base snapshot to a chain of a spool, and sends what has waited for it. A chain enters the manifest with its first one.
+    /// Adds a base snapshot to a chain of a spool, and sends what has waited for it. A chain enters the manifest with
+    /// its first one.
     ///
     /// # Errors
     /// The writer was replaced, or the location or the spool failed.
@@ -240,8 +243,8 @@ impl LogWriter {
         self.repository.files.join(LOG_DIR).create(&name, Vec::new()).await.map(drop)
     }
 
-    /// Sends the sealed segments of a spool, and commits them with their proven times. Segments that are not encrypted yet are
-    /// encrypted to the recipients.
+    /// Sends the sealed segments of a spool, and commits them with their proven times. Segments that are not encrypted
+    /// yet are encrypted to the recipients.
     ///
     /// # Errors
     /// The writer was replaced, or the location or the spool failed.
@@ -264,7 +267,8 @@ impl LogWriter {
 
     /// Writes at most one entry. Returns true if more segments wait.
     async fn send_some(&self, spool: &SegmentSpool, recipients: &Recipients, mode: SendMode) -> Result<bool> {
-        // The recorder goes on meanwhile. In this order, no proof lacks its segments, and a chain that is not current has ended.
+        // The recorder goes on meanwhile. In this order, no proof lacks its segments, and a chain that is not current
+        // has ended.
         let before = spool.read_position()?;
         let proofs = spool.list_proofs()?;
         let sealed = spool.list_sealed()?;

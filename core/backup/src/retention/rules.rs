@@ -1,7 +1,8 @@
 //! The retention rules: which of a history's backups expire.
 //!
-//! An older backup can be deleted because a newer one has its data. That is not true if the revision decreased in between: the cluster
-//! lost data, or the backup came from a member that lags behind. So the rules also keep the highest revision of each period.
+//! An older backup can be deleted because a newer one has its data. That is not true if the revision decreased in
+//! between: the cluster lost data, or the backup came from a member that lags behind. So the rules also keep the
+//! highest revision of each period.
 
 use std::cmp::Reverse;
 
@@ -44,10 +45,12 @@ impl RetentionRules {
         *self != RetentionRules::default()
     }
 
-    /// Returns the backups to delete. The input has the backups of one history, newest first. The newest valid one and the one with the
-    /// highest revision are always kept. A backup that lacks revisions never takes the place of a complete one.
+    /// Returns the backups to delete. The input has the backups of one history, newest first. The newest valid one and
+    /// the one with the highest revision are always kept. A backup that lacks revisions never takes the place of a
+    /// complete one.
     ///
-    /// Backups with a time in the future are kept and not counted, so that they replace no backup with a correct time: a clock was wrong.
+    /// Backups with a time in the future are kept and not counted, so that they replace no backup with a correct time:
+    /// a clock was wrong.
     pub fn select_expired<'b>(&self, backups: &'b [BackupFile], now: UtcTimestamp) -> Vec<&'b BackupFile> {
         if !self.is_set() {
             return Vec::new();
@@ -173,7 +176,8 @@ mod tests {
         assert_eq!(removed(last, &[0, 1, 2], &[0, 1, 2]), [1, 2]);
     }
 
-    /// Saves a backup every hour, with these revisions in order, and returns the revisions of the kept ones, newest first.
+    /// Saves a backup every hour, with these revisions in order, and returns the revisions of the kept ones, newest
+    /// first.
     fn left_after(rules: RetentionRules, revisions: impl IntoIterator<Item = i64>) -> Vec<i64> {
         let mut left: Vec<BackupFile> = Vec::new();
         for (hour, revision) in (0..).zip(revisions) {

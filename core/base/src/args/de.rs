@@ -1,5 +1,5 @@
-//! Deserialization of values. Units are converted here, by the name of the newtype. So both front ends accept `"30s"`, `30` and a duration,
-//! and an error names its argument.
+//! Deserialization of values. Units are converted here, by the name of the newtype. So both front ends accept `"30s"`,
+//! `30` and a duration, and an error names its argument.
 
 use serde::de::{self, DeserializeOwned, IntoDeserializer, value::StrDeserializer};
 

@@ -80,7 +80,8 @@ pub fn parse_time(value: &Value) -> Option<i64> {
     }
 }
 
-/// Parses a time of day such as `14:05` or `14:05:30+02:00`, and returns the last such time up to `now`. The default zone is UTC.
+/// Parses a time of day such as `14:05` or `14:05:30+02:00`, and returns the last such time up to `now`. The default
+/// zone is UTC.
 pub(crate) fn parse_time_of_day(text: &str, now: i64) -> Option<i64> {
     const DAY: i64 = 86_400_000_000_000;
 

@@ -107,7 +107,8 @@ struct CallerLockedOut {
 /// every other one that begins with the same bytes.
 const MAX_PASSWORD_BYTES: usize = 72;
 
-/// A file with a new password. Without it, the front end reads the password itself: from its input, or from the terminal without an echo.
+/// A file with a new password. Without it, the front end reads the password itself: from its input, or from the
+/// terminal without an echo.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
 pub struct SecretFile(pub PathBuf);
 

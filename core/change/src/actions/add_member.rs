@@ -24,8 +24,8 @@ use crate::engine::{Executor, RunningStep, StepEffect};
 use crate::guard::check_no_version_change;
 use crate::report::ChangeReport;
 
-/// The first versions in which a member can be added while another one is down, if a quorum of the new size is connected. Before, every
-/// voter must be connected (etcd pull requests 21667 and 21669).
+/// The first versions in which a member can be added while another one is down, if a quorum of the new size is
+/// connected. Before, every voter must be connected (etcd pull requests 21667 and 21669).
 const ADD_NEEDS_ONLY_A_QUORUM: &[Version] = &[Version::new(3, 5, 30), Version::new(3, 6, 11)];
 /// The number of learners that a server accepts by default; see `--max-learners`.
 pub(crate) const MAX_LEARNERS: usize = 1;
@@ -44,8 +44,8 @@ pub struct AddMember {
 impl Action for AddMember {
     fn traits(&self) -> ActionTraits {
         let remedy = "repair or remove any voter that is down; then add the member as a learner, start it, and promote it when it has caught up";
-        // etcd derives a new member's ID from its peer URLs and the current second. So a member that is added, removed and added again
-        // within one second gets the removed ID, which is rejected.
+        // etcd derives a new member's ID from its peer URLs and the current second. So a member that is added, removed
+        // and added again within one second gets the removed ID, which is rejected.
         let temporary_codes = &[codes::MEMBER_NOT_FOUND];
         ActionTraits { quorum_risk: ("adding a voter", Some(remedy)), temporary_codes, ..ActionTraits::MEMBERSHIP }
     }
@@ -213,7 +213,8 @@ pub(super) fn check_peer_urls_free<'a>(
     }
 }
 
-/// Checks that all peer URLs use the same scheme. Members with TLS cannot reach members without it, so the new member would never start.
+/// Checks that all peer URLs use the same scheme. Members with TLS cannot reach members without it, so the new member
+/// would never start.
 pub(super) fn check_peer_url_scheme<'a>(
     others: impl Iterator<Item = &'a MemberView>,
     urls: &[String],
@@ -282,7 +283,8 @@ pub(super) fn check_urls_free<'a>(
     }
 }
 
-/// Returns whether a rejection depends on a setting that servers do not report. Then only a request shows the real response.
+/// Returns whether a rejection depends on a setting that servers do not report. Then only a request shows the real
+/// response.
 pub(crate) fn depends_on_settings(answer: &str, view: &ClusterView) -> bool {
     answer == TOO_MANY_LEARNERS && view.oldest_version().is_some_and(|version| version >= HAS_MAX_LEARNERS)
 }
@@ -303,8 +305,8 @@ pub(crate) fn suggest_fewer_learners(view: &ClusterView) -> String {
     }
 }
 
-/// The server accepts no more learners. Only the server knows its limit, so this error follows the request. It has the code of a refusal
-/// before the request.
+/// The server accepts no more learners. Only the server knows its limit, so this error follows the request. It has the
+/// code of a refusal before the request.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the cluster already has the maximum number of learners")]
 #[info(code = RefusalCode::ServerWouldRefuse.word(), endpoint = source.endpoint(), sent = source.send_state())]

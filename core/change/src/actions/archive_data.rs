@@ -52,8 +52,8 @@ impl Action for ArchiveData {
         }
     }
 
-    /// The data must belong to no current member. A started member that loses its data cannot rejoin (etcd issues 10254, 20269 and
-    /// 21178). So the ID in the data directory decides, not the earlier steps.
+    /// The data must belong to no current member. A started member that loses its data cannot rejoin (etcd issues
+    /// 10254, 20269 and 21178). So the ID in the data directory decides, not the earlier steps.
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         let name = self.name.as_str();
         let Some(host) = view.hosting.find_host(name).map(|host| &host.view) else { return };

@@ -26,7 +26,8 @@ use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, guard, refusa
 /// The time for which a restarted member must serve, as in `rolling-restart`.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Checks a plan that replaces certificates, and executes it unless it is a dry run. Its own refusals judge the new files.
+/// Checks a plan that replaces certificates, and executes it unless it is a dry run. Its own refusals judge the new
+/// files.
 pub async fn run_replacements(
     ctx: &CallContext<'_>,
     mut plan: ChangePlan,

@@ -107,8 +107,8 @@ pub fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Option<St
     Some(refusal(RefusalCode::SpaceNotFree, message, remedy))
 }
 
-/// Suggests how to free space, and names the largest prefix. Kubernetes objects must be deleted through the Kubernetes API server, which
-/// would not notice a deletion in etcd.
+/// Suggests how to free space, and names the largest prefix. Kubernetes objects must be deleted through the Kubernetes
+/// API server, which would not notice a deletion in etcd.
 pub fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
     let raise = "raise --quota-backend-bytes on all members; then run the command again";
     match largest {

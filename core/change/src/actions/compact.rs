@@ -73,9 +73,10 @@ impl CompactHistory {
         false
     }
 
-    /// Waits until every member has finished a physical compaction. The response only covers the member that was asked. So each member gets
-    /// the same request, and reports it as already compacted once all its earlier compactions are finished (etcd
-    /// `server/storage/mvcc/kvstore.go`, `updateCompactRev`). A defragmentation before that frees less space.
+    /// Waits until every member has finished a physical compaction. The response only covers the member that was asked.
+    /// So each member gets the same request, and reports it as already compacted once all its earlier compactions are
+    /// finished (etcd `server/storage/mvcc/kvstore.go`, `updateCompactRev`). A defragmentation before that frees less
+    /// space.
     async fn wait_for_all_members(&self, step: &RunningStep<'_>, view: &ClusterView, effect: StepEffect) -> StepEffect {
         if !self.physical {
             return effect;

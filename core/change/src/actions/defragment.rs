@@ -23,11 +23,11 @@ use crate::engine::{Executor, RunningStep, StepEffect, assess_serving};
 use crate::guard::{PlanRefused, check_no_version_change, check_others_available};
 use crate::hosts::to_refusal;
 
-/// The first versions in which applying a raft snapshot during a defragmentation does not corrupt data (etcd pull requests 20650 and
-/// 20653).
+/// The first versions in which applying a raft snapshot during a defragmentation does not corrupt data (etcd pull
+/// requests 20650 and 20653).
 const DEFRAG_WHILE_CATCHING_UP: &[Version] = &[Version::new(3, 5, 23), Version::new(3, 6, 5)];
-/// The first versions in which a crash during a defragmentation does not corrupt data (etcd pull request 14685). Versions before 3.5 do not
-/// have this bug.
+/// The first versions in which a crash during a defragmentation does not corrupt data (etcd pull request 14685).
+/// Versions before 3.5 do not have this bug.
 const DEFRAG_KEEPS_INDEX: &[Version] = &[Version::new(3, 5, 6), Version::new(3, 6, 0)];
 
 /// Smaller databases are copied in a fraction of a second, so they are never skipped.
@@ -145,8 +145,8 @@ impl Action for DefragmentMember {
         Ok(measure_freed_space(step, self.id, took).await)
     }
 
-    /// The member continues the defragmentation, and serves no requests until it is finished. It also serves again after a failure,
-    /// so only a smaller database proves the success.
+    /// The member continues the defragmentation, and serves no requests until it is finished. It also serves again
+    /// after a failure, so only a smaller database proves the success.
     async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         let start = Instant::now();
         let what = "the member is healthy again after its defragmentation";
@@ -174,8 +174,8 @@ impl Action for DefragmentMember {
     }
 }
 
-/// Returns a reason to skip a member whose database has less than 1 % free space. Defragmentation blocks the member while the part in use
-/// is copied, and the next writes would reuse the free part anyway.
+/// Returns a reason to skip a member whose database has less than 1 % free space. Defragmentation blocks the member
+/// while the part in use is copied, and the next writes would reuse the free part anyway.
 pub fn find_skip_reason(member: &MemberView) -> Option<String> {
     let status = member.known_status()?;
     let free = (status.db_size - status.db_in_use).max(0);

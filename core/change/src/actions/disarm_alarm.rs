@@ -42,8 +42,8 @@ impl Action for DisarmAlarm {
     }
 }
 
-/// Returns the steps that disarm the alarms of removed members, and of the member that the plan removes. They follow the removal directly: a
-/// run without the journal may find nothing else to do afterwards, and would leave the alarms.
+/// Returns the steps that disarm the alarms of removed members, and of the member that the plan removes. They follow
+/// the removal directly: a run without the journal may find nothing else to do afterwards, and would leave the alarms.
 pub fn plan_disarming(view: &ClusterView, removed: Option<MemberId>) -> impl Iterator<Item = PlanStep> {
     // ID 0 means that etcd could not name the member, so the alarm may concern a member that stays.
     let is_removed = move |id: MemberId| id != MemberId(0) && (view.get(id).is_none() || removed == Some(id));

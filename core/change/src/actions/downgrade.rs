@@ -48,7 +48,8 @@ impl Action for EnableDowngrade {
         true
     }
 
-    /// A downgrade is by one minor version, from 3.6 or later. An older server would apply the request and respond with a timeout.
+    /// A downgrade is by one minor version, from 3.6 or later. An older server would apply the request and respond with
+    /// a timeout.
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
         let (Some(oldest), Some(wanted)) = (view.oldest_version(), Version::parse(&self.version)) else { return };
 
@@ -233,8 +234,8 @@ fn build_member_row(member: &MemberView) -> DowngradeMember {
     }
 }
 
-/// Refuses a downgrade that etcd would wrongly accept. Servers before 3.6 would carry out the call. Newer servers check only the cluster
-/// version, which is that of the oldest member, and would prepare the data of all members.
+/// Refuses a downgrade that etcd would wrongly accept. Servers before 3.6 would carry out the call. Newer servers check
+/// only the cluster version, which is that of the oldest member, and would prepare the data of all members.
 pub fn refuse_unsupported_downgrade(view: &ClusterView) -> Option<StepRefusal> {
     let oldest = view.oldest_version()?;
     let newest = view.members.iter().filter_map(MemberView::etcd_version).max()?;

@@ -1,5 +1,6 @@
-//! Writes and deletes many keys, in transactions that each fail if another client has changed one of their keys. Before the first one,
-//! the keys and the hashes of their new values are saved, so that `change undo` also knows the writes of a run that was killed.
+//! Writes and deletes many keys, in transactions that each fail if another client has changed one of their keys. Before
+//! the first one, the keys and the hashes of their new values are saved, so that `change undo` also knows the writes of
+//! a run that was killed.
 
 use std::path::{Path, PathBuf};
 
@@ -116,7 +117,8 @@ impl EditKeys {
         state.join("edits").join(&self.list)
     }
 
-    /// Saves the keys with the hashes of their values. Returns the largest edit, if it may be too large for the members.
+    /// Saves the keys with the hashes of their values. Returns the largest edit, if it may be too large for the
+    /// members.
     pub(super) fn save_list(&self, state: &Path, edits: &EditFile) -> Result<Option<KeyEdit>> {
         let path = self.locate_list(state);
         let directory = state.join("edits");
@@ -226,7 +228,8 @@ async fn check_size_accepted(step: &RunningStep<'_>, largest: KeyEdit) -> Result
     Ok(())
 }
 
-/// Applies edits in as few transactions as the members accept. Returns the number of keys and the revision of each, and the first error.
+/// Applies edits in as few transactions as the members accept. Returns the number of keys and the revision of each, and
+/// the first error.
 async fn write_batch(
     step: &RunningStep<'_>,
     edits: Vec<KeyEdit>,

@@ -74,8 +74,8 @@ impl Action for PromoteMember {
         refusals.push(refusal(RefusalCode::LearnerLagging, message, remedy));
     }
 
-    /// The leader uses its own record of the learner's log. It keeps the record of a learner that has died, so it may promote that one.
-    /// Only the leader sees this record, so a rejection is predicted here.
+    /// The leader uses its own record of the learner's log. It keeps the record of a learner that has died, so it may
+    /// promote that one. Only the leader sees this record, so a rejection is predicted here.
     fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
         let target = self.who.find_member(view).ok_or("etcdserver: member not found")?;
         if !target.member.is_learner {

@@ -1,5 +1,5 @@
-//! Restarts members that cannot be asked about their health, because the CA that they have loaded has expired. They may still serve
-//! on open connections, so they restart together only if the cluster is shown to be down.
+//! Restarts members that cannot be asked about their health, because the CA that they have loaded has expired. They may
+//! still serve on open connections, so they restart together only if the cluster is shown to be down.
 
 use std::time::Duration;
 

@@ -33,7 +33,8 @@ use crate::hosts::{
 
 /// The field of a step's result that says that the member was not seen going down.
 pub(crate) const NOT_RESTARTED: &str = "not_restarted";
-/// The time in which a member must go down after its process has exited. It also applies if the closure may skip the restart.
+/// The time in which a member must go down after its process has exited. It also applies if the closure may skip the
+/// restart.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit of each request that watches for the downtime.
 const STATUS_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
@@ -268,9 +269,9 @@ impl RestartMember {
                     step.await_shutdowns().await?;
                 }
 
-                // The closure may only request a restart, so the restart can continue after it returns. If the closure fails, the change
-                // stops, because the member may be in any state.
-                // A member that goes down later could be down together with the next one.
+                // The closure may only request a restart, so the restart can continue after it returns. If the closure
+                // fails, the change stops, because the member may be in any state. A member that goes down later could
+                // be down together with the next one.
                 (None, if is_allowed { step.closures.settle.max(DOWN_TIMEOUT) } else { step.timeout })
             }
             // The driver has already seen the process exit.
@@ -281,7 +282,8 @@ impl RestartMember {
         };
 
         let waited = poll_until(step.ctx, "the member is down", timeout.min(step.timeout), async || {
-            // A quick restart can fall between two requests. A closed connection counts only if a process has exited too.
+            // A quick restart can fall between two requests. A closed connection counts only if a process has exited
+            // too.
             let was_cut = host.is_some() && connection.as_ref().is_some_and(|has_ended| has_ended());
             Ok(if was_cut || downtime.went_down.load(Ordering::Relaxed) {
                 WaitStatus::Ready(())
@@ -298,7 +300,8 @@ impl RestartMember {
         }
     }
 
-    /// Ctrl-C must not leave the member stopped, so the restart is always finished. Returns the description of the driver.
+    /// Ctrl-C must not leave the member stopped, so the restart is always finished. Returns the description of the
+    /// driver.
     async fn restart_by_driver(&self, step: &RunningStep<'_>) -> Result<String> {
         let host = require_driver(step.ctx, &self.name)?;
         let uncancelled = step.ctx.without_cancellation();

@@ -1,8 +1,9 @@
-//! The steps that replace the data of a whole cluster on its members' hosts. Each step acts on all members at the same time.
+//! The steps that replace the data of a whole cluster on its members' hosts. Each step acts on all members at the same
+//! time.
 //!
-//! No member is stopped before all copies are complete. An interrupted restore leaves each member with its old data, in place or archived,
-//! or with the new data. The IDs in the new data follow from the token. So a run with the same token recognizes restored members and does
-//! the rest, from any host and without the journal.
+//! No member is stopped before all copies are complete. An interrupted restore leaves each member with its old data, in
+//! place or archived, or with the new data. The IDs in the new data follow from the token. So a run with the same token
+//! recognizes restored members and does the rest, from any host and without the journal.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt::Display;
@@ -483,7 +484,8 @@ impl ClusterRestore {
         ))
     }
 
-    /// Deletes the copies that a failed run has not installed. Once members may be stopped, the error says how to resume.
+    /// Deletes the copies that a failed run has not installed. Once members may be stopped, the error says how to
+    /// resume.
     pub(crate) async fn abort(&self, source: Error, explain_stop: impl FnOnce(Error) -> Error) -> Error {
         join_all(self.members.iter().filter_map(|member| member.copy.get()).map(StagedData::delete_staged)).await;
 
@@ -497,9 +499,9 @@ impl ClusterRestore {
     }
 }
 
-/// Awaits the stop of a member while all others stop too. etcd would wait seven seconds for its watchers to leave, and the leader as
-/// long for a successor. It closes its client port before both. That shows that its process manager is stopping it, and will not start
-/// it again, so it is killed then.
+/// Awaits the stop of a member while all others stop too. etcd would wait seven seconds for its watchers to leave, and
+/// the leader as long for a successor. It closes its client port before both. That shows that its process manager is
+/// stopping it, and will not start it again, so it is killed then.
 pub(super) async fn shorten_stop(
     step: &RunningStep<'_>,
     host: &MemberDriver,
@@ -563,8 +565,8 @@ pub fn connect_any_cluster(ctx: &CallContext<'_>) -> Result<Arc<Cluster>> {
     Ok(Arc::new(cluster))
 }
 
-/// Checks that a cluster has lost its quorum. One voter that serves a linearizable read proves a quorum, even if the other members cannot
-/// be reached from here.
+/// Checks that a cluster has lost its quorum. One voter that serves a linearizable read proves a quorum, even if the
+/// other members cannot be reached from here.
 pub fn check_not_serving(old: &ClusterView) -> Result<(), RestoreObstacle> {
     if old.healthy_voters() > 0 { Err(RestoreObstacle::ClusterServes { cluster_id: old.cluster_id }) } else { Ok(()) }
 }

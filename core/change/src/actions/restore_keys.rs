@@ -1,5 +1,5 @@
-//! Restores keys from older data, in transactions of many keys. A key is written only if it does not exist, so that a page can be repeated
-//! and no write of another client is lost. Memory use does not depend on the number of keys.
+//! Restores keys from older data, in transactions of many keys. A key is written only if it does not exist, so that a
+//! page can be repeated and no write of another client is lost. Memory use does not depend on the number of keys.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -28,7 +28,8 @@ use crate::observe_keys::{is_kubernetes_value, refuse_kubernetes_value};
 
 /// The number of keys in a transaction. It is etcd's default limit, `--max-txn-ops`.
 pub(super) const BATCH_KEYS: usize = 128;
-/// The size of a transaction in bytes, unless one key is larger. etcd's default limit, `--max-request-bytes`, is 1.5 MiB.
+/// The size of a transaction in bytes, unless one key is larger. etcd's default limit, `--max-request-bytes`, is 1.5
+/// MiB.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The number of transactions at the same time.
 pub(super) const PARALLEL_BATCHES: usize = 4;
@@ -352,8 +353,8 @@ impl BatchWriter {
         Err(last.unwrap_or_else(|| NoHealthyVoter.into()))
     }
 
-    /// Reads the first key of a transaction whose response was lost, because all keys are written at once. Returns the revision of the
-    /// transaction, or nothing if another client has written the key.
+    /// Reads the first key of a transaction whose response was lost, because all keys are written at once. Returns the
+    /// revision of the transaction, or nothing if another client has written the key.
     async fn resolve_lost_batch(&self, items: &[KeyValue], lost: Error) -> Result<Option<Revision>> {
         let Some(first) = items.first() else { return Ok(None) };
         let start = Instant::now();

@@ -64,8 +64,8 @@ impl Action for SaveSnapshot {
 }
 
 impl ChangePlan {
-    /// Gives each snapshot a new file, unless an interrupted run began it. An existing file may be unverified. A resumed run gets the file
-    /// as an argument, or from the interrupted plan if the operation has no parameter for it.
+    /// Gives each snapshot a new file, unless an interrupted run began it. An existing file may be unverified. A
+    /// resumed run gets the file as an argument, or from the interrupted plan if the operation has no parameter for it.
     pub fn choose_snapshot_files(
         &mut self,
         has_parameter: bool,

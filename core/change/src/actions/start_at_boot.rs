@@ -62,8 +62,8 @@ impl Action for DisableAtBoot {
         require_driver(ctx, &self.name)?.precheck_retirement(ctx).await
     }
 
-    /// The guard stays. A package upgrade or another unit can start a disabled unit, and without its data etcd would then serve an
-    /// empty cluster to the clients that still have this endpoint.
+    /// The guard stays. A package upgrade or another unit can start a disabled unit, and without its data etcd would
+    /// then serve an empty cluster to the clients that still have this endpoint.
     async fn prepare(&self, run: &Executor<'_>) -> Result<()> {
         require_driver(run.ctx, &self.name)?.set_join_guard(run.ctx).await
     }

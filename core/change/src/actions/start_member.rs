@@ -148,8 +148,8 @@ impl Action for StartMember {
             return Err(LearnerMayHaveRun { member: name.clone() }.into());
         }
 
-        // A member that has its data reads nothing else. A member that may have none needs the start settings, or it would create its own
-        // cluster.
+        // A member that has its data reads nothing else. A member that may have none needs the start settings, or it
+        // would create its own cluster.
         let is_stopped = view.process_state(name) != Some(HostProcessState::Running);
         let has_data = matches!(view.host_data(name), Some(DataOwner::Member { .. }));
         let start = match id {
@@ -207,9 +207,10 @@ fn has_joined(view: &ClusterView, name: &str, peer_urls: &[String]) -> bool {
     matches!(view.host_data(name), Some(DataOwner::Member { member, .. }) if learner == Some(*member))
 }
 
-/// Returns the start settings of an added member. etcd compares the initial cluster with the membership list, so every member must be in it
-/// with all its peer URLs, the added one under its new name. The other names must only be unique. A member that has never started has no
-/// name, two may share one, and a name may contain separators. In these cases the ID replaces the name.
+/// Returns the start settings of an added member. etcd compares the initial cluster with the membership list, so every
+/// member must be in it with all its peer URLs, the added one under its new name. The other names must only be unique.
+/// A member that has never started has no name, two may share one, and a name may contain separators. In these cases
+/// the ID replaces the name.
 pub(crate) fn build_start_config(name: &str, id: MemberId, view: &ClusterView) -> Option<StartConfiguration> {
     let added = view.get(id)?;
 

@@ -1,5 +1,5 @@
-//! Starts members with their data, through their hosts alone. Several members start at once, because none serves requests
-//! until a quorum is running.
+//! Starts members with their data, through their hosts alone. Several members start at once, because none serves
+//! requests until a quorum is running.
 
 use async_trait::async_trait;
 use etcdsh_base::codes;
@@ -65,7 +65,8 @@ pub(crate) async fn start_stopped(
     run_on_hosts(ctx, plan, &view, &options, None).await
 }
 
-/// Reads the cluster from its hosts. Returns none if they have no member list, or stopped members do not explain the error.
+/// Reads the cluster from its hosts. Returns none if they have no member list, or stopped members do not explain the
+/// error.
 pub(crate) async fn read_stopped_cluster(ctx: &CallContext<'_>, unanswered: &Error) -> Result<Option<ClusterView>> {
     if [codes::CLUSTER_MISMATCH, CallInterrupted::CODE].contains(&unanswered.code()) {
         return Ok(None);

@@ -14,8 +14,8 @@ use crate::actions::{Action, ActionTraits, check_proposal, predict_after, requir
 use crate::engine::{RunningStep, StepEffect};
 use crate::guard::check_no_version_change;
 
-/// The first versions in which a learner stays a learner when its peer URLs are updated. Before, it silently becomes a voter (etcd pull
-/// requests 21736 and 21737).
+/// The first versions in which a learner stays a learner when its peer URLs are updated. Before, it silently becomes a
+/// voter (etcd pull requests 21736 and 21737).
 const UPDATE_KEEPS_LEARNERS: &[Version] = &[Version::new(3, 5, 31), Version::new(3, 6, 12)];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

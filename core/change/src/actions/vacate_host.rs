@@ -1,6 +1,8 @@
-//! Stops the etcd that has run on the host of a new member, and archives its data. Packages start one when they are installed.
+//! Stops the etcd that has run on the host of a new member, and archives its data. Packages start one when they are
+//! installed.
 //!
-//! All etcds with default settings have the same member ID and cluster ID, so the IDs alone do not show whose data these are.
+//! All etcds with default settings have the same member ID and cluster ID, so the IDs alone do not show whose data
+//! these are.
 
 use async_trait::async_trait;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};

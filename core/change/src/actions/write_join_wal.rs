@@ -1,8 +1,8 @@
 //! Gives a new learner a WAL with its ID, on a host that cannot pass start settings to etcd.
 //!
-//! With such a WAL, a member that has run would forget its votes and its log, and nothing proves that a listed member has never
-//! run. So only the learner that the same run has just added gets one, and only once. Plans remove any other member that lacks its
-//! WAL, and add a new one.
+//! With such a WAL, a member that has run would forget its votes and its log, and nothing proves that a listed member
+//! has never run. So only the learner that the same run has just added gets one, and only once. Plans remove any other
+//! member that lacks its WAL, and add a new one.
 
 use async_trait::async_trait;
 use etcdsh_base::error::{ErrorInfo, Result};

@@ -1,6 +1,6 @@
-//! Writes the journal of a run, a file of JSON lines. Each line is on disk before the next action starts. So the planned
-//! steps and their outcomes survive a crash of etcdsh or its host. The journal holds IDs, names and revisions, but never
-//! a secret or a value.
+//! Writes the journal of a run, a file of JSON lines. Each line is on disk before the next action starts. So the
+//! planned steps and their outcomes survive a crash of etcdsh or its host. The journal holds IDs, names and revisions,
+//! but never a secret or a value.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write;

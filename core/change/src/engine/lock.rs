@@ -201,8 +201,8 @@ impl ChangeLock {
         self.lease.is_some()
     }
 
-    /// Releases the lock. If no endpoint responds, as during an election, a background task retries until the lease has expired. This
-    /// process may live on, so others would take it for an active holder.
+    /// Releases the lock. If no endpoint responds, as during an election, a background task retries until the lease has
+    /// expired. This process may live on, so others would take it for an active holder.
     pub(crate) async fn release(mut self) {
         let Some(lease) = self.lease.take() else { return };
         if revoke_lease(&self.voters, lease).await {
@@ -225,8 +225,8 @@ const MAINTENANCE_LEASE: LeaseId = LeaseId(0x6574_6364_7368_6d74);
 const MAINTENANCE_TTL: Duration = Duration::from_secs(15);
 const MAINTENANCE_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The lock of `maintain`: a lease with a fixed ID, which etcd grants only once. It has no key, so it needs no right to write, adds no
-/// revision, and leaves no key in the backup that its holder saves.
+/// The lock of `maintain`: a lease with a fixed ID, which etcd grants only once. It has no key, so it needs no right to
+/// write, adds no revision, and leaves no key in the backup that its holder saves.
 pub struct MaintenanceLock {
     voters: LockEndpoints,
     renewing: JoinHandle<()>,
@@ -458,7 +458,8 @@ async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<
 #[derive(Clone)]
 pub(super) struct LockEndpoints {
     pub(super) cluster: Arc<Cluster>,
-    /// The voters that served when the change was approved, leader first. An isolated member cannot respond here, and a learner refuses.
+    /// The voters that served when the change was approved, leader first. An isolated member cannot respond here, and a
+    /// learner refuses.
     first: Vec<Endpoint>,
 }
 
@@ -472,19 +473,21 @@ impl LockEndpoints {
         Instant::now() + self.cluster.limits().at_least(ENDPOINT_TIMEOUT)
     }
 
-    /// However long the timeout is, a renewal without a response must leave time for another one before the lease expires.
+    /// However long the timeout is, a renewal without a response must leave time for another one before the lease
+    /// expires.
     pub(super) fn renewal_deadline(&self, ttl: Duration) -> Instant {
         self.request_deadline().min(Instant::now() + (ttl / 3).max(FAILOVER_DELAY))
     }
 
-    /// Returns the first response to a request that is safe to repeat. A member that hangs does not delay it by a whole timeout.
+    /// Returns the first response to a request that is safe to repeat. A member that hangs does not delay it by a whole
+    /// timeout.
     pub(super) async fn ask_any<T, F: Future<Output = Result<T>>>(&self, ask: impl Fn(Arc<Node>) -> F) -> Option<T> {
         let nodes: Vec<_> = self.nodes_for_attempt(0).into_iter().map(Ok).collect();
         try_in_order(nodes.into_iter(), FAILOVER_DELAY, ask, |_| false).await.ok()
     }
 
-    /// Returns these endpoints, then those of all voters known by now. Each attempt starts with the next one, so an endpoint that did not
-    /// respond is not first again.
+    /// Returns these endpoints, then those of all voters known by now. Each attempt starts with the next one, so an
+    /// endpoint that did not respond is not first again.
     pub(super) fn nodes_for_attempt(&self, tries: usize) -> Vec<Arc<Node>> {
         let tls = self.cluster.profile().tls.is_set();
         let members = self.cluster.known_members();
@@ -514,8 +517,8 @@ async fn renew_lease(voters: LockEndpoints, lease: LeaseId) {
     }
 }
 
-/// Adds an entry to the raft log each second while a member starts. From 3.6 on, a member that has received a snapshot refuses its own
-/// registration until it has applied another entry, and an idle cluster has none.
+/// Adds an entry to the raft log each second while a member starts. From 3.6 on, a member that has received a snapshot
+/// refuses its own registration until it has applied another entry, and an idle cluster has none.
 pub(crate) async fn write_while<T>(
     ctx: &CallContext<'_>,
     view: &ClusterView,

@@ -1,5 +1,5 @@
-//! The lock of `etcdctl lock` and of etcd's concurrency package. Each contender creates the key `NAME/LEASE`, and the oldest key holds
-//! the lock.
+//! The lock of `etcdctl lock` and of etcd's concurrency package. Each contender creates the key `NAME/LEASE`, and the
+//! oldest key holds the lock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -77,8 +77,8 @@ impl NamedLock {
         .await
     }
 
-    /// Interrupts a closure as soon as the lock may be lost, and kills its programs before the lease can expire. Aborting the returned
-    /// task ends that.
+    /// Interrupts a closure as soon as the lock may be lost, and kills its programs before the lease can expire.
+    /// Aborting the returned task ends that.
     pub fn stop_on_loss(&self, stop: StopFn, ttl: Duration) -> JoinHandle<()> {
         let lost = self.lost.clone();
         tokio::spawn(async move {

@@ -1,5 +1,5 @@
-//! Repeats the checks of a plan after a restart. A bad setting shows only once a member runs with it, and that member can still
-//! be healthy, because it connects to the others.
+//! Repeats the checks of a plan after a restart. A bad setting shows only once a member runs with it, and that member
+//! can still be healthy, because it connects to the others.
 
 use std::time::Instant;
 

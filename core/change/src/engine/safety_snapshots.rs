@@ -1,5 +1,5 @@
-//! Encrypts the snapshots that a change has saved without being asked. That waits for the end of the change, so that resuming it needs
-//! no private key.
+//! Encrypts the snapshots that a change has saved without being asked. That waits for the end of the change, so that
+//! resuming it needs no private key.
 
 use std::collections::BTreeSet;
 use std::fs::File;

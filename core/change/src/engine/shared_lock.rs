@@ -1,7 +1,7 @@
 //! The change lock of a run, and how the changes inside its closures share it.
 //!
-//! A run with closures opens a scope. Calls on the closure's thread find it there, and all others in a variable that the
-//! front ends pass on. Its file makes the changes inside take turns, and lists the members that they have stopped.
+//! A run with closures opens a scope. Calls on the closure's thread find it there, and all others in a variable that
+//! the front ends pass on. Its file makes the changes inside take turns, and lists the members that they have stopped.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,5 +1,6 @@
-//! One step: check the cluster again, write the journal, act, and wait until the cluster confirms it. A step that is already done is
-//! skipped. After a lost response the cluster is read to find the outcome; the request is never repeated.
+//! One step: check the cluster again, write the journal, act, and wait until the cluster confirms it. A step that is
+//! already done is skipped. After a lost response the cluster is read to find the outcome; the request is never
+//! repeated.
 //!
 //! No other file can send a mutating request to an existing cluster: that needs a [`WritePermit`].
 
@@ -29,7 +30,8 @@ use crate::hosts::{check_still_running, require_driver};
 /// The interval between checks of a host for the expected process.
 const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The codes with which a server refuses changes for some seconds after another one, until all connections have settled.
+/// The codes with which a server refuses changes for some seconds after another one, until all connections have
+/// settled.
 const TEMPORARY_CODES: [&str; 3] =
     [codes::UNHEALTHY_CLUSTER, codes::NOT_ENOUGH_STARTED_MEMBERS, codes::LEARNER_NOT_READY];
 
@@ -380,7 +382,8 @@ impl RunningStep<'_> {
         Err(self.give_up(lost))
     }
 
-    /// After a lost response, waits for a confirmed cluster in which the action has nothing left to do, or for which `is_applied` holds.
+    /// After a lost response, waits for a confirmed cluster in which the action has nothing left to do, or for which
+    /// `is_applied` holds.
     pub(crate) async fn wait_for_lost_effect(
         &self,
         lost: Error,

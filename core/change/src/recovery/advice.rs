@@ -27,7 +27,8 @@ fn describe_holding(member: &DiagnosedMember<'_>) -> String {
     format!("{}{cluster} has {held}{age}", member.name)
 }
 
-/// Names the voters whose data or WAL are gone. An empty mount point looks the same, also after etcd has bootstrapped a cluster there.
+/// Names the voters whose data or WAL are gone. An empty mount point looks the same, also after etcd has bootstrapped a
+/// cluster there.
 pub(super) fn join_empty_disks(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
     let is_empty = |member: &&DiagnosedMember<'_>| match member.state {
         MemberState::NoData => true,
@@ -72,8 +73,9 @@ pub(super) fn suggest_for_unknown(
     None
 }
 
-/// Names the leader if a member that has just joined has a corrupt database. It has received the leader's file, and a hash reads only
-/// the keys in that. A member with an empty log has received nothing: it has exited while it created its database.
+/// Names the leader if a member that has just joined has a corrupt database. It has received the leader's file, and a
+/// hash reads only the keys in that. A member with an empty log has received nothing: it has exited while it created
+/// its database.
 pub fn suggest_for_corrupt_copy(evidence: &ClusterEvidence, failure: &Error) -> Option<String> {
     let is_corrupt = |member: &&MemberEvidence| {
         member.view.as_ref().is_some_and(|view| view.member.is_learner)

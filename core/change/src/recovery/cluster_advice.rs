@@ -18,7 +18,8 @@ use super::warnings::describe_outsiders;
 
 const READ_DISKS: &str = "run `cluster recover`, which reads the disks, and refuses to lose writes";
 
-/// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`. Also returns a warning if it is the wrong cluster.
+/// Diagnoses a cluster, and takes the remedies from the plan of `cluster recover`. Also returns a warning if it is the
+/// wrong cluster.
 pub fn advise_on_cluster(
     facts: &RecoveryFacts,
     evidence: &ClusterEvidence,
@@ -228,7 +229,8 @@ fn find_wrong_cluster(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Opti
     None
 }
 
-/// Finds the cluster that has replaced the serving one. Lost members can come back, and a wiped one bootstraps with its first settings.
+/// Finds the cluster that has replaced the serving one. Lost members can come back, and a wiped one bootstraps with its
+/// first settings.
 fn find_replacement(evidence: &ClusterEvidence) -> Option<ClusterId> {
     let own = evidence.view.cluster_id;
     for member in evidence.members.iter().filter(|member| member.process == ProcessFact::Running) {

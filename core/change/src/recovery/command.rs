@@ -104,7 +104,8 @@ pub(super) fn format_restore(request: &RecoveryRequest, file: &Path, needs_ident
         .to_string()
 }
 
-/// Returns the command that archives the data of some hosts, and lets them join. It follows a recovery, so it repeats none of its options.
+/// Returns the command that archives the data of some hosts, and lets them join. It follows a recovery, so it repeats
+/// none of its options.
 pub(super) fn format_rejoin(diagnosis: &ClusterDiagnosis<'_>, hosts: &[&DiagnosedMember<'_>]) -> String {
     let mut command = RecoverCommand::repeat(&RecoveryRequest::default());
     command.rejoin = hosts.iter().map(|host| host.name.clone()).collect();

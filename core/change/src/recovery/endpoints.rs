@@ -65,7 +65,8 @@ async fn ask_other_endpoints(
     ask_endpoints(cluster, evidence.view.members.iter().filter(|member| member.known_status().is_some())).await
 }
 
-/// Returns true if a cluster is not the diagnosed one, and could go on serving although a recovery stops the hosts that it can read.
+/// Returns true if a cluster is not the diagnosed one, and could go on serving although a recovery stops the hosts that
+/// it can read.
 fn is_unexplained(evidence: &ClusterEvidence, other: &ClusterMembership, lost: &[String]) -> bool {
     if other.cluster_id == evidence.view.cluster_id {
         return false;
@@ -81,7 +82,8 @@ fn is_unexplained(evidence: &ClusterEvidence, other: &ClusterMembership, lost: &
     unseen >= quorum_of(voters.len()) || !hosts.iter().any(|host| host.may_run())
 }
 
-/// Refuses to bring up a quorum while another cluster serves that it cannot stop, or while something responds that may be a lost member.
+/// Refuses to bring up a quorum while another cluster serves that it cannot stop, or while something responds that may
+/// be a lost member.
 pub async fn refuse_other_servers(
     ctx: &CallContext<'_>,
     gathered: &GatheredEvidence,
@@ -132,7 +134,8 @@ pub async fn refuse_other_servers(
     if signs.is_empty() { None } else { Some(RecoveryRefusal::OtherServers(signs)) }
 }
 
-/// Warns of the endpoints that serve another cluster from a host that cannot be read, as lost members do when they return.
+/// Warns of the endpoints that serve another cluster from a host that cannot be read, as lost members do when they
+/// return.
 pub async fn warn_of_other_servers(ctx: &CallContext<'_>, evidence: &ClusterEvidence) -> Option<String> {
     let hosts = || evidence.members.iter().filter(|member| member.has_host);
     let has_unseen_lost = hosts().next().is_none() && evidence.lineage.is_rebuilt(evidence.view.cluster_id);

@@ -15,7 +15,8 @@ use etcdsh_observe::view::ClusterView;
 use super::planner::RecoveryRequest;
 use super::refusal::RecoveryRefusal;
 
-/// Refuses to archive the data of a member that may have writes that the quorum lacks, or that cannot be compared with it.
+/// Refuses to archive the data of a member that may have writes that the quorum lacks, or that cannot be compared with
+/// it.
 ///
 /// # Errors
 /// The call was interrupted.

@@ -1,5 +1,5 @@
-//! Advice for hosts whose data belong to a member that is listed under another name. The data directory was copied or swapped, `hosts` in
-//! the profile is wrong, or `--name` has changed.
+//! Advice for hosts whose data belong to a member that is listed under another name. The data directory was copied or
+//! swapped, `hosts` in the profile is wrong, or `--name` has changed.
 
 use etcdsh_base::units::quote_argument;
 use etcdsh_observe::state::coverage::DiscardPurpose;
@@ -101,7 +101,8 @@ pub(super) fn suggest_for_host(
     ))
 }
 
-/// Says what to do if a host with the data of another member may be the reason why another member is waiting, or is not found.
+/// Says what to do if a host with the data of another member may be the reason why another member is waiting, or is not
+/// found.
 pub(super) fn suggest_for_others(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
     diagnosis.members.iter().find_map(|host| {
         let owner = find_other_owner(diagnosis, host)?.member.id;

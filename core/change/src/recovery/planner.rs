@@ -1,4 +1,5 @@
-//! Plans the least destructive way from a diagnosis back to health: start, replace, rebuild or restore. Everything here is pure.
+//! Plans the least destructive way from a diagnosis back to health: start, replace, rebuild or restore. Everything here
+//! is pure.
 
 mod new_cluster;
 mod own_procedure;
@@ -58,12 +59,14 @@ impl<'d> Planner<'d> {
         Some(RecoveryRefusal::AllLost.into())
     }
 
-    /// Members that a StatefulSet has scaled away come back with their pods, whether or not a recovery has left them out.
+    /// Members that a StatefulSet has scaled away come back with their pods, whether or not a recovery has left them
+    /// out.
     fn refuse_scaled_set(&self) -> Option<RecoveryPlan<'d>> {
         Some(refuse_for_replicas(self.diagnosis, &self.request.lost, self.request.allows_claims)?.into())
     }
 
-    /// An interrupted run may have archived the best disk, so its snapshot counts, unless members have accepted writes since.
+    /// An interrupted run may have archived the best disk, so its snapshot counts, unless members have accepted writes
+    /// since.
     fn finish_interrupted_install(&self) -> Option<RecoveryPlan<'d>> {
         let backup = self.request.backup.as_ref()?;
         let replaced = backup.installed_over.as_ref()?;
@@ -87,7 +90,8 @@ impl<'d> Planner<'d> {
         self.plan_stop_for_outsider(source)
     }
 
-    /// No disk of this cluster has a valid database, and the operator prefers a backup to the clusters that run in its place.
+    /// No disk of this cluster has a valid database, and the operator prefers a backup to the clusters that run in its
+    /// place.
     fn restore_over_other_clusters(&self) -> Option<RecoveryPlan<'d>> {
         let backup = self.request.backup.as_ref()?;
         let conflict = self.diagnosis.conflict.as_ref()?;
@@ -159,8 +163,8 @@ impl<'d> Planner<'d> {
         if refusals.is_empty() { None } else { Some(RecoveryPlan { refusals, ..RecoveryPlan::default() }) }
     }
 
-    /// The cluster has had writes that the best copy lacks. Repairs beside a quorum change nothing about that choice, so they go ahead,
-    /// and so does a start if the backup cannot be read. The result then reports the loss.
+    /// The cluster has had writes that the best copy lacks. Repairs beside a quorum change nothing about that choice,
+    /// so they go ahead, and so does a start if the backup cannot be read. The result then reports the loss.
     fn refuse_missing_writes(&self) -> Option<RecoveryPlan<'d>> {
         let best = self.diagnosis.get(self.diagnosis.best)?;
         if !self.request.has_open_loss() {
@@ -204,12 +208,14 @@ impl<'d> Planner<'d> {
         if self.needs_rebuild() { Some(self.plan_rebuild()) } else { None }
     }
 
-    /// The disks may be from before a member joined that cannot be read, and a start would then bring back an old state.
+    /// The disks may be from before a member joined that cannot be read, and a start would then bring back an old
+    /// state.
     fn refuse_unlisted_member(&self) -> Option<RecoveryPlan<'d>> {
         Some(self.refuse_unread(|member| member.is_unlisted && member.is_unread_outsider())?.into())
     }
 
-    /// Members that may be serving beside the cluster can receive writes until they are stopped, so the next round plans the rest.
+    /// Members that may be serving beside the cluster can receive writes until they are stopped, so the next round
+    /// plans the rest.
     fn stop_second_quorum(&self) -> Option<RecoveryPlan<'d>> {
         let apart = self.select(|member| (member.has_own_quorum || member.is_other_bootstrap) && member.may_run());
         if apart.is_empty() {
@@ -224,7 +230,8 @@ impl<'d> Planner<'d> {
         Some(plan)
     }
 
-    /// This applies to the plan of any rule. A check that could not run has not passed, so nothing is discarded on its account.
+    /// This applies to the plan of any rule. A check that could not run has not passed, so nothing is discarded on its
+    /// account.
     fn refuse_unchecked(&self, plan: &RecoveryPlan<'d>) -> Option<RecoveryPlan<'d>> {
         if self.request.allows_unchecked || plan.steps.is_empty() {
             return None;
@@ -249,7 +256,8 @@ impl<'d> Planner<'d> {
     }
 }
 
-/// Lists the voters that can run, if there is no quorum, all of them have new peer URLs, and none responds at its old ones.
+/// Lists the voters that can run, if there is no quorum, all of them have new peer URLs, and none responds at its old
+/// ones.
 pub fn list_moved_voters<'d>(diagnosis: &'d ClusterDiagnosis<'d>) -> Vec<&'d DiagnosedMember<'d>> {
     let voters: Members<'d> =
         diagnosis.members.iter().filter(|member| member.is_voter() && member.state.can_run()).collect();
@@ -383,7 +391,8 @@ impl<'d> Planner<'d> {
         self.select(|member| member.is_voter() && member.state.can_run() && member.copy.is_some_and(has_all))
     }
 
-    /// Returns true if too few voters have usable data, or the newest data are only on a disk that etcd cannot start with.
+    /// Returns true if too few voters have usable data, or the newest data are only on a disk that etcd cannot start
+    /// with.
     fn needs_rebuild(&self) -> bool {
         if self.has_quorum() {
             return false;
@@ -399,7 +408,8 @@ impl<'d> Planner<'d> {
         has_disks && !is_best_blocked && self.list_electable().is_empty()
     }
 
-    /// Returns true if a member serves from a corrupt database beside a healthy one. The quorum needs its vote until it is removed.
+    /// Returns true if a member serves from a corrupt database beside a healthy one. The quorum needs its vote until it
+    /// is removed.
     fn is_failing(&self, member: &DiagnosedMember<'_>) -> bool {
         let alarms = &self.diagnosis.evidence.view.alarms;
         member.is_serving

@@ -50,7 +50,8 @@ pub enum RecoveryRefusal<'d> {
         backup: &'d BackupCopy,
     },
     Conflict(DataConflict),
-    /// `away` are the members of the successor that are not shown to have the diagnosed cluster, and `unknown` those that may still serve.
+    /// `away` are the members of the successor that are not shown to have the diagnosed cluster, and `unknown` those
+    /// that may still serve.
     Replaced {
         successor: &'d Successor,
         best: Member<'d>,

@@ -1,4 +1,5 @@
-//! Gives `health`, `quorum`, `can` and `doctor` the state of each member, with the remedies from the plan of `cluster recover`.
+//! Gives `health`, `quorum`, `can` and `doctor` the state of each member, with the remedies from the plan of
+//! `cluster recover`.
 
 use std::cell::OnceCell;
 use std::pin::pin;
@@ -34,7 +35,8 @@ pub async fn add_diagnosis(ctx: &CallContext<'_>, view: &mut ClusterView) -> Res
     accept_diagnosis(ctx, view, diagnosed)
 }
 
-/// Returns the advice with its warnings. They are not sent yet, because a brief observation may have taken a slow member for a failed one.
+/// Returns the advice with its warnings. They are not sent yet, because a brief observation may have taken a slow
+/// member for a failed one.
 async fn diagnose_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<(ClusterAdvice, Vec<String>)> {
     let gathered = gather_quickly(ctx, view).await?;
     let evidence = gathered.evidence;

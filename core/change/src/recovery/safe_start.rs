@@ -36,8 +36,8 @@ pub async fn refuse_unsafe_start(ctx: &CallContext<'_>, view: &ClusterView, name
     })
 }
 
-/// Returns true if a member has not failed, and its database has the voters of a serving quorum. It can only follow them,
-/// and a copy of the disks would prolong its downtime.
+/// Returns true if a member has not failed, and its database has the voters of a serving quorum. It can only follow
+/// them, and a copy of the disks would prolong its downtime.
 async fn can_only_follow(ctx: &CallContext<'_>, view: &ClusterView, host: &MemberDriver) -> bool {
     if !view.accepts_writes() {
         return false;

@@ -1,5 +1,5 @@
-//! Plans the recovery from every combination of faults, and carries it out on a model of a cluster. The model elects the worst leader that
-//! Raft allows, and shares no code with the planner.
+//! Plans the recovery from every combination of faults, and carries it out on a model of a cluster. The model elects
+//! the worst leader that Raft allows, and shares no code with the planner.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,8 @@ const FAULTS: [Fault; 12] = {
     ]
 };
 
-/// The number of writes in the backup, on an outdated disk, and at the time of the faults. Only a quorum has the last one.
+/// The number of writes in the backup, on an outdated disk, and at the time of the faults. Only a quorum has the last
+/// one.
 const BACKUP: u64 = 1;
 const STALE: u64 = 2;
 const LAST: u64 = 5;

@@ -45,7 +45,8 @@ pub fn warn_of_empty_disks(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan
     ))
 }
 
-/// Warns of the hosts that are no members, but could form a quorum of their own, unless the operator has chosen that one.
+/// Warns of the hosts that are no members, but could form a quorum of their own, unless the operator has chosen that
+/// one.
 pub fn warn_of_former_members(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {
     let source = request.source.as_deref();
     let former = diagnosis
@@ -72,7 +73,8 @@ pub fn warn_of_given_up(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequ
     Some(format!("this recovery gives up the writes that {source} lacks: {held}"))
 }
 
-/// Warns if a quorum is started without the last writes of a WAL. They look like those of a leader that has lost its quorum.
+/// Warns if a quorum is started without the last writes of a WAL. They look like those of a leader that has lost its
+/// quorum.
 pub fn warn_of_dropped_tail(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> Option<String> {
     let is_started = plan.new_cluster.is_none() && !plan.steps.is_empty() && !diagnosis.evidence.view.has_quorum();
     let log = diagnosis.choose_log()?;
@@ -134,7 +136,8 @@ pub fn warn_of_return(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryReques
     Some(format!("this recovery gives up cluster {}, {what}", successor.cluster))
 }
 
-/// Warns of the hosts that are no members, and have data of another cluster. Only the operator knows which cluster is the real one.
+/// Warns of the hosts that are no members, and have data of another cluster. Only the operator knows which cluster is
+/// the real one.
 pub fn warn_of_other_clusters(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Vec<String> {
     if request.source.is_some() {
         return Vec::new();

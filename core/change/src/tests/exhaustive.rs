@@ -1,5 +1,6 @@
-//! A test of every action in every cluster of one to five voters, with and without a learner, in every state of health. An action that the
-//! guards approve never costs the quorum. The quorum is calculated a second time here, so that an error in the view shows.
+//! A test of every action in every cluster of one to five voters, with and without a learner, in every state of health.
+//! An action that the guards approve never costs the quorum. The quorum is calculated a second time here, so that an
+//! error in the view shows.
 
 use etcdsh_base::id::MemberId;
 use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view, build_voters};

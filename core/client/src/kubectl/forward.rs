@@ -1,5 +1,5 @@
-//! `kubectl port-forward`, started when a port of a pod is needed, and again after it has ended. It accepts connections whether or not
-//! etcd listens, and exits after the first one that fails.
+//! `kubectl port-forward`, started when a port of a pod is needed, and again after it has ended. It accepts connections
+//! whether or not etcd listens, and exits after the first one that fails.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use super::{Kubectl, KubectlError, REQUEST_TIMEOUT, describe_timeout};
 
-/// Runs a command until standard input ends, which it also does when this process is killed. `kill 0` ends the process group.
+/// Runs a command until standard input ends, which it also does when this process is killed. `kill 0` ends the process
+/// group.
 const LAUNCHER: [&str; 4] = ["/bin/sh", "-c", r#"{ "$@"; kill 0; } 2>&1 </dev/null & read -r _; kill 0"#, "sh"];
 /// The time for which a failure is reported again, so that polling does not start one kubectl after another.
 const RESTART_DELAY: Duration = Duration::from_secs(1);

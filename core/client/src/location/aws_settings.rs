@@ -1,4 +1,5 @@
-//! Finds the endpoint and the credentials of a bucket: in our settings, then in the `AWS_*` variables, then in `~/.aws`.
+//! Finds the endpoint and the credentials of a bucket: in our settings, then in the `AWS_*` variables, then in
+//! `~/.aws`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -115,7 +116,8 @@ impl AwsProfile {
     }
 }
 
-/// Reads a section of an INI file. Of the blocks that are nested in it, only `s3` counts. With a `block`, nothing else does.
+/// Reads a section of an INI file. Of the blocks that are nested in it, only `s3` counts. With a `block`, nothing else
+/// does.
 fn read_section(text: &str, names: &[&str], block: &str) -> AwsValues {
     let mut values = AwsValues::new();
     let mut is_inside = false;

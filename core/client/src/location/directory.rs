@@ -88,8 +88,8 @@ pub(super) fn read_start(path: &Path, length: u64) -> std::io::Result<Option<Vec
     Ok(Some(bytes))
 }
 
-/// Gives a file its name unless that name exists. A hard link is atomic and exclusive on every kernel and on NFS, whereas
-/// `RENAME_NOREPLACE` may be missing.
+/// Gives a file its name unless that name exists. A hard link is atomic and exclusive on every kernel and on NFS,
+/// whereas `RENAME_NOREPLACE` may be missing.
 pub(super) fn finish_exclusively(mut file: NewFile) -> Result<()> {
     let path = file.path().to_owned();
     let synced = File::options().write(true).open(file.part_path()).and_then(|part| part.sync_all());

@@ -75,7 +75,8 @@ crate::args! {
         state: Option<String>,
         /// Command that prints the end of etcd's log, if that is not in a file.
         log_command: Option<String>,
-        /// How a new member joins: settings, or wal if etcd cannot get start settings; for a unit by default whichever works.
+        /// How a new member joins: settings, or wal if etcd cannot get start settings; for a unit by default whichever
+        /// works.
         join: Option<JoinMethod>,
         /// Config file that the start command passes to etcd; start settings are written to it.
         config_file: Option<String>,
@@ -184,8 +185,8 @@ pub struct MemberCommands {
     pub config_file: Option<String>,
 }
 
-/// A command line with fields such as `{name}`. No shell runs it, and a value stays part of its word. Only `{start}` as a word of its own
-/// becomes several: `ETCD_NAME=…` and so on.
+/// A command line with fields such as `{name}`. No shell runs it, and a value stays part of its word. Only `{start}` as
+/// a word of its own becomes several: `ETCD_NAME=…` and so on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandLine {
     words: Vec<String>,
@@ -258,7 +259,8 @@ impl CommandLine {
     }
 }
 
-/// Splits a word at its first field, into the text before it, its name and the rest. Other braces, as in `awk '{print $1}'`, are text.
+/// Splits a word at its first field, into the text before it, its name and the rest. Other braces, as in
+/// `awk '{print $1}'`, are text.
 fn split_at_field(word: &str) -> Option<(&str, &str, &str)> {
     let is_name =
         |name: &str| !name.is_empty() && name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');

@@ -4,8 +4,8 @@ use super::{HostsConfig, ProcessManager, Profile};
 use crate::units::quote_argument;
 
 impl Profile {
-    /// Returns the `profile init` that updates this profile from the hosts of some members. Returns none if that command could not
-    /// write these hosts.
+    /// Returns the `profile init` that updates this profile from the hosts of some members. Returns none if that
+    /// command could not write these hosts.
     pub fn format_init_command(&self, members: &[&str]) -> Option<String> {
         let Some(HostsConfig::Members(all)) = &self.hosts else { return None };
         let hosts: Vec<_> = members.iter().filter_map(|name| all.get(*name)).collect();

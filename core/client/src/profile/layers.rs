@@ -36,9 +36,9 @@ pub struct SettingLayers<'a> {
 
 /// Merges all layers into the effective profile.
 ///
-/// The order is: flags of the call, environment, the shell's configuration, the files. The first layer that selects a profile
-/// is the last one read, so `--profile sandbox` never reaches a production cluster named in an exported variable.
-/// `hosts` applies only to endpoints of the same layer or of a less local one.
+/// The order is: flags of the call, environment, the shell's configuration, the files. The first layer that selects a
+/// profile is the last one read, so `--profile sandbox` never reaches a production cluster named in an exported
+/// variable. `hosts` applies only to endpoints of the same layer or of a less local one.
 ///
 /// # Errors
 /// A setting is unknown or invalid, or the profile does not exist. The error names the layer.
@@ -535,8 +535,8 @@ const TLS_SETTINGS: [&str; 5] = ["cacert", "cert", "key", "server_name", "tls_pi
 const ENDPOINT_SETTINGS: [&str; 4] = ["hosts", "allow_plaintext_credentials", BACKUPS, METRICS];
 
 /// Returns the settings that also apply to endpoints of a more local layer. `hosts`, `backups` and the like never do.
-/// The others usually do, because users select a single member of the same cluster this way. If the endpoints have no TLS but
-/// the settings imply TLS, they belong to another cluster, and only the timeouts remain.
+/// The others usually do, because users select a single member of the same cluster this way. If the endpoints have no
+/// TLS but the settings imply TLS, they belong to another cluster, and only the timeouts remain.
 fn settings_for_endpoints(endpoints: &Value, settings: Record) -> Record {
     let entries = endpoints.as_list().unwrap_or(std::slice::from_ref(endpoints));
     let texts: Vec<String> = entries.iter().filter_map(Value::as_text).map(str::to_owned).collect();
@@ -639,7 +639,8 @@ pub(super) fn find_variable(setting: Option<&str>) -> Option<&'static str> {
 
 // User and password of a connection. The password comes from `user`, a file or `ETCDCTL_PASSWORD`.
 
-/// Setting with a JWT, used instead of a user. Like `password` it is not a parameter, so that it never appears on a command line.
+/// Setting with a JWT, used instead of a user. Like `password` it is not a parameter, so that it never appears on a
+/// command line.
 pub(super) const TOKEN: &str = "auth_jwt_token";
 
 /// Settings with a password or the path of its file.

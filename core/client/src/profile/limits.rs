@@ -1,4 +1,5 @@
-//! The rule for time limits: each limit for a response has a default, and none is lower than a timeout that the user has set.
+//! The rule for time limits: each limit for a response has a default, and none is lower than a timeout that the user
+//! has set.
 
 use std::time::Duration;
 
@@ -6,8 +7,8 @@ use std::time::Duration;
 const DEFAULT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(5);
 const DEFAULT_CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
 
-/// The time for a response if the user has set no timeout. Only [`TimeLimits`] makes a duration of it, so it cannot be used without
-/// the profile.
+/// The time for a response if the user has set no timeout. Only [`TimeLimits`] makes a duration of it, so it cannot be
+/// used without the profile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DefaultLimit(Duration);
 
@@ -57,7 +58,8 @@ impl TimeLimits {
 
     /// Returns the limit for connecting to etcd, including the TLS handshake.
     pub fn for_connecting(self) -> Duration {
-        // It ends before the request does, because only its error tells a host without a route from a member that hangs.
+        // It ends before the request does, because only its error tells a host without a route from a member that
+        // hangs.
         let most_of_request = self.timeout.unwrap_or_default() / 10 * 9;
 
         self.connect_timeout.unwrap_or(self.default_connect_timeout.0.max(most_of_request))
@@ -76,8 +78,8 @@ impl TimeLimits {
         self.timeout.unwrap_or(default.0.max(with_connecting))
     }
 
-    /// Returns the limit for any other response. A timeout that suits a request to etcd may be too short for ssh or for a hash, so it
-    /// only raises the default.
+    /// Returns the limit for any other response. A timeout that suits a request to etcd may be too short for ssh or for
+    /// a hash, so it only raises the default.
     pub fn at_least(self, default: DefaultLimit) -> Duration {
         self.explicit_or(default).max(default.0)
     }

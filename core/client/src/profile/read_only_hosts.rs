@@ -1,4 +1,5 @@
-//! Hosts that only checks may use. They are kept apart from `Profile::hosts`, so that a change finds no driver for them.
+//! Hosts that only checks may use. They are kept apart from `Profile::hosts`, so that a change finds no driver for
+//! them.
 
 use std::collections::BTreeMap;
 

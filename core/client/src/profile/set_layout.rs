@@ -1,4 +1,5 @@
-//! The replicas and the claims that a StatefulSet has now. A profile only knows the pods of the day on which it was written.
+//! The replicas and the claims that a StatefulSet has now. A profile only knows the pods of the day on which it was
+//! written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,8 +84,8 @@ impl SetLayout {
         format!("scale it back to the number of its members; for {known}, run {}", self.format_scale(known))
     }
 
-    /// Returns the command that deletes some claims, and the pods that would keep them. Print it only if a quorum serves without their
-    /// members.
+    /// Returns the command that deletes some claims, and the pods that would keep them. Print it only if a quorum
+    /// serves without their members.
     pub fn format_deletion(&self, positions: &[usize]) -> String {
         let mut objects = Vec::new();
         for &position in positions {

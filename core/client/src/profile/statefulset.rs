@@ -1,4 +1,5 @@
-//! `hosts` with the driver `statefulset`. Unlike other drivers, it is also the way to the members' ports and to the credentials.
+//! `hosts` with the driver `statefulset`. Unlike other drivers, it is also the way to the members' ports and to the
+//! credentials.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -78,7 +79,8 @@ impl Profile {
         self.statefulset()?.layout()
     }
 
-    /// Starts the forward to the pod of an endpoint, so that this does not count against the timeout of a request, which reports a failure.
+    /// Starts the forward to the pod of an endpoint, so that this does not count against the timeout of a request,
+    /// which reports a failure.
     pub async fn open_forward(&self, endpoint: &Endpoint) {
         if let Some(set) = self.statefulset()
             && let Some(pod) = set.find_pod(endpoint)

@@ -23,8 +23,8 @@ pub struct ProfileSummary {
     pub error: Option<String>,
 }
 
-/// Describes all profiles, sorted by name: those of the shell, of `config.toml` and of sandboxes. Of two with the same name, the first one
-/// counts.
+/// Describes all profiles, sorted by name: those of the shell, of `config.toml` and of sandboxes. Of two with the same
+/// name, the first one counts.
 ///
 /// # Errors
 /// `config.toml` cannot be read.

@@ -1,4 +1,5 @@
-//! Small edits of a TOML text that keep its comments and its layout. Each returns none if the text has a form that it cannot edit.
+//! Small edits of a TOML text that keep its comments and its layout. Each returns none if the text has a form that it
+//! cannot edit.
 
 use std::ops::Range;
 

@@ -17,13 +17,15 @@ use crate::error::ErrorInfo;
 use crate::profile::{SecretText, UserCredentials};
 use crate::wait::sleep;
 
-/// Delay before the next endpoint is tried. Servers check passwords slowly on purpose, so it is longer than for other calls.
+/// Delay before the next endpoint is tried. Servers check passwords slowly on purpose, so it is longer than for other
+/// calls.
 const LOGIN_HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// Retry interval while there is no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Node {
-    /// Gets a token if there is none, and returns its generation. Any endpoint can issue one, but this endpoint may accept only its own.
+    /// Gets a token if there is none, and returns its generation. Any endpoint can issue one, but this endpoint may
+    /// accept only its own.
     pub(super) async fn ensure_token(&self, deadline: Instant) -> Result<u64, RpcError> {
         // The future is large, and is rarely needed.
         let authenticate = Box::pin(self.authenticate(deadline));
@@ -67,11 +69,12 @@ impl Node {
         }
     }
 
-    /// Ends only if this endpoint cannot answer a call with the token, after it has got one of its own or has refused the password.
+    /// Ends only if this endpoint cannot answer a call with the token, after it has got one of its own or has refused
+    /// the password.
     ///
-    /// A simple token ends with the raft index at which it was issued, and a member waits until it has applied that index (etcd's
-    /// server/auth/simple_token.go). Within one cluster, a later login has a higher index. A member of a restored cluster has a lower one,
-    /// and would look unresponsive.
+    /// A simple token ends with the raft index at which it was issued, and a member waits until it has applied that
+    /// index (etcd's server/auth/simple_token.go). Within one cluster, a later login has a higher index. A member of a
+    /// restored cluster has a lower one, and would look unresponsive.
     pub(super) async fn replace_foreign_token(&self, generation: u64, deadline: Instant) -> Result<(), RpcError> {
         if let Some(user) = self.token.user()
             && let Some(index) = self.token.unproven_index()
@@ -90,8 +93,8 @@ impl Node {
         std::future::pending().await
     }
 
-    /// Selects the most specific error of an attempt. Among equally specific ones it is this endpoint's own: calls to several endpoints share
-    /// the attempt, and would otherwise all report the same endpoint.
+    /// Selects the most specific error of an attempt. Among equally specific ones it is this endpoint's own: calls to
+    /// several endpoints share the attempt, and would otherwise all report the same endpoint.
     fn select_error(&self, failed: &[RpcError]) -> RpcError {
         let own = Some(self.endpoint().to_string());
         let most_specific = failed.iter().min_by_key(|error| (rank_error_code(error.code()), error.endpoint() != own));
@@ -111,7 +114,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a user was added without a password. Only the refusal of a login tells, while authentication is enabled.
+    /// Returns whether a user was added without a password. Only the refusal of a login tells, while authentication is
+    /// enabled.
     pub async fn lacks_password(&self, name: &str, deadline: Instant) -> bool {
         let user = UserCredentials { name: name.to_owned(), password: SecretText::new(String::new()) };
         self.request_token(&user, deadline).await.is_err_and(|error| error.to_string().contains("no password user"))
@@ -154,8 +158,9 @@ fn parse_token_index(token: &HeaderValue) -> Option<u64> {
     token.to_str().ok()?.split_once('.')?.1.parse().ok()
 }
 
-// Tokens of the user. Issuing one takes a server about 0.3 s, so all endpoints try an existing one first. Not every endpoint
-// accepts it: members drop tokens when they restart, and in a cluster with 3.4 and 3.5 each version accepts only its own.
+// Tokens of the user. Issuing one takes a server about 0.3 s, so all endpoints try an existing one first. Not every
+// endpoint accepts it: members drop tokens when they restart, and in a cluster with 3.4 and 3.5 each version accepts
+// only its own.
 
 /// Newest token, shared by all connections to a cluster.
 pub(super) struct SharedToken {
@@ -173,7 +178,8 @@ struct NewestToken {
     given_up: u64,
 }
 
-/// Token, or no header if authentication is disabled. Generations start at 1, so the default means that none was requested yet.
+/// Token, or no header if authentication is disabled. Generations start at 1, so the default means that none was
+/// requested yet.
 #[derive(Clone, Default)]
 struct AuthToken {
     generation: u64,
@@ -196,8 +202,8 @@ impl SharedToken {
         newest.given_up = newest.token.generation;
     }
 
-    /// Drops the tokens that servers have issued, but remembers if authentication is disabled. Asking again would count as a
-    /// failed request in etcd's metrics, and a server rejects a call once it needs a token.
+    /// Drops the tokens that servers have issued, but remembers if authentication is disabled. Asking again would count
+    /// as a failed request in etcd's metrics, and a server rejects a call once it needs a token.
     pub(super) fn drop_issued_tokens(&self) {
         let mut newest = self.newest.write();
         let AuthToken { generation, ref header } = newest.token;
@@ -222,7 +228,8 @@ struct EndpointState {
     token: AuthToken,
     /// The endpoint rejects tokens up to this generation.
     refused: u64,
-    /// The generation of a token that a login has shown to be from this endpoint's cluster. A response does not: some calls ignore tokens.
+    /// The generation of a token that a login has shown to be from this endpoint's cluster. A response does not: some
+    /// calls ignore tokens.
     proven: u64,
 }
 
@@ -244,7 +251,8 @@ impl EndpointToken {
         self.state.read().token.header.clone()
     }
 
-    /// Gets a token if there is none, and returns its generation. The endpoints share an attempt, and the errors of all servers that it asked.
+    /// Gets a token if there is none, and returns its generation. The endpoints share an attempt, and the errors of all
+    /// servers that it asked.
     pub(super) async fn ensure_token(
         &self,
         authenticate: impl Future<Output = Result<Option<HeaderValue>, Vec<RpcError>>>,
@@ -291,7 +299,8 @@ impl EndpointToken {
         self.state.read().refused > 0
     }
 
-    /// Keeps the endpoint's token while it is accepted, otherwise uses the newest. Returns `None` if that was rejected too.
+    /// Keeps the endpoint's token while it is accepted, otherwise uses the newest. Returns `None` if that was rejected
+    /// too.
     fn choose_token(&self) -> Option<u64> {
         let mut state = self.state.write();
         let newest = self.shared.newest.read();
@@ -308,8 +317,9 @@ impl EndpointToken {
 mod tests {
     use super::*;
 
-    // Tokens of the user. Issuing one takes a server about 0.3 s, so all endpoints try an existing one first. Not every endpoint
-    // accepts it: members drop tokens when they restart, and in a cluster with 3.4 and 3.5 each version accepts only its own.
+    // Tokens of the user. Issuing one takes a server about 0.3 s, so all endpoints try an existing one first. Not every
+    // endpoint accepts it: members drop tokens when they restart, and in a cluster with 3.4 and 3.5 each version
+    // accepts only its own.
 
     fn shared() -> Arc<SharedToken> {
         let user = UserCredentials { name: "root".to_owned(), password: SecretText::new("pw".to_owned()) };

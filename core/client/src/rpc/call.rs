@@ -1,4 +1,5 @@
-//! The one way to send a request: authenticate, connect, send and wait, all within one deadline, with one entry in the log.
+//! The one way to send a request: authenticate, connect, send and wait, all within one deadline, with one entry in the
+//! log.
 
 use std::any::Any;
 use std::pin::pin;
@@ -77,7 +78,8 @@ impl Node {
         Ok((*answer, opened))
     }
 
-    /// Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's future.
+    /// Connecting and authenticating make this future large, so it is boxed instead of becoming part of every caller's
+    /// future.
     fn run_call<'a, 'r: 'a>(
         &'a self,
         method: &'static str,
@@ -135,8 +137,9 @@ impl Node {
                 Err(error) => error,
             };
 
-            // Servers drop tokens when they restart or when users change. A call with a rejected token was not applied, so even
-            // a change may be sent again: first with a token from another endpoint, then with one from this endpoint.
+            // Servers drop tokens when they restart or when users change. A call with a rejected token was not applied,
+            // so even a change may be sent again: first with a token from another endpoint, then with one from this
+            // endpoint.
             if renewed < 2 && is_token_rejected(&error) && self.token.mark_rejected(generation) {
                 renewed += 1;
                 continue;
@@ -235,8 +238,8 @@ impl ResponseStream {
     }
 }
 
-// Log entries of calls, with method, endpoint, duration and outcome. Every call has one entry, even if it is cancelled. The
-// entry of a stream is written when it ends.
+// Log entries of calls, with method, endpoint, duration and outcome. Every call has one entry, even if it is cancelled.
+// The entry of a stream is written when it ends.
 
 /// Log entry of one call, written on drop.
 pub(super) struct CallLogEntry {

@@ -101,8 +101,8 @@ impl CertificateFacts {
     }
 }
 
-// TLS files of a profile, read and checked before connecting. rustls would report many problems late, as "unknown issuer", or not
-// at all. Here each has its own message with the file's name.
+// TLS files of a profile, read and checked before connecting. rustls would report many problems late, as "unknown
+// issuer", or not at all. Here each has its own message with the file's name.
 
 /// Maximum file size, far above that of any certificate or key.
 const MAX_FILE_SIZE: u64 = 1 << 20;
@@ -286,7 +286,8 @@ pub(super) fn read_ca_file(
     let file = TlsFile { setting: "cacert", path, tls };
     let certificates = file.read_certificates()?;
 
-    // A bundle may contain an expired CA beside the new one, so only a bundle of expired CAs is an error. rustls does not check this.
+    // A bundle may contain an expired CA beside the new one, so only a bundle of expired CAs is an error. rustls does
+    // not check this.
     let dates: Vec<_> = certificates.iter().map(|certificate| file.check_validity(certificate, now)).collect();
     if dates.iter().all(Result::is_err)
         && let Some(Err(first)) = dates.into_iter().next()
@@ -400,7 +401,8 @@ impl Cluster {
     }
 }
 
-/// Ends a connection without a reset, which servers would log: the server closes it too, and everything that it sent is read.
+/// Ends a connection without a reset, which servers would log: the server closes it too, and everything that it sent is
+/// read.
 async fn end_quietly(mut stream: SocketStream) {
     let rest = async {
         stream.shutdown().await?;

@@ -1,8 +1,8 @@
 //! Keeps all calls with one cluster, and selects the intended one if the endpoints belong to several.
 //!
-//! A member that was restored alone, or that lost its data, runs as its own cluster at its old address. The intended cluster
-//! still lists that member, while the stray server lists only itself. After a rebuild that has left members out it is the
-//! reverse, so the record of that rebuild decides first.
+//! A member that was restored alone, or that lost its data, runs as its own cluster at its old address. The intended
+//! cluster still lists that member, while the stray server lists only itself. After a rebuild that has left members out
+//! it is the reverse, so the record of that rebuild decides first.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,11 +24,12 @@ use crate::member::Member;
 /// Time for which a response proves that its cluster still runs.
 const RECENT_RESPONSE_AGE: Duration = Duration::from_secs(10);
 
-/// Returns the cluster that has replaced one, given its ID and, if known, its revision. The records belong to a higher layer.
+/// Returns the cluster that has replaced one, given its ID and, if known, its revision. The records belong to a higher
+/// layer.
 pub type SuccessorLookup = Box<dyn Fn(ClusterId, Option<Revision>) -> Option<ClusterId> + Send>;
 
-/// ID of the cluster in use: the one in the profile, otherwise that of the first response. `Cluster::select_cluster` can change
-/// it later.
+/// ID of the cluster in use: the one in the profile, otherwise that of the first response. `Cluster::select_cluster`
+/// can change it later.
 pub(super) struct ClusterIdentity {
     /// The cluster ID in the profile.
     pub(super) pinned: Option<ClusterId>,
@@ -183,7 +184,8 @@ impl Cluster {
         Ok(others)
     }
 
-    /// Selects the intended cluster from the first responses of the profile's endpoints. Returns true if another one was used before.
+    /// Selects the intended cluster from the first responses of the profile's endpoints. Returns true if another one
+    /// was used before.
     ///
     /// # Errors
     /// `cluster_mismatch` if the intended cluster cannot be determined.
@@ -226,7 +228,8 @@ impl Cluster {
         };
         let meant = selected.cluster_id;
 
-        // If only a stray server responds, but the previous cluster responded recently, that cluster is still the intended one.
+        // If only a stray server responds, but the previous cluster responded recently, that cluster is still the
+        // intended one.
         let mut unresponsive =
             endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
         if let Some(known) = identity.current_cluster()
@@ -245,7 +248,8 @@ impl Cluster {
     }
 
     fn choose_unpinned(&self, servers: &[ServerIdentity]) -> Option<ClusterId> {
-        // Known members may belong to a cluster that the endpoints reached only briefly, so the profile's endpoints decide.
+        // Known members may belong to a cluster that the endpoints reached only briefly, so the profile's endpoints
+        // decide.
         let at_seeds: Vec<_> =
             servers.iter().filter(|server| self.seed_endpoints().contains(&server.endpoint)).cloned().collect();
         choose_successor(&at_seeds).or_else(|| choose_cluster(servers)).or_else(|| choose_cluster(&at_seeds))
@@ -434,7 +438,8 @@ mod tests {
         assert_eq!(choose_successor(&[old, given_up]), None);
     }
 
-    /// If members are reached by other names than they advertise, the addresses that the stray server advertises identify it.
+    /// If members are reached by other names than they advertise, the addresses that the stray server advertises
+    /// identify it.
     #[test]
     fn stray_server_is_identified_by_advertised_addresses() {
         let at = |server: ServerIdentity, url: &str| ServerIdentity {

@@ -1,5 +1,5 @@
-//! HTTP/2 connection to one endpoint. It is made on first use, and again after it is lost. A monitor records the I/O errors that the
-//! layers above do not report.
+//! HTTP/2 connection to one endpoint. It is made on first use, and again after it is lost. A monitor records the I/O
+//! errors that the layers above do not report.
 
 use std::io;
 use std::pin::Pin;
@@ -27,10 +27,11 @@ use crate::profile::{DefaultLimit, TimeLimits};
 /// etcd closes connections with pings more often than every 5 s, even during a long call such as a defragmentation.
 const PING_EVERY: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(6);
-/// Maximum idle time before a new connection is made. Firewalls and load balancers silently drop idle connections after some
-/// minutes, and etcd allows no pings without a call. During a call, ping responses keep the connection active.
+/// Maximum idle time before a new connection is made. Firewalls and load balancers silently drop idle connections after
+/// some minutes, and etcd allows no pings without a call. During a call, ping responses keep the connection active.
 const IDLE_FOR: Duration = Duration::from_secs(60);
-/// HTTP/2 flow control windows. A slow reader has that of its stream in memory, and a stream gets at most that much in a round trip.
+/// HTTP/2 flow control windows. A slow reader has that of its stream in memory, and a stream gets at most that much in
+/// a round trip.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 
@@ -81,11 +82,11 @@ impl EndpointChannel {
         current.clone().filter(|open| !open.requests.is_closed() && open.monitor.idle_time(now) < IDLE_FOR)
     }
 
-    /// Returns the open connection, or connects. A connection is open once the server has sent its first HTTP/2 frame, so a port
-    /// that does not respond or uses another protocol is detected before a request is sent.
+    /// Returns the open connection, or connects. A connection is open once the server has sent its first HTTP/2 frame,
+    /// so a port that does not respond or uses another protocol is detected before a request is sent.
     pub(super) async fn connect(&self) -> Result<Http2Connection, RpcError> {
-        // The future of a TLS handshake is large. Without the box it would be part of every call's future, and a change with many
-        // calls would overflow the stack of a plugin's thread.
+        // The future of a TLS handshake is large. Without the box it would be part of every call's future, and a change
+        // with many calls would overflow the stack of a plugin's thread.
         let make = Box::pin(async {
             let connection = self.dialer.connect(&self.endpoint).await?;
             *self.current.lock() = Some(connection.clone());
@@ -304,9 +305,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MonitoredStream<S> {
         self.read_final_error(cx).map(Err)
     }
 
-    /// Reads the data that the server sent before the write failed. A TLS server that rejects the client certificate sends an
-    /// alert and closes the connection. The client may notice this first on a write, and the unread alert is more useful than
-    /// "broken pipe". The server has closed the connection, so this read does not wait long.
+    /// Reads the data that the server sent before the write failed. A TLS server that rejects the client certificate
+    /// sends an alert and closes the connection. The client may notice this first on a write, and the unread alert is
+    /// more useful than "broken pipe". The server has closed the connection, so this read does not wait long.
     fn read_final_error(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let mut scratch = [0; HEAD_SIZE];
         let last_result = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut scratch)));
@@ -356,8 +357,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
     }
 }
 
-// One attempt at a time. Callers that wait during an attempt share its result. So ten calls to a dead member cost one connect
-// timeout instead of ten, and a wrong password is tried once.
+// One attempt at a time. Callers that wait during an attempt share its result. So ten calls to a dead member cost one
+// connect timeout instead of ten, and a wrong password is tried once.
 
 /// Lets one caller at a time create a shared value.
 pub(super) struct SingleFlight<E>(tokio::sync::Mutex<Option<(Instant, E)>>);
@@ -405,8 +406,8 @@ mod tests {
 
     use super::*;
 
-    // One attempt at a time. Callers that wait during an attempt share its result. So ten calls to a dead member cost one connect
-    // timeout instead of ten, and a wrong password is tried once.
+    // One attempt at a time. Callers that wait during an attempt share its result. So ten calls to a dead member cost
+    // one connect timeout instead of ten, and a wrong password is tried once.
 
     #[tokio::test]
     async fn waiting_callers_share_a_failure_and_later_ones_retry() {

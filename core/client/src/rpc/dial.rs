@@ -1,5 +1,5 @@
-//! Connecting to an endpoint, until the server has sent its first HTTP/2 frame. No request is sent before, so a call that fails
-//! here was never sent.
+//! Connecting to an endpoint, until the server has sent its first HTTP/2 frame. No request is sent before, so a call
+//! that fails here was never sent.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -45,7 +45,8 @@ impl EndpointDialer {
         let attempt = ConnectAttempt { dialer: self, endpoint, deadline: Instant::now() + self.timeout };
         let mut done = attempt.run().await;
 
-        // A load balancer may have picked a member that is down. A forward may have led to a deleted pod, and then to a closed port.
+        // A load balancer may have picked a member that is down. A forward may have led to a deleted pod, and then to a
+        // closed port.
         for is_first in [true, false] {
             if !matches!(done, Err(RpcFailure::ConnectionLost { .. })) {
                 break;

@@ -163,8 +163,8 @@ impl RpcError {
         }
     }
 
-    /// Converts a timeout or a missing leader into an authentication failure of the endpoint that needed the token. Another one may have
-    /// been asked for it.
+    /// Converts a timeout or a missing leader into an authentication failure of the endpoint that needed the token.
+    /// Another one may have been asked for it.
     pub(super) fn into_authentication_failure(self, endpoint: &Endpoint) -> Self {
         let waited = matches!(self.failure(), RpcFailure::Timeout { .. } | RpcFailure::ServerError { .. })
             && [codes::TIMEOUT, codes::NO_LEADER].contains(&self.code());
@@ -385,7 +385,8 @@ static UNSUPPORTED: KnownServerError =
     server_error("", ErrorCode::UNSUPPORTED).help("the server's etcd version does not support this request");
 static UNAVAILABLE: KnownServerError =
     server_error("", ErrorCode::SERVER).with_retry().with_unknown_outcome().help(SEE_LOG_HELP);
-/// etcd passes on the errors that it has no code for, such as those of its disk, as `Unknown`. Another member may not have them.
+/// etcd passes on the errors that it has no code for, such as those of its disk, as `Unknown`. Another member may not
+/// have them.
 static FAILED: KnownServerError = server_error("", ErrorCode::SERVER).with_retry().help(SEE_LOG_HELP);
 static OTHER: KnownServerError = server_error("", ErrorCode::SERVER).help(SEE_LOG_HELP);
 

@@ -83,8 +83,8 @@ impl Node {
         ignore_denial(self.ask_range(query, deadline).await)
     }
 
-    /// Returns whether a write of this size would exceed the member's `--max-request-bytes`. No request reports that setting, but the
-    /// server's limit for any message is 512 KiB above it, so a padded read shows it.
+    /// Returns whether a write of this size would exceed the member's `--max-request-bytes`. No request reports that
+    /// setting, but the server's limit for any message is 512 KiB above it, so a padded read shows it.
     pub async fn is_too_large(&self, size: usize, deadline: Instant) -> bool {
         /// A `RangeRequest`. The server keeps only the last key, so the padding never reaches its log.
         #[derive(Clone, PartialEq, prost::Message)]
@@ -307,8 +307,8 @@ impl From<StoredKey> for KeyValue {
     }
 }
 
-// Reader for many keys of a cluster. It uses pages, or a stream if the server supports it. After an interruption, another member
-// continues.
+// Reader for many keys of a cluster. It uses pages, or a stream if the server supports it. After an interruption,
+// another member continues.
 
 /// Range end that means "no end" in etcd.
 pub const NO_RANGE_END: &[u8] = &[0];
@@ -325,7 +325,8 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     NO_RANGE_END.to_vec()
 }
 
-/// Returns the first member that serves a small test read. A page can take long, so it is requested from one member only.
+/// Returns the first member that serves a small test read. A page can take long, so it is requested from one member
+/// only.
 pub async fn find_reader(cluster: &Arc<Cluster>, consistency: ReadConsistency) -> Result<Arc<Node>> {
     let deadline = cluster.call_deadline();
     // The endpoints that were asked, less those that have refused as learners.
@@ -439,8 +440,8 @@ impl KeyReader {
         Self { cluster: Arc::clone(cluster), node, query, remaining: None, page_size, streams: true, is_pinned: false }
     }
 
-    /// Reads a first page, which determines the revision, and then the rest, with a stream if the server supports it. After an
-    /// interruption, another member continues after the last key, at the same revision.
+    /// Reads a first page, which determines the revision, and then the rest, with a stream if the server supports it.
+    /// After an interruption, another member continues after the last key, at the same revision.
     async fn read_all(mut self, sink: &mut impl KeySink) -> Result<Revision> {
         let mut failed_at = None;
         loop {
@@ -461,7 +462,8 @@ impl KeyReader {
                     if !self.is_pinned {
                         let find = || find_reader(&self.cluster, self.query.consistency);
                         self.node = match find().await {
-                            // If the leader has died, the reads that have waited for the election fail with "leader changed".
+                            // If the leader has died, the reads that have waited for the election fail with "leader
+                            // changed".
                             Err(error) if error.code() == codes::NO_LEADER => find().await?,
                             found => found?,
                         };

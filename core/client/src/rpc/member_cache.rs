@@ -24,7 +24,8 @@ struct MemberCache {
     form: u32,
     cluster_id: ClusterId,
     members: Vec<Member>,
-    /// The last members that earlier lists had under this cluster ID. They were removed, or the others have lost their data.
+    /// The last members that earlier lists had under this cluster ID. They were removed, or the others have lost their
+    /// data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     former: Vec<Member>,
 }

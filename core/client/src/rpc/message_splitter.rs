@@ -1,7 +1,7 @@
-//! Splits large responses into small messages as they arrive. A page of keys is one message, and tonic would return it only when
-//! it is complete. Any part of a protobuf message that ends between two fields is a valid message too, so other code needs no
-//! change. A message that only wraps another one in its first field is split inside that field, and each part is wrapped again.
-//! Data that cannot be split passes unchanged, and the decoder reports any error.
+//! Splits large responses into small messages as they arrive. A page of keys is one message, and tonic would return it
+//! only when it is complete. Any part of a protobuf message that ends between two fields is a valid message too, so
+//! other code needs no change. A message that only wraps another one in its first field is split inside that field, and
+//! each part is wrapped again. Data that cannot be split passes unchanged, and the decoder reports any error.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -193,7 +193,8 @@ impl MessageSplitter {
         self.left
     }
 
-    /// Returns the next `size` bytes, with a prefix if requested. In raw mode the prefix announces the whole rest of the message.
+    /// Returns the next `size` bytes, with a prefix if requested. In raw mode the prefix announces the whole rest of
+    /// the message.
     fn take_bytes(&mut self, size: usize, prefixed: bool) -> Option<Bytes> {
         let bytes = self.pending_data().get(..size)?;
         if bytes.is_empty() && !prefixed {

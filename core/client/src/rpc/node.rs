@@ -190,7 +190,8 @@ impl Node {
         Ok(self.read_status(self.request_status(deadline).await?)?)
     }
 
-    /// Keeps the present connection open, and returns a function that tells whether it has ended since. Calls hide that by reconnecting.
+    /// Keeps the present connection open, and returns a function that tells whether it has ended since. Calls hide that
+    /// by reconnecting.
     pub fn watch_connection(&self) -> impl Fn() -> bool + use<> {
         let connection = self.link.reusable_connection(Instant::now());
         move || connection.as_ref().is_some_and(|connection| connection.requests.is_closed())
@@ -233,7 +234,8 @@ impl Node {
     pub async fn list_members(&self, consistency: ReadConsistency, deadline: Instant) -> Result<ClusterMembership> {
         let linearizable = consistency == ReadConsistency::Linearizable;
         if linearizable && !self.supports_linearizable_list(deadline).await? {
-            // The server would ignore `linearizable` and return its local list. After a linearizable read, that list is up to date.
+            // The server would ignore `linearizable` and return its local list. After a linearizable read, that list is
+            // up to date.
             self.probe_read(consistency, deadline).await?;
         }
 
@@ -334,7 +336,8 @@ impl Node {
         Ok(alarms)
     }
 
-    /// Checks that the member serves reads. `permission_denied` counts as success, because only a working member returns it.
+    /// Checks that the member serves reads. `permission_denied` counts as success, because only a working member
+    /// returns it.
     pub async fn probe_read(&self, consistency: ReadConsistency, deadline: Instant) -> Result<()> {
         let mut options = GetOptions::new().with_keys_only();
         if consistency == ReadConsistency::Serializable {
@@ -349,9 +352,10 @@ impl Node {
         }
     }
 
-    /// Returns true if authentication is enabled. It authenticates without a name and reads the error. `AuthStatus` is not always
-    /// safe: it is a raft proposal that members of 3.4 do not know, so they panic when they apply it, and do not start again.
-    /// Do not call this periodically: etcd counts each call as a failed request, which triggers its standard alerts.
+    /// Returns true if authentication is enabled. It authenticates without a name and reads the error. `AuthStatus` is
+    /// not always safe: it is a raft proposal that members of 3.4 do not know, so they panic when they apply it, and do
+    /// not start again. Do not call this periodically: etcd counts each call as a failed request, which triggers its
+    /// standard alerts.
     ///
     /// # Errors
     /// The call failed or timed out, as it does without a quorum.
@@ -365,14 +369,15 @@ impl Node {
         }
     }
 
-    /// Returns whether authentication is enabled, and the revision of users and roles. Unlike [`Node::is_auth_enabled`], it
-    /// does not count as a failed request in etcd's metrics.
+    /// Returns whether authentication is enabled, and the revision of users and roles. Unlike
+    /// [`Node::is_auth_enabled`], it does not count as a failed request in etcd's metrics.
     ///
-    /// Call it only if all members and the cluster version are 3.5 or newer: it sends `AuthStatus`, which crashes members
-    /// of 3.4 permanently.
+    /// Call it only if all members and the cluster version are 3.5 or newer: it sends `AuthStatus`, which crashes
+    /// members of 3.4 permanently.
     ///
     /// # Errors
-    /// The call failed or timed out, as it does without a quorum. With authentication enabled, etcd may require the root role.
+    /// The call failed or timed out, as it does without a quorum. With authentication enabled, etcd may require the
+    /// root role.
     pub async fn read_auth_status(&self, deadline: Instant) -> Result<(bool, u64)> {
         let path = "/etcdserverpb.Auth/AuthStatus";
         let answer: AuthStatusResponse = self.send_raw_read(path, (), MAX_SMALL_RESPONSE, deadline).await?;
@@ -465,8 +470,8 @@ where
     client.and_then(std::result::Result::ok).ok_or_else(|| Error::internal("etcd-client returned no client"))
 }
 
-/// Converts the quota that a server reports. Servers before 3.6 report none, a negative quota means unlimited, and 3.6.0 to 3.6.5
-/// report 0 for the default.
+/// Converts the quota that a server reports. Servers before 3.6 report none, a negative quota means unlimited, and
+/// 3.6.0 to 3.6.5 report 0 for the default.
 fn read_quota(version: &str, reported: i64) -> Option<i64> {
     match reported {
         ..0 => Some(NO_QUOTA),

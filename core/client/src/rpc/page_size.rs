@@ -4,19 +4,21 @@ use std::time::Duration;
 
 /// Number of keys in the first page, which is small so that the first row appears at once.
 const FIRST_PAGE: i64 = 500;
-/// Target size of a page. For every page, the server counts the rest of the range, which takes 80 to 100 ms for a million keys. Pages are
-/// therefore large. They are processed while they arrive, so only the server holds a whole page in memory.
+/// Target size of a page. For every page, the server counts the rest of the range, which takes 80 to 100 ms for a
+/// million keys. Pages are therefore large. They are processed while they arrive, so only the server holds a whole page
+/// in memory.
 const PAGE_BYTES: i64 = 64 << 20;
-/// Maximum number of keys in a page. Later values may be larger than the previous ones, and the server holds a whole page of them in
-/// memory.
+/// Maximum number of keys in a page. Later values may be larger than the previous ones, and the server holds a whole
+/// page of them in memory.
 const PAGE_KEYS: i64 = 150_000;
 /// Maximum number of keys in a page without values.
 const PAGE_BARE_KEYS: i64 = 500_000;
-/// Number of pages after which a size that has failed is tried again. The cause may have been a pause, or the loss of a member.
+/// Number of pages after which a size that has failed is tried again. The cause may have been a pause, or the loss of a
+/// member.
 const RETRY_AFTER_PAGES: u32 = 64;
 
-/// Size of the next page. The server must finish it within the timeout, even under more load. Pages grow step by step, because the first
-/// keys may be smaller than the others.
+/// Size of the next page. The server must finish it within the timeout, even under more load. Pages grow step by step,
+/// because the first keys may be smaller than the others.
 pub(super) struct PageSize {
     pub(super) keys: i64,
     most: i64,
@@ -36,8 +38,9 @@ impl PageSize {
 
     /// Chooses the next size from the time that the server took for a page, and the mean size of its keys.
     ///
-    /// With millions of keys, even the fastest page is slow, because the server counts the rest of the range. Smaller pages would only
-    /// make it count more often, so they still grow while they take little more than that, but not to a size that has just failed.
+    /// With millions of keys, even the fastest page is slow, because the server counts the rest of the range. Smaller
+    /// pages would only make it count more often, so they still grow while they take little more than that, but not to
+    /// a size that has just failed.
     pub(super) fn adapt(&mut self, took: Duration, key_bytes: i64) {
         self.fastest = self.fastest.min(took);
         self.pages = self.pages.saturating_add(1);
@@ -90,7 +93,8 @@ mod tests {
         assert_eq!(size.keys, next);
     }
 
-    /// Requests 50 pages from a server that needs some time to count, and some for each key. Returns the last size and the timeouts.
+    /// Requests 50 pages from a server that needs some time to count, and some for each key. Returns the last size and
+    /// the timeouts.
     fn read_pages(count_millis: u64, key_micros: u64) -> (i64, usize) {
         let mut size = PageSize::new(false, TIMEOUT);
         let mut timeouts = 0;

@@ -61,8 +61,8 @@ pub fn covers_range(permissions: &[&PermissionRecord], access: KeyAccess, key: &
 }
 
 impl Cluster {
-    /// Returns the status of a member. 3.4.42 and later, 3.5.28 to 3.5.31 and 3.6.9 to 3.6.11 give it only to root. A client
-    /// [for keys](Self::for_keys) then gets the IDs, the term and the revision.
+    /// Returns the status of a member. 3.4.42 and later, 3.5.28 to 3.5.31 and 3.6.9 to 3.6.11 give it only to root. A
+    /// client [for keys](Self::for_keys) then gets the IDs, the term and the revision.
     pub async fn ask_status(&self, node: &Node, deadline: Instant) -> Result<StatusResponse> {
         match node.member_status(deadline).await {
             Err(error) if self.is_for_keys && error.code() == codes::PERMISSION_DENIED => {

@@ -15,7 +15,8 @@ use crate::error::Result;
 const SHA256: usize = 32;
 
 impl Node {
-    /// Requests a snapshot of the member's store. The first chunk must arrive before the deadline, each further one within `idle`.
+    /// Requests a snapshot of the member's store. The first chunk must arrive before the deadline, each further one
+    /// within `idle`.
     ///
     /// # Errors
     /// The first chunk timed out, or the server refused.

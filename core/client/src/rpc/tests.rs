@@ -131,7 +131,8 @@ async fn send_settings(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let _ = stream.read_to_end(&mut Vec::new()).await;
 }
 
-/// Starts a TLS server that closes the connection when a call arrives. With `clients`, it requires client certificates from that CA.
+/// Starts a TLS server that closes the connection when a call arrives. With `clients`, it requires client certificates
+/// from that CA.
 async fn serve_tls(certificate: &Certificate, clients: Option<&TestCa>) -> u16 {
     let key = PrivateKeyDer::try_from(certificate.key.serialize_der()).unwrap();
     serve_tls_with(certificate.der.clone(), key, clients).await

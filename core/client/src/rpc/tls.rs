@@ -228,8 +228,8 @@ pub(super) enum TlsSettingError {
     PlaintextCredentials { endpoint: Endpoint, secret: String },
 }
 
-/// Checks that an endpoint may be used with the profile's settings. Without TLS, certificate files are ignored, as in etcdctl. A pin or
-/// a server name is an error, because only TLS can verify the server.
+/// Checks that an endpoint may be used with the profile's settings. Without TLS, certificate files are ignored, as in
+/// etcdctl. A pin or a server name is an error, because only TLS can verify the server.
 pub(super) fn check_endpoint(endpoint: &Endpoint, profile: &crate::profile::Profile) -> Result<(), TlsSettingError> {
     if endpoint.uses_tls() {
         return Ok(());
@@ -290,7 +290,8 @@ impl HttpsSetup {
 /// Policy for accepting a server's certificate.
 #[derive(Debug)]
 pub(super) enum CertificatePolicy {
-    /// Accept certificates issued by a trusted CA. A server may also present one of the `certificates` of the cacert file itself.
+    /// Accept certificates issued by a trusted CA. A server may also present one of the `certificates` of the cacert
+    /// file itself.
     Authorities { webpki: Arc<WebPkiServerVerifier>, certificates: Vec<CertificateDer<'static>>, trusted: TrustSource },
     /// Accept only the certificate with this SHA-256, in lowercase hex.
     Pin(String),
@@ -310,7 +311,8 @@ impl CertificatePolicy {
             .with_custom_certificate_verifier(Arc::new(ServerCertificateVerifier { policy: self, provider }))
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // A resumed session would skip the request for a client certificate, which is recorded. Connections are reused anyway.
+        // A resumed session would skip the request for a client certificate, which is recorded. Connections are reused
+        // anyway.
         config.resumption = Resumption::disabled();
         Ok(config)
     }
@@ -381,8 +383,8 @@ impl ServerCertVerifier for ServerCertificateVerifier {
     }
 }
 
-/// Verifies a certificate that is itself in the cacert file. It needs no issuer, so it may be a CA certificate, as `openssl req -x509`
-/// generates. Go accepts it too.
+/// Verifies a certificate that is itself in the cacert file. It needs no issuer, so it may be a CA certificate, as
+/// `openssl req -x509` generates. Go accepts it too.
 fn verify_listed(leaf: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<ServerCertVerified, Error> {
     if find_expired(std::iter::once(leaf), now).is_some() {
         return Err(Error::InvalidCertificate(CertificateError::Expired));
@@ -567,7 +569,8 @@ fn describe_rejection(reason: Option<&str>) -> String {
 }
 
 impl TlsFailure {
-    /// Converts an error of rustls. `asked`: the server requested a client certificate. `has_certificate`: it received one.
+    /// Converts an error of rustls. `asked`: the server requested a client certificate. `has_certificate`: it received
+    /// one.
     pub(super) fn from_rustls(error: &rustls::Error, asked: bool, has_certificate: bool) -> TlsFailure {
         match error {
             rustls::Error::InvalidCertificate(CertificateError::Other(other)) => {

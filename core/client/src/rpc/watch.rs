@@ -18,8 +18,8 @@ use crate::id::{ClusterId, Revision};
 use crate::version::Version;
 use crate::wait;
 
-/// Versions from which a server responds to a progress request only after the watch has caught up. Older ones respond at once with
-/// the newest revision, while older events are still to come (etcd issue 15220).
+/// Versions from which a server responds to a progress request only after the watch has caught up. Older ones respond
+/// at once with the newest revision, while older events are still to come (etcd issue 15220).
 const WATCH_PROGRESS_SINCE: [Version; 2] = [Version::new(3, 4, 25), Version::new(3, 5, 8)];
 /// Time without an event after which a watch would end. Lost connections are found by the pings of HTTP/2.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
@@ -27,7 +27,8 @@ const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 const ZERO_KEY: [u8; 1] = [0];
 
 impl Node {
-    /// Returns true if the server is known to report the progress of a watch correctly. A gRPC proxy does not pass the request on.
+    /// Returns true if the server is known to report the progress of a watch correctly. A gRPC proxy does not pass the
+    /// request on.
     pub async fn supports_watch_progress(&self, deadline: Instant) -> Result<bool> {
         let Some(status) = ignore_denial(self.member_status(deadline).await)? else { return Ok(false) };
         let is_new = Version::parse(&status.version).is_some_and(|version| version.has_backport(&WATCH_PROGRESS_SINCE));
@@ -60,8 +61,8 @@ impl Node {
         Ok(KeyChangeStream { marker: Some(marker), ..self.watch_changes(own, from, idle).await? })
     }
 
-    /// Watches a key, or all keys, from a revision on, until the stream is dropped. Each response, including the first, must
-    /// arrive within `idle`.
+    /// Watches a key, or all keys, from a revision on, until the stream is dropped. Each response, including the first,
+    /// must arrive within `idle`.
     ///
     /// # Errors
     /// The first response timed out, or the server refused.
@@ -297,7 +298,8 @@ impl KeyChangeStream {
         self.marker.is_some()
     }
 
-    /// Waits for the next event. If `ask_every` is given, it requests the progress in this interval until the server responds.
+    /// Waits for the next event. If `ask_every` is given, it requests the progress in this interval until the server
+    /// responds.
     ///
     /// # Errors
     /// The next event timed out, the connection was lost, or the response is invalid.
@@ -362,9 +364,9 @@ fn to_key_change(event: PbEvent) -> Option<KeyChange> {
 // Compacted revision of the store. No cheap call returns it: `HashKV` does, but it reads the whole store.
 
 impl Node {
-    /// Returns the compacted revision; `None` if nothing was compacted. It needs one read and, after a compaction, one watch.
-    /// A server cancels a watch on a compacted revision and reports the compacted revision. It checks such watches every 100 ms,
-    /// so this takes that long.
+    /// Returns the compacted revision; `None` if nothing was compacted. It needs one read and, after a compaction, one
+    /// watch. A server cancels a watch on a compacted revision and reports the compacted revision. It checks such
+    /// watches every 100 ms, so this takes that long.
     ///
     /// # Errors
     /// `permission_denied` if the user may not read `key`, which need not exist.

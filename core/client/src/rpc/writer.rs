@@ -1,4 +1,5 @@
-//! Calls that change a cluster. Each is sent only once. If its response is lost, only a read shows whether it was applied.
+//! Calls that change a cluster. Each is sent only once. If its response is lost, only a read shows whether it was
+//! applied.
 
 use std::time::{Duration, Instant};
 
@@ -76,16 +77,16 @@ impl ClusterWriter<'_> {
         Ok(self.node.send_change("MoveLeader", deadline, send).await.map(drop)?)
     }
 
-    /// Defragments the member's database. The member serves no requests meanwhile, and continues even after the client has
-    /// disconnected. So after a timeout, the defragmentation may still complete.
+    /// Defragments the member's database. The member serves no requests meanwhile, and continues even after the client
+    /// has disconnected. So after a timeout, the defragmentation may still complete.
     pub async fn defragment_member(&self, deadline: Instant) -> Result<()> {
         let send = || async { self.node.client.maintenance_client().defragment().await };
         // The response has no header.
         Ok(self.node.send_change("Defragment", deadline, send).await.map(drop)?)
     }
 
-    /// Compacts the key history up to a revision, on every member. A physical compaction returns after this member has also
-    /// freed the pages.
+    /// Compacts the key history up to a revision, on every member. A physical compaction returns after this member has
+    /// also freed the pages.
     ///
     /// # Errors
     /// `compacted` if the revision was compacted before.
@@ -133,8 +134,9 @@ impl ClusterWriter<'_> {
         Ok(self.node.check_header(answer.header).map(drop)?)
     }
 
-    /// Checks that writes are accepted: it puts a key that does not exist, and deletes it again. If the key exists with another
-    /// value, it is not changed, and the successful transaction is proof enough. Returns the revision of the store afterwards.
+    /// Checks that writes are accepted: it puts a key that does not exist, and deletes it again. If the key exists with
+    /// another value, it is not changed, and the successful transaction is proof enough. Returns the revision of the
+    /// store afterwards.
     ///
     /// # Errors
     /// `nospace` while the quota is exceeded.
@@ -198,8 +200,9 @@ impl std::fmt::Debug for KeyEdit {
 }
 
 impl ClusterWriter<'_> {
-    /// Applies edits that are sorted by key, if none of the keys has changed. Returns the revision, or nothing if one has. With
-    /// `needs_empty_range`, the condition is that no key exists from the first to the last one, which a server checks faster.
+    /// Applies edits that are sorted by key, if none of the keys has changed. Returns the revision, or nothing if one
+    /// has. With `needs_empty_range`, the condition is that no key exists from the first to the last one, which a
+    /// server checks faster.
     pub async fn edit_keys(
         &self,
         edits: &[KeyEdit],
@@ -230,8 +233,8 @@ impl ClusterWriter<'_> {
         Ok(answer.succeeded().then_some(revision))
     }
 
-    /// Writes a key if it was last changed at the revision `unchanged`, or does not exist if that is 0. Returns the revision of the write,
-    /// or nothing if the key was changed.
+    /// Writes a key if it was last changed at the revision `unchanged`, or does not exist if that is 0. Returns the
+    /// revision of the write, or nothing if the key was changed.
     pub async fn put_key(
         &self,
         key: &[u8],
@@ -248,8 +251,8 @@ impl ClusterWriter<'_> {
         Ok(answer.succeeded().then_some(revision))
     }
 
-    /// Deletes keys, each alone or up to the end of its range, if none of them was written after the revision `newest`. Returns their number
-    /// and the revision of the deletion, or nothing if one was written.
+    /// Deletes keys, each alone or up to the end of its range, if none of them was written after the revision `newest`.
+    /// Returns their number and the revision of the deletion, or nothing if one was written.
     pub async fn delete_keys(
         &self,
         ranges: &[(Vec<u8>, Vec<u8>)],
@@ -281,8 +284,9 @@ impl ClusterWriter<'_> {
         Ok(Some((self.node.check_not_negative("number of deleted keys", deleted)?, revision)))
     }
 
-    /// Creates keys with their values and leases, if none of them exists. With `needs_empty_range`, no other key may exist between them
-    /// either: a server compares one range faster than each key, but it loads all keys in that range.
+    /// Creates keys with their values and leases, if none of them exists. With `needs_empty_range`, no other key may
+    /// exist between them either: a server compares one range faster than each key, but it loads all keys in that
+    /// range.
     pub async fn create_keys(
         &self,
         items: &[KeyValue],
@@ -336,8 +340,8 @@ fn build_put(item: &KeyValue) -> TxnOp {
 
 /// A change of users, roles or authentication. It never has a password, because it is stored in the journal.
 ///
-/// A user without a password logs in with a certificate only. A grant replaces the access that the role has to the same keys, and a
-/// revocation names exactly the keys of its grant.
+/// A user without a password logs in with a certificate only. A grant replaces the access that the role has to the same
+/// keys, and a revocation names exactly the keys of its grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
 pub enum AccessChange {

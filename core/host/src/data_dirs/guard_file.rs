@@ -1,5 +1,5 @@
-//! The regular file that takes the place of the directory `member` while a member has no data. No etcd can start there, whatever
-//! starts it, and whatever its settings are.
+//! The regular file that takes the place of the directory `member` while a member has no data. No etcd can start there,
+//! whatever starts it, and whatever its settings are.
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
@@ -43,7 +43,8 @@ impl MemberDirs {
         Ok(())
     }
 
-    /// Installs new data. The guard stays until a separate WAL directory is in place, and one command swaps it for `member`.
+    /// Installs new data. The guard stays until a separate WAL directory is in place, and one command swaps it for
+    /// `member`.
     pub(super) async fn install_over_guard(&self, new: &StagedData) -> Result<()> {
         let member = self.member_dir();
         let parts = new.parts.iter().filter(|(_, to)| *to != member).cloned().collect();

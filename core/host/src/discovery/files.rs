@@ -75,8 +75,8 @@ impl NodeAccess {
         DiscoveryError::BadFile { place: self.machine.machine_name(), path: path.to_owned() }
     }
 
-    /// Lists the files in a directory, or the one file, that only root can have written. Usual and short names come first, so
-    /// that a file precedes its backups.
+    /// Lists the files in a directory, or the one file, that only root can have written. Usual and short names come
+    /// first, so that a file precedes its backups.
     pub(super) async fn list_root_files(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Vec<String>> {
         let tests = "-maxdepth 1 -type f ! -name .* -user 0 ! -perm -002 ( -group 0 -o ! -perm -020 ) -print0";
         let words: Vec<_> = ["find", "-L", path].into_iter().chain(tests.split(' ')).collect();

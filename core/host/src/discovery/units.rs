@@ -69,7 +69,8 @@ async fn list_unit_names(
     Ok(names)
 }
 
-/// Reads the etcd of a unit from its process, or else from the unit. Returns none for other units, such as a backup job.
+/// Reads the etcd of a unit from its process, or else from the unit. Returns none for other units, such as a backup
+/// job.
 async fn read_etcd(
     ctx: &CallerContext<'_>,
     node: &NodeAccess,

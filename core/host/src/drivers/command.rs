@@ -42,7 +42,8 @@ use start_script::{find_launcher, find_other_name, find_script_problem, has_own_
 const OUTPUT_FILE: &str = "etcdsh-start.log";
 /// The beginning of the line that follows that output.
 const EXIT_MARK: &str = "etcdsh: the start command has ended with exit code ";
-/// Runs a command in the background. `$0` is the file for its output, which is created anew so that no link is followed; `$1` is the mark.
+/// Runs a command in the background. `$0` is the file for its output, which is created anew so that no link is
+/// followed; `$1` is the mark.
 const LAUNCH_SCRIPT: &str = r#"rm -f -- "$0" && set -C && : >"$0" && cd / && trap '' HUP && {
     setsid sh -c '"$@"; echo "$0$?"' "$@" </dev/null >>"$0" 2>&1 &
 }"#;
@@ -115,7 +116,8 @@ impl ProcessControl for CommandDriver {
         let what = format!("{} has stopped", self.site.member);
         match stopped {
             Ok(_) => poll_until(ctx, &what, timeout, check_stopped).await.map_err(with_state_left(left)),
-            // A command that has stopped etcd and failed afterwards must not leave the member stopped in the middle of a restart.
+            // A command that has stopped etcd and failed afterwards must not leave the member stopped in the middle of
+            // a restart.
             Err(error) => poll_until(ctx, &what, GRACE_PERIOD, check_stopped).await.map_err(|_| error.into()),
         }
     }
@@ -180,7 +182,8 @@ impl ProcessControl for CommandDriver {
         Ok(true)
     }
 
-    /// Without a process, the flags of the start script and the files that it reads count too, unless it chooses among several.
+    /// Without a process, the flags of the start script and the files that it reads count too, unless it chooses among
+    /// several.
     async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
         let mut settings = self.read_settings(ctx).await?;
         if self.find_process(ctx).await?.is_none() {
@@ -539,8 +542,8 @@ impl CommandDriver {
         Ok(variables)
     }
 
-    /// Starts a member that must join. One that would bootstrap a cluster, or take the ID of another member, is killed at
-    /// once, and what it has written is archived.
+    /// Starts a member that must join. One that would bootstrap a cluster, or take the ID of another member, is killed
+    /// at once, and what it has written is archived.
     async fn start_without_data(
         &self,
         ctx: &CallerContext<'_>,
@@ -603,7 +606,8 @@ impl CommandDriver {
         Ok(())
     }
 
-    /// Runs `start` with variables in its environment and for `{start}`. Waits until a process without a problem keeps running.
+    /// Runs `start` with variables in its environment and for `{start}`. Waits until a process without a problem keeps
+    /// running.
     async fn run_start(
         &self,
         ctx: &CallerContext<'_>,

@@ -1,5 +1,5 @@
-//! The host driver for the pods of a StatefulSet. It stops a member by holding its pod, and reaches its volume through an access
-//! pod. It never edits the StatefulSet, deletes a claim, or forces the deletion of a pod.
+//! The host driver for the pods of a StatefulSet. It stops a member by holding its pod, and reaches its volume through
+//! an access pod. It never edits the StatefulSet, deletes a claim, or forces the deletion of a pod.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
@@ -418,7 +418,8 @@ impl PodDriver {
         pod.check_can_restart(runs_hook && self.has_peers() && ctx.hosts.removable.contains(&self.site.member))
     }
 
-    /// Returns false for a pod that may be serving, and that the plan does not stop. A second mount can lock etcd out of its volume.
+    /// Returns false for a pod that may be serving, and that the plan does not stop. A second mount can lock etcd out
+    /// of its volume.
     async fn may_mount(&self, ctx: &CallerContext<'_>) -> Result<bool> {
         if !ctx.hosts.may_create() {
             return Ok(false);
@@ -525,7 +526,8 @@ impl PodDriver {
 
     /// Waits until an etcd keeps running that has started since the pod was read as `before`.
     async fn wait_for_start(&self, ctx: &CallerContext<'_>, before: &EtcdPod, timeout: Duration) -> Result<()> {
-        // The container may start just before its pod is deleted, and its hook would find the quorum that this change has restored.
+        // The container may start just before its pod is deleted, and its hook would find the quorum that this change
+        // has restored.
         let has_new_member = self.session(ctx)?.joining.contains(before.name());
         let may_delete = before.check_can_restart(self.has_peers() && !has_new_member).is_ok();
 

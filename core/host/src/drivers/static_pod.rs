@@ -2,9 +2,10 @@
 //! member is stopped by moving its manifest out, and started by moving it back. After a crash, the manifest's location
 //! is the only state.
 //!
-//! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the driver ends etcd
-//! itself, and restarts the kubelet. The restart also helps if the API server runs without etcd: the kubelet then tries for minutes
-//! to delete the mirror pod, and reads no manifest meanwhile. A new kubelet waits for only one such request, of 34 s.
+//! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the
+//! driver ends etcd itself, and restarts the kubelet. The restart also helps if the API server runs without etcd: the
+//! kubelet then tries for minutes to delete the mirror pod, and reads no manifest meanwhile. A new kubelet waits for
+//! only one such request, of 34 s.
 
 mod logs;
 mod manifest_text;
@@ -37,7 +38,8 @@ pub(crate) use pod_manifest::{EtcdMounts, parse_etcd_container};
 
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
 const KUBELET_DELAY: Duration = Duration::from_secs(3);
-/// The longest time that a kubelet gets to start a pod before it is restarted. It watches its directory, so it normally needs 2 s.
+/// The longest time that a kubelet gets to start a pod before it is restarted. It watches its directory, so it normally
+/// needs 2 s.
 const LONGEST_START: Duration = Duration::from_secs(10);
 /// The time that etcd gets to end after SIGTERM, as from a kubelet.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -47,7 +49,8 @@ const RESTART_KUBELET: [&str; 6] = ["systemctl", "--no-ask-password", "--no-bloc
 pub(crate) const PARKED: &str = "etcdsh-parked";
 /// The directory where kubelets keep pod logs.
 const POD_LOGS: &str = "/var/log/pods";
-/// The largest database that a new member receives without a longer startup probe. In kubeadm's four minutes, it needs 0.4 MB/s.
+/// The largest database that a new member receives without a longer startup probe. In kubeadm's four minutes, it needs
+/// 0.4 MB/s.
 const SMALL_DATABASE: u64 = 100_000_000;
 
 #[derive(Debug)]
@@ -136,8 +139,8 @@ impl ProcessControl for StaticPodDriver {
             self.move_manifest(ctx, &self.manifest, &parked).await?;
         }
 
-        // The kubelet stops a process that has run for a while once it notices the moved manifest. In a crash loop the process ends
-        // by itself, and the kubelet could start it again until it has noticed.
+        // The kubelet stops a process that has run for a while once it notices the moved manifest. In a crash loop the
+        // process ends by itself, and the kubelet could start it again until it has noticed.
         let is_steady = pod.process.is_some_and(|process| process.age > self.file_check);
         let time_to_notice = if pod.placed && !is_steady { self.file_check } else { Duration::ZERO };
 
@@ -213,7 +216,8 @@ impl ProcessControl for StaticPodDriver {
             if !parse_settings(old).is_on(flag) {
                 missing.push((flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
             }
-            // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four minutes.
+            // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four
+            // minutes.
             set_flags(&extend_startup_probe(old), missing)
         };
         self.site.machine.edit_file(ctx, &self.parked_path(), add_flag).await?;
@@ -525,7 +529,8 @@ impl StaticPodDriver {
         Ok(())
     }
 
-    /// Checks that a start configuration can be written into the manifest, or into its config file, and returns the path of that file.
+    /// Checks that a start configuration can be written into the manifest, or into its config file, and returns the
+    /// path of that file.
     async fn check_editable(&self, ctx: &CallerContext<'_>, text: &str) -> Result<Option<String>> {
         self.check_mounts(ctx, text).await?;
         let site = &self.site;

@@ -1,7 +1,7 @@
 //! The host driver for members that run as systemd units, on this host or over ssh.
 //!
-//! A start configuration is written to an environment file that the unit reads last, or into etcd's config file if there is one.
-//! Flags override variables, so a unit with conflicting flags gets a join WAL instead.
+//! A start configuration is written to an environment file that the unit reads last, or into etcd's config file if
+//! there is one. Flags override variables, so a unit with conflicting flags gets a join WAL instead.
 //!
 //! systemd starts an enabled unit at each boot, and an etcd without data bootstraps a new cluster. So some drop-ins
 //! persist across reboots: one makes a member that is being replaced join the existing cluster, and two keep a member
@@ -92,7 +92,8 @@ impl ProcessControl for SystemdDriver {
     }
 
     async fn stop(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
-        // A process without the unit, or one that outlives it (`KillMode=process`), is an error before the member is removed.
+        // A process without the unit, or one that outlives it (`KillMode=process`), is an error before the member is
+        // removed.
         if !self.is_running(ctx).await? {
             return Ok(());
         }
@@ -149,7 +150,8 @@ impl ProcessControl for SystemdDriver {
         self.wait_until_stable(ctx, timeout, state.get("InvocationID")).await.map_err(with_state_left(left))
     }
 
-    /// Restarts the unit in one job. A stop also stops the units that require this one, and only a restart job starts them again.
+    /// Restarts the unit in one job. A stop also stops the units that require this one, and only a restart job starts
+    /// them again.
     async fn restart(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
         let old = self.read_unit_state(ctx).await?;
         if old.process_state() == HostProcessState::Stopped {
@@ -575,8 +577,8 @@ impl SystemdDriver {
         let file = format!("{directory}/{env_file}");
         self.site.machine.write_text(&file, &set_in_env_file("", variables, &line)).await?;
 
-        // A new member reports ready only after it has received all data. With the default timeout of 90 s, systemd would kill it again
-        // and again.
+        // A new member reports ready only after it has received all data. With the default timeout of 90 s, systemd
+        // would kill it again and again.
         let text = format!("[Service]\nEnvironmentFile={file}\nTimeoutStartSec=0\n");
         self.write_drop_in(&format!("{directory}/{drop_in}"), &text).await
     }

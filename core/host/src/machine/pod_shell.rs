@@ -39,7 +39,8 @@ impl PodShell {
         HostError::Kubectl(self.kubectl.explain("exec", output))
     }
 
-    /// Runs a command without input. The shell prints its output, its exit code and its error output, each followed by the mark.
+    /// Runs a command without input. The shell prints its output, its exit code and its error output, each followed by
+    /// the mark.
     pub(super) async fn run(&self, words: &[&str], mark: &str) -> Result<CommandOutput, HostError> {
         let idle = self.idle.lock().pop();
         let fresh = idle.filter(|(_, since)| since.elapsed() < MAX_IDLE_TIME);

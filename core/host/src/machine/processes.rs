@@ -56,7 +56,8 @@ impl HostMachine {
         let paths = listed.iter().flat_map(|(pid, _)| ["cmdline", "environ"].map(|file| format!("/proc/{pid}/{file}")));
         let paths: Vec<String> = paths.collect();
 
-        // head always reads the first file. Without it, a sudo that refuses head would look like processes that have ended.
+        // head always reads the first file. Without it, a sudo that refuses head would look like processes that have
+        // ended.
         let mut words = vec!["head", "-v", "-c", HEAD_BYTES, "--", "/dev/null"];
         words.extend(paths.iter().map(String::as_str));
         let done = self.run_query(ctx, &words).await?;

@@ -76,7 +76,8 @@ async fn old_ssh_is_called_without_remote_command_option() {
     assert_eq!(calls.lines().count(), 3);
 }
 
-/// The fake ssh runs the command in a local shell. It shortens the limits on the host, so that they do not race with the local one.
+/// The fake ssh runs the command in a local shell. It shortens the limits on the host, so that they do not race with
+/// the local one.
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test macro has its own runtime")]
 async fn remote_command_has_ended_when_it_times_out() {

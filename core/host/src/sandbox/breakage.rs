@@ -63,8 +63,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 impl Sandbox {
     /// Simulates a failure of a member, and waits until it has taken effect.
     ///
-    /// Stale and lost data show only when the member meets a quorum, so these failures and a corrupt database need one among the
-    /// other members. With `leaves_stopped` they do not, because the member is not started on its broken data.
+    /// Stale and lost data show only when the member meets a quorum, so these failures and a corrupt database need one
+    /// among the other members. With `leaves_stopped` they do not, because the member is not started on its broken
+    /// data.
     ///
     /// # Errors
     /// A quorum is missing, or the member kept running.
@@ -240,7 +241,8 @@ impl LockedSandbox<'_> {
 
     /// Replaces a member's data directory by an old copy.
     ///
-    /// The leader knows which log entries the member has confirmed, and asks it to commit them. The old copy lacks these entries.
+    /// The leader knows which log entries the member has confirmed, and asks it to commit them. The old copy lacks
+    /// these entries.
     async fn make_stale(&mut self, name: &str, writers: &[Endpoint], leaves_stopped: bool) -> Result<()> {
         let names = [name.to_owned()];
         let dir = data_dir(&self.sandbox.directory, name);
@@ -307,7 +309,8 @@ async fn copy_data_dir(from: &Path, to: &Path) -> Result<()> {
     Ok(copied.map_err(Error::internal)??)
 }
 
-/// Finds the newest current value that has no lease, and returns the offset of its first byte in the file, and that byte.
+/// Finds the newest current value that has no lease, and returns the offset of its first byte in the file, and that
+/// byte.
 fn find_newest_value(db: &Path) -> Result<Option<(u64, u8)>> {
     let mut current = BTreeMap::new();
     for_each_row(&BoltFile::open(db)?, None, |row, change, pair| {

@@ -1,5 +1,5 @@
-//! Sandboxes that exist only during one call. If the call is killed, the sandbox's processes keep running, so the next such call
-//! cleans up.
+//! Sandboxes that exist only during one call. If the call is killed, the sandbox's processes keep running, so the next
+//! such call cleans up.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,7 +16,8 @@ use super::state::{SandboxLock, delete_path, make_dir, rename_path};
 /// The suffix of the file that a running call keeps locked.
 const ALIVE: &str = ".alive";
 
-/// A sandbox of one call. It does not react to Ctrl-C, so that it is always cleaned up. After a killed call, the next one cleans up.
+/// A sandbox of one call. It does not react to Ctrl-C, so that it is always cleaned up. After a killed call, the next
+/// one cleans up.
 pub struct EphemeralSandbox {
     sandbox: Sandbox,
     alive: PathBuf,
@@ -26,7 +27,8 @@ pub struct EphemeralSandbox {
 }
 
 impl EphemeralSandbox {
-    /// Deletes the sandboxes of killed calls, and chooses an unused name for a new one. Returns the names of the deleted ones too.
+    /// Deletes the sandboxes of killed calls, and chooses an unused name for a new one. Returns the names of the
+    /// deleted ones too.
     ///
     /// # Errors
     /// The directory of the sandboxes is not writable.
@@ -42,7 +44,8 @@ impl EphemeralSandbox {
         let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
         let lock = opened.map_err(io_error(format!("write {}", part.display())))?;
 
-        // The file is locked before it gets the name that other calls look for. Without file locks, nothing is cleaned up.
+        // The file is locked before it gets the name that other calls look for. Without file locks, nothing is cleaned
+        // up.
         let _ = lock.try_lock();
         rename_path(&part, &alive)?;
         Ok((EphemeralSandbox { sandbox, alive, _lock: LockedFile(lock), ended: false }, deleted))

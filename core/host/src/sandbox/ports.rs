@@ -1,8 +1,8 @@
 //! The ports of new members. A member that is down does not listen, so a port that is free may still belong to one.
 //!
-//! A process therefore takes ports only from blocks that it has claimed, and takes each port once. The claim is a UDP socket on the
-//! first port of the block: it does not hinder etcd, needs no shared file, and ends with the process. From then on, the saved state
-//! of a sandbox keeps the other sandboxes of its user off its ports.
+//! A process therefore takes ports only from blocks that it has claimed, and takes each port once. The claim is a UDP
+//! socket on the first port of the block: it does not hinder etcd, needs no shared file, and ends with the process.
+//! From then on, the saved state of a sandbox keeps the other sandboxes of its user off its ports.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -15,7 +15,8 @@ use super::Sandbox;
 use super::error::{SandboxError, io_error};
 use super::state::SandboxState;
 
-/// The port range. It is below the ports that systems use for outgoing connections, which could take the port of a stopped member.
+/// The port range. It is below the ports that systems use for outgoing connections, which could take the port of a
+/// stopped member.
 const RANGE: Range<u16> = 14_016..32_768;
 const BLOCK_SIZE: u16 = 64;
 

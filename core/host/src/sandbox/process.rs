@@ -1,5 +1,5 @@
-//! The etcd processes of a sandbox, their binaries and their logs. They outlive the command that started them. A process is identified
-//! by its ID and its start time, so that a reused process ID is never signalled.
+//! The etcd processes of a sandbox, their binaries and their logs. They outlive the command that started them. A
+//! process is identified by its ID and its start time, so that a reused process ID is never signalled.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -31,10 +31,11 @@ pub enum ProcessCondition {
 }
 
 impl ProcessHandle {
-    /// Starts a program with only these variables, and its output in a file. A detached process gets its own session, so that
-    /// Ctrl-C, a closed terminal, or the end of its parent do not stop it.
+    /// Starts a program with only these variables, and its output in a file. A detached process gets its own session,
+    /// so that Ctrl-C, a closed terminal, or the end of its parent do not stop it.
     ///
-    /// The program runs only after `record` has saved the handle. If this process dies before, no later command could stop it.
+    /// The program runs only after `record` has saved the handle. If this process dies before, no later command could
+    /// stop it.
     pub(super) fn spawn(
         program: &Path,
         args: &[String],
@@ -150,8 +151,8 @@ struct ProcessStat {
 #[cfg(target_os = "linux")]
 fn read_process_stat(pid: Pid) -> Option<ProcessStat> {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
-    // The second field is the program's name in parentheses and may contain anything. State, number of threads and start time
-    // are the third, 20th and 22nd field.
+    // The second field is the program's name in parentheses and may contain anything. State, number of threads and
+    // start time are the third, 20th and 22nd field.
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();
     let state = fields.next()?.chars().next()?;
@@ -191,8 +192,8 @@ impl EtcdBinary {
     }
 }
 
-/// Finds an etcd binary by path or version. `3.5` selects the newest 3.5. Without `wanted`, returns the newest 3.6, or else the
-/// newest version.
+/// Finds an etcd binary by path or version. `3.5` selects the newest 3.5. Without `wanted`, returns the newest 3.6, or
+/// else the newest version.
 pub(super) fn find_etcd(wanted: Option<&str>, dirs: &CallerDirs) -> Result<EtcdBinary, SandboxError> {
     if wanted.is_some_and(|wanted| wanted.trim().is_empty()) {
         return Err(SandboxError::EtcdEmpty);
@@ -310,8 +311,8 @@ fn is_flag_error(line: &str) -> bool {
         || messages.iter().any(|message| line.contains(message))
 }
 
-/// Returns the messages of the last log lines. After a fatal error or panic, they end with the line that names the cause, without
-/// the stack trace.
+/// Returns the messages of the last log lines. After a fatal error or panic, they end with the line that names the
+/// cause, without the stack trace.
 pub(crate) fn last_messages(lines: &[String], count: usize) -> Vec<String> {
     let lines = select_last_process(lines);
     let shown = match find_fatal_line(lines) {
@@ -321,7 +322,8 @@ pub(crate) fn last_messages(lines: &[String], count: usize) -> Vec<String> {
     shown.iter().skip(shown.len().saturating_sub(count)).map(|line| log_message(line)).collect()
 }
 
-/// Returns the message of the last line that is an error. A process that was told to stop has none: it logs each closed port as one.
+/// Returns the message of the last line that is an error. A process that was told to stop has none: it logs each closed
+/// port as one.
 pub(crate) fn find_last_error(lines: &[String]) -> Option<String> {
     if let Some(message) = find_exit_message(lines) {
         return Some(message);

@@ -1,5 +1,5 @@
-//! The members of a sandbox, and changes of their processes under its lock. Every change is saved at once, so that after an interrupted
-//! command the next one finds all processes.
+//! The members of a sandbox, and changes of their processes under its lock. Every change is saved at once, so that
+//! after an interrupted command the next one finds all processes.
 
 use std::path::PathBuf;
 use std::time::Duration;

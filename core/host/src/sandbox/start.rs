@@ -21,7 +21,8 @@ use super::session::{LockedSandbox, ProcessState};
 use super::state::{self, SandboxLock, SandboxState, StoredMember, USER, data_dir, delete_path, log_path, make_dir};
 use super::{DataSeed, MemberOptions, MemberRow, Sandbox, SandboxOptions, SeedTarget};
 
-/// The number of start attempts. A port must be released before etcd can use it, and another process may take it meanwhile.
+/// The number of start attempts. A port must be released before etcd can use it, and another process may take it
+/// meanwhile.
 const ATTEMPTS: usize = 3;
 
 impl Sandbox {
@@ -242,7 +243,8 @@ impl LockedSandbox<'_> {
         self.configure_joining_member(name, initial_cluster, find_peer_url(name, initial_cluster)?, "initial_cluster")
     }
 
-    /// Returns the settings of a member that joins with this peer URL. `argument` is the argument that an error about the URL names.
+    /// Returns the settings of a member that joins with this peer URL. `argument` is the argument that an error about
+    /// the URL names.
     fn configure_joining_member(
         &self,
         name: &str,
@@ -443,7 +445,8 @@ pub(super) fn quorum_size(members: usize) -> usize {
 }
 
 impl Sandbox {
-    /// Waits until members serve linearizable reads. A learner cannot, so it only has to respond. A timeout of zero does not wait.
+    /// Waits until members serve linearizable reads. A learner cannot, so it only has to respond. A timeout of zero
+    /// does not wait.
     ///
     /// # Errors
     /// A process exited, or the timeout passed.

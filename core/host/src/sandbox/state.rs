@@ -1,5 +1,5 @@
-//! The files of a sandbox: its saved state with the lock on it, its profile and its certificates. Only their owner may read them, because
-//! they include keys and passwords.
+//! The files of a sandbox: its saved state with the lock on it, its profile and its certificates. Only their owner may
+//! read them, because they include keys and passwords.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
@@ -124,7 +124,8 @@ impl SandboxState {
         add_flag("initial-cluster-token", &self.token);
         add_flag("initial-cluster-state", if member.joins { "existing" } else { "new" });
 
-        // By default a login takes 75 ms of CPU time, to protect stolen hashes. Here the password is stored next to them.
+        // By default a login takes 75 ms of CPU time, to protect stolen hashes. Here the password is stored next to
+        // them.
         add_flag("bcrypt-cost", "4");
         if member.etcd.is_minor(&[3, 4]) {
             // The default from 3.5 on. The old format has no log levels that can be parsed.

@@ -1,4 +1,5 @@
-//! Bitnami's image starts etcd with a script, which deletes the data directory of a member that seems to be removed or broken.
+//! Bitnami's image starts etcd with a script, which deletes the data directory of a member that seems to be removed or
+//! broken.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ pub(super) const USER_ID: u64 = 1001;
 /// The time that the script may take, with its retries.
 pub(crate) const SETUP_TIME: Duration = Duration::from_secs(120);
 
-/// Returns true if the beginning of a log shows etcd's real start, or was rotated away. Until then, the script may stop etcd again.
+/// Returns true if the beginning of a log shows etcd's real start, or was rotated away. Until then, the script may stop
+/// etcd again.
 pub(crate) fn has_finished_setup(log: &str) -> bool {
     log.contains("** Starting etcd **") || log.starts_with("{\"level\"")
 }
@@ -41,7 +43,8 @@ fn name_links(dirs: &MemberDirs, pod: &EtcdPod) -> String {
     format!("{}/member.aside-{}", split_path(&dirs.data).0, pod.uid())
 }
 
-/// Gives the files of a held pod second names outside the data directory. They stay if the pod is deleted, and the script runs.
+/// Gives the files of a held pod second names outside the data directory. They stay if the pod is deleted, and the
+/// script runs.
 pub(crate) async fn link_data(dirs: &MemberDirs, pod: &EtcdPod) -> Result<()> {
     let script = r#"[ ! -d "$0" ] || [ -e "$1" ] || { cp -alT -- "$0" "$1" && sync -f "$1"; }"#;
     dirs.machine.run_action(&["sh", "-c", script, &dirs.member_dir(), &name_links(dirs, pod)]).await?;

@@ -36,7 +36,8 @@ impl<'c> SideContainer<'c> {
 }
 
 impl EtcdPod {
-    /// Builds a pod with the node, the claims and the user of this one. With its labels, it would get the traffic of its Services.
+    /// Builds a pod with the node, the claims and the user of this one. With its labels, it would get the traffic of
+    /// its Services.
     pub(super) fn build_side_pod(&self, set: &str, name: &str, container: &SideContainer<'_>) -> Json {
         let spec = get_value(&self.object, "/spec");
         let is_claim = |volume: &&Json| container.mounts_claims && volume.get("persistentVolumeClaim").is_some();

@@ -1,4 +1,5 @@
-//! The StatefulSets and pods that etcdsh does not stop, because something would undo its work or lose data. Everything here is pure.
+//! The StatefulSets and pods that etcdsh does not stop, because something would undo its work or lose data. Everything
+//! here is pure.
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::{ErrorInfo, SendState};
@@ -181,7 +182,8 @@ impl EtcdPod {
         !get_text(own, "/level").is_empty()
     }
 
-    /// Checks that its runtime reports a held container. That keeps its command, of which the access image has only a shell.
+    /// Checks that its runtime reports a held container. That keeps its command, of which the access image has only a
+    /// shell.
     pub(crate) fn check_runtime(&self) -> Result<(), SetObstacle> {
         let is_crio = get_text(self.container_status(), "/containerID").starts_with("cri-o://");
         let program = file_name(get_text(&self.container, "/command/0"));
@@ -208,8 +210,8 @@ impl EtcdPod {
         Ok(())
     }
 
-    /// Checks that nothing else happens when it stops and starts. `is_removable` is true if its member should stay, and a
-    /// quorum could remove it.
+    /// Checks that nothing else happens when it stops and starts. `is_removable` is true if its member should stay, and
+    /// a quorum could remove it.
     ///
     /// # Errors
     /// The first obstacle.

@@ -1,6 +1,7 @@
 //! What the status of a pod says about its etcd. Everything here is pure.
 //!
-//! A pod is *held* while its container has the access image in place of etcd's. It keeps its name, its address and its volumes.
+//! A pod is *held* while its container has the access image in place of etcd's. It keeps its name, its address and its
+//! volumes.
 
 use std::time::Duration;
 
@@ -37,7 +38,8 @@ impl EtcdPod {
         get_text(self.container_status(), "/imageID")
     }
 
-    /// Returns true if the kubelet has carried out the hold. That no etcd runs right now would not show it in a crash loop.
+    /// Returns true if the kubelet has carried out the hold. That no etcd runs right now would not show it in a crash
+    /// loop.
     pub(crate) fn is_stopped(&self) -> bool {
         let has_access_image = self.find_annotation(HOLDING_IMAGE_ID) == Some(self.image_id());
         self.held_image().is_some() && (has_access_image || self.lacks_program())

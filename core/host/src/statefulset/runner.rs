@@ -1,4 +1,5 @@
-//! Runs the etcd of a member's image on a copy in its volume. That takes a pod of its own, because the access image has no etcd.
+//! Runs the etcd of a member's image on a copy in its volume. That takes a pod of its own, because the access image has
+//! no etcd.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! What the drivers of a StatefulSet share during one call: the last reading of its objects, the held pods, and the access pods.
+//! What the drivers of a StatefulSet share during one call: the last reading of its objects, the held pods, and the
+//! access pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -196,7 +197,8 @@ impl SetSession {
         }
     }
 
-    /// Returns true if an access pod would give the volume another SELinux level than etcd has. A pod without volumes shows that.
+    /// Returns true if an access pod would give the volume another SELinux level than etcd has. A pod without volumes
+    /// shows that.
     async fn would_relabel(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<bool> {
         let node = pod.node_name();
         if pod.has_selinux_level() || self.unlabelled_nodes.contains(node) {

@@ -1,4 +1,5 @@
-//! Replaces a certificate in a file. The options of the commands also exist on macOS, where a profile may have its files.
+//! Replaces a certificate in a file. The options of the commands also exist on macOS, where a profile may have its
+//! files.
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::{ErrorInfo, Result};
@@ -20,8 +21,8 @@ impl TlsHost {
         Ok(())
     }
 
-    /// Replaces the certificate with the fingerprint `old` by a rename, and keeps a copy of the file. Returns false if the file
-    /// has the new certificate already.
+    /// Replaces the certificate with the fingerprint `old` by a rename, and keeps a copy of the file. Returns false if
+    /// the file has the new certificate already.
     pub async fn replace_certificate(
         &self,
         ctx: &CallerContext<'_>,
@@ -47,7 +48,8 @@ impl TlsHost {
         Ok(true)
     }
 
-    /// Lists all hard links of a file, itself included. Those that are not found below its top directory or `/etc` are none.
+    /// Lists all hard links of a file, itself included. Those that are not found below its top directory or `/etc` are
+    /// none.
     pub async fn list_hard_links(&self, ctx: &CallerContext<'_>, path: &str) -> Result<Vec<Option<String>>> {
         let listed = self.0.read_output(ctx, &["ls", "-ln", "--", path]).await?;
         let count = listed.split_whitespace().nth(1).and_then(|count| count.parse().ok()).unwrap_or(1_u16).into();

@@ -57,8 +57,8 @@ pub struct PointInTime {
     pub losses: Vec<String>,
 }
 
-/// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares more. It keeps
-/// all points in time.
+/// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares
+/// more. It keeps all points in time.
 #[derive(Debug, Default)]
 pub struct UnpackedFiles {
     files: Mutex<Vec<DatabaseFile>>,
@@ -89,7 +89,8 @@ impl UnpackedFiles {
     }
 }
 
-/// The state of an interrupted run and of those that it resumed. `change` interprets the actions, which are as in the journal.
+/// The state of an interrupted run and of those that it resumed. `change` interprets the actions, which are as in the
+/// journal.
 #[derive(Debug, Clone)]
 pub struct ResumeState {
     /// The ID of the interrupted run.
@@ -128,7 +129,8 @@ pub type SecretFn<'a> = &'a dyn Fn(&str) -> Result<SecretText>;
 /// Lets the user edit a file, and waits until that is done.
 pub type EditorFn<'a> = &'a dyn Fn(&Path) -> Result<()>;
 
-/// Returns true if a backup of the profile shows more members than a cluster has. The crate that reads backups is above this one.
+/// Returns true if a backup of the profile shows more members than a cluster has. The crate that reads backups is above
+/// this one.
 pub type LargerBackupFn = for<'c> fn(&'c CallContext<'_>, &'c ClusterMembership) -> LocalBoxFuture<'c, bool>;
 
 /// Refuses to ask for a secret, for callers without a user.
@@ -180,7 +182,8 @@ pub struct CallContext<'a> {
     pub given: OnceLock<Vec<&'static str>>,
     /// Copies of objects from before this time are not used.
     pub fetched_after: OnceLock<SystemTime>,
-    /// The members that this call has tried to start. Only their logs are known to be from after the operator's last repair.
+    /// The members that this call has tried to start. Only their logs are known to be from after the operator's last
+    /// repair.
     pub tried_starts: Arc<Mutex<Vec<String>>>,
 }
 

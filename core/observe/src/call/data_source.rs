@@ -1,7 +1,7 @@
 //! Data source of a call: a running cluster, multiple clusters, or a file with a cluster's data.
 //!
-//! Operations are not generic over the data source. A server returns keys in key order, a file in revision order. So both share the
-//! rows, but not the code that reads them.
+//! Operations are not generic over the data source. A server returns keys in key order, a file in revision order. So
+//! both share the rows, but not the code that reads them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -33,8 +33,8 @@ pub trait Operation: 'static {
 
     fn run(ctx: &CallContext<'_>, args: Self::Args) -> impl Future<Output = Result<Self::Report>>;
 
-    /// Returns the result for people, who otherwise see its columns. An operation that needs more than its report for that calls
-    /// `ctx.show` instead.
+    /// Returns the result for people, who otherwise see its columns. An operation that needs more than its report for
+    /// that calls `ctx.show` instead.
     fn build_screen(_report: &Self::Report, _cluster: &str) -> Option<ResultScreen> {
         None
     }
@@ -51,7 +51,8 @@ etcdsh_base::args! {
         /// Read a continuous backup as of this point in time: a date and time, a time of day in UTC such as 14:05, or a
         /// duration before now.
         at: Option<etcdsh_base::units::UtcTimestamp>,
-        /// File with the private keys for an encrypted backup; defaults to ETCDSH_IDENTITY, then to `identity` in config.toml.
+        /// File with the private keys for an encrypted backup; defaults to ETCDSH_IDENTITY, then to `identity` in
+        /// config.toml.
         identity: Option<std::path::PathBuf>,
         /// Read a continuous backup as of this revision.
         revision: Option<i64>,
@@ -187,8 +188,8 @@ impl CatalogueEntry {
         self.has_param(name) && args.get(name) == Some(&Value::Bool(true))
     }
 
-    /// Returns the capability that a script needs for a call with these arguments. A dry run changes nothing and runs no closure, so
-    /// it only needs `read`.
+    /// Returns the capability that a script needs for a call with these arguments. A dry run changes nothing and runs
+    /// no closure, so it only needs `read`.
     pub fn required_capability(&self, dirs: &CallerDirs, args: &Record) -> Capability {
         let is_dry = self.is_switched_on(args, DRY_RUN);
         if is_dry { Capability::Read } else { (self.find_capability)(dirs, args).unwrap_or(self.spec.capability) }

@@ -17,7 +17,8 @@ pub struct OperationSpec {
     pub capability: Capability,
     /// Kind of target that it works on.
     pub target: OperationTarget,
-    /// True if an argument names a backup, so that it takes the options for reading one. A target with a file implies that.
+    /// True if an argument names a backup, so that it takes the options for reading one. A target with a file implies
+    /// that.
     pub reads_backup: bool,
     /// Arguments that can be a backup location, which means its newest state. `--at` and `--revision` apply to the
     /// first that is one.

@@ -1,5 +1,5 @@
-//! The checks: pure functions from the facts to findings. A subject is one file, with its codes, texts and remedies. This file runs them
-//! all, and reports what could not be checked.
+//! The checks: pure functions from the facts to findings. A subject is one file, with its codes, texts and remedies.
+//! This file runs them all, and reports what could not be checked.
 
 mod backups;
 mod certificates;

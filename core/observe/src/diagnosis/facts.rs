@@ -308,7 +308,8 @@ impl MemberFacts {
         }
     }
 
-    /// Returns the certificates of its peer port, if other members check them. They do not check one that etcd made for --peer-auto-tls.
+    /// Returns the certificates of its peer port, if other members check them. They do not check one that etcd made for
+    /// --peer-auto-tls.
     pub fn peer_certificates(&self) -> Option<&PresentedCertificates> {
         let Some(PeerPort::Tls(presented)) = &self.peer_port else { return None };
         let leaf = presented.chain.first()?;
@@ -472,7 +473,8 @@ pub async fn ask_hosts_of_unreached(ctx: &CallContext<'_>, view: &mut ClusterVie
     Ok(())
 }
 
-/// Gathers what decides whether members find each other after a start: their flags, their peer ports and their TLS files.
+/// Gathers what decides whether members find each other after a start: their flags, their peer ports and their TLS
+/// files.
 pub async fn gather_ports(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
     if let Some(replay) = ctx.replay() {
         return Ok(replay.gather_facts(view));
@@ -812,7 +814,8 @@ async fn read_peer_port(
     Some(best)
 }
 
-/// Returns the peer URL in a member's settings, if the member list lacks it. For the only member, the host of its client URL will do.
+/// Returns the peer URL in a member's settings, if the member list lacks it. For the only member, the host of its
+/// client URL will do.
 fn find_other_address(
     view: &ClusterView,
     member: &MemberView,

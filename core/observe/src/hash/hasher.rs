@@ -1,5 +1,5 @@
-//! Hashes the data of a member without risking the quorum. etcd exits when it reads a corrupt page, and a hash reads all of them. A snapshot
-//! copies the file without interpreting it, so a member survives that.
+//! Hashes the data of a member without risking the quorum. etcd exits when it reads a corrupt page, and a hash reads
+//! all of them. A snapshot copies the file without interpreting it, so a member survives that.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,7 +24,8 @@ use crate::view::{ClusterView, MemberView, PeerEvidence};
 /// What a comparison does with a member that the quorum depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NeededMember {
-    /// It is asked like any other. This is for `hash`, and for clusters that were just created from a verified snapshot.
+    /// It is asked like any other. This is for `hash`, and for clusters that were just created from a verified
+    /// snapshot.
     Ask,
     /// It is not compared. This is for checks.
     Skip,
@@ -32,8 +33,8 @@ pub enum NeededMember {
     UseSnapshot,
 }
 
-/// Returns true if the other voters would keep the quorum without a member. They are asked again, because an earlier request may have
-/// crashed one of them.
+/// Returns true if the other voters would keep the quorum without a member. They are asked again, because an earlier
+/// request may have crashed one of them.
 pub async fn can_spare(cluster: &Cluster, view: &ClusterView, member: &MemberView) -> bool {
     let is_working = async |voter: &MemberView| {
         if voter.first_failure().is_some() {
@@ -54,8 +55,8 @@ pub async fn can_spare(cluster: &Cluster, view: &ClusterView, member: &MemberVie
     working.into_iter().filter(|is_working| *is_working).count() >= view.quorum_size()
 }
 
-/// Returns true if a check may read keys that nobody has asked for, which a corrupt page turns into a crash too. A cluster of one has
-/// no better time for that.
+/// Returns true if a check may read keys that nobody has asked for, which a corrupt page turns into a crash too. A
+/// cluster of one has no better time for that.
 pub async fn may_scan_keys(cluster: &Cluster, view: &ClusterView) -> bool {
     match view.voters().find(|voter| voter.is_serving()) {
         Some(reader) if view.voters().count() > 1 => can_spare(cluster, view, reader).await,

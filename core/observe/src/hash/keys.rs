@@ -1,5 +1,6 @@
-//! Comparison of the members' data key by key. The voters are read concurrently and in the order of their keys, so only one page of
-//! each is in memory. The reads are serializable, which etcd also serves without a quorum and during a CORRUPT alarm.
+//! Comparison of the members' data key by key. The voters are read concurrently and in the order of their keys, so only
+//! one page of each is in memory. The reads are serializable, which etcd also serves without a quorum and during a
+//! CORRUPT alarm.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -44,7 +45,8 @@ record! {
     }
 }
 
-/// Adds the keys that differ to a report. They are read at the given revision, or at the newest that all responding voters have.
+/// Adds the keys that differ to a report. They are read at the given revision, or at the newest that all responding
+/// voters have.
 ///
 /// # Errors
 /// A voter that responded does not serve the read.
@@ -110,7 +112,8 @@ fn query_all_keys(revision: Revision) -> RangeQuery {
     }
 }
 
-/// Returns whether a database and a member have the same keys and values at a revision; none if one of them cannot be read there.
+/// Returns whether a database and a member have the same keys and values at a revision; none if one of them cannot be
+/// read there.
 pub(crate) async fn compare_file_keys(
     ctx: &CallContext<'_>,
     path: &Path,
@@ -167,8 +170,8 @@ pub enum KeyFallback {
     IfUnproven,
 }
 
-/// Compares the newest data of the responding voters by hash, and by their keys if necessary. The report has `keys` only if they have
-/// decided: it is then empty if all are equal.
+/// Compares the newest data of the responding voters by hash, and by their keys if necessary. The report has `keys`
+/// only if they have decided: it is then empty if all are equal.
 ///
 /// # Errors
 /// All members refuse to hash.
@@ -203,7 +206,8 @@ pub async fn compare_data(
     Ok(Box::pin(decide_by_keys(ctx, cluster, view, report, hasher)).await)
 }
 
-/// Like [`compare_keys`], but first reads one member at a time, so that a corrupt page on several of them cannot crash a majority.
+/// Like [`compare_keys`], but first reads one member at a time, so that a corrupt page on several of them cannot crash
+/// a majority.
 async fn compare_keys_in_turn(
     ctx: &CallContext<'_>,
     cluster: &Arc<Cluster>,
@@ -235,8 +239,8 @@ async fn compare_keys_in_turn(
     compare_keys(ctx, cluster, view, None, report).await
 }
 
-/// Returns true if a member is compacted up to a revision. For that revision, etcd 3.5 and later repeat the hash that they computed during
-/// the compaction, whatever has happened to the database since (HashByRev in etcd's mvcc/hash.go).
+/// Returns true if a member is compacted up to a revision. For that revision, etcd 3.5 and later repeat the hash that
+/// they computed during the compaction, whatever has happened to the database since (HashByRev in etcd's mvcc/hash.go).
 pub(crate) async fn has_cached_hash(cluster: &Arc<Cluster>, member: &MemberView, revision: Option<Revision>) -> bool {
     let Some(endpoint) = &member.endpoint else { return false };
     let Some(revision) = revision.filter(|revision| revision.0 > 1) else { return false };

@@ -40,7 +40,8 @@ fn build_failure(id: u64, code: &'static str) -> HashResult {
     HashResult { id: MemberId(id), answer: Err(MemberFailure::without_request(code, "no response within 1s")) }
 }
 
-/// Returns the verdict, the members with comparable hashes, the minority, the number of errors, and the data in the reason and the errors.
+/// Returns the verdict, the members with comparable hashes, the minority, the number of errors, and the data in the
+/// reason and the errors.
 fn compare_all(view: &ClusterView, answers: &[HashResult]) -> String {
     compare_at(view, &[], &[], answers)
 }

@@ -225,7 +225,8 @@ fn list_journals(state: &Path) -> impl Iterator<Item = PathBuf> {
     files.map(|file| file.path()).filter(is_journal)
 }
 
-/// Returns the IDs of runs with unreadable journals. An empty journal belongs to a run that ended before its first line.
+/// Returns the IDs of runs with unreadable journals. An empty journal belongs to a run that ended before its first
+/// line.
 pub fn list_unreadable(state: &Path) -> Vec<String> {
     let written = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 0);
     let corrupt = list_journals(state).filter(|path| written(path) && RunRecord::read_journal(path).is_none());
@@ -289,7 +290,8 @@ pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
     Err(RunLookupError::Unknown { wanted: wanted.to_owned(), suggestion: find_similar_name(wanted, &known) }.into())
 }
 
-/// Returns the last run that resumed this one, directly or indirectly, or the run itself. It knows the steps of all of them.
+/// Returns the last run that resumed this one, directly or indirectly, or the run itself. It knows the steps of all of
+/// them.
 pub fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
     let mut last = run;
     let all = list_runs(state);

@@ -48,8 +48,8 @@ pub fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64, PathB
     files.filter_map(|path| Some((parse_time(&path)?, path))).collect()
 }
 
-/// Deletes old snapshots of a cluster. Those of unfinished runs are kept, but only the newest of them: a user who repeats a change instead
-/// of resuming it leaves one for each attempt.
+/// Deletes old snapshots of a cluster. Those of unfinished runs are kept, but only the newest of them: a user who
+/// repeats a change instead of resuming it leaves one for each attempt.
 pub fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
     let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten();
     let names = files.map(|file| file.file_name().to_string_lossy().into_owned());

@@ -66,8 +66,8 @@ pub fn choose_cluster(
     rank_claims(&claims, &evidence.lineage, choice, pinned)
 }
 
-/// Returns the cluster that a database without a WAL, and thus without a cluster ID, most likely is of. A member that bootstraps alone
-/// keeps its ID, so one common member proves nothing.
+/// Returns the cluster that a database without a WAL, and thus without a cluster ID, most likely is of. A member that
+/// bootstraps alone keeps its ID, so one common member proves nothing.
 fn match_member_list(evidence: &ClusterEvidence, list: &[Member]) -> Option<ClusterId> {
     let count = |others: &[Member]| others.iter().filter(|other| list.iter().any(|own| own.id == other.id)).count();
     let on_disks = evidence.members.iter().filter_map(|member| {

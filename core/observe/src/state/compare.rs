@@ -1,4 +1,5 @@
-//! Compares the data of all members, pair by pair: serving members by their hashes, and the others by the copies of their databases.
+//! Compares the data of all members, pair by pair: serving members by their hashes, and the others by the copies of
+//! their databases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -148,7 +149,8 @@ impl DataProber<'_> {
                     twin.is_serving && other.is_serving && probes.is_same(&twin.name, &other.name) == Some(true)
                 });
                 let mut is_same = twins.find_map(|twin| probes.is_same(&one.name, &twin.name));
-                // A hash at the lower revision would not show that. The logs of two quorums are known to differ, and are compared later.
+                // A hash at the lower revision would not show that. The logs of two quorums are known to differ, and
+                // are compared later.
                 if is_disk
                     && !(one.has_own_quorum || other.has_own_quorum)
                     && (facts.has_more_from_fewer_entries(other_facts)
@@ -209,8 +211,8 @@ impl DataProber<'_> {
         Some(hash_file(self.ctx, path, revision, live.compact_revision).await? == live.hash)
     }
 
-    /// Finds the disks that lack keys of the quorum, although those were created before their revision. Unlike a hash, that outlasts a
-    /// compaction, and tells another history from a changed value.
+    /// Finds the disks that lack keys of the quorum, although those were created before their revision. Unlike a hash,
+    /// that outlasts a compaction, and tells another history from a changed value.
     async fn search_keys(&self, evidence: &ClusterEvidence, probes: &mut DataProbes) {
         let is_fit = |member: &&MemberEvidence| {
             member.is_serving && member.is_voter() && !probes.corrupt.contains_key(&member.name)
@@ -318,8 +320,8 @@ async fn count_lacking_keys(ctx: &CallContext<'_>, path: &Path, mut lacking: Cre
     read_file(ctx, "file", path, count).await
 }
 
-/// Adds what a report says about each pair of serving members. Returns true if the same entries have led them to different revisions, and
-/// no majority of them agrees.
+/// Adds what a report says about each pair of serving members. Returns true if the same entries have led them to
+/// different revisions, and no majority of them agrees.
 fn add_hashes(probes: &mut DataProbes, evidence: &ClusterEvidence, report: &HashReport) -> bool {
     let mut rows = Vec::new();
     for member in evidence.members.iter().filter(|member| member.is_serving) {

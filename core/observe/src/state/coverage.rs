@@ -1,5 +1,6 @@
-//! How much of one copy of the data another one has, and when that is enough to discard the former. `cluster recover`, `member replace`
-//! and `restore cluster` all decide by the table here. A copy that cannot be read has no coverage, and is never discarded unasked.
+//! How much of one copy of the data another one has, and when that is enough to discard the former. `cluster recover`,
+//! `member replace` and `restore cluster` all decide by the table here. A copy that cannot be read has no coverage, and
+//! is never discarded unasked.
 
 use super::data_copy::DataCopy;
 

@@ -34,7 +34,8 @@ impl DatabaseFacts {
         is_revision_raised(self.revision, self.applied)
     }
 
-    /// Returns true if it has a higher revision than another database, but has not applied more entries. One log cannot lead to both.
+    /// Returns true if it has a higher revision than another database, but has not applied more entries. One log cannot
+    /// lead to both.
     pub(crate) fn has_more_from_fewer_entries(&self, other: &DatabaseFacts) -> bool {
         (1..=other.applied).contains(&self.applied) && self.revision > other.revision
     }
@@ -45,10 +46,11 @@ pub struct DataCopy {
     /// The error is the corruption.
     pub database: Result<DatabaseFacts, String>,
     pub log: RaftLog,
-    /// True if its keys show another history than that of the quorum. Their logs may have no entry in common that would show it.
+    /// True if its keys show another history than that of the quorum. Their logs may have no entry in common that would
+    /// show it.
     pub is_other_history: bool,
-    /// The log as a copy of its own, if it has writes that the database may lack and cannot get: it begins after the database ends, or
-    /// may be of another history.
+    /// The log as a copy of its own, if it has writes that the database may lack and cannot get: it begins after the
+    /// database ends, or may be of another history.
     pub later_log: Option<Box<DataCopy>>,
 }
 
@@ -85,7 +87,8 @@ impl DataCopy {
             .filter(|database| !(self.log.start..=self.log.last_index()).contains(&database.applied))
     }
 
-    /// Returns the term and the index of its last entry. Raft elects no member with a lower position than a voter's own.
+    /// Returns the term and the index of its last entry. Raft elects no member with a lower position than a voter's
+    /// own.
     pub fn position(&self) -> (u64, u64) {
         match self.lone_database() {
             Some(database) => (database.term.unwrap_or(self.log.last_term), database.applied),
@@ -131,7 +134,8 @@ impl DataCopy {
         self.has_writes_until(other, other.committed())
     }
 
-    /// Returns true if it also has the later writes of the other copy. The last acknowledged write is usually among those.
+    /// Returns true if it also has the later writes of the other copy. The last acknowledged write is usually among
+    /// those.
     pub(super) fn covers_tail(&self, other: &DataCopy) -> bool {
         self.has_writes_until(other, other.position().1)
     }
@@ -177,7 +181,8 @@ impl DataCopy {
             && self.log.list_writes().next().or(self.log.v2_write).is_none()
     }
 
-    /// Returns true if it holds nothing, and has never had a leader. A member that was wiped and started again has such a copy.
+    /// Returns true if it holds nothing, and has never had a leader. A member that was wiped and started again has such
+    /// a copy.
     pub fn is_blank(&self) -> bool {
         self.holds_nothing() && self.position().0 <= 1
     }

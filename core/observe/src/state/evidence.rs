@@ -1,4 +1,5 @@
-//! What is known of each member, from its ports, its process, its log and its disk. `inference` builds it from the facts.
+//! What is known of each member, from its ports, its process, its log and its disk. `inference` builds it from the
+//! facts.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,8 @@ pub struct MemberEvidence {
     pub is_other_bootstrap: bool,
     /// The peer URLs in its settings or in the profile, if the member list has others.
     pub new_peer_urls: Option<Vec<String>>,
-    /// True if it was a member when the cluster was last seen, and the list on the disks lacks it. Those disks may be from before it joined.
+    /// True if it was a member when the cluster was last seen, and the list on the disks lacks it. Those disks may be
+    /// from before it joined.
     pub is_unlisted: bool,
     /// True if it has a database and no WAL directory, and its settings, which may name another one, are unknown.
     pub may_have_wal_elsewhere: bool,
@@ -145,7 +147,8 @@ pub struct ClusterEvidence {
     /// The member list is that of the quorum, or else the newest one on a disk.
     pub view: ClusterView,
     pub members: Vec<MemberEvidence>,
-    /// Whether two members have the same data at a revision that both have, by their positions in `members`, the lower one first.
+    /// Whether two members have the same data at a revision that both have, by their positions in `members`, the lower
+    /// one first.
     pub comparisons: BTreeMap<(usize, usize), bool>,
     pub lineage: ClusterLineage,
     /// Set if the hosts are the pods of a StatefulSet.
@@ -165,8 +168,8 @@ impl ClusterEvidence {
         own.clone().next().is_some() && own.all(|member| member.copy().is_some_and(DataCopy::holds_nothing))
     }
 
-    /// Returns true if a plan for the cluster `planned` is about this one. A database without a WAL has no cluster ID, and is counted to an
-    /// unused cluster once that is stopped.
+    /// Returns true if a plan for the cluster `planned` is about this one. A database without a WAL has no cluster ID,
+    /// and is counted to an unused cluster once that is stopped.
     pub fn fits_plan_for(&self, planned: ClusterId) -> bool {
         planned == self.view.cluster_id || planned == UNKNOWN_CLUSTER && self.is_unused()
     }
@@ -176,8 +179,9 @@ impl ClusterEvidence {
         if a == b { Some(true) } else { self.comparisons.get(&(a.min(b), a.max(b))).copied() }
     }
 
-    /// Returns the member whose log a newly restored one may not continue, although it matches: the first entries of all clusters with the
-    /// same IDs are equal. A leader would apply its log to the wrong data. Only a raised revision shows that both come from one restore.
+    /// Returns the member whose log a newly restored one may not continue, although it matches: the first entries of
+    /// all clusters with the same IDs are equal. A leader would apply its log to the wrong data. Only a raised revision
+    /// shows that both come from one restore.
     pub(crate) fn find_log_beside_restored<'e>(&'e self, member: &'e MemberEvidence) -> Option<&'e MemberEvidence> {
         let read = |host: &'e MemberEvidence| {
             if host.find_other_cluster(self.view.cluster_id).is_some() {

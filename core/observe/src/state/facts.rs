@@ -1,4 +1,5 @@
-//! Everything that was read about a cluster, as plain data. `inference` draws conclusions from it, and changes none of it.
+//! Everything that was read about a cluster, as plain data. `inference` draws conclusions from it, and changes none of
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,7 +84,8 @@ pub struct DataProbes {
     pub same: BTreeMap<[String; 2], bool>,
     /// The disks that lack keys which the quorum has created before their revision.
     pub lacking_keys: BTreeSet<String>,
-    /// The members whose uncommitted entries lack a put that another database has at those indexes, or the error of that search.
+    /// The members whose uncommitted entries lack a put that another database has at those indexes, or the error of
+    /// that search.
     pub lacking_put: BTreeMap<String, Result<(), String>>,
     /// The corruption that the snapshot of a serving member has shown.
     pub corrupt: BTreeMap<String, String>,

@@ -87,7 +87,8 @@ pub(super) async fn inspect_hosts(
     Ok(if let HostAccess::Drivers(hosts) = observed { hosts } else { Vec::new() })
 }
 
-/// Lists the clusters that were last seen at the endpoints, or have data on the hosts of the profile that respond in time, except some.
+/// Lists the clusters that were last seen at the endpoints, or have data on the hosts of the profile that respond in
+/// time, except some.
 ///
 /// # Errors
 /// The call was interrupted.
@@ -98,13 +99,13 @@ pub async fn list_other_clusters(ctx: &CallContext<'_>, except: &[&str]) -> Resu
     Ok(on_disk.chain(cluster.remembered_members().map(|list| list.cluster_id)).collect())
 }
 
-/// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of the source, if there is one.
-/// `pinned` is the `cluster_id` that the operator has set. A member has no name until
-/// it has started, so the `joining` members tell the peer URLs that the profile lacks.
+/// Finds out which cluster the hosts have, and gathers all evidence about it. That is the cluster of the source, if
+/// there is one. `pinned` is the `cluster_id` that the operator has set. A member has no name until it has started, so
+/// the `joining` members tell the peer URLs that the profile lacks.
 ///
 /// # Errors
-/// No member responds and the profile has no hosts, the user may not compare the members, a member fails at each comparison, or the
-/// call was interrupted.
+/// No member responds and the profile has no hosts, the user may not compare the members, a member fails at each
+/// comparison, or the call was interrupted.
 pub async fn gather_evidence(
     ctx: &CallContext<'_>,
     choice: DataChoice<'_>,
@@ -214,8 +215,8 @@ async fn observe_after_election(ctx: &CallContext<'_>, hosts: &[HostObservation]
     Ok(ClusterView::without_members(id.or(remembered).unwrap_or(UNKNOWN_CLUSTER)))
 }
 
-/// Finds an error of the endpoints that would hide a quorum: TLS fails at one, or none is a voter. A gRPC proxy also hides the quorum that
-/// a recovery brings back. The error of all endpoints together has only one of their codes.
+/// Finds an error of the endpoints that would hide a quorum: TLS fails at one, or none is a voter. A gRPC proxy also
+/// hides the quorum that a recovery brings back. The error of all endpoints together has only one of their codes.
 async fn find_endpoint_error(cluster: &Cluster, may_serve: bool) -> Option<Error> {
     let answers = ask_endpoints(cluster, std::iter::empty()).await;
     let is_no_voter =
@@ -236,8 +237,8 @@ pub async fn ask_endpoints(
     join_all(others.map(async |url| (url.to_string(), ask(url).await))).await
 }
 
-/// Gathers the evidence about an observed cluster for a check. No host is read if all members serve, and nothing suggests that they are
-/// the wrong cluster.
+/// Gathers the evidence about an observed cluster for a check. No host is read if all members serve, and nothing
+/// suggests that they are the wrong cluster.
 ///
 /// # Errors
 /// The time limit has passed, the members cannot be compared, or the call was interrupted.
@@ -317,8 +318,8 @@ pub async fn gather_about(ctx: &CallContext<'_>, view: &ClusterView, hasher: Mem
     Ok(Box::pin(reader.read(view.clone(), &hosts, read_profile_facts(ctx, view.cluster_id)?)).await?.evidence)
 }
 
-/// Observes a cluster with a short time limit, once the observation of a call is overdue. Returns none if the profile has no hosts.
-/// The result is a guess, which counts only if that observation confirms it.
+/// Observes a cluster with a short time limit, once the observation of a call is overdue. Returns none if the profile
+/// has no hosts. The result is a guess, which counts only if that observation confirms it.
 pub async fn observe_briefly(ctx: &CallContext<'_>) -> Option<ClusterView> {
     let profile = ctx.cluster.as_ref()?.profile();
     if profile.hosts.is_none() || ctx.replay().is_some() {

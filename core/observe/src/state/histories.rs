@@ -1,4 +1,5 @@
-//! Infers from all copies together which history each one belongs to, and which of its entries count. Everything here is pure.
+//! Infers from all copies together which history each one belongs to, and which of its entries count. Everything here
+//! is pure.
 
 use etcdsh_storage::format::wal::{ConfChangeKind, RaftLog};
 
@@ -29,7 +30,8 @@ fn to_other_history(copy: &DataCopy) -> DataCopy {
     DataCopy { is_other_history: true, ..copy.clone() }
 }
 
-/// Members that have lost their data can form a quorum with the same IDs. Its log may have no index in common with that of an old disk.
+/// Members that have lost their data can form a quorum with the same IDs. Its log may have no index in common with that
+/// of an old disk.
 fn separate_from_quorum(facts: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: &DataCopy) -> Option<DataCopy> {
     let serving = all.members.iter().position(|member| member.is_serving && member.is_voter())?;
     let member = all.members.get(at)?;
@@ -49,7 +51,8 @@ fn separate_from_quorum(facts: &RecoveryFacts, all: &ClusterEvidence, at: usize,
     (is_raised || facts.probes.lacking_keys.contains(&member.name)).then(|| to_other_history(copy))
 }
 
-/// If there were two quorums, the last writes of each count as committed. No leader of the one has decided about those of the other.
+/// If there were two quorums, the last writes of each count as committed. No leader of the one has decided about those
+/// of the other.
 fn accept_tail_of_side(_: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: &DataCopy) -> Option<DataCopy> {
     let last_write = copy.log.list_writes().next().filter(|index| *index > copy.log.commit)?;
     if all.members.get(at)?.is_serving || !all.has_two_sides() || all.has_later_leader(copy) {
@@ -58,7 +61,8 @@ fn accept_tail_of_side(_: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy
     Some(DataCopy { log: RaftLog { commit: last_write, ..copy.log.clone() }, ..copy.clone() })
 }
 
-/// A database of etcd 3.4 has no term, so only its puts show that a later leader has replaced the last entries of a deposed one.
+/// A database of etcd 3.4 has no term, so only its puts show that a later leader has replaced the last entries of a
+/// deposed one.
 fn ignore_replaced_tail(facts: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: &DataCopy) -> Option<DataCopy> {
     if !facts.probes.lacking_put.contains_key(&all.members.get(at)?.name) {
         return None;
@@ -69,8 +73,8 @@ fn ignore_replaced_tail(facts: &RecoveryFacts, all: &ClusterEvidence, at: usize,
     Some(committed)
 }
 
-/// The operator may have meant to keep a newly restored member, if it may have other data than the used ones, or if such members could
-/// form a quorum. Any other one is replaced.
+/// The operator may have meant to keep a newly restored member, if it may have other data than the used ones, or if
+/// such members could form a quorum. Any other one is replaced.
 fn separate_restored(_: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: &DataCopy) -> Option<DataCopy> {
     let used = all.find_log_beside_restored(all.members.get(at)?)?;
     let restored = all.members.iter().filter(|member| all.find_log_beside_restored(member).is_some()).count();
@@ -104,7 +108,8 @@ impl ClusterEvidence {
             || copies.iter().enumerate().any(|(at, a)| copies.iter().skip(at + 1).any(|b| is_apart(a, b)))
     }
 
-    /// Returns true if a later leader has continued the committed entries of a copy. It has every write that they have acknowledged.
+    /// Returns true if a later leader has continued the committed entries of a copy. It has every write that they have
+    /// acknowledged.
     fn has_later_leader(&self, own: &DataCopy) -> bool {
         let members = self.members.iter().filter(|member| member.find_other_cluster(self.view.cluster_id).is_none());
         members.filter_map(MemberEvidence::copy).any(|copy| {

@@ -1,4 +1,5 @@
-//! The endpoints of a recovery. Those of the profile may lead only to members that are gone, outdated or another cluster.
+//! The endpoints of a recovery. Those of the profile may lead only to members that are gone, outdated or another
+//! cluster.
 
 use std::time::Instant;
 
@@ -16,7 +17,8 @@ use crate::hosts::find_driver;
 use crate::unreachable_cluster::view_of_hosts;
 use crate::view::HostObservation;
 
-/// Returns the profile for the cluster with this ID. If it has fewer endpoints than hosts, the client URLs of the hosts are added.
+/// Returns the profile for the cluster with this ID. If it has fewer endpoints than hosts, the client URLs of the hosts
+/// are added.
 pub(super) async fn complete_profile(
     ctx: &CallContext<'_>,
     id: Option<ClusterId>,

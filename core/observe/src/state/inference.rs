@@ -26,7 +26,8 @@ pub fn infer_observed(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvi
     evidence
 }
 
-/// Infers the evidence about the cluster that a recovery has to end with. That is another one if a member has bootstrapped itself.
+/// Infers the evidence about the cluster that a recovery has to end with. That is another one if a member has
+/// bootstrapped itself.
 pub fn infer_intended(facts: &RecoveryFacts, source: Option<&str>) -> ClusterEvidence {
     let observed = infer_observed(facts, source);
     let Some(intended) = find_intended_cluster(facts, &observed, source) else { return observed };
@@ -117,7 +118,8 @@ fn match_hosts(
     evidence
 }
 
-/// Returns the peer URLs of a host, if its member is listed with others. Settings with the listed ones show that the profile is outdated.
+/// Returns the peer URLs of a host, if its member is listed with others. Settings with the listed ones show that the
+/// profile is outdated.
 fn find_new_peer_urls(host: &HostFacts, listed: &Member) -> Option<Vec<String>> {
     let is_listed = |urls: &Vec<String>| same_urls(urls, &listed.peer_urls);
     if host.configured_urls.as_ref().is_some_and(is_listed) {
@@ -163,8 +165,8 @@ fn describe_without_host(facts: &RecoveryFacts, view: &ClusterView, member: &Mem
     MemberEvidence { peer_port: facts.peer_ports.get(&member.member.id).cloned(), ..known }
 }
 
-/// Replaces a member list that no quorum has confirmed by the newest one on a disk, or else by the last one that was seen. Without any,
-/// the hosts are the members.
+/// Replaces a member list that no quorum has confirmed by the newest one on a disk, or else by the last one that was
+/// seen. Without any, the hosts are the members.
 fn list_stored_members(
     facts: &RecoveryFacts,
     read: &[MemberEvidence],
@@ -223,7 +225,8 @@ fn list_remaining_hosts(facts: &RecoveryFacts, read: &[MemberEvidence], hosts: &
     members
 }
 
-/// Returns true if a member serves under the leader that most serving members follow. One that has made itself a cluster has its own.
+/// Returns true if a member serves under the leader that most serving members follow. One that has made itself a
+/// cluster has its own.
 pub(super) fn is_in_quorum(view: &ClusterView, member: &MemberView) -> bool {
     let leader_of = |other: &MemberView| if other.is_serving() { other.known_status()?.leader } else { None };
     let count = |of: &MemberView| view.members.iter().filter(|other| leader_of(other) == leader_of(of)).count();
@@ -242,8 +245,9 @@ pub(super) fn find_member<'v>(members: &'v [MemberView], host: &HostObservation)
     by_name.or_else(|| unnamed().find(has_data)).or_else(|| unnamed().find(has_urls))
 }
 
-/// Gives members the names of the hosts with their peer URLs, if the list has no name for those hosts. Without a quorum, no restart could
-/// correct a name. Beside one, it would lead to a replacement, in which a wrong `--name` can take the identity of another member.
+/// Gives members the names of the hosts with their peer URLs, if the list has no name for those hosts. Without a
+/// quorum, no restart could correct a name. Beside one, it would lead to a replacement, in which a wrong `--name` can
+/// take the identity of another member.
 fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
     for host in hosts.iter().filter(|host| find_member(&view.members, host).is_none()).collect::<Vec<_>>() {
         let has_data = |member: &Member| find_owner(host).is_some_and(|owner| owner.member == member.id);

@@ -15,8 +15,9 @@ pub const DEFAULT_REVISION_BUMP: i64 = 1_000_000_000;
 /// The smallest step between two revisions that counts as the revision bump of a restore.
 pub const MIN_REVISION_BUMP: i64 = 1_000_000;
 
-/// Returns true if a cluster has its revision from a restore, and not from its own writes. A Raft entry adds at most one revision, and a
-/// restore counts the entries from 1 again. The revision alone tells nothing, because a busy cluster passes any limit.
+/// Returns true if a cluster has its revision from a restore, and not from its own writes. A Raft entry adds at most
+/// one revision, and a restore counts the entries from 1 again. The revision alone tells nothing, because a busy
+/// cluster passes any limit.
 pub fn is_revision_raised(revision: Revision, raft_index: u64) -> bool {
     revision.0.saturating_sub_unsigned(raft_index) >= MIN_REVISION_BUMP
 }
@@ -36,7 +37,8 @@ pub struct Successor {
 }
 
 impl Successor {
-    /// Returns true if a copy with the old cluster ID may be from after this cluster. A restore with etcdutl brings that ID back.
+    /// Returns true if a copy with the old cluster ID may be from after this cluster. A restore with etcdutl brings
+    /// that ID back.
     pub fn precedes(&self, copy: &DataCopy) -> bool {
         let Some(first) = self.revision else { return false };
         copy.database.as_ref().is_ok_and(|database| database.revision >= first)
@@ -79,7 +81,8 @@ impl ClusterLineage {
         cluster == origin || self.descendants.get(&origin).is_some_and(|all| all.contains(&cluster))
     }
 
-    /// Returns true if the operator has kept the data of a cluster, after a backup or a sample of this time had other writes.
+    /// Returns true if the operator has kept the data of a cluster, after a backup or a sample of this time had other
+    /// writes.
     pub fn was_kept_since(&self, cluster: ClusterId, time: UtcTimestamp) -> bool {
         self.records.get(&cluster).is_some_and(|record| record.kept_at >= Some(time.0))
     }
@@ -93,7 +96,8 @@ impl ClusterLineage {
         if self.reused.contains(&cluster) { None } else { self.records.get(&cluster)?.first_revision }
     }
 
-    /// Returns the lost members of a cluster whose rebuild is unfinished, except those whose name or address a member has by now.
+    /// Returns the lost members of a cluster whose rebuild is unfinished, except those whose name or address a member
+    /// has by now.
     pub fn find_unfinished_rebuild(&self, view: &ClusterView) -> Option<LostMembers> {
         let mut lost = self.records.get(&view.cluster_id)?.lost.clone()?;
         for member in view.members.iter().map(|listed| &listed.member) {
@@ -102,7 +106,8 @@ impl ClusterLineage {
         Some(lost)
     }
 
-    /// Returns the newest cluster that has replaced one, directly or not, and whether it has run. Those that have run come first.
+    /// Returns the newest cluster that has replaced one, directly or not, and whether it has run. Those that have run
+    /// come first.
     pub fn find_successor(&self, cluster: ClusterId) -> Option<(Successor, bool)> {
         let find_next = |old| {
             let successors = self.records.get(&old)?.successors.iter();
@@ -126,7 +131,8 @@ impl ClusterLineage {
 }
 
 impl ClusterEvidence {
-    /// Finds the cluster that has replaced the serving one on its hosts. A restore with etcdutl can give later data the old ID again.
+    /// Finds the cluster that has replaced the serving one on its hosts. A restore with etcdutl can give later data the
+    /// old ID again.
     pub fn find_successor_of_serving(&self) -> Option<Successor> {
         let (successor, has_run) = self.lineage.find_successor(self.view.cluster_id)?;
         let has_its_hosts =
@@ -138,7 +144,8 @@ impl ClusterEvidence {
         (has_run && has_its_hosts && !is_later).then_some(successor)
     }
 
-    /// Finds a cluster that was built from the data that a host outside it still has, and that may have received writes since.
+    /// Finds a cluster that was built from the data that a host outside it still has, and that may have received writes
+    /// since.
     pub fn find_built_from(&self, source: &str) -> Option<ClusterId> {
         let on_disk = self.members.get(self.find(source)?)?.owner.map(|owner| owner.cluster);
         let has_run = |member: &&MemberEvidence| {

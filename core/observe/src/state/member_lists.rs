@@ -1,5 +1,6 @@
-//! The member lists on the disks. Raft counts votes by a member's own list, so a disk from before the cluster grew, or one that ran with
-//! `--force-new-cluster`, can elect a second leader under the same cluster ID. Everything here is pure.
+//! The member lists on the disks. Raft counts votes by a member's own list, so a disk from before the cluster grew, or
+//! one that ran with `--force-new-cluster`, can elect a second leader under the same cluster ID. Everything here is
+//! pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,8 +39,8 @@ fn list_voters<'m>(members: impl IntoIterator<Item = &'m Member>) -> Voters {
     members.into_iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
 }
 
-/// Gives an owner to each database that is shown to be of another cluster than the observed one. Only the start of a WAL has the cluster
-/// ID, but a rebuild or a restore changes all member IDs too.
+/// Gives an owner to each database that is shown to be of another cluster than the observed one. Only the start of a
+/// WAL has the cluster ID, but a rebuild or a restore changes all member IDs too.
 pub(super) fn infer_other_owners(members: &mut [MemberEvidence], view: &ClusterView) {
     let list = |member: &MemberEvidence| member.copy().map(list_members_of).unwrap_or_default();
 
@@ -96,8 +97,8 @@ fn read_lists(members: &[MemberEvidence], cluster: ClusterId) -> Vec<StoredList<
     lists.collect()
 }
 
-/// Selects the disks that form a majority of their own list, while the remaining `voters` are a majority too. Raft's membership changes
-/// never lead to that.
+/// Selects the disks that form a majority of their own list, while the remaining `voters` are a majority too. Raft's
+/// membership changes never lead to that.
 fn select_apart<'l, 'e>(lists: &'l [StoredList<'e>], voters: &Voters) -> Vec<&'l StoredList<'e>> {
     let is_apart = |list: &&StoredList<'_>| {
         let own = list_voters(&list.members);
@@ -110,8 +111,8 @@ fn select_apart<'l, 'e>(lists: &'l [StoredList<'e>], voters: &Voters) -> Vec<&'l
     lists.iter().filter(is_apart).collect()
 }
 
-/// Returns the newest member list on a disk. Among lists that allow two quorums, it is one with `name`, the member that the operator has
-/// chosen as the source, and then the longest.
+/// Returns the newest member list on a disk. Among lists that allow two quorums, it is one with `name`, the member that
+/// the operator has chosen as the source, and then the longest.
 pub(super) fn choose_member_list(
     members: &[MemberEvidence],
     cluster: ClusterId,
@@ -129,7 +130,8 @@ pub(super) fn choose_member_list(
     };
     let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
 
-    // Unless it was removed, a source without a WAL may be of another cluster, whose indexes cannot be compared with these.
+    // Unless it was removed, a source without a WAL may be of another cluster, whose indexes cannot be compared with
+    // these.
     let is_left_out = |source: &&StoredList<'_>| {
         let own = source.members.iter().find(|listed| Some(&*listed.name) == name);
         source.owner.is_none()
@@ -141,7 +143,8 @@ pub(super) fn choose_member_list(
 }
 
 impl ClusterEvidence {
-    /// Marks or adds the members that were `seen`, if a list that no quorum has confirmed lacks them, and no WAL has their removal.
+    /// Marks or adds the members that were `seen`, if a list that no quorum has confirmed lacks them, and no WAL has
+    /// their removal.
     pub(super) fn add_unlisted_members(&mut self, mut seen: Vec<Member>) {
         let is_from_disks = !self.view.confirmed && self.members.iter().any(|member| member.has_host);
         if !is_from_disks {

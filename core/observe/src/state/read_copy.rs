@@ -22,7 +22,8 @@ use super::data_copy::{DataCopy, DatabaseFacts, NO_WAL_FILES};
 use crate::call::context::CallContext;
 use crate::file_source::read_file;
 
-/// The number of last writes of a WAL that are searched in a database, or the reverse. Any of the former may have failed.
+/// The number of last writes of a WAL that are searched in a database, or the reverse. Any of the former may have
+/// failed.
 const COMPARED_WRITES: usize = 100;
 
 pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
@@ -116,7 +117,8 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
         database = Err("the file is empty, and the WAL has only the later writes".to_owned());
     }
 
-    // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its database yet.
+    // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its
+    // database yet.
     let is_foreign = |database: &DatabaseFacts| {
         let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
         let mut known =

@@ -1,4 +1,5 @@
-//! Reads the facts about an observed cluster. Each stage infers from the facts so far what else has to be read, and only adds to them.
+//! Reads the facts about an observed cluster. Each stage infers from the facts so far what else has to be read, and
+//! only adds to them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -245,7 +246,8 @@ async fn add_removed_members(ctx: &CallContext<'_>, view: &ClusterView, member: 
         }
     }
 
-    // The volume of a serving pod is not mounted. A snapshot is worth its time only if the member list itself shows no removal.
+    // The volume of a serving pod is not mounted. A snapshot is worth its time only if the member list itself shows no
+    // removal.
     if ctx.hosts.may_create()
         && has_first_members(view)
         && driver.is_disk_skipped(ctx).await

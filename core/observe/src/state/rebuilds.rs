@@ -1,5 +1,6 @@
-//! What the state directory knows about the rebuilds of a cluster. A new cluster does not know the members that it has left out, and
-//! their disks do not show that it exists. The record belongs to the cluster, so it outlasts failed attempts and other changes.
+//! What the state directory knows about the rebuilds of a cluster. A new cluster does not know the members that it has
+//! left out, and their disks do not show that it exists. The record belongs to the cluster, so it outlasts failed
+//! attempts and other changes.
 
 use std::io;
 
@@ -139,8 +140,8 @@ pub fn record_outside_sources(
     if sources.is_empty() { Ok(()) } else { update_record(dirs, new, |record| record.outside_sources = sources) }
 }
 
-/// Records that a recovery goes back to a cluster that had been replaced. Until that `is_finished`, either side may receive writes, so each
-/// counts as replaced by the other.
+/// Records that a recovery goes back to a cluster that had been replaced. Until that `is_finished`, either side may
+/// receive writes, so each counts as replaced by the other.
 pub fn record_return(dirs: &CallerDirs, view: &ClusterView, is_finished: bool) -> Result<()> {
     let cluster = view.cluster_id;
     let members = view.members.iter().map(|listed| listed.member.name.clone()).collect();

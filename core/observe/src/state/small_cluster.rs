@@ -1,7 +1,8 @@
-//! Tells a cluster that is small on purpose from one that a member has bootstrapped after it lost its data. Everything here is pure.
+//! Tells a cluster that is small on purpose from one that a member has bootstrapped after it lost its data. Everything
+//! here is pure.
 //!
-//! etcd derives the ID of a cluster from its first members. kubeadm starts one member and adds the others, so without its data that
-//! member bootstraps a cluster of one with the original ID.
+//! etcd derives the ID of a cluster from its first members. kubeadm starts one member and adds the others, so without
+//! its data that member bootstraps a cluster of one with the original ID.
 
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::member::Member;
@@ -36,7 +37,8 @@ pub(super) fn has_few_hosts(view: &ClusterView, hosts: usize) -> bool {
     !view.members.is_empty() && view.members.len() * 2 <= hosts
 }
 
-/// Returns true if the members are at most half of the profile's hosts, and nothing shows that the others were removed or are spares.
+/// Returns true if the members are at most half of the profile's hosts, and nothing shows that the others were removed
+/// or are spares.
 pub fn lacks_members(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool {
     let view = &evidence.view;
     if !has_few_hosts(view, facts.hosts.len()) || is_restored(evidence) {
@@ -81,7 +83,8 @@ pub fn is_bootstrapped_alone(facts: &RecoveryFacts, evidence: &ClusterEvidence) 
         || evidence.members.iter().any(|host| host.view.is_none() && host.has_host && may_hold_data(host))
 }
 
-/// Returns true if the ID of a cluster comes from one or all of its members. Only a removal takes a first member out of the list.
+/// Returns true if the ID of a cluster comes from one or all of its members. Only a removal takes a first member out of
+/// the list.
 pub fn has_first_members(view: &ClusterView) -> bool {
     let members = list_members(view);
     members.chunks(1).chain([&members[..]]).any(|first| NewCluster::compute_id(first) == view.cluster_id)
@@ -143,7 +146,8 @@ pub(super) fn find_intended_cluster(
     })
 }
 
-/// Hosts with one cluster ID, of which some form a quorum of the first members, and others show that the cluster has grown.
+/// Hosts with one cluster ID, of which some form a quorum of the first members, and others show that the cluster has
+/// grown.
 struct BootstrapSides<'e> {
     first_members: Vec<Member>,
     first: Vec<&'e MemberEvidence>,
@@ -180,7 +184,8 @@ impl<'e> BootstrapSides<'e> {
         if has_quorum && sides.grown.iter().any(has_joined_later) { Some(sides) } else { None }
     }
 
-    /// Returns true if a host of the first members has writes that are not shown to be the beginning of the grown cluster's.
+    /// Returns true if a host of the first members has writes that are not shown to be the beginning of the grown
+    /// cluster's.
     fn has_own_writes(&self, host: &MemberEvidence) -> bool {
         let Some(own) = host.copy().filter(|copy| !copy.holds_nothing()) else { return false };
         let Some(last) = own.log.list_writes().next() else { return true };
@@ -205,7 +210,8 @@ impl<'e> BootstrapSides<'e> {
         let mut apart = self.first.clone();
         apart.retain(|host| self.has_own_writes(host));
         if let Some(chosen) = self.first.iter().find(|host| Some(&*host.name) == source) {
-            // An outdated disk is of the same history, and a majority keeps its quorum. The other hosts can rejoin either.
+            // An outdated disk is of the same history, and a majority keeps its quorum. The other hosts can rejoin
+            // either.
             let is_outdated = apart.is_empty() && !chosen.copy().is_some_and(DataCopy::holds_nothing);
             if is_outdated || self.first_members.len() * 2 > members.len() {
                 return None;

@@ -239,7 +239,8 @@ impl<'e> ClusterDiagnosis<'e> {
         }
     }
 
-    /// Gives up the data that contradict those of the chosen member. A member that serves has gone on without the writes that it lacks.
+    /// Gives up the data that contradict those of the chosen member. A member that serves has gone on without the
+    /// writes that it lacks.
     fn follow_source(&mut self, source: usize, served_as: Option<MemberId>) {
         let Some(chosen) = self.members.get(source).cloned() else { return };
         let Some(own) = chosen.copy else { return };
@@ -273,8 +274,9 @@ impl<'e> ClusterDiagnosis<'e> {
         }
     }
 
-    /// Finds members that serve together although they have committed different entries. Wiped members can form a quorum with the same
-    /// IDs and terms, which the last copy of the old data then joins. A majority proves nothing there.
+    /// Finds members that serve together although they have committed different entries. Wiped members can form a
+    /// quorum with the same IDs and terms, which the last copy of the old data then joins. A majority proves nothing
+    /// there.
     fn find_mixed_histories(&self) -> Option<DataConflict> {
         let serving = || self.list_valid().filter(|(member, _)| member.is_serving);
         let is_mixed = serving().any(|(one, own)| {
@@ -290,7 +292,8 @@ impl<'e> ClusterDiagnosis<'e> {
         Some(self.build_conflict(RefusalCode::HistoriesDiffer, problem, members))
     }
 
-    /// Only the WALs of a majority tell a corrupt member from the last copy of another history, and those of serving pods are not read.
+    /// Only the WALs of a majority tell a corrupt member from the last copy of another history, and those of serving
+    /// pods are not read.
     fn find_unproven_majority(&self) -> Option<DataConflict> {
         self.evidence.layout.as_ref()?;
         let best = self.get(self.best).filter(|best| best.is_serving)?;
@@ -378,7 +381,8 @@ impl<'e> ClusterDiagnosis<'e> {
         Some(self.build_conflict(RefusalCode::DataDiffers, problem, members))
     }
 
-    /// Finds a member with the data of another cluster, unless that is known to hold nothing. A host that `joins` counts as a member.
+    /// Finds a member with the data of another cluster, unless that is known to hold nothing. A host that `joins`
+    /// counts as a member.
     pub fn find_other_cluster(&self, joins: impl Fn(&str) -> bool) -> Option<DataConflict> {
         let holds_data = |member: &&DiagnosedMember<'_>| {
             member.state == MemberState::OtherCluster
@@ -468,7 +472,8 @@ impl<'e> ClusterDiagnosis<'e> {
         None
     }
 
-    /// Finds a member with a corrupt or outdated database whose WAL has writes that the best copy lacks, and cannot get from any WAL.
+    /// Finds a member with a corrupt or outdated database whose WAL has writes that the best copy lacks, and cannot get
+    /// from any WAL.
     pub fn find_orphaned_log(&self) -> Option<&DiagnosedMember<'e>> {
         let database = self.get(self.best).filter(|best| !best.is_serving)?.copy?;
         let log = self.choose_log()?.copy?;
@@ -478,8 +483,8 @@ impl<'e> ClusterDiagnosis<'e> {
         self.members.iter().find(|member| member.log_copy().is_some_and(is_orphaned))
     }
 
-    /// Lists the disks without a usable database whose WAL has every committed write, if no valid database can get those. The newest
-    /// comes first.
+    /// Lists the disks without a usable database whose WAL has every committed write, if no valid database can get
+    /// those. The newest comes first.
     pub fn list_worth_repairing(&self, source: Option<&str>) -> Vec<&DiagnosedMember<'e>> {
         if self.best_with_data().is_some() && self.find_orphaned_log().is_none() {
             return Vec::new();
@@ -511,7 +516,8 @@ impl<'e> ClusterDiagnosis<'e> {
         self.get(self.best).filter(|best| best.copy.is_some_and(|copy| !copy.holds_nothing()))
     }
 
-    /// Returns the highest revision that the best copy can have with the later writes of a WAL. Some of those may add none.
+    /// Returns the highest revision that the best copy can have with the later writes of a WAL. Some of those may add
+    /// none.
     pub fn estimate_revision(&self) -> Option<Revision> {
         let best = self.get(self.best)?.copy?;
         let later = self.choose_log()?.copy?.count_writes_after(best);

@@ -1,7 +1,7 @@
 //! Decides when a call without configuration uses the etcd of this host.
 //!
-//! That etcd replaces a default endpoint that has never worked. Otherwise the call stays with that endpoint, which may be a forwarded
-//! port, and gets the TLS files and the host of the local etcd only if that is the member behind it.
+//! That etcd replaces a default endpoint that has never worked. Otherwise the call stays with that endpoint, which may
+//! be a forwarded port, and gets the TLS files and the host of the local etcd only if that is the member behind it.
 
 use std::time::{Duration, Instant};
 
@@ -126,7 +126,8 @@ async fn list_default_members(ctx: &CallContext<'_>, default: &Cluster, endpoint
     Ok(default.node(endpoint)?.list_unchecked_members(default.call_deadline()).await?.members)
 }
 
-/// Returns true if a call that stays with the default endpoint needs more than that. A search takes longer than most calls.
+/// Returns true if a call that stays with the default endpoint needs more than that. A search takes longer than most
+/// calls.
 async fn needs_local_facts(spec: &OperationSpec, default: &Cluster, endpoint: &Endpoint, members: &[Member]) -> bool {
     if spec.changes_cluster() {
         return false;

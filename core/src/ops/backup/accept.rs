@@ -134,7 +134,8 @@ impl Operation for BackupAccept {
     }
 }
 
-/// Without a backup of the accepted data, nothing would show their loss. The run's warnings are about the loss that is being accepted.
+/// Without a backup of the accepted data, nothing would show their loss. The run's warnings are about the loss that is
+/// being accepted.
 async fn save_backup(
     ctx: &CallContext<'_>,
     accepted: ClusterId,

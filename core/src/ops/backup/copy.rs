@@ -22,7 +22,8 @@ args! {
         /// Directory or s3://BUCKET/PREFIX that receives the copies.
         to: PathBuf,
     ) {
-        /// Encrypt unencrypted backups to these age public keys, or files of them; by default `encrypt_to` of the profile.
+        /// Encrypt unencrypted backups to these age public keys, or files of them; by default `encrypt_to` of the
+        /// profile.
         encrypt_to: Vec<String>,
         /// Store unencrypted data even if the newest backups in the target are encrypted.
         allow_plaintext: bool,

@@ -28,7 +28,8 @@ args! {
         at: Option<UtcTimestamp>,
         /// List only the newest valid snapshot of each cluster up to this revision.
         revision: Option<i64>,
-        /// Read all files from the location, and check that they are unchanged. With `--at`, corrupt backups are skipped.
+        /// Read all files from the location, and check that they are unchanged. With `--at`, corrupt backups are
+        /// skipped.
         check: bool,
         /// Also list snapshots of other tools, such as OpenShift, k3s, kops or Talos.
         others: bool,
@@ -59,7 +60,8 @@ record! {
         size: Option<ByteSize>,
         /// True if it was valid when it was saved. For snapshots of other tools, true if `--check` found no corruption.
         verified: bool,
-        /// The reason why it does not count as a backup: its metadata file is missing, the file has changed, or its time is in the future.
+        /// The reason why it does not count as a backup: its metadata file is missing, the file has changed, or its
+        /// time is in the future.
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         error: Option<String>,
         /// The file.
@@ -94,8 +96,9 @@ record! {
         /// The ID of its history. Clusters with the same cluster ID have different ones, and so does a cluster after a
         /// loss of data.
         history_id: Option<String>,
-        /// True if its revisions have a gap, because its member had lost writes. False also if that is unknown: a compaction hides the
-        /// gap, version 0.1.0 did not record it, and snapshots of other tools are read only with `--check`.
+        /// True if its revisions have a gap, because its member had lost writes. False also if that is unknown: a
+        /// compaction hides the gap, version 0.1.0 did not record it, and snapshots of other tools are read only with
+        /// `--check`.
         lacks_revisions: bool,
         /// True if the file is compressed.
         compressed: bool,
@@ -186,7 +189,8 @@ impl Operation for BackupList {
     }
 }
 
-/// Keeps the backups up to a time or revision in a catalog, and warns of those that do not count. Returns those from the future.
+/// Keeps the backups up to a time or revision in a catalog, and warns of those that do not count. Returns those from
+/// the future.
 fn select_past(
     ctx: &CallContext<'_>,
     catalog: &mut BackupCatalog,
@@ -315,7 +319,8 @@ async fn add_change_logs(
     Ok(())
 }
 
-/// Returns the newest valid backup of each history. Skipped backups are reported, because they could have been the result.
+/// Returns the newest valid backup of each history. Skipped backups are reported, because they could have been the
+/// result.
 async fn find_newest(ctx: &CallContext<'_>, backups: &[BackupFile], check: bool) -> Result<Vec<BackupRow>> {
     let mut found = Vec::<&BackupFile>::new();
     let mut rows = Vec::new();

@@ -74,8 +74,8 @@ record! {
         /// The result in a few lines.
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         summary: String,
-        /// Done, or warning if the cluster seems to have lost data: an older backup has a higher revision or a different history,
-        /// the new one lacks revisions, or the members differ.
+        /// Done, or warning if the cluster seems to have lost data: an older backup has a higher revision or a
+        /// different history, the new one lacks revisions, or the members differ.
         #[role(Verdict)]
         verdict: BackupVerdict,
         /// The new backup; null for a dry run.

@@ -21,17 +21,18 @@ use crate::ops::rolling_restart::{order_members, plan_member_steps};
 
 args! {
     pub struct Args() {
-        /// Members whose certificates are renewed; by default all. The profile's certificate is then renewed only in its last 30
-        /// days.
+        /// Members whose certificates are renewed; by default all. The profile's certificate is then renewed only in
+        /// its last 30 days.
         members: Option<Vec<MemberRef>>,
         /// Renew only the certificates that expire within this time.
         within: Option<ElapsedTime>,
-        /// Lifetime of the new certificates; by default that of the old ones, and at least a year. None outlives its CA.
+        /// Lifetime of the new certificates; by default that of the old ones, and at least a year. None outlives its
+        /// CA.
         valid_for: Option<ElapsedTime>,
         /// Host names or IP addresses to add to the server and peer certificates.
         add_san: Vec<String>,
-        /// Local file with the private key of the CA, or the keys of several; by default the key beside the CA's certificate on any
-        /// host.
+        /// Local file with the private key of the CA, or the keys of several; by default the key beside the CA's
+        /// certificate on any host.
         ca_key: Option<PathBuf>,
         /// Also extend the CA, by at least ten years and with its existing key, and restart the members.
         ca: bool,
@@ -111,7 +112,8 @@ impl Operation for CertRenew {
     }
 }
 
-/// Finds the unfinished run that a repeated `--ca` continues. Only its journal has the old CA, and the restarts that are left.
+/// Finds the unfinished run that a repeated `--ca` continues. Only its journal has the old CA, and the restarts that
+/// are left.
 fn find_interrupted_run(ctx: &CallContext<'_>, args: &Args, cluster: ClusterId) -> Option<ResumeState> {
     let state = &ctx.caller_dirs().state;
     let mut runs =

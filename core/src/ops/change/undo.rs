@@ -171,7 +171,8 @@ fn find_write(ctx: &CallContext<'_>, id: &RunName) -> Result<RecordedWrite> {
     Ok(write.ok_or(NothingToUndo { id: run.id })?)
 }
 
-/// Reads the write and its revision from a journal. Without an outcome, it is unknown whether the run has written anything.
+/// Reads the write and its revision from a journal. Without an outcome, it is unknown whether the run has written
+/// anything.
 fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
     let (action, revision, last) = run.steps.iter().find_map(read_write_step)?;
     let snapshot = run.steps.iter().find_map(read_snapshot_step);

@@ -1,5 +1,5 @@
-//! Rules: conditions on the state of a member, such as `db_free > 200MB && !is_leader`. A rule is checked completely before any member is
-//! contacted.
+//! Rules: conditions on the state of a member, such as `db_free > 200MB && !is_leader`. A rule is checked completely
+//! before any member is contacted.
 
 #[cfg(test)]
 mod tests;

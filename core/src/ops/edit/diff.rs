@@ -12,7 +12,8 @@ const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_KEYS: i64 = 50;
 const MAX_BYTES: usize = 8_000;
 
-/// Returns the diff of a key, which is safe to print. It has only the sizes if a value is binary, or if it would exceed the limit.
+/// Returns the diff of a key, which is safe to print. It has only the sizes if a value is binary, or if it would exceed
+/// the limit.
 pub(super) fn format_diff(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, limit: usize) -> String {
     let label = |value: Option<&[u8]>| if value.is_some() { label_key(key) } else { "(no key)".to_owned() };
     let from = label(old);

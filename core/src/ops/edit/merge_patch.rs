@@ -1,4 +1,5 @@
-//! JSON merge patches (RFC 7396), applied to the text, so that everything else keeps its order, digits, escapes and white space.
+//! JSON merge patches (RFC 7396), applied to the text, so that everything else keeps its order, digits, escapes and
+//! white space.
 
 use etcdsh_base::args::{Kind, Typed};
 use serde::de::{DeserializeOwned, IgnoredAny};

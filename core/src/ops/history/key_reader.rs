@@ -79,7 +79,8 @@ impl HistoryReader {
         Ok(())
     }
 
-    /// Reads the newest versions one by one, if the limit is low and the key has enough versions. Returns true if that was sufficient.
+    /// Reads the newest versions one by one, if the limit is low and the key has enough versions. Returns true if that
+    /// was sufficient.
     async fn read_single_versions(&mut self) -> Result<bool> {
         let (HistoryEnd::Change(_), Some(most @ 1..=MAX_SINGLE_READS)) = (self.end, self.newest.limit) else {
             return Ok(false);
@@ -109,7 +110,8 @@ impl HistoryReader {
         Ok(true)
     }
 
-    /// Reads the whole history. After an interruption, another member continues, unless there was no progress since the last one.
+    /// Reads the whole history. After an interruption, another member continues, unless there was no progress since the
+    /// last one.
     pub(super) async fn read_all(mut self, found_compaction: &OnceLock<Revision>) -> Result<()> {
         if self.read_single_versions().await? {
             return self.pages.send_page(self.newest.into_rows()).await;
@@ -222,7 +224,8 @@ fn map_compacted_error(error: Error) -> Error {
     if error.code() == codes::COMPACTED { CompactedDuringRead.into() } else { error }
 }
 
-/// Returns the query for a key at a revision, or at the newest if it is 0. Only the newest revision needs a linearizable read.
+/// Returns the query for a key at a revision, or at the newest if it is 0. Only the newest revision needs a
+/// linearizable read.
 fn build_version_query(key: &[u8], revision: i64) -> RangeQuery {
     RangeQuery {
         key: key.to_vec(),

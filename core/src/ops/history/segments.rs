@@ -51,7 +51,8 @@ impl RevisionSpan {
 /// The files of a span.
 struct HistorySpan {
     span: RevisionSpan,
-    /// Its oldest base snapshot, for the versions of a single key before the segments, and for the leases of deleted keys.
+    /// Its oldest base snapshot, for the versions of a single key before the segments, and for the leases of deleted
+    /// keys.
     base: Option<DatabaseFile>,
     segments: FetchedSegments,
     /// True if the current cluster continues this span. A span from before a restore may reuse the same revisions.
@@ -273,8 +274,8 @@ pub(super) fn add_skip_advice(error: Error) -> Error {
     error
 }
 
-/// Lists the routes through the change logs of a location, or of the one with a base snapshot. It warns where they end, because later
-/// events cannot be read without the cluster.
+/// Lists the routes through the change logs of a location, or of the one with a base snapshot. It warns where they end,
+/// because later events cannot be read without the cluster.
 ///
 /// # Errors
 /// The location has several histories that no restore connects.

@@ -69,8 +69,8 @@ record! {
         labels: Value,
         /// API version as stored.
         api_version: Option<String>,
-        /// Format of the value: `protobuf`, `json`, `yaml`, `base64`, `cbor`, `encrypted:` with the provider, or `unreadable`.
-        /// API servers cannot list a kind while one of its objects is unreadable.
+        /// Format of the value: `protobuf`, `json`, `yaml`, `base64`, `cbor`, `encrypted:` with the provider, or
+        /// `unreadable`. API servers cannot list a kind while one of its objects is unreadable.
         stored: String,
         /// Name of the key or KMS plugin that encrypted the object.
         encryption_key: Option<String>,

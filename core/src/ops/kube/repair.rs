@@ -116,8 +116,8 @@ fn find_prefix_of_object(prefixes: Vec<String>, key: &KeyBytes) -> Result<String
     })
 }
 
-/// Finds the newest older version of a key that an API server can read. The search ends where the object was created, and at the last
-/// compaction. A version whose lease is gone would have expired.
+/// Finds the newest older version of a key that an API server can read. The search ends where the object was created,
+/// and at the last compaction. A version whose lease is gone would have expired.
 async fn find_readable_version(
     ctx: &CallContext<'_>,
     keys: &KeySelection,

@@ -1,5 +1,5 @@
-//! `member add --start`, which makes a host with an installed etcd a voter. The steps follow from the member list and the host, so
-//! the same command also finishes an interrupted run.
+//! `member add --start`, which makes a host with an installed etcd a voter. The steps follow from the member list and
+//! the host, so the same command also finishes an interrupted run.
 
 use etcdsh_base::endpoint::parse_peer_urls;
 use etcdsh_base::member::check_member_name;
@@ -158,7 +158,8 @@ pub(super) async fn examine_host(
     args.peer_urls = choose_peer_urls(ctx, &host, &args.peer_urls).await?;
     wait_for_member_ids(ctx, view, std::slice::from_ref(&args.name)).await?;
 
-    // While the first member has the default peer URL, nothing tells it from another etcd with defaults. The plan says what to do.
+    // While the first member has the default peer URL, nothing tells it from another etcd with defaults. The plan says
+    // what to do.
     let addition = AddMember { name: args.name.clone(), peer_urls: args.peer_urls.clone(), learner: true };
     let has_local_url =
         check_action(&addition.into(), view).iter().any(|refusal| refusal.code == RefusalCode::PeerUrlLocal);

@@ -1,4 +1,5 @@
-//! The steps with which Kubernetes platforms add and retire members. They manage the hosts themselves, and would undo ours.
+//! The steps with which Kubernetes platforms add and retire members. They manage the hosts themselves, and would undo
+//! ours.
 
 use etcdsh_base::units::quote_argument;
 use etcdsh_client::profile::SetLayout;

@@ -204,7 +204,8 @@ struct MemberReplacement<'v> {
     unknown: Option<String>,
 }
 
-/// Checks that no other member uses the new member's peer URLs. An earlier run may have added or started the new member already.
+/// Checks that no other member uses the new member's peer URLs. An earlier run may have added or started the new member
+/// already.
 fn check_peer_urls_unused(at_urls: Option<&MemberView>, name: &str) -> Result<(), BadArgument> {
     if let Some(other) = at_urls
         && other.member.has_started()
@@ -344,8 +345,8 @@ impl<'v> MemberReplacement<'v> {
         MemberSelector::At { name: self.name.clone(), peer_urls: self.peer_urls.clone() }
     }
 
-    /// Returns true if the new member joins before the old one is removed. That requires another name and other peer URLs: etcd accepts
-    /// each peer URL once, and a start configuration merges the URLs of members with the same name.
+    /// Returns true if the new member joins before the old one is removed. That requires another name and other peer
+    /// URLs: etcd accepts each peer URL once, and a start configuration merges the URLs of members with the same name.
     fn adds_before_removing(&self) -> bool {
         let Some(old) = self.old else { return false };
         let moves = old.member.name != self.name && !same_urls(&old.member.peer_urls, &self.peer_urls);
@@ -413,7 +414,8 @@ impl<'v> MemberReplacement<'v> {
         steps
     }
 
-    /// Finds a process that runs on the host although its member was removed. A service manager may restart it again and again.
+    /// Finds a process that runs on the host although its member was removed. A service manager may restart it again
+    /// and again.
     fn find_stray_process(&self, view: &ClusterView) -> Option<MemberId> {
         let host = &view.hosting.find_host(&self.name)?.view;
         let owner = match host.data {
@@ -567,7 +569,8 @@ impl MemberReplacement<'_> {
         })
     }
 
-    /// Refuses to copy the leader's data while others contradict them: the copy would make a majority of what may be the wrong side.
+    /// Refuses to copy the leader's data while others contradict them: the copy would make a majority of what may be
+    /// the wrong side.
     fn refuse_undecided_data(&self, view: &ClusterView) -> Option<StepRefusal> {
         let comparison = view.inputs.comparison.as_ref()?;
         if !comparison.is_undecided || self.old.is_some_and(MemberView::is_serving) {
@@ -584,8 +587,9 @@ impl MemberReplacement<'_> {
         })
     }
 
-    /// Refuses to replace an unknown member if the number of voters is odd. No voter seems to be missing then, and a mistyped name would
-    /// make the number even. If the number is even, an interrupted replacement may have removed the member: the cluster keeps no trace.
+    /// Refuses to replace an unknown member if the number of voters is odd. No voter seems to be missing then, and a
+    /// mistyped name would make the number even. If the number is even, an interrupted replacement may have removed the
+    /// member: the cluster keeps no trace.
     fn refuse_unknown_member(&self, view: &ClusterView) -> Option<StepRefusal> {
         let voters = view.voters().count();
         let selector = self.unknown.as_ref()?;
@@ -607,7 +611,8 @@ impl MemberReplacement<'_> {
         })
     }
 
-    /// Refuses to replace a learner by a voter if the number of voters is odd, because no voter seems to be missing then.
+    /// Refuses to replace a learner by a voter if the number of voters is odd, because no voter seems to be missing
+    /// then.
     fn refuse_learner(&self, view: &ClusterView) -> Option<StepRefusal> {
         let voters = view.voters().count();
         let target = self.old.or(self.new)?;

@@ -1,5 +1,5 @@
-//! `--retire`, which takes the host of a removed member out of service. The profile forgets the host last, so until then the same
-//! command also finishes an interrupted run, or an earlier removal.
+//! `--retire`, which takes the host of a removed member out of service. The profile forgets the host last, so until
+//! then the same command also finishes an interrupted run, or an earlier removal.
 
 use etcdsh_base::codes;
 use etcdsh_change::PlanStep;

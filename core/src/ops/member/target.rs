@@ -23,8 +23,8 @@ impl MemberStepArgs {
         HostRequirements { extra_members: vec![self.member.0.clone()], ..HostRequirements::default() }
     }
 
-    /// Observes the member's host, whose name selects the member from now on. Returns its driver, unless the host is only
-    /// recorded, or the profile lacks it.
+    /// Observes the member's host, whose name selects the member from now on. Returns its driver, unless the host is
+    /// only recorded, or the profile lacks it.
     pub(super) async fn observe_host(
         &mut self,
         ctx: &CallContext<'_>,
@@ -84,7 +84,8 @@ impl<'v> StepTarget<'v> {
         self.listed.is_some_and(|listed| listed.known_status().is_some())
     }
 
-    /// Returns a plan without steps. A resumed run gets the ID of a started member, because another one may get the name.
+    /// Returns a plan without steps. A resumed run gets the ID of a started member, because another one may get the
+    /// name.
     pub(super) fn begin_plan(&self, operation: &'static str, view: &ClusterView) -> ChangePlan {
         let member = match self.listed {
             Some(listed) if listed.member.has_started() => listed.member.id.to_string(),

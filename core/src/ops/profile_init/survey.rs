@@ -1,4 +1,5 @@
-//! Finds all members of a cluster and their hosts, starting from one etcd. Any member may be down or have lost its data.
+//! Finds all members of a cluster and their hosts, starting from one etcd. Any member may be down or have lost its
+//! data.
 
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_client::profile::{Profile, check_ssh_destination};

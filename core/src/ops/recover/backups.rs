@@ -39,8 +39,8 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
 }
 
 impl RoundInput<'_> {
-    /// Adds the backup that was named, or that of the profile if it may have more than the disks. While a quorum serves data, only the
-    /// metadata of the latter are read.
+    /// Adds the backup that was named, or that of the profile if it may have more than the disks. While a quorum serves
+    /// data, only the metadata of the latter are read.
     ///
     /// # Errors
     /// The backup was named, or no disk has a valid database, and it cannot be read.

@@ -1,5 +1,6 @@
-//! Whether a backup has the writes of a disk that the hash of its keys does not show: those that are only in its WAL, and its users.
-//! After a rollback, the backups of the abandoned history continue the disk's keys too, and neither terms nor revisions tell that.
+//! Whether a backup has the writes of a disk that the hash of its keys does not show: those that are only in its WAL,
+//! and its users. After a rollback, the backups of the abandoned history continue the disk's keys too, and neither
+//! terms nor revisions tell that.
 
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::state::data_copy::DatabaseFacts;
@@ -39,7 +40,8 @@ pub(super) async fn find_doubt(
 
     let is_known = |id| backup.members.iter().any(|member| member.id == id);
     let mut is_restored = !own.members.is_empty() && !own.members.iter().any(|member| is_known(member.id));
-    // A restore may keep the IDs. It begins a new WAL, which lacks the last put of the database until there is another one.
+    // A restore may keep the IDs. It begins a new WAL, which lacks the last put of the database until there is another
+    // one.
     if let Some(database) = database
         && let Some(wal) = wal
         && log.start == 0
@@ -99,8 +101,8 @@ async fn has_disk_writes(
     Ok(reached >= needed + auth_changes)
 }
 
-/// Finds the request behind each change of a backup after a revision. Returns whether each has one, and whether no request that may
-/// change a key remains.
+/// Finds the request behind each change of a backup after a revision. Returns whether each has one, and whether no
+/// request that may change a key remains.
 fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> storage_error::Result<(bool, bool)> {
     let mut next = 0;
     let mut revision = after.0;

@@ -17,7 +17,8 @@ use super::ClusterRecover;
 use crate::ops::member::exec::MemberExec;
 use crate::ops::prelude::*;
 
-/// Finds the interrupted recovery that this one continues: that of `change resume`, or else the last run for the cluster.
+/// Finds the interrupted recovery that this one continues: that of `change resume`, or else the last run for the
+/// cluster.
 ///
 /// # Errors
 /// The run of `change resume` was for another cluster.

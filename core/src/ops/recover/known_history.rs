@@ -1,4 +1,5 @@
-//! Compares the data that a recovery would keep with what the cluster is known to have had. No backup is opened for that.
+//! Compares the data that a recovery would keep with what the cluster is known to have had. No backup is opened for
+//! that.
 
 use etcdsh_backup::BackupLocation;
 use etcdsh_backup::last_states::{LastState, list_last_states};
@@ -100,7 +101,8 @@ impl RoundInput<'_> {
         if is_serving && history.missing.is_empty() {
             history.missing = self.list_losses_of_doctor(listing, has_key).await?;
         }
-        // After a rebuild, a wiped member bootstraps the replaced cluster again. Its ID does not show the revisions of the newer one.
+        // After a rebuild, a wiped member bootstraps the replaced cluster again. Its ID does not show the revisions of
+        // the newer one.
         if is_serving
             && history.missing.is_empty()
             && self.is_first
@@ -117,7 +119,8 @@ impl RoundInput<'_> {
         Ok(history)
     }
 
-    /// Returns true if the best copy has passed the revision of a backup with other writes, as a wiped cluster does in time.
+    /// Returns true if the best copy has passed the revision of a backup with other writes, as a wiped cluster does in
+    /// time.
     async fn contradicts(&self, state: &LastState) -> Result<bool> {
         let Some((digest, revision)) = state.digest.clone() else { return Ok(false) };
         let Some(best) = self.diagnosis.get(self.diagnosis.best) else { return Ok(false) };

@@ -14,8 +14,8 @@ use etcdsh_storage::format::wal::{may_put, read_store_requests};
 
 use crate::ops::prelude::*;
 
-/// Names the member whose WAL is applied to a backup, or else one whose writes would be lost. A state from a change log has the Raft
-/// index of its base snapshot, so the newest state is replaced by that snapshot and the WAL.
+/// Names the member whose WAL is applied to a backup, or else one whose writes would be lost. A state from a change log
+/// has the Raft index of its base snapshot, so the newest state is replaced by that snapshot and the WAL.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -119,8 +119,9 @@ impl SnapshotSigns {
         Ok(SnapshotSigns { is_built: is_extracted(image), is_encrypted: image.database_file().is_secret(), last_put })
     }
 
-    /// Returns whether a WAL has that put between its start and an index, and whether it has it after that index. Earlier versions did
-    /// not mark the files that they built from a change log, whose last put comes only after their index.
+    /// Returns whether a WAL has that put between its start and an index, and whether it has it after that index.
+    /// Earlier versions did not mark the files that they built from a change log, whose last put comes only after their
+    /// index.
     pub(super) fn find_last_put(&self, wal: &Path, (start, index): (u64, u64)) -> Result<(bool, bool)> {
         let Some((key, value)) = &self.last_put else { return Ok((false, false)) };
         let count_after = |index| {

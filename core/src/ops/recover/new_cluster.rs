@@ -233,8 +233,8 @@ fn list_replaced(round: &PlannedRound<'_>) -> Vec<ClusterId> {
     clusters.into_iter().collect()
 }
 
-/// Returns the peer URLs of a member in a new cluster. Those in the profile come first, because its host may have a new address, unless
-/// the member's settings show that the profile is outdated.
+/// Returns the peer URLs of a member in a new cluster. Those in the profile come first, because its host may have a new
+/// address, unless the member's settings show that the profile is outdated.
 async fn choose_peer_urls(ctx: &CallContext<'_>, name: &str, stored: &[String]) -> Result<Vec<String>> {
     let Some(driver) = find_driver(ctx, name)? else { return Ok(stored.to_vec()) };
     let Some(new) = driver.peer_urls() else { return Ok(stored.to_vec()) };

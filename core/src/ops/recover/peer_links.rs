@@ -27,7 +27,8 @@ pub(super) async fn describe_one_way_links(input: &RoundInput<'_>) -> Vec<String
     lines
 }
 
-/// Warns of the peer URLs of a new cluster to which its other hosts cannot connect. Each URL comes with the name of its member.
+/// Warns of the peer URLs of a new cluster to which its other hosts cannot connect. Each URL comes with the name of its
+/// member.
 pub(super) async fn warn_of_blocked_ports(input: &RoundInput<'_>, initial_cluster: &[(String, String)]) -> Result<()> {
     let ctx = input.ctx;
     let mut hosts = MemberDriver::list_in_profile(ctx.require_settings()?, ctx.caller_dirs())?;

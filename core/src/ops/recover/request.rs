@@ -94,7 +94,8 @@ impl RecoveryRun {
         Ok(())
     }
 
-    /// Adds to the members that an earlier run has left out: those of `--lost`, and former ones that have got later data.
+    /// Adds to the members that an earlier run has left out: those of `--lost`, and former ones that have got later
+    /// data.
     fn add_lost(&self, mut left_out: LostMembers, evidence: &ClusterEvidence) -> LostMembers {
         let former = evidence.members.iter().filter(|member| has_later_data(evidence, member));
         for name in self.args.lost.iter().chain(former.map(|member| &member.name)) {

@@ -302,7 +302,8 @@ impl RecoveryRun {
             if left_out.view.as_ref().is_some_and(|view| view.member.is_learner) {
                 learners.push(escape_word(&left_out.name));
             }
-            // A source that was left out still has the old cluster, which the next round must not choose over the new one.
+            // A source that was left out still has the old cluster, which the next round must not choose over the new
+            // one.
             self.args.source.take_if(|source| *source == left_out.name);
         }
         if !learners.is_empty() {
@@ -310,7 +311,8 @@ impl RecoveryRun {
         }
     }
 
-    /// Describes the steps of a plan, unless an earlier round has tried them, or there were too many rounds. Each may archive data.
+    /// Describes the steps of a plan, unless an earlier round has tried them, or there were too many rounds. Each may
+    /// archive data.
     fn check_progress(&mut self, recovery: &RecoveryPlan<'_>, diagnosis: &ClusterDiagnosis<'_>) -> Result<Vec<String>> {
         let evidence = diagnosis.evidence;
         let describe = |action: &ChangeAction| match action {

@@ -145,7 +145,8 @@ fn render_value(value: Option<impl std::fmt::Display>) -> Markup {
     html! { @if let Some(value) = value { span.value { (value) } } }
 }
 
-/// Renders a table without its empty columns. A narrow screen shows each row as a block, with the titles beside the cells.
+/// Renders a table without its empty columns. A narrow screen shows each row as a block, with the titles beside the
+/// cells.
 fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [Markup; N]>) -> Markup {
     let rows: Vec<_> = rows.collect();
     let is_used = |at: usize| rows.iter().any(|row| row.get(at).is_some_and(|cell| !cell.0.is_empty()));
@@ -378,7 +379,8 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
     }
 }
 
-/// Returns the name under which a change is listed. A restore plan has a journal only if it was carried out on the hosts.
+/// Returns the name under which a change is listed. A restore plan has a journal only if it was carried out on the
+/// hosts.
 fn name_change(operation: &str) -> &str {
     if operation == SnapshotRestorePlan::SPEC.name { RestoreCluster::SPEC.name } else { operation }
 }

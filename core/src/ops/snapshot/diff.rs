@@ -244,8 +244,8 @@ fn name_argument(side: &str, error: Error) -> Error {
     }
 }
 
-/// Sends the cluster's keys to the thread that compares them. `None` marks the end. Without that mark the cluster could not be read
-/// completely, and missing keys are not differences.
+/// Sends the cluster's keys to the thread that compares them. `None` marks the end. Without that mark the cluster could
+/// not be read completely, and missing keys are not differences.
 struct KeySender(mpsc::Sender<Option<Vec<KeyValue>>>);
 
 impl KeySender {

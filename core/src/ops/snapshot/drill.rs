@@ -370,8 +370,8 @@ struct DrillSource<'f> {
 }
 
 impl DrillSource<'_> {
-    /// Returns the revision of the snapshot, even if its newest row is already compacted. The cluster's own revision may be higher: expired
-    /// leases delete keys.
+    /// Returns the revision of the snapshot, even if its newest row is already compacted. The cluster's own revision
+    /// may be higher: expired leases delete keys.
     fn revision(&self) -> i64 {
         self.stats.revision_range(self.records).newest_revision()
     }
@@ -415,8 +415,8 @@ async fn compare_with_snapshot(
     Ok(checks)
 }
 
-/// Compares the members with each other, after one of them was compared with the file. After a write, all etcd versions return comparable
-/// hashes.
+/// Compares the members with each other, after one of them was compared with the file. After a write, all etcd versions
+/// return comparable hashes.
 async fn compare_members(ctx: &CallContext<'_>, cluster: &Arc<Cluster>) -> Result<ClusterCheck> {
     let view = observe_cluster(cluster, ObserveDepth::Reads).await?;
     let report =

@@ -104,7 +104,8 @@ pub(super) fn merge_columns(rows: &[&Record]) -> Vec<ShownColumn> {
     columns
 }
 
-/// Returns columns in which the details are shown too, unless they are nested values. Columns are static, so this leaks a few.
+/// Returns columns in which the details are shown too, unless they are nested values. Columns are static, so this leaks
+/// a few.
 pub fn reveal_details(columns: &'static [Column]) -> &'static [Column] {
     let mut revealed = columns.to_vec();
     for column in &mut revealed {

@@ -1,5 +1,6 @@
 //! Tables with one line per row. Columns that do not fit are omitted, starting with the last. Values are truncated,
-//! and a key only if nothing else is left to omit. Messages that do not fit are printed below their row, where they can be read and copied.
+//! and a key only if nothing else is left to omit. Messages that do not fit are printed below their row, where they can
+//! be read and copied.
 
 use etcdsh_base::args::Kind;
 use etcdsh_base::report::ColumnRole;

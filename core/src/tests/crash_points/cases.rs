@@ -88,7 +88,8 @@ fn build_list(item: impl Into<Value>) -> Value {
     Value::List(vec![item.into()])
 }
 
-/// The new member is a learner at first. Beside another one, it needs a higher `--max-learners`, which servers do not report.
+/// The new member is a learner at first. Beside another one, it needs a higher `--max-learners`, which servers do not
+/// report.
 fn allow_learners() -> (&'static str, Value) {
     ("allow", build_list(RefusalCode::ServerWouldRefuse.word()))
 }

@@ -184,7 +184,8 @@ impl ModelCluster {
         self.state.leader().map(|leader| leader.member.id)
     }
 
-    /// Describes the members, their hosts and the data, without IDs and without the leader: they may differ between runs.
+    /// Describes the members, their hosts and the data, without IDs and without the leader: they may differ between
+    /// runs.
     pub(super) fn describe(&self) -> Vec<String> {
         let members = self.state.members.iter().map(|m| {
             let kind = if m.member.is_learner { "learner" } else { "voter" };

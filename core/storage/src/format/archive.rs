@@ -1,5 +1,5 @@
-//! Compressed snapshots: gzip, zstd, and zip archives with one database. A database is read in the order of its tree, so it is
-//! first unpacked to a temporary file, which is removed with its last reader.
+//! Compressed snapshots: gzip, zstd, and zip archives with one database. A database is read in the order of its tree,
+//! so it is first unpacked to a temporary file, which is removed with its last reader.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
@@ -187,8 +187,8 @@ impl DatabaseFile {
         DatabaseFile { path: path.to_owned(), local: Some(Arc::new(local)), identities: None }
     }
 
-    /// Creates an empty file in a directory, which stands for `shown_path`. Secret content is encrypted; if the directory is read-only or
-    /// its disk is almost full, it is kept in memory instead.
+    /// Creates an empty file in a directory, which stands for `shown_path`. Secret content is encrypted; if the
+    /// directory is read-only or its disk is almost full, it is kept in memory instead.
     ///
     /// # Errors
     /// The file cannot be created.
@@ -320,12 +320,14 @@ impl DatabaseFile {
         &self.path
     }
 
-    /// Returns the path of the data on this host. The bytes of a secret temporary file make sense only through [`Self::open_data`].
+    /// Returns the path of the data on this host. The bytes of a secret temporary file make sense only through
+    /// [`Self::open_data`].
     pub fn data_path(&self) -> &Path {
         self.local.as_ref().map_or(&self.path, |local| &local.path)
     }
 
-    /// Returns the path that errors of the disk should show: that of the data, or the directory of a file without a name.
+    /// Returns the path that errors of the disk should show: that of the data, or the directory of a file without a
+    /// name.
     pub fn storage_path(&self) -> &Path {
         self.local.as_ref().and_then(|local| local.unnamed_in.as_deref()).unwrap_or_else(|| self.data_path())
     }
@@ -430,7 +432,8 @@ impl LocalFile {
         Ok(LocalFile::new(path, file, LocalKind::Temporary))
     }
 
-    /// Creates a file that disappears with the process, however that ends. Network file systems cannot, and reopening it needs /proc.
+    /// Creates a file that disappears with the process, however that ends. Network file systems cannot, and reopening
+    /// it needs /proc.
     #[cfg(target_os = "linux")]
     fn create_unnamed(directory: &Path) -> Option<Self> {
         use rustix::fs::{Mode, OFlags};

@@ -1,7 +1,7 @@
 //! The content of a change log segment: the events that a watch delivered, each with the time of its receipt.
 //!
-//! A segment is one protobuf message `Segment` of `docs/internals/segment.proto`. It has only the repeated field 1, so records can be appended,
-//! and two segments in a row are one segment.
+//! A segment is one protobuf message `Segment` of `docs/internals/segment.proto`. It has only the repeated field 1, so
+//! records can be appended, and two segments in a row are one segment.
 //!
 //! | field of a record | type | |
 //! | ----------------- | ---- | --- |
@@ -208,8 +208,8 @@ impl<W: Write> ChangeWriter<W> {
         self.complete_length
     }
 
-    /// Discards the unfinished revision, and returns [`ChangeWriter::complete_length`]. The caller truncates the output to
-    /// that length.
+    /// Discards the unfinished revision, and returns [`ChangeWriter::complete_length`]. The caller truncates the output
+    /// to that length.
     pub fn abandon_revision(&mut self) -> u64 {
         self.open = None;
         self.length = self.complete_length;

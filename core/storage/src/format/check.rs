@@ -1,5 +1,5 @@
-//! All checks of a single file: the structure of its pages, the order and content of its rows and records, and its SHA-256. The check
-//! continues after each finding, unless the file cannot be read any further.
+//! All checks of a single file: the structure of its pages, the order and content of its rows and records, and its
+//! SHA-256. The check continues after each finding, unless the file cannot be read any further.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -92,8 +92,8 @@ pub fn check_file(image: &BoltFile) -> Result<FileCheckReport> {
     build_report(image, checked, finish_digest(sum), file_sha256)
 }
 
-/// Like [`check_file`], for a snapshot whose SHA-256 was verified while this process wrote it. All bytes are read back, but they are
-/// hashed again only if their CRC shows that the disk returns other ones.
+/// Like [`check_file`], for a snapshot whose SHA-256 was verified while this process wrote it. All bytes are read back,
+/// but they are hashed again only if their CRC shows that the disk returns other ones.
 ///
 /// # Errors
 /// As for [`check_file`].
@@ -196,9 +196,10 @@ impl DatabaseVisitor for FileChecker {
     }
 }
 
-// Detects missing keys in a file without SHA-256. If a database is copied while etcd writes to it, a page can be newer than the page that
-// refers to it. The few remaining rows can then look like a compacted store, but its free pages still mention the other keys. A
-// defragmentation that was killed leaves a file whose pages are in order, but which lacks the buckets after `key`.
+// Detects missing keys in a file without SHA-256. If a database is copied while etcd writes to it, a page can be newer
+// than the page that refers to it. The few remaining rows can then look like a compacted store, but its free pages
+// still mention the other keys. A defragmentation that was killed leaves a file whose pages are in order, but which
+// lacks the buckets after `key`.
 
 /// Number of keys to search for. A sample of a few thousand keys detects a loss as reliably as all keys would.
 const MAX_SEARCHED_KEYS: usize = 7 << 10;
@@ -207,9 +208,9 @@ const FOUND_KEYS_BYTES: usize = 4 << 20;
 
 /// Checks that the store contains every key with later changes in free pages.
 ///
-/// Such changes alone prove nothing: they also remain after a member was killed during a write, or in a restore from a snapshot that was
-/// saved under load. But a key that was created before the last compaction and changed after it existed at the compaction. The compaction
-/// has therefore kept a row of it.
+/// Such changes alone prove nothing: they also remain after a member was killed during a write, or in a restore from a
+/// snapshot that was saved under load. But a key that was created before the last compaction and changed after it
+/// existed at the compaction. The compaction has therefore kept a row of it.
 ///
 /// # Errors
 /// Keys are missing, or the file cannot be read.
@@ -307,7 +308,8 @@ mod tests {
         assert!(check_bytes(&empty).is_valid() && !check_bytes(&incomplete).is_valid());
     }
 
-    /// Simulates a copy in which a newer page replaced an older one: it has few rows, and free pages that mention further keys.
+    /// Simulates a copy in which a newer page replaced an older one: it has few rows, and free pages that mention
+    /// further keys.
     #[test]
     fn keys_in_free_pages_are_reported_missing() {
         let row = |key: &[u8], created: i64, main: i64| {

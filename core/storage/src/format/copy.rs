@@ -18,8 +18,9 @@ const HASH_CHUNK_SIZE: usize = 256 << 10;
 /// The bytes that the system copies at once, before the next check for cancellation.
 const COPY_CHUNK_SIZE: u64 = 4 << 20;
 
-/// Runs `work` while the data of a file is copied, and returns the SHA-256 that [`trailer::check_hash`] expects with the result of
-/// `work`. The system makes the copy. The hash is read from the new file, so that it covers what was written.
+/// Runs `work` while the data of a file is copied, and returns the SHA-256 that [`trailer::check_hash`] expects with
+/// the result of `work`. The system makes the copy. The hash is read from the new file, so that it covers what was
+/// written.
 ///
 /// # Errors
 /// One of the files cannot be read or written, or the reading was stopped. `work` has ended in both cases.
@@ -86,8 +87,8 @@ fn hash_copy(image: &BoltFile, copy: &File, path: &Path, gate: &ReadGate) -> Res
     Ok(finish_digest(sum))
 }
 
-/// Copies the data of a file that was read before. The system makes the copy, and lets both files share the data if the file
-/// system can.
+/// Copies the data of a file that was read before. The system makes the copy, and lets both files share the data if the
+/// file system can.
 ///
 /// # Errors
 /// One of the files cannot be read or written, or the reading was stopped.

@@ -1,5 +1,6 @@
-//! An open file with the data of a database or an archive. A temporary copy of decrypted content is encrypted again, with a key that
-//! exists only in memory. The cipher keeps each byte at its offset, because a database is neither written nor read from front to back.
+//! An open file with the data of a database or an archive. A temporary copy of decrypted content is encrypted again,
+//! with a key that exists only in memory. The cipher keeps each byte at its offset, because a database is neither
+//! written nor read from front to back.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -16,7 +17,8 @@ use crate::file::check_free_space;
 /// The disk space that temporary files leave free, in bytes: an etcd may use the same disk.
 pub const MIN_FREE_SPACE: u64 = 256 << 20;
 
-/// The key of one temporary file, in which no offset is written twice. The SHA-256 of a snapshot shows whether the file was modified.
+/// The key of one temporary file, in which no offset is written twice. The SHA-256 of a snapshot shows whether the file
+/// was modified.
 #[derive(Debug, Clone)]
 pub(super) struct TemporaryKey(Arc<EncryptingKey>);
 
@@ -79,8 +81,9 @@ impl DataFile {
         }
     }
 
-    /// Checks that the disk has room for the file to grow from one length to another. A temporary file leaves [`MIN_FREE_SPACE`], or its
-    /// own length if that is less: a small backup must be readable on a disk that is almost full.
+    /// Checks that the disk has room for the file to grow from one length to another. A temporary file leaves
+    /// [`MIN_FREE_SPACE`], or its own length if that is less: a small backup must be readable on a disk that is almost
+    /// full.
     ///
     /// # Errors
     /// The disk has less free space.

@@ -1,11 +1,12 @@
 //! Differences between two stores: two files, two revisions of one file, or a file and a cluster.
 //!
-//! For two files, the rows are compared first, by revision, in one read of both. This shows where the histories diverge,
-//! and which keys have a row that the other store lacks. Usually these are few. Only they are then read from both stores in the order of
-//! keys ([`KeyView`]), and compared ([`KeyComparer`]). The keys of a cluster already arrive in order, so only the second part is needed.
+//! For two files, the rows are compared first, by revision, in one read of both. This shows where the histories
+//! diverge, and which keys have a row that the other store lacks. Usually these are few. Only they are then read from
+//! both stores in the order of keys ([`KeyView`]), and compared ([`KeyComparer`]). The keys of a cluster already arrive
+//! in order, so only the second part is needed.
 //!
-//! Memory: up to 4 MB for the keys that may differ; 12 MB for the keys of each store, a page and a value; and for each of at most 100,000
-//! prefixes its name and about 200 bytes.
+//! Memory: up to 4 MB for the keys that may differ; 12 MB for the keys of each store, a page and a value; and for each
+//! of at most 100,000 prefixes its name and about 200 bytes.
 
 #[cfg(test)]
 mod tests;
@@ -53,8 +54,8 @@ pub struct DiffResult {
     pub summary: DifferenceSummary,
 }
 
-/// Compares the keys of two files, or of one file at two revisions. Passes the differences to `take` in the order of keys, until `take`
-/// returns `false`. The summary covers the differences that were passed on.
+/// Compares the keys of two files, or of one file at two revisions. Passes the differences to `take` in the order of
+/// keys, until `take` returns `false`. The summary covers the differences that were passed on.
 ///
 /// # Errors
 /// A revision was compacted or is a future revision, a file is corrupt, or it changed while it was read.
@@ -178,8 +179,8 @@ impl KeyDifference {
     }
 }
 
-/// Compares the keys of a first store with those of a second one, which the caller adds one by one from any source. Both are in the order
-/// of keys, and have values.
+/// Compares the keys of a first store with those of a second one, which the caller adds one by one from any source.
+/// Both are in the order of keys, and have values.
 pub struct KeyComparer<A: Iterator> {
     first: Peekable<A>,
 }
@@ -243,8 +244,8 @@ pub struct HistoryComparison {
     pub a: UnmatchedRows,
     /// Rows that only the second store has.
     pub b: UnmatchedRows,
-    /// First revision at which the histories differ. If that revision was compacted, it is the last revision that it can be. The stores
-    /// then no longer belong to the same cluster, or one of them applied a wrong change.
+    /// First revision at which the histories differ. If that revision was compacted, it is the last revision that it
+    /// can be. The stores then no longer belong to the same cluster, or one of them applied a wrong change.
     pub diverged: Option<MvccRevision>,
 }
 
@@ -348,7 +349,8 @@ impl RowComparer<'_> {
         self.add_candidate(other)
     }
 
-    /// Counts a row that the other store lacks. `other` is the index of that store, and `reach` its last known revision.
+    /// Counts a row that the other store lacks. `other` is the index of that store, and `reach` its last known
+    /// revision.
     fn count_unmatched(
         &mut self,
         mut unmatched: UnmatchedRows,
@@ -362,8 +364,8 @@ impl RowComparer<'_> {
 
         let compacted = self.compacted.get(other).copied().flatten();
         let is_compacted_there = compacted.is_some_and(|compacted| main <= compacted);
-        // If this store is compacted as far, the row is the newest one of a key that existed then, and the other store would have it too.
-        // Tombstones are an exception, because some servers keep them.
+        // If this store is compacted as far, the row is the newest one of a key that existed then, and the other store
+        // would have it too. Tombstones are an exception, because some servers keep them.
         let own_compacted = self.finished.get(1 - other).copied().flatten();
         if is_compacted_there && (row.change.is_tombstone || own_compacted < compacted) {
             unmatched.compacted += 1;

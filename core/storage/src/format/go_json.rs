@@ -1,5 +1,5 @@
-//! JSON strings as Go writes them: Go also escapes characters that have a meaning in HTML or for old browsers. Files that must equal etcd's
-//! byte for byte need this.
+//! JSON strings as Go writes them: Go also escapes characters that have a meaning in HTML or for old browsers. Files
+//! that must equal etcd's byte for byte need this.
 //!
 //! | character | written as |
 //! | --------- | --- |
@@ -9,8 +9,8 @@
 //! | `<` `>` `&` | `\u003c` `\u003e` `\u0026` |
 //! | U+2028, U+2029 | `\u2028` `\u2029` |
 //!
-//! Since Go 1.22, two control characters have a short form too. Names and URLs of members cannot contain them. Source: Go's
-//! `encoding/json/encode.go`.
+//! Since Go 1.22, two control characters have a short form too. Names and URLs of members cannot contain them. Source:
+//! Go's `encoding/json/encode.go`.
 
 use std::fmt::Write;
 

@@ -1,14 +1,16 @@
 //! The hash that a member reports for its store at a revision (the RPC HashKV), computed from a file.
 //!
-//! It is the CRC-32C of the name of the bucket `key`, followed by the key and value of each row up to the revision, except
+//! It is the CRC-32C of the name of the bucket `key`, followed by the key and value of each row up to the revision,
+//! except
 //!
-//! 1. rows up to the compacted revision that a compaction would remove: those that are not the newest row of a key that exists at the
-//!    requested revision. If no key exists at all, etcd removes none by this rule;
+//! 1. rows up to the compacted revision that a compaction would remove: those that are not the newest row of a key that
+//!    exists at the requested revision. If no key exists at all, etcd removes none by this rule;
 //! 2. a tombstone at the compacted revision itself, which compactions keep or remove, depending on the version of etcd.
 //!
-//! Two members have the same hash only for the same revision and the same compacted revision. Since 3.5, a member remembers the hash that
-//! it computed during a compaction, and reports it for the compacted revision until its next start. Rule 1 was then applied with the
-//! previous compaction, whose rows are gone from the file. Source: etcd's `server/storage/mvcc/hash.go`; rule 2 since 3.4.34 and 3.5.16.
+//! Two members have the same hash only for the same revision and the same compacted revision. Since 3.5, a member
+//! remembers the hash that it computed during a compaction, and reports it for the compacted revision until its next
+//! start. Rule 1 was then applied with the previous compaction, whose rows are gone from the file. Source: etcd's
+//! `server/storage/mvcc/hash.go`; rule 2 since 3.4.34 and 3.5.16.
 
 use super::bolt::BoltFile;
 use super::mvcc::{self, KeyMap, RowError, RowKey, StoredKeyValue, for_each_row};
@@ -31,9 +33,9 @@ pub struct FileHashKv {
     pub newest: i64,
 }
 
-/// Computes the hash of a file's store at a revision, by default the newest one. A member with the same history and the same compacted
-/// revision reports the same hash. `compacted` assumes a later compaction than the file has, to compare it with a member that was compacted
-/// further.
+/// Computes the hash of a file's store at a revision, by default the newest one. A member with the same history and the
+/// same compacted revision reports the same hash. `compacted` assumes a later compaction than the file has, to compare
+/// it with a member that was compacted further.
 ///
 /// # Errors
 /// The revision was compacted or is a future revision, or the file is corrupt.
@@ -147,7 +149,8 @@ impl RetainedRows {
         self.compacted
     }
 
-    /// Returns whether a compaction keeps the row with this number. It keeps the deletions of its own revision, for watchers.
+    /// Returns whether a compaction keeps the row with this number. It keeps the deletions of its own revision, for
+    /// watchers.
     pub(super) fn survives(&self, ordinal: u64, change: RowKey) -> bool {
         let main = change.rev.main;
         main > self.compacted || self.contains(ordinal) || (main == self.compacted && change.is_tombstone)

@@ -1,8 +1,10 @@
-//! A digest of a store's history. It shows whether a later snapshot continues that history, when the store itself cannot be read.
+//! A digest of a store's history. It shows whether a later snapshot continues that history, when the store itself
+//! cannot be read.
 //!
-//! The rows are divided into spans of revisions, with a count and a hash for each. A later store of the same history has the same rows in
-//! each span, or fewer after a compaction. Spans are short at both ends: the oldest rows tend to survive compactions, and the newest ones
-//! are compacted last. A hash covers many rows, so that no single key or value can be guessed from it.
+//! The rows are divided into spans of revisions, with a count and a hash for each. A later store of the same history
+//! has the same rows in each span, or fewer after a compaction. Spans are short at both ends: the oldest rows tend to
+//! survive compactions, and the newest ones are compacted last. A hash covers many rows, so that no single key or value
+//! can be guessed from it.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +26,8 @@ pub struct HistoryDigest {
     compacted: i64,
     /// The spans in order, each as `LAST_REVISION:ROWS:HASH`.
     spans: Vec<String>,
-    /// The oldest keys, each as `CREATE_REVISION:HASH`. Updates and compactions do not change them. Missing in early digests.
+    /// The oldest keys, each as `CREATE_REVISION:HASH`. Updates and compactions do not change them. Missing in early
+    /// digests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     oldest_keys: Option<Vec<String>>,
 }
@@ -163,7 +166,8 @@ impl HistoryDigest {
         (oldest, complete_before)
     }
 
-    /// Returns true if the digest of a later store shows that it has another history. This finds less than [`Self::compare_with`].
+    /// Returns true if the digest of a later store shows that it has another history. This finds less than
+    /// [`Self::compare_with`].
     #[must_use]
     pub fn is_contradicted_by(&self, later: &HistoryDigest) -> bool {
         let (own_keys, complete_before) = self.list_oldest_keys();
@@ -192,8 +196,8 @@ impl HistoryDigest {
         }
 
         let compacted = range.compacted_revision().unwrap_or(0);
-        // In one history, the store that is compacted further has only rows that the other has too. Neither holds while a member has
-        // not finished the same compaction.
+        // In one history, the store that is compacted further has only rows that the other has too. Neither holds while
+        // a member has not finished the same compaction.
         let is_subset = range.finished.unwrap_or(0) >= self.compacted;
         let is_superset = compacted < self.compacted;
 
@@ -293,7 +297,8 @@ mod tests {
         assert_eq!(compare_compacted(("a", 2, 20), ("a", 3, 40)), HistoryMatch::Differs);
     }
 
-    /// Runs work on a store that has made seeded puts and deletions up to a revision, and was compacted. Its first key is never deleted.
+    /// Runs work on a store that has made seeded puts and deletions up to a revision, and was compacted. Its first key
+    /// is never deleted.
     fn with_random_store<T>(
         (prefix, mut seed): (&str, u64),
         (last, compacted): (i64, i64),

@@ -1,7 +1,9 @@
-//! Sorts records by key in bounded memory, and keeps the last record of each key. A record without data deletes its key.
+//! Sorts records by key in bounded memory, and keeps the last record of each key. A record without data deletes its
+//! key.
 //!
-//! Records are sorted in batches, each of which becomes a run. When the runs exceed the budget, they are merged into one, which drops the
-//! older records. Only if that run is still large, it moves to a [`SpillFile`]. The reader merges all runs.
+//! Records are sorted in batches, each of which becomes a run. When the runs exceed the budget, they are merged into
+//! one, which drops the older records. Only if that run is still large, it moves to a [`SpillFile`]. The reader merges
+//! all runs.
 
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
@@ -194,7 +196,8 @@ pub(super) struct KeySorter {
 }
 
 impl KeySorter {
-    /// Whenever more than `wanted_keys` exist, the sorter may drop the greater ones, and ignore their range from then on.
+    /// Whenever more than `wanted_keys` exist, the sorter may drop the greater ones, and ignore their range from then
+    /// on.
     pub(super) fn new(directory: PathBuf, budget: usize, wanted_keys: usize) -> Self {
         KeySorter { directory, budget, wanted_keys, ..KeySorter::default() }
     }
@@ -280,7 +283,8 @@ impl KeySorter {
         Ok(())
     }
 
-    /// The reader holds a block of each run. With very long keys, those blocks fit in memory only if there are fewer runs.
+    /// The reader holds a block of each run. With very long keys, those blocks fit in memory only if there are fewer
+    /// runs.
     fn merge_spilled_runs(&mut self) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
         let largest = self.spilled_runs.iter().map(|run| run.largest_block).max().unwrap_or(1);
@@ -348,7 +352,8 @@ mod tests {
     use super::*;
     use crate::fixtures::NumberGenerator;
 
-    /// Sorts random records, and compares them with a map. Returns whether the sorter has spilled, and whether it has dropped keys.
+    /// Sorts random records, and compares them with a map. Returns whether the sorter has spilled, and whether it has
+    /// dropped keys.
     fn compare_with_map(mut sorter: KeySorter, keys: usize) -> io::Result<(bool, bool)> {
         let mut rng = NumberGenerator::new(0x5027);
         let mut model = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! The keys of a snapshot that have a lease, compared with the store that it replaces. Locks and leader elections consist of such keys.
+//! The keys of a snapshot that have a lease, compared with the store that it replaces. Locks and leader elections
+//! consist of such keys.
 //!
 //! Memory: about 50 bytes for each of them, however long it is.
 
@@ -118,7 +119,8 @@ impl LeasedKeys {
         }
     }
 
-    /// Adds a put that only the WAL of the current store has. Its condition may have failed, so it never confirms a leader.
+    /// Adds a put that only the WAL of the current store has. Its condition may have failed, so it never confirms a
+    /// leader.
     pub fn add_pending(&mut self, key: &[u8], value: &[u8]) {
         if self.leaders.get(key).is_some_and(|names| names.restored != value) {
             self.add_current(&StoredKeyValue { key, value, ..StoredKeyValue::default() }, true);

@@ -30,8 +30,8 @@ pub struct LeaseTotals {
     pub orphaned_keys: u64,
 }
 
-/// Passes the leases of a file to `take` in the order of their IDs, in batches, until `take` returns `false`. The totals then cover the
-/// leases that were passed on, without orphaned keys.
+/// Passes the leases of a file to `take` in the order of their IDs, in batches, until `take` returns `false`. The
+/// totals then cover the leases that were passed on, without orphaned keys.
 ///
 /// # Errors
 /// The file is corrupt, or it changed while it was read.

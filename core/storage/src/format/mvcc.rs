@@ -36,8 +36,8 @@ pub const KEY_BUCKET: &[u8] = b"key";
 // | 5 | bytes | the user's value |
 // | 6 | int64 | lease, or 0 |
 //
-// The order of bytes is the order of revisions. The value of a tombstone has only field 1. A row that `--bump-revision` created has an
-// empty value. Source: etcd's `server/storage/mvcc/revision.go` and `api/mvccpb/kv.proto`.
+// The order of bytes is the order of revisions. The value of a tombstone has only field 1. A row that `--bump-revision`
+// created has an empty value. Source: etcd's `server/storage/mvcc/revision.go` and `api/mvccpb/kv.proto`.
 
 const MAIN_REVISION: std::ops::Range<usize> = 0..8;
 const SEPARATOR_AT: usize = 8;
@@ -190,8 +190,8 @@ impl RowKey {
         if !(1..=modified).contains(&created) {
             return Err(RowError::CreateRevision { rev, created });
         }
-        // A transaction puts a key at most once, so a key has at most as many versions as revisions since its creation. Keys that were
-        // migrated from etcd 2 began with version 1, however often they had been changed.
+        // A transaction puts a key at most once, so a key has at most as many versions as revisions since its creation.
+        // Keys that were migrated from etcd 2 began with version 1, however often they had been changed.
         if !(1..=modified - created + 1).contains(&version) {
             return Err(RowError::Version { rev, version, created });
         }
@@ -385,8 +385,8 @@ pub fn for_each_row(
     Ok(())
 }
 
-/// The revisions that a store contains. [`StoreRevisionRange::add_row`] takes the rows of the bucket `key`. The compactions come from the bucket
-/// `meta`.
+/// The revisions that a store contains. [`StoreRevisionRange::add_row`] takes the rows of the bucket `key`. The
+/// compactions come from the bucket `meta`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StoreRevisionRange {
     /// Newest row, if there is one.
@@ -403,15 +403,15 @@ impl StoreRevisionRange {
         self.last = self.last.max(Some(rev));
     }
 
-    /// Returns the revision of the store: that of the newest row, or the compacted revision if that row was compacted. An empty store has
-    /// revision 1.
+    /// Returns the revision of the store: that of the newest row, or the compacted revision if that row was compacted.
+    /// An empty store has revision 1.
     pub fn newest_revision(&self) -> i64 {
         let last = self.last.map_or(1, |rev| rev.main);
         last.max(1).max(self.compacted_revision().unwrap_or(1))
     }
 
-    /// Returns the compacted revision, if there is one. A scheduled compaction counts even if it did not finish: a server resumes it at its
-    /// next start.
+    /// Returns the compacted revision, if there is one. A scheduled compaction counts even if it did not finish: a
+    /// server resumes it at its next start.
     pub fn compacted_revision(&self) -> Option<i64> {
         self.finished.max(self.scheduled)
     }
@@ -437,10 +437,11 @@ impl StoreRevisionRange {
     }
 }
 
-/// Counts missing revisions. Each transaction that changes keys creates one revision, with a row for each change. Only a compaction removes
-/// rows, up to its revision, and a bump marks its own revision as compacted. So every revision above the compacted one has a row. A copy
-/// that was made while etcd wrote to the file can lack whole pages of rows, although the remaining rows are in order. The rows of a
-/// transaction have the sub-revisions 0, 1, 2 and so on, so a revision with a gap in those counts as missing too.
+/// Counts missing revisions. Each transaction that changes keys creates one revision, with a row for each change. Only
+/// a compaction removes rows, up to its revision, and a bump marks its own revision as compacted. So every revision
+/// above the compacted one has a row. A copy that was made while etcd wrote to the file can lack whole pages of rows,
+/// although the remaining rows are in order. The rows of a transaction have the sub-revisions 0, 1, 2 and so on, so a
+/// revision with a gap in those counts as missing too.
 #[derive(Debug, Clone, Copy)]
 pub struct RevisionGaps {
     above: i64,
@@ -613,7 +614,8 @@ mod tests {
             let transactions = mains.chunk_by(i64::eq).flat_map(|rows| rows.iter().copied().zip(0..));
             count_missing_revisions(compacted, &transactions.collect::<Vec<_>>())
         };
-        // An empty store; changes in one transaction; a compacted store, also without a row of the compacted revision; a bump.
+        // An empty store; changes in one transaction; a compacted store, also without a row of the compacted revision;
+        // a bump.
         let valid: [(_, &[i64]); 6] = [
             (None, &[]),
             (None, &[2, 3, 3, 3, 4]),

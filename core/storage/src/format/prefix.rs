@@ -47,8 +47,8 @@ impl KeyGrouping {
         key.starts_with(&self.below)
     }
 
-    /// Returns the prefix of a key: its first parts, each followed by the separator. A separator at the beginning of the key belongs to the
-    /// first part. The prefix of a key with fewer parts ends with its last separator.
+    /// Returns the prefix of a key: its first parts, each followed by the separator. A separator at the beginning of
+    /// the key belongs to the first part. The prefix of a key with fewer parts ends with its last separator.
     pub fn prefix_of<'k>(&self, key: &'k [u8]) -> &'k [u8] {
         if self.depth == 0 || self.separator.is_empty() {
             return key.get(..self.below.len()).unwrap_or_default();

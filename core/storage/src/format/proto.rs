@@ -1,5 +1,5 @@
-//! Protobuf messages. They are read without copying: etcd's rows and records have few fields, and a file has millions of them. They are
-//! written field by field as etcd up to 3.6 does, which also writes numbers that are zero.
+//! Protobuf messages. They are read without copying: etcd's rows and records have few fields, and a file has millions
+//! of them. They are written field by field as etcd up to 3.6 does, which also writes numbers that are zero.
 //!
 //! | bytes  | field |
 //! | ------ | --- |
@@ -9,7 +9,8 @@
 //! | varint, n | wire type 2: the length n, then n bytes |
 //! | 4      | wire type 5: a number, little-endian |
 //!
-//! A varint has seven bits in each byte, lowest bits first. The upper bit is set if more bytes follow. Source: protobuf's encoding guide.
+//! A varint has seven bits in each byte, lowest bits first. The upper bit is set if more bytes follow. Source:
+//! protobuf's encoding guide.
 
 /// Number of lower bits of a tag that hold the wire type.
 const WIRE_BITS: u32 = 3;

@@ -1,8 +1,9 @@
 //! Reads a file from front to back on its own thread, while another thread walks the tree.
 //!
-//! The pages of an old database lie in any order. A disk that reads them one by one takes many times as long as for the whole
-//! file in order. So one thread reads the whole file in order, and another computes its SHA-256. The thread that walks the tree
-//! waits for each page that is not in the system's page cache until it was read, and then finds it there.
+//! The pages of an old database lie in any order. A disk that reads them one by one takes many times as long as for the
+//! whole file in order. So one thread reads the whole file in order, and another computes its SHA-256. The thread that
+//! walks the tree waits for each page that is not in the system's page cache until it was read, and then finds it
+//! there.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
@@ -176,7 +177,8 @@ pub(super) fn read_during<S: Send, T>(
     })
 }
 
-/// Runs `work` while the file is read from front to back. Once its SHA-256 is verified, that is repeated only if the file seems changed.
+/// Runs `work` while the file is read from front to back. Once its SHA-256 is verified, that is repeated only if the
+/// file seems changed.
 ///
 /// # Errors
 /// As for [`run_with_hash_check`].
@@ -193,8 +195,8 @@ pub(super) fn run_with_read_ahead<T>(image: &BoltFile, work: impl FnOnce(&ReadGa
 /// Runs `work` while the file is read from front to back, and returns the file's SHA-256 with the result of `work`.
 ///
 /// # Errors
-/// The file cannot be read; its SHA-256 is wrong, unless `skip_hash_check` is set; or `work` failed. A file without a SHA-256
-/// is accepted.
+/// The file cannot be read; its SHA-256 is wrong, unless `skip_hash_check` is set; or `work` failed. A file without a
+/// SHA-256 is accepted.
 pub(super) fn run_with_hash_check<T>(
     image: &BoltFile,
     work: impl FnOnce(&ReadGate) -> Result<T>,
@@ -237,7 +239,8 @@ impl<'i> SequentialReader<'i> {
         Ok(())
     }
 
-    /// Like [`read_remaining`](Self::read_remaining), with the reads on another thread, for a `take` that is slower than the disk.
+    /// Like [`read_remaining`](Self::read_remaining), with the reads on another thread, for a `take` that is slower
+    /// than the disk.
     fn read_concurrently(self, gate: &ReadGate, mut take: impl FnMut(&[u8])) -> Result<()> {
         if self.length.saturating_sub(self.offset) <= SHARED_BUFFER_SIZE as u64 {
             return self.read_remaining(gate, take);

@@ -1,8 +1,8 @@
 //! Finds what can be kept of a damaged data directory: a valid database, the base, to which etcd can apply the WAL.
 //!
-//! In reading order: the choice of the base ([`DiskSurvey`]), the check that a database has exactly the writes up to its Raft index
-//! (`last_put`), a base from the readable rows (`salvage`), the members ([`ClusterIdentity`]), the directory in which etcd applies the
-//! WAL ([`ReplayDir`]), and the directory that is repaired ([`StoppedDataDir`]).
+//! In reading order: the choice of the base ([`DiskSurvey`]), the check that a database has exactly the writes up to
+//! its Raft index (`last_put`), a base from the readable rows (`salvage`), the members ([`ClusterIdentity`]), the
+//! directory in which etcd applies the WAL ([`ReplayDir`]), and the directory that is repaired ([`StoppedDataDir`]).
 
 mod identity;
 mod last_put;

@@ -1,5 +1,5 @@
-//! etcd's own records: every bucket except `key`. Most are small, and are read as a whole into [`ClusterRecords`]. There can be many
-//! leases, so they are read one by one.
+//! etcd's own records: every bucket except `key`. Most are small, and are read as a whole into [`ClusterRecords`].
+//! There can be many leases, so they are read one by one.
 //!
 //! | bucket | key | value | in |
 //! | ------ | --- | --- | --- |
@@ -11,8 +11,8 @@
 //! | `auth`, `authUsers`, `authRoles` | | | [`UserRecord`], [`RoleRecord`] |
 //! | `lease` | lease ID, 8 bytes big-endian | a message | [`LeaseRecord`] |
 //!
-//! A missing bucket counts as an empty one. Unknown keys are ignored, since a newer etcd may have written them. Source: etcd's
-//! `server/storage/schema`.
+//! A missing bucket counts as an empty one. Unknown keys are ignored, since a newer etcd may have written them. Source:
+//! etcd's `server/storage/schema`.
 
 #[cfg(test)]
 mod tests;
@@ -47,8 +47,8 @@ pub struct ClusterRecords {
     /// Downgrade in progress.
     pub downgrade: Option<DowngradeInfo>,
     pub members: Vec<Member>,
-    /// Voters that the file lists as learners. Before 3.5.20, etcd 3.5 does not store the promotion of a learner, nor the name of an added
-    /// one.
+    /// Voters that the file lists as learners. Before 3.5.20, etcd 3.5 does not store the promotion of a learner, nor
+    /// the name of an added one.
     pub promoted: Vec<MemberId>,
     pub removed: Vec<MemberId>,
     pub alarms: Vec<Alarm>,
@@ -117,8 +117,8 @@ impl ClusterRecords {
         Ok(())
     }
 
-    /// Reads the records of a file. A snapshot is read as a whole, to check its SHA-256. A member's database has none, so reading all of it
-    /// would prove nothing.
+    /// Reads the records of a file. A snapshot is read as a whole, to check its SHA-256. A member's database has none,
+    /// so reading all of it would prove nothing.
     ///
     /// # Errors
     /// The SHA-256 is wrong, or a page or a record is corrupt.
@@ -156,8 +156,8 @@ impl ClusterRecords {
         Ok(records)
     }
 
-    /// Turns learners into voters if raft lists them as voters (etcd issue 19557). Buckets are read in the order of their names, so all
-    /// members are known here.
+    /// Turns learners into voters if raft lists them as voters (etcd issue 19557). Buckets are read in the order of
+    /// their names, so all members are known here.
     fn apply_promotions(&mut self) {
         let voters: BTreeSet<MemberId> =
             self.applied.conf_state.iter().flat_map(|state| &state.voters).copied().collect();
@@ -200,7 +200,8 @@ pub struct AppliedState {
     pub consistent_index: Option<u64>,
     /// Raft term of that entry.
     pub term: Option<u64>,
-    /// Voters and learners as of that entry. After a restore, they are those of the old cluster. etcd does not read them.
+    /// Voters and learners as of that entry. After a restore, they are those of the old cluster. etcd does not read
+    /// them.
     pub conf_state: Option<ConfState>,
     /// Revision of the last scheduled compaction.
     pub scheduled_compact: Option<i64>,
@@ -260,8 +261,8 @@ impl AppliedState {
         Ok(())
     }
 
-    /// Returns the version of etcd that the data is for, such as `3.6`. It follows etcd's own rule: since 3.6 the storage version is
-    /// stored, 3.5 stores the term, and older versions store neither.
+    /// Returns the version of etcd that the data is for, such as `3.6`. It follows etcd's own rule: since 3.6 the
+    /// storage version is stored, 3.5 stores the term, and older versions store neither.
     pub fn detect_storage_version(&self) -> &str {
         match (&self.storage_version, self.term) {
             (Some(version), _) => version,
@@ -596,7 +597,8 @@ fn parse_name(key: &[u8], found: &[u8]) -> Result<String, RecordError> {
 }
 
 impl PermissionRecord {
-    /// Returns true if the permission is for exactly these keys. etcd stores "all keys" with an empty first key or a zero byte.
+    /// Returns true if the permission is for exactly these keys. etcd stores "all keys" with an empty first key or a
+    /// zero byte.
     pub fn covers_exactly(&self, key: &[u8], range_end: &[u8]) -> bool {
         let is_first = |key: &[u8]| matches!(key, [] | [0]);
         self.range_end == range_end && (self.key == key || (range_end == [0] && is_first(&self.key) && is_first(key)))

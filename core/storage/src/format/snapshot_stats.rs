@@ -1,7 +1,7 @@
 //! Statistics of a snapshot, as `etcdutl snapshot status` shows them, and its records, all from one read.
 //!
-//! The hash is a CRC-32C. It covers each bucket in the order of names: the bucket's name, then the key and value of each row in the order
-//! of keys, without separators. Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
+//! The hash is a CRC-32C. It covers each bucket in the order of names: the bucket's name, then the key and value of
+//! each row in the order of keys, without separators. Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 
 use super::bolt::{
     BoltError, BoltFile, BoltRow, DatabaseVisitor, MAX_PAGE_SIZE, PageSet, RightmostPath, survey_database,
@@ -196,8 +196,8 @@ pub fn read_applied_state(image: &BoltFile) -> Result<AppliedState> {
     Ok(ClusterRecords::read_buckets(image, |bucket| bucket == b"meta")?.applied)
 }
 
-/// Checks, during a sequential read, that every page can be read and that no revision or key is missing. A restore needs this check for a
-/// file without SHA-256.
+/// Checks, during a sequential read, that every page can be read and that no revision or key is missing. A restore
+/// needs this check for a file without SHA-256.
 ///
 /// # Errors
 /// The first corruption that is found.
@@ -210,9 +210,9 @@ pub(crate) fn check_completeness(image: &BoltFile, gate: &ReadGate) -> Result<()
     check_no_missing_keys(image, &used, gaps)
 }
 
-/// Checks, during a sequential read, that no page is corrupt. A matching SHA-256 does not show that: a member hashes whatever its disk
-/// returns. Accepts what etcd can open although it is not read here: nested buckets of other programs, and very large leaves,
-/// except the last leaf of the bucket `key`.
+/// Checks, during a sequential read, that no page is corrupt. A matching SHA-256 does not show that: a member hashes
+/// whatever its disk returns. Accepts what etcd can open although it is not read here: nested buckets of other
+/// programs, and very large leaves, except the last leaf of the bucket `key`.
 ///
 /// # Errors
 /// The first corruption that is found.

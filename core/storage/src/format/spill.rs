@@ -1,5 +1,5 @@
-//! A temporary file for blocks that do not fit in memory. It has no name, so that no kill leaves it behind. The blocks may come from an
-//! encrypted backup, so they are encrypted with a key that exists only in memory.
+//! A temporary file for blocks that do not fit in memory. It has no name, so that no kill leaves it behind. The blocks
+//! may come from an encrypted backup, so they are encrypted with a key that exists only in memory.
 
 use std::fs::File;
 use std::io;

@@ -1,5 +1,5 @@
-//! Errors of reading a storage file, with the location of each. A reader returns the first [`StorageError`]; a check continues and
-//! collects them.
+//! Errors of reading a storage file, with the location of each. A reader returns the first [`StorageError`]; a check
+//! continues and collects them.
 
 use std::fmt;
 use std::io::ErrorKind;

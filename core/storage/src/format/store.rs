@@ -1,5 +1,5 @@
-//! Checks that a database file belongs to etcd. Every operation that reads or restores a file uses this check: another program's bbolt file
-//! looks like an empty store otherwise.
+//! Checks that a database file belongs to etcd. Every operation that reads or restores a file uses this check: another
+//! program's bbolt file looks like an empty store otherwise.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
 //! Disk usage of a store by prefix: existing keys, the largest key and old revisions.
 //!
-//! A row counts with the bytes that bbolt stores: its key of 17 or 18 bytes, and its value, which consists of the user's key and value, the
-//! revisions and the lease. The row that `--bump-revision` creates is ignored, as in a view.
+//! A row counts with the bytes that bbolt stores: its key of 17 or 18 bytes, and its value, which consists of the
+//! user's key and value, the revisions and the lease. The row that `--bump-revision` creates is ignored, as in a view.
 //!
-//! Memory: up to 24 bytes for each key, including deleted ones, and for each of at most 100,000 prefixes its name and about 200 bytes.
+//! Memory: up to 24 bytes for each key, including deleted ones, and for each of at most 100,000 prefixes its name and
+//! about 200 bytes.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,8 @@ pub struct KeyUsage {
     pub old_bytes: u64,
     /// Number of tombstones.
     pub tombstones: u64,
-    /// Number of keys with at least one row, including deleted keys. `rows` divided by `keys` is the number of revisions per key.
+    /// Number of keys with at least one row, including deleted keys. `rows` divided by `keys` is the number of
+    /// revisions per key.
     pub keys: u64,
     /// Number of rows.
     pub rows: u64,
@@ -68,7 +70,8 @@ pub fn measure_usage(image: &BoltFile, grouping: KeyGrouping) -> Result<StoreUsa
 #[repr(C, packed)]
 struct PackedRowInfo {
     size: u32,
-    /// From the lowest bits on: whether the key exists, whether it has a lease, the number of its prefix, and the offset of its value.
+    /// From the lowest bits on: whether the key exists, whether it has a lease, the number of its prefix, and the
+    /// offset of its value.
     packed: u64,
 }
 
@@ -187,7 +190,8 @@ fn finish_prefix(prefix: Vec<u8>, totals: PrefixTotals, names: &mut KeyNameReade
     Ok(PrefixUsage { prefix, usage, largest })
 }
 
-// Names of the largest keys. While rows are read, only their locations are kept. The few requested names are read at the end.
+// Names of the largest keys. While rows are read, only their locations are kept. The few requested names are read at
+// the end.
 
 /// Size limit of the names of the largest keys in bytes.
 const MAX_NAME_BYTES: usize = 16 << 20;

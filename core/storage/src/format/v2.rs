@@ -1,5 +1,5 @@
-//! The v2 store, which etcd keeps in its `.snap` files as JSON. Up to 3.5, it determines the members. etcd 3.6 still reads it,
-//! and does not start if users have written to it. etcd 3.7 does not read it.
+//! The v2 store, which etcd keeps in its `.snap` files as JSON. Up to 3.5, it determines the members. etcd 3.6 still
+//! reads it, and does not start if users have written to it. etcd 3.7 does not read it.
 //!
 //! | path | content |
 //! | ---- | --- |
@@ -10,8 +10,8 @@
 //! | `/1/…` | keys of the v2 API |
 //! | `/2/…` | users and roles of the v2 API |
 //!
-//! A node is `{"Path":…,"CreatedIndex":…,"ModifiedIndex":…,"ExpireTime":…,"Value":…,"Children":{NAME: node}}`. `Children` is
-//! `null` if the node has a value. Source: etcd's `server/etcdserver/api/v2store/store.go` and `api/membership/storev2.go`.
+//! A node is `{"Path":…,"CreatedIndex":…,"ModifiedIndex":…,"ExpireTime":…,"Value":…,"Children":{NAME:
+//! node}}`. `Children` is `null` if the node has a value. Source: etcd's `server/etcdserver/api/v2store/store.go` and `api/membership/storev2.go`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -164,8 +164,8 @@ pub fn is_v2_store_used(store: Option<&V2Store>, after: u64, wal_dir: &Path) -> 
     Ok(!requests.is_empty())
 }
 
-// Creates the v2 store of a new cluster, byte by byte like a restore of etcd 3.5. The members are added one after another in
-// the order of their IDs, so that the index of each is its number.
+// Creates the v2 store of a new cluster, byte by byte like a restore of etcd 3.5. The members are added one after
+// another in the order of their IDs, so that the index of each is its number.
 //
 // | path | index | value |
 // | ---- | --- | --- |

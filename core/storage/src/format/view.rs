@@ -1,7 +1,7 @@
 //! The existing keys of a store at a revision, in the order of keys.
 //!
-//! A file stores rows in the order of revisions, so one walk through all rows sorts the keys with the locations of their values. In reading
-//! order: the pages of keys ([`KeyView`]), and the history of one key ([`read_key_history`]).
+//! A file stores rows in the order of revisions, so one walk through all rows sorts the keys with the locations of
+//! their values. In reading order: the pages of keys ([`KeyView`]), and the history of one key ([`read_key_history`]).
 //!
 //! The row that `--bump-revision` creates has an empty key, which no request to etcd can name. It is omitted.
 //!
@@ -23,13 +23,13 @@ use super::storage_error::{Result, StorageError, StorageFileError};
 
 /// Memory for sorted keys.
 const SORT_BYTES: usize = 20 << 20;
-/// Memory for a page of keys and values, without its last value. Up to five pages are processed at once. Without values, their rows take
-/// twice as much.
+/// Memory for a page of keys and values, without its last value. Up to five pages are processed at once. Without
+/// values, their rows take twice as much.
 const PAGE_BYTES: usize = 1 << 20;
 /// Approximate memory for a key in a page, without its name.
 const KEY_OVERHEAD: usize = 56;
-/// With a limit, the first walk keeps only twice as many keys, and these. If too many of them are deleted later, a second walk sorts the
-/// rest.
+/// With a limit, the first walk keeps only twice as many keys, and these. If too many of them are deleted later, a
+/// second walk sorts the rest.
 const SPARE_KEYS: usize = 1 << 10;
 /// The largest distance between values that are read together.
 const MAX_VALUE_GAP: u64 = 2 << 10;
@@ -143,8 +143,8 @@ impl<'i> KeyView<'i> {
         Ok(KeyView { image, wanted, key_filter: only, budget, left, span, is_first: true, next, found })
     }
 
-    /// Returns the revisions of the store, after the first page was read. If the store has rows above the requested revision, the newest
-    /// row is the first of them.
+    /// Returns the revisions of the store, after the first page was read. If the store has rows above the requested
+    /// revision, the newest row is the first of them.
     pub fn revision_range(&self) -> StoreRevisionRange {
         self.span
     }
@@ -311,8 +311,8 @@ impl<'i> KeyView<'i> {
     }
 }
 
-/// Passes the keys of a store at a revision to `take`, page by page, until `take` returns `false`. Returns the revisions of the store, as
-/// [`KeyView::revision_range`] does, and whether there are more keys.
+/// Passes the keys of a store at a revision to `take`, page by page, until `take` returns `false`. Returns the
+/// revisions of the store, as [`KeyView::revision_range`] does, and whether there are more keys.
 ///
 /// # Errors
 /// As for [`KeyView::new`] and [`KeyView::next_page`].
@@ -375,7 +375,8 @@ fn decode_record(key: &[u8], mut data: &[u8]) -> (NewestRow, StoredKey) {
     (newest, StoredKey { key: key.to_vec(), value, version, created, modified, lease })
 }
 
-/// Reads the file once, and returns what `select` makes of the existing keys at a revision, or at the newest. Memory: the results.
+/// Reads the file once, and returns what `select` makes of the existing keys at a revision, or at the newest. Memory:
+/// the results.
 ///
 /// # Errors
 /// The revision does not exist, or the file is corrupt.
@@ -426,10 +427,11 @@ const FIRST_READ_BYTES: usize = 16 << 20;
 /// Approximate overhead of a row in memory.
 const ROW_OVERHEAD: usize = 64;
 
-/// Passes the rows of one key to `take`, in the order of revisions, until `take` returns `false`. A tombstone contains only the key.
-/// Compacted rows are omitted, even if the file still has them. So a history can begin with a tombstone.
+/// Passes the rows of one key to `take`, in the order of revisions, until `take` returns `false`. A tombstone contains
+/// only the key. Compacted rows are omitted, even if the file still has them. So a history can begin with a tombstone.
 ///
-/// Rows are passed on only after the file was read to its end and its SHA-256 was verified. Memory: 16 MB for rows, and two more rows.
+/// Rows are passed on only after the file was read to its end and its SHA-256 was verified. Memory: 16 MB for rows, and
+/// two more rows.
 ///
 /// # Errors
 /// The file is corrupt, or it changed while it was read.
@@ -476,7 +478,8 @@ fn read_key_history_with(
     image.check_unchanged()
 }
 
-/// Passes the rows of a key that no compaction removed and that follow a revision to `take`. Returns whether it reached the end.
+/// Passes the rows of a key that no compaction removed and that follow a revision to `take`. Returns whether it reached
+/// the end.
 fn for_each_retained_row(
     image: &BoltFile,
     key: &[u8],
@@ -485,8 +488,8 @@ fn for_each_retained_row(
     mut take: impl FnMut(RowKey, &[u8]) -> Result<bool>,
 ) -> Result<bool> {
     let compacted = read_compactions(image)?.compacted_revision().unwrap_or(0);
-    // A server keeps only the last change up to the compacted revision. An earlier tombstone is gone. A tombstone of that very revision can
-    // remain, depending on the server that compacted.
+    // A server keeps only the last change up to the compacted revision. An earlier tombstone is gone. A tombstone of
+    // that very revision can remain, depending on the server that compacted.
     let is_gone = |change: RowKey| change.is_tombstone && change.rev.main < compacted;
 
     let mut base: Option<(RowKey, Box<[u8]>)> = None;

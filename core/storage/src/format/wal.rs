@@ -35,9 +35,9 @@ pub use scan::WalScan;
 
 // The files of a WAL.
 //
-// A file is named `SEQUENCE-INDEX.wal`, each part with 16 hex digits: the sequence number of the file, and the index of its
-// first entry. `0.tmp` and `1.tmp` are allocated in advance and empty. `*.broken` is the copy that etcd keeps when it repairs
-// a file.
+// A file is named `SEQUENCE-INDEX.wal`, each part with 16 hex digits: the sequence number of the file, and the index of
+// its first entry. `0.tmp` and `1.tmp` are allocated in advance and empty. `*.broken` is the copy that etcd keeps when
+// it repairs a file.
 
 /// The number of digits in each part of a name.
 const DIGITS: usize = 16;
@@ -184,7 +184,8 @@ fn has_zero_sector(record: &[u8], offset: u64) -> bool {
     std::iter::once(head).chain(rest.chunks(sector)).any(|part| part.iter().all(|byte| *byte == 0))
 }
 
-/// Tells why the last file, of this length, ends inside a record. An unfinished write within the preallocation ends in zeros instead.
+/// Tells why the last file, of this length, ends inside a record. An unfinished write within the preallocation ends in
+/// zeros instead.
 fn classify_early_end(length: u64) -> WalError {
     if length < WAL_SIZE { WalError::Truncated } else { WalError::Torn }
 }
@@ -329,7 +330,8 @@ impl WalReader {
                 return Err(problem(WalError::Length { length: FRAME_SIZE as u64, left: rest }));
             }
             let Some(frame) = open.read_frame().map_err(failed)? else {
-                // etcd renames a file after writing its head. If the last of several files is empty, etcd starts without it.
+                // etcd renames a file after writing its head. If the last of several files is empty, etcd starts
+                // without it.
                 if offset == 0 {
                     return Err(problem(if is_last && segment > 0 { WalError::Torn } else { WalError::InvalidHead }));
                 }
@@ -394,8 +396,8 @@ impl OpenSegment {
     }
 }
 
-/// Checks that a record continues the chain of checksums, and belongs to the same member as the previous ones. `before` is the
-/// number of records before it in its file. No checksum covers the type of a record.
+/// Checks that a record continues the chain of checksums, and belongs to the same member as the previous ones. `before`
+/// is the number of records before it in its file. No checksum covers the type of a record.
 fn check_record(
     record: &[u8],
     before: u64,

@@ -14,8 +14,8 @@ use crate::value::{Record, Value};
 
 /// The deepest nesting of messages. Kubernetes' own types are nested less than half as deeply.
 const MAX_DEPTH: usize = 64;
-/// Fields that an object may have in addition to one for each stored byte. Two bytes can stand for a message with many default fields, so
-/// a corrupt value could otherwise take a thousand times its size in memory.
+/// Fields that an object may have in addition to one for each stored byte. Two bytes can stand for a message with many
+/// default fields, so a corrupt value could otherwise take a thousand times its size in memory.
 const EXTRA_FIELDS: usize = 10_000;
 
 /// Error in a stored object.

@@ -1,4 +1,5 @@
-//! Names of kinds as users write them: `Deployment`, `deployments`, `deploy`, `deployments.apps`, `databases.example.com`.
+//! Names of kinds as users write them: `Deployment`, `deployments`, `deploy`, `deployments.apps`,
+//! `databases.example.com`.
 
 use std::sync::LazyLock;
 

@@ -4,7 +4,8 @@ use super::json_value::parse_json;
 use crate::units::escape_word;
 use crate::value::{Record, Value};
 
-/// Metadata that the API server sets. Owners are named by IDs that a new object does not have; the garbage collector would delete it.
+/// Metadata that the API server sets. Owners are named by IDs that a new object does not have; the garbage collector
+/// would delete it.
 const SERVER_METADATA: [&str; 9] = [
     "creationTimestamp",
     "deletionGracePeriodSeconds",
@@ -28,8 +29,8 @@ const BINDING_ANNOTATIONS: [&str; 5] = [
     "volume.kubernetes.io/selected-node",
     "volume.kubernetes.io/storage-provisioner",
 ];
-/// API versions that are no longer served, with their kinds if others remain, and the first minor release without them. An upgrade
-/// does not rewrite stored objects.
+/// API versions that are no longer served, with their kinds if others remain, and the first minor release without them.
+/// An upgrade does not rewrite stored objects.
 const REMOVED_VERSIONS: [(&str, &[&str], u8); 27] = [
     ("admissionregistration.k8s.io/v1beta1", &["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"], 22),
     ("admissionregistration.k8s.io/v1beta1", &["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"], 34),
@@ -60,7 +61,8 @@ const REMOVED_VERSIONS: [(&str, &[&str], u8); 27] = [
     ("storage.k8s.io/v1beta1", &["VolumeAttributesClass"], 37),
 ];
 
-/// Removes everything from an object that a new one gets anyway, or may not have. Returns warnings about the new object.
+/// Removes everything from an object that a new one gets anyway, or may not have. Returns warnings about the new
+/// object.
 pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
     let version = find_text(object, &["apiVersion"]).unwrap_or_default().to_owned();
     let kind = find_text(object, &["kind"]).unwrap_or_default().to_owned();

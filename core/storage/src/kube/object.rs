@@ -150,7 +150,8 @@ fn set_claim_phase(object: &mut Record) {
     }
 }
 
-// Custom resource definitions. API servers still store them as `v1beta1`, which none of them accepts since 1.22, and show them as `v1`.
+// Custom resource definitions. API servers still store them as `v1beta1`, which none of them accepts since 1.22, and
+// show them as `v1`.
 
 /// API version of definitions in etcd.
 const STORED_VERSION: &str = "apiextensions.k8s.io/v1beta1";

@@ -1,5 +1,5 @@
-//! k3s and RKE2, which manage the members of their etcd themselves: the keys that show them, and their own procedures. Those follow their
-//! manuals and k3s's `pkg/etcd`.
+//! k3s and RKE2, which manage the members of their etcd themselves: the keys that show them, and their own procedures.
+//! Those follow their manuals and k3s's `pkg/etcd`.
 
 use etcdsh_base::units::quote_argument;
 

@@ -209,7 +209,8 @@ impl ObjectMetadata {
     }
 }
 
-/// Reads the metadata of a message. They are the first field of every kind. The other fields are checked, but not decoded.
+/// Reads the metadata of a message. They are the first field of every kind. The other fields are checked, but not
+/// decoded.
 fn read_message(message: &[u8], is_namespace: bool) -> Result<ObjectMetadata, DecodeError> {
     let mut metadata = ObjectMetadata::default();
     for field in read_fields(message) {

@@ -1,5 +1,5 @@
-//! The members of a restored cluster, and their IDs. Each member is restored separately with the same list. They find one
-//! another because the IDs are derived from that list.
+//! The members of a restored cluster, and their IDs. Each member is restored separately with the same list. They find
+//! one another because the IDs are derived from that list.
 //!
 //! | id | first 8 bytes, big-endian, of the SHA-1 of |
 //! | -- | --- |
@@ -33,8 +33,8 @@ pub struct NewCluster {
 }
 
 impl NewCluster {
-    /// Creates a cluster from the start settings of etcd: the name of this member, name and URL of each member (with several
-    /// items for several URLs), the cluster token, and the peer URLs of this member.
+    /// Creates a cluster from the start settings of etcd: the name of this member, name and URL of each member (with
+    /// several items for several URLs), the cluster token, and the peer URLs of this member.
     ///
     /// # Errors
     /// The settings contradict each other, or etcd would refuse them.
@@ -109,8 +109,8 @@ fn parse_members(cluster: &[(String, String)]) -> Result<BTreeMap<String, BTreeS
     if members.is_empty() { Err(invalid("is empty".to_owned())) } else { Ok(members) }
 }
 
-/// Checks that the peer URLs of this member are the same as in the list. If they differ, etcd resolves their hosts for up to
-/// half a minute, and accepts other names of the same hosts. Here, both have to be the same string.
+/// Checks that the peer URLs of this member are the same as in the list. If they differ, etcd resolves their hosts for
+/// up to half a minute, and accepts other names of the same hosts. Here, both have to be the same string.
 fn check_advertised(name: &str, own: &BTreeSet<String>, advertised: &[String]) -> Result<(), BadArgument> {
     let help = "pass the same peer URLs for this member in both options";
     let mut urls = BTreeSet::new();

@@ -1,5 +1,5 @@
-//! The data directory with which a new member joins a cluster, whatever its `initial-cluster` settings are. etcd ignores these
-//! once it has a WAL, and then waits for the leader to contact it.
+//! The data directory with which a new member joins a cluster, whatever its `initial-cluster` settings are. etcd
+//! ignores these once it has a WAL, and then waits for the leader to contact it.
 
 use std::io::Write;
 use std::path::Path;
@@ -9,8 +9,8 @@ use super::{FIRST_WAL_NAME, WAL_SIZE, begin_wal};
 use crate::error::Result;
 use crate::format::wal::WalMetadata;
 
-/// Creates a data directory without a database, whose WAL has only the IDs. The member must never have run: it would forget its
-/// votes and its log.
+/// Creates a data directory without a database, whose WAL has only the IDs. The member must never have run: it would
+/// forget its votes and its log.
 ///
 /// # Errors
 /// The directory is not empty, or cannot be written.

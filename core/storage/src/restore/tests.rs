@@ -268,7 +268,8 @@ fn corrupt_page_is_refused_although_the_hash_matches() {
     }
 }
 
-/// Restores a snapshot with a valid SHA-256 after a change of the leaf whose first row has this key, and returns the error's code.
+/// Restores a snapshot with a valid SHA-256 after a change of the leaf whose first row has this key, and returns the
+/// error's code.
 fn restore_with_changed_leaf(
     buckets: &[(&str, fixture::FixtureRows)],
     key: &[u8],
@@ -326,8 +327,8 @@ fn free_space_is_checked_for_all_members_together() {
     assert_eq!(error.code(), "disk_full");
 }
 
-// The WAL and the `.snap` file of a restored member. They are the raft history of a cluster in which the members were added
-// one after another in the order of their IDs, and nothing else happened.
+// The WAL and the `.snap` file of a restored member. They are the raft history of a cluster in which the members were
+// added one after another in the order of their IDs, and nothing else happened.
 //
 // | WAL record | |
 // | ----------------- | --- |
@@ -338,8 +339,8 @@ fn free_space_is_checked_for_all_members_together() {
 // | hard state | term 1, a vote for the member with the lowest id, all entries committed |
 // | snapshot | the last index, term 1, all members as voters |
 //
-// The file has the size that etcd allocates, and ends with zeros. The `.snap` file has the same index and term, and the v2
-// store. All versions read this format, which equals that of 3.5 byte by byte. Source: etcd's
+// The file has the size that etcd allocates, and ends with zeros. The `.snap` file has the same index and term, and the
+// v2 store. All versions read this format, which equals that of 3.5 byte by byte. Source: etcd's
 // `etcdutl/snapshot/v3_snapshot.go`.
 
 #[test]

@@ -1,4 +1,5 @@
-//! Warns of a check whose result nothing reads. On the command line its exit code would stop a script; in Rhai it does not.
+//! Warns of a check whose result nothing reads. On the command line its exit code would stop a script; in Rhai it does
+//! not.
 
 use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::frontend::fail_on::FAIL_ON;
@@ -12,7 +13,8 @@ use super::flow::FlowChecker;
 use super::types::ScriptType;
 
 impl<'a> FlowChecker<'a> {
-    /// Remembers a call that returns a bad verdict instead of throwing it. A change throws, and so does a check that waits.
+    /// Remembers a call that returns a bad verdict instead of throwing it. A change throws, and so does a check that
+    /// waits.
     pub(super) fn note_verdict(&mut self, entry: &'static CatalogueEntry, site: &CallSite<'a>) {
         let has_option = |name| {
             let mut values = site.args.iter().map(|argument| &argument.value);

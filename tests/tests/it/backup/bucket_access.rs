@@ -1,4 +1,5 @@
-//! Access to a real S3 server: CAs, proxies, credentials, headers, and a server that does not respond or sends corrupt data.
+//! Access to a real S3 server: CAs, proxies, credentials, headers, and a server that does not respond or sends corrupt
+//! data.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};

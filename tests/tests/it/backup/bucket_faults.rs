@@ -1,5 +1,5 @@
-//! A kill and a fault at every request of a backup to a store, and of a restore from it. Each request meets one kill and one fault in
-//! turn, or all of them with `cargo xtask test --full`.
+//! A kill and a fault at every request of a backup to a store, and of a restore from it. Each request meets one kill
+//! and one fault in turn, or all of them with `cargo xtask test --full`.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Stdio};

@@ -258,7 +258,8 @@ fn cluster_restored_in_place_starts_a_new_history() {
     assert!(follower.stop().contains("now has other events"));
     setup.check_hash(first);
 
-    // The last revision has the same bytes, and a compaction hides the earlier ones. Only the hash shows the other history.
+    // The last revision has the same bytes, and a compaction hides the earlier ones. Only the hash shows the other
+    // history.
     cluster.kill(&["infra1"]);
     copy_dir(&copy, &data);
     restart(&cluster, "infra1");

@@ -32,7 +32,8 @@ impl LocationSetup {
         Location::open(address.as_ref(), None, &self.home.caller_dirs().with_variables(read)).unwrap()
     }
 
-    /// Writes files without requests, in the server's own directory. They have no ETag, so conditional writes replace them.
+    /// Writes files without requests, in the server's own directory. They have no ETag, so conditional writes replace
+    /// them.
     fn add_files(&self, address: &str, names: &[impl AsRef<str>]) {
         for name in names {
             let path = self.server.path_of(address).join(name.as_ref());

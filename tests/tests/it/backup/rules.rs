@@ -1,4 +1,5 @@
-//! The rules of backup locations, on real etcd and a real S3 server. What etcdctl reads from the cluster is the reference.
+//! The rules of backup locations, on real etcd and a real S3 server. What etcdctl reads from the cluster is the
+//! reference.
 
 mod checks;
 mod compression;

@@ -155,7 +155,8 @@ impl CertCluster {
         assert_eq!(named.collect::<BTreeSet<_>>(), [command].into(), "{rows:#?}");
     }
 
-    /// Runs a check after a script has changed the files, and puts them back. The CA file is written only if it differs.
+    /// Runs a check after a script has changed the files, and puts them back. The CA file is written only if it
+    /// differs.
     fn with_fault(&self, script: &str, check: impl FnOnce()) {
         self.run_shell(&format!("mkdir saved; cp -a ca certs saved; {script}"));
         check();

@@ -1,5 +1,6 @@
-//! Procedures that crash on real clusters. They are resumed with their journal, or repeated without it, and end like uninterrupted ones.
-//! Each version of etcd gets some points. `core/src/tests/crash_points.rs` tries all of them on a cluster without servers.
+//! Procedures that crash on real clusters. They are resumed with their journal, or repeated without it, and end like
+//! uninterrupted ones. Each version of etcd gets some points. `core/src/tests/crash_points.rs` tries all of them on a
+//! cluster without servers.
 
 mod member_steps;
 pub(crate) mod procedures;
@@ -110,8 +111,8 @@ fn try_crash_points(cluster: &TestCluster, procedure: &Procedure, version: &str,
     chosen.len()
 }
 
-/// Returns whether the journals of crashed runs are kept or lost on a version: one after the other, and both in a full run. Core tests
-/// both at every point on a cluster without servers.
+/// Returns whether the journals of crashed runs are kept or lost on a version: one after the other, and both in a full
+/// run. Core tests both at every point on a cluster without servers.
 fn select_journals(version_index: usize) -> &'static [RemainingJournal] {
     match (is_full_run(), version_index % 2) {
         (true, _) => &[RemainingJournal::Kept, RemainingJournal::Lost],
@@ -165,8 +166,8 @@ fn replacement_is_resumed_while_the_new_database_is_written() {
     (REPLACE.check)(&cluster, &before);
 }
 
-/// See etcd issues 10254, 20269 and 21178. A member that lost its data panics if it is started with its old ID. It has to be removed and
-/// added again, also if it has just been replaced.
+/// See etcd issues 10254, 20269 and 21178. A member that lost its data panics if it is started with its old ID. It has
+/// to be removed and added again, also if it has just been replaced.
 #[test]
 #[ignore = "slow"]
 fn replaced_member_that_loses_its_data_gets_a_new_id() {
@@ -190,7 +191,8 @@ fn check_replacement_that_loses_its_data(version: &str) {
     wait_until_healthy(&cluster);
 }
 
-/// A run crashes after it has started a member that does not serve yet. A new run without the journal has to wait for that member.
+/// A run crashes after it has started a member that does not serve yet. A new run without the journal has to wait for
+/// that member.
 #[test]
 #[ignore = "slow"]
 fn new_run_waits_for_a_member_that_is_starting() {

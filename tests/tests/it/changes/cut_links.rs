@@ -1,5 +1,5 @@
-//! Network partitions between members: the connections to one member are cut, or those in both directions. Clients reach all
-//! members throughout.
+//! Network partitions between members: the connections to one member are cut, or those in both directions. Clients
+//! reach all members throughout.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -141,7 +141,8 @@ fn a_partitioned_member_does_not_delay_operations() {
     });
 }
 
-/// Partitions a member after the first step of an operation, and resumes the operation afterwards if it stopped. Returns its error.
+/// Partitions a member after the first step of an operation, and resumes the operation afterwards if it stopped.
+/// Returns its error.
 fn run_with_partition(proxied: &ProxiedPeers, operation: &str, member: &str, both: bool) -> Option<String> {
     let cluster = &proxied.cluster;
     wait_until_healthy(cluster, 3);

@@ -60,8 +60,8 @@ impl ProxiedClients {
         self.proxies.iter().map(FaultProxy::fired_count).sum()
     }
 
-    /// Runs an operation that loses the answer to every change of these steps. Returns the affected steps, each with the number of
-    /// its requests and its outcome.
+    /// Runs an operation that loses the answer to every change of these steps. Returns the affected steps, each with
+    /// the number of its requests and its outcome.
     fn run_with_lost_answers(
         &self,
         name: &str,

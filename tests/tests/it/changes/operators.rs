@@ -1,4 +1,5 @@
-//! Concurrent changes: a second operator, a killed run that still holds the lock, and members that are removed during a run.
+//! Concurrent changes: a second operator, a killed run that still holds the lock, and members that are removed during a
+//! run.
 
 use std::cell::{Cell, RefCell};
 use std::sync::mpsc;
@@ -35,8 +36,8 @@ fn second_change_waits_for_the_first() {
     });
 }
 
-/// Runs `meanwhile` while the closure of a rolling restart waits, with the member up or down. The restart continues on a message, and
-/// must succeed.
+/// Runs `meanwhile` while the closure of a rolling restart waits, with the member up or down. The restart continues on
+/// a message, and must succeed.
 fn run_during_restart(cluster: &TestCluster, down: bool, meanwhile: impl FnOnce(&mpsc::Sender<()>)) {
     let follower = cluster.list_followers().remove(0);
     let (began, has_begun) = mpsc::channel();

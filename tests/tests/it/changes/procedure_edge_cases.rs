@@ -21,8 +21,8 @@ fn newest_run(cluster: &TestCluster) -> Json {
     cluster.call("change list", json!({})).unwrap()[0]["id"].clone()
 }
 
-/// A cluster with a CORRUPT alarm refuses every write, including the lock of a change. The replacement works without the lock; other
-/// procedures that take members down are refused.
+/// A cluster with a CORRUPT alarm refuses every write, including the lock of a change. The replacement works without
+/// the lock; other procedures that take members down are refused.
 #[test]
 fn corrupt_member_is_replaced() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {

@@ -1,5 +1,5 @@
-//! Faults during a procedure. Each test checks that its fault occurred. The run then succeeds, or stops with help, and `change resume`
-//! completes it.
+//! Faults during a procedure. Each test checks that its fault occurred. The run then succeeds, or stops with help, and
+//! `change resume` completes it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -82,8 +82,8 @@ pub(crate) fn resume_newest_run(cluster: &TestCluster) {
     assert_eq!(report["ok"], true, "{report}");
 }
 
-/// Runs an operation and kills the leader after the step with this number. Returns the killed member, or none when there are fewer
-/// steps.
+/// Runs an operation and kills the leader after the step with this number. Returns the killed member, or none when
+/// there are fewer steps.
 fn run_and_kill_leader(
     cluster: &TestCluster,
     at: usize,
@@ -109,8 +109,9 @@ fn run_and_kill_leader(
     (killed.into_inner(), ended)
 }
 
-/// Runs a procedure once for each of these steps that it has, kills the leader after that step, and checks that the procedure completes.
-/// `before` prepares the cluster and returns the arguments; `after` checks the result. Returns the steps, and the errors of stopped runs.
+/// Runs a procedure once for each of these steps that it has, kills the leader after that step, and checks that the
+/// procedure completes. `before` prepares the cluster and returns the arguments; `after` checks the result. Returns the
+/// steps, and the errors of stopped runs.
 fn kill_leader_after_each_step(
     cluster: &TestCluster,
     mut numbers: impl Iterator<Item = usize>,

@@ -1,4 +1,5 @@
-//! Procedures in Nushell and Rhai: with the sandbox driver, with closures, with authentication, and with mixed versions.
+//! Procedures in Nushell and Rhai: with the sandbox driver, with closures, with authentication, and with mixed
+//! versions.
 
 use std::collections::BTreeMap;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Members that are down after a reboot of their machines, with their data intact. `rolling-restart` starts them, with or without a
-//! quorum.
+//! Members that are down after a reboot of their machines, with their data intact. `rolling-restart` starts them, with
+//! or without a quorum.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};

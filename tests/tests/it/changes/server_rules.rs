@@ -38,8 +38,8 @@ fn check_prediction(cluster: &TestCluster, action: &ChangeAction) -> bool {
     }
 }
 
-/// Checks whether a refusal is temporary. A server counts a connection only after five seconds, and reuses the ID of a member that was
-/// removed in the same second.
+/// Checks whether a refusal is temporary. A server counts a connection only after five seconds, and reuses the ID of a
+/// member that was removed in the same second.
 fn is_temporary(action: &ChangeAction, error: &str) -> bool {
     error.contains("unhealthy cluster")
         || (matches!(action, ChangeAction::AddMember(_)) && error.contains("member not found"))

@@ -21,7 +21,8 @@ use crate::changes::procedure_faults::{
 use crate::diagnosis::doctor_faults::wait_during;
 use etcdsh_tests::failures::error_text;
 
-/// Writes a program that runs etcd and delays one of its system calls. The tracer is a grandchild, so the process itself is etcd.
+/// Writes a program that runs etcd and delays one of its system calls. The tracer is a grandchild, so the process
+/// itself is etcd.
 fn write_slow_etcd(directory: &Path, etcd: &Path, call: &str, delay: Duration) -> PathBuf {
     let strace = etcdsh_tests::find_strace();
     let script = directory.join("slow-etcd");
@@ -121,7 +122,8 @@ fn doctor_finds_a_slow_disk_from_few_writes() {
     });
 }
 
-/// Writes many small values, so that the database has many pages. The slow member might not apply a request within etcd's time limit.
+/// Writes many small values, so that the database has many pages. The slow member might not apply a request within
+/// etcd's time limit.
 fn write_pages(cluster: &TestCluster) {
     let fast = cluster.profile_of_members(&["infra1"]);
     let value = "x".repeat(2_000);
@@ -138,7 +140,8 @@ fn defragmentation_completes_when_the_leader_dies() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), defragment_without_leader);
 }
 
-/// A member does not serve while it copies its database. Without the leader there is no quorum until the copy is complete.
+/// A member does not serve while it copies its database. Without the leader there is no quorum until the copy is
+/// complete.
 fn defragment_without_leader(setup: VersionSetup) {
     let directory = tempfile::tempdir().unwrap();
     let version = setup.version;

@@ -132,7 +132,8 @@ fn space_recover_is_refused_when_live_data_fill_the_quota(
     // The values fill the quota of every member, so the error is about no single one.
     assert!(!error.to_string().contains("infra1"), "{error}");
     assert_eq!(call(&cluster, "quorum", json!({}))["revision"], revision);
-    // With `space_not_free` allowed it still fails in the end. The help does not suggest to resume the run, whose compaction is outdated.
+    // With `space_not_free` allowed it still fails in the end. The help does not suggest to resume the run, whose
+    // compaction is outdated.
     let error = expect_error(&cluster, "space recover", json!({ "allow": ["space_not_free"] }));
     assert_eq!(error.code(), "space_not_free", "{error:?}");
     let help = error.help().unwrap();
@@ -311,8 +312,8 @@ fn space_recover_is_refused_when_small_keys_fill_the_quota() {
     assert!(error.help().unwrap().contains("space recover"), "{error:?}");
 }
 
-/// The servers compact slowly, and one of them is paused for a while. A member that is defragmented before its compaction has ended frees
-/// less space.
+/// The servers compact slowly, and one of them is paused for a while. A member that is defragmented before its
+/// compaction has ended frees less space.
 #[test]
 #[ignore = "slow"]
 fn physical_compaction_waits_for_every_member() {

@@ -109,8 +109,8 @@ impl<'c> LoadedCluster<'c> {
     }
 }
 
-/// Returns the highest number of voters that were down at the same time. A short delay does not count, because five members and their load
-/// share two cores.
+/// Returns the highest number of voters that were down at the same time. A short delay does not count, because five
+/// members and their load share two cores.
 fn count_concurrent_outages(samples: &AvailabilityReport) -> usize {
     let slow = |outage: &MemberOutage| outage.why.starts_with("no answer") && outage.until - outage.from < OUTAGE_AFTER;
     let away: Vec<&MemberOutage> = samples.outages.iter().filter(|outage| outage.voter && !slow(outage)).collect();
@@ -133,8 +133,8 @@ fn find_member_id(cluster: &TestCluster, name: &str) -> String {
     get_row(&call(cluster, "member list", json!({})), name)["member_id"].as_str().unwrap().to_owned()
 }
 
-/// Runs all procedures in sequence, then the upgrade to the next version, and the downgrade where etcd supports it. The case that always
-/// runs has all of them.
+/// Runs all procedures in sequence, then the upgrade to the next version, and the downgrade where etcd supports it. The
+/// case that always runs has all of them.
 #[rstest]
 #[case(3, "3.5", "3.6")]
 #[ignore = "slow"]

@@ -98,8 +98,8 @@ fn probe_write_detects_a_nospace_alarm(#[values("3.4", "3.5", "3.6", "3.7")] ver
     probe().unwrap();
 }
 
-/// Checks the answers to this sequence: validate, cancel, enable, enable, validate, cancel, cancel. A server of 3.5 executes a call, and
-/// returns a timeout after seven seconds all the same.
+/// Checks the answers to this sequence: validate, cancel, enable, enable, validate, cancel, cancel. A server of 3.5
+/// executes a call, and returns a timeout after seven seconds all the same.
 #[rstest]
 #[case("3.4", "3.3.0", ["unsupported"; 7])]
 #[case("3.5", "3.4.0", ["ok", "no_downgrade", "timeout", "downgrade_in_progress", "downgrade_in_progress", "timeout", "no_downgrade"])]

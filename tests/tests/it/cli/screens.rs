@@ -1,4 +1,5 @@
-//! The common screens on a real terminal of 80 columns. `tests/screens/` has them, with placeholders for what differs between runs.
+//! The common screens on a real terminal of 80 columns. `tests/screens/` has them, with placeholders for what differs
+//! between runs.
 
 use etcdsh_core::output::display::wrap_text;
 use etcdsh_tests::pages::compare_page;

@@ -1,4 +1,5 @@
-//! Plain commands as operators type them in bash: pipes, the words of other programs, and the commands that messages suggest.
+//! Plain commands as operators type them in bash: pipes, the words of other programs, and the commands that messages
+//! suggest.
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::fake_etcd::{FakeEtcd, server_url};

@@ -1,5 +1,6 @@
-//! `tests/stored/8aea351b/backups/` begins with a compressed backup of three keys. The member was then wiped, and got the key `/wanted`.
-//! `backup accept` added its marker and a plain backup. The last backup is compressed, and encrypted for the key of c63ae7b.
+//! `tests/stored/8aea351b/backups/` begins with a compressed backup of three keys. The member was then wiped, and got
+//! the key `/wanted`. `backup accept` added its marker and a plain backup. The last backup is compressed, and encrypted
+//! for the key of c63ae7b.
 
 use etcdsh_core::backup::metadata::BackupMetadata;
 use etcdsh_tests::{ProgramOutput, TestHome, find_program, get_column};

@@ -1,8 +1,9 @@
-//! Compatibility with stored files: `tests/stored/b44ff70/` has a `config.toml`, a state directory and a directory of backups that commit b44ff70
-//! wrote on a cluster of etcd 3.6. `tests/stored/10ea7a7/` has the same of that commit, with the files of `doctor` and `usage`.
-//! `tests/stored/d5d7a3e/` has two change logs with merged segments, a pause, a takeover and a gap: one from a directory, and an encrypted
-//! one from a bucket. Each line of their `expected.jsonl` is a time, with the keys that etcdctl read then.
-//! `tests/stored/c63ae7b/` has two such change logs with manifests, each with merged segments and a gap.
+//! Compatibility with stored files: `tests/stored/b44ff70/` has a `config.toml`, a state directory and a directory of
+//! backups that commit b44ff70 wrote on a cluster of etcd 3.6. `tests/stored/10ea7a7/` has the same of that commit,
+//! with the files of `doctor` and `usage`. `tests/stored/d5d7a3e/` has two change logs with merged segments, a pause, a
+//! takeover and a gap: one from a directory, and an encrypted one from a bucket. Each line of their `expected.jsonl` is
+//! a time, with the keys that etcdctl read then. `tests/stored/c63ae7b/` has two such change logs with manifests, each
+//! with merged segments and a gap.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,6 +1,7 @@
-//! `tests/stored/c63ae7b/recovery/` has the state directory of three runs of `cluster recover` on etcd 3.6. The first one rebuilt the
-//! cluster. The second one had `--source infra1 --lost infra3`, and was killed as it began to install the new data directories. The third
-//! one resumed it, and was killed at the same step. The members had the ports 1 to 6, on which no test listens.
+//! `tests/stored/c63ae7b/recovery/` has the state directory of three runs of `cluster recover` on etcd 3.6. The first
+//! one rebuilt the cluster. The second one had `--source infra1 --lost infra3`, and was killed as it began to install
+//! the new data directories. The third one resumed it, and was killed at the same step. The members had the ports 1 to
+//! 6, on which no test listens.
 
 use etcdsh_core::change::ChangeAction;
 use etcdsh_core::observe::local_history::runs::list_selectable;

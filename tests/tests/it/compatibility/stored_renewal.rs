@@ -1,5 +1,6 @@
-//! `tests/stored/8aea351b/renewal/` has the journal of `cert renew --ca --valid-for 400d --allow quorum_at_risk` on one member, and the
-//! extended CA. The run was killed after it had replaced the CA and the member's certificate, and before it had recorded the latter.
+//! `tests/stored/8aea351b/renewal/` has the journal of `cert renew --ca --valid-for 400d --allow quorum_at_risk` on one
+//! member, and the extended CA. The run was killed after it had replaced the CA and the member's certificate, and
+//! before it had recorded the latter.
 
 use etcdsh_core::change::ChangeAction;
 use etcdsh_core::observe::local_history::runs::{RunRecord, list_runs};
@@ -35,8 +36,8 @@ fn read_fingerprints(cluster: &TestCluster) -> [String; 3] {
     FILES.map(|name| parse_certificate(&read_file(cluster, name)).fingerprint())
 }
 
-/// Leaves a cluster as the stored run has left its own. Stored certificates would expire, so the journal gets the fingerprints of new
-/// ones, and the paths and IDs of this cluster.
+/// Leaves a cluster as the stored run has left its own. Stored certificates would expire, so the journal gets the
+/// fingerprints of new ones, and the paths and IDs of this cluster.
 fn install_stored_run(cluster: &TestCluster) {
     let run = read_stored_run();
     let view = cluster.observe().unwrap();

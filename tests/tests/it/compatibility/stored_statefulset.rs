@@ -1,5 +1,6 @@
-//! `tests/stored/8aea351b/statefulset/` has the profile that `profile init --statefulset` wrote for three pods with TLS and a password,
-//! and the journal of a `put` with that profile. A stand-in for kubectl served the recorded objects `tls-auth-ordered`, with other ports.
+//! `tests/stored/8aea351b/statefulset/` has the profile that `profile init --statefulset` wrote for three pods with TLS
+//! and a password, and the journal of a `put` with that profile. A stand-in for kubectl served the recorded objects
+//! `tls-auth-ordered`, with other ports.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use etcdsh_core::sandbox::SandboxOptions;

@@ -1,6 +1,6 @@
-//! Checks that nothing that users rely on was removed: commands, flags, parameters, columns, words, codes, settings, variables and script
-//! arguments. Each line of `tests/surface/names.txt` has the release that added an item, and the item. With `ETCDSH_FREEZE=COMMIT` this
-//! test adds the new items as those of that release.
+//! Checks that nothing that users rely on was removed: commands, flags, parameters, columns, words, codes, settings,
+//! variables and script arguments. Each line of `tests/surface/names.txt` has the release that added an item, and the
+//! item. With `ETCDSH_FREEZE=COMMIT` this test adds the new items as those of that release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -137,7 +137,8 @@ impl SurfaceList {
         }
     }
 
-    /// Adds the arguments of the runbook scripts: those of `options(…)` in Rhai, and the parameters of `main` in Nushell.
+    /// Adds the arguments of the runbook scripts: those of `options(…)` in Rhai, and the parameters of `main` in
+    /// Nushell.
     fn add_scripts(&mut self) {
         for entry in
             std::fs::read_dir(work_tree_root().join("scripts")).unwrap().flatten().filter(|it| it.path().is_file())
@@ -150,7 +151,8 @@ impl SurfaceList {
         }
     }
 
-    /// Creates the list of the current commit. Step words, and variables of rules and of the environment come from the sources.
+    /// Creates the list of the current commit. Step words, and variables of rules and of the environment come from the
+    /// sources.
     fn of_current_commit(words: &WordScan) -> Self {
         let mut list = SurfaceList::default();
         list.add_operations();

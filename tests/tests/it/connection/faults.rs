@@ -229,7 +229,8 @@ fn a_lost_leader_between_two_steps_stops_the_change() {
     assert_eq!(outcomes, ["done", "failed"], "{report}");
     let members = cluster.call("member list", json!({})).unwrap();
     assert_eq!(members.as_array().unwrap().len(), 3, "{members}");
-    // The change waits for the cluster to be stable after each step. The error says why it is not, what to do, and how to resume.
+    // The change waits for the cluster to be stable after each step. The error says why it is not, what to do, and how
+    // to resume.
     assert_eq!(error.code(), "wait_timeout");
     assert!(error.cause_messages().join("\n").contains("1 of 2 voters"), "{}", error_text(&error));
     let help = error.help().unwrap();

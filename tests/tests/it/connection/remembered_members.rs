@@ -1,4 +1,5 @@
-//! One unreachable endpoint says nothing about its cluster. Each command here is a process of its own, which knows only the state directory.
+//! One unreachable endpoint says nothing about its cluster. Each command here is a process of its own, which knows only
+//! the state directory.
 
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;

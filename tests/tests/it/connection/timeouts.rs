@@ -22,8 +22,8 @@ use crate::fixtures::proxied_cluster::ProxiedCluster;
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Checks that a call fails with a code at most a tenth after the expected time. A host can be late now and then, but a timeout
-/// that does not work fails every attempt.
+/// Checks that a call fails with a code at most a tenth after the expected time. A host can be late now and then, but a
+/// timeout that does not work fails every attempt.
 fn check_failure_time(caller: &TestCaller, profile: &Profile, call: (&str, Value), code: &str, expected: Duration) {
     let mut times = Vec::new();
     while times.len() < 3 {
@@ -137,7 +137,8 @@ fn choose_arguments(cluster: &TestCluster, entry: &CatalogueEntry) -> Value {
     args
 }
 
-/// Runs the operations at once, with only `timeout` set. Returns their names, each with its error code and its signs of a timeout.
+/// Runs the operations at once, with only `timeout` set. Returns their names, each with its error code and its signs of
+/// a timeout.
 fn run_all_reads(proxied: &ProxiedCluster, timeout: Duration) -> Vec<(&'static str, Vec<&'static str>)> {
     let run = |number: u64, entry: &CatalogueEntry| {
         // Calls with different settings share no connection.

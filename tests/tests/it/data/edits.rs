@@ -165,7 +165,8 @@ fn check_leases(cluster: &TestCluster) {
     assert_eq!(run(cluster, "get", json!({ "key": "/lease/gone" }))["lease"], Json::Null);
 }
 
-/// Several Kubernetes clusters can share an etcd, each with a storage prefix of its own. The first keys of each are JSON.
+/// Several Kubernetes clusters can share an etcd, each with a storage prefix of its own. The first keys of each are
+/// JSON.
 fn check_other_kubernetes_prefix(cluster: &TestCluster) {
     let definition = "/tenant/1/apiextensions.k8s.io/customresourcedefinitions/databases.example.com";
     for key in [definition, "/tenant/1/namespaces/kube-system", "/tenant/1/ranges/serviceips"] {

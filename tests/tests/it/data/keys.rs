@@ -14,7 +14,8 @@ use rstest::rstest;
 use serde_json::Value as Json;
 
 const COLUMNS: [&str; 7] = ["key", "value", "size", "version", "mod_revision", "create_revision", "lease"];
-/// Enough for three pages. The first has 500 keys, and each further one at most eight times as many as the previous one.
+/// Enough for three pages. The first has 500 keys, and each further one at most eight times as many as the previous
+/// one.
 const MANY: usize = 5_000;
 
 /// Starts one member that accepts large transactions.
@@ -132,7 +133,8 @@ fn keys_are_the_same_as_with_etcdctl(#[values("3.4", "3.5", "3.6", "3.7")] versi
     let leased = run_read(&cluster, "get", &[("key", Value::from("leased"))]).unwrap();
     assert_eq!(leased.as_record().unwrap().get("lease"), Some(&Value::from(lease)));
 
-    // The first two reads are a health check and a small page. After them etcd 3.7 streams the keys, and others return pages.
+    // The first two reads are a health check and a small page. After them etcd 3.7 streams the keys, and others return
+    // pages.
     let count = |method: &str| made.iter().filter(|made| *made == method).count();
     let pages = made.iter().filter(|made| *made == "Range").count();
     if cluster.tools.minor() == "3.7" {

@@ -1,4 +1,5 @@
-//! Users with few keys, lists of keys, limits of servers, and who would be locked out. Remedies run as they are printed.
+//! Users with few keys, lists of keys, limits of servers, and who would be locked out. Remedies run as they are
+//! printed.
 
 use std::collections::BTreeMap;
 

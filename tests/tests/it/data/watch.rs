@@ -51,8 +51,8 @@ fn read_until_end(rows: ValueStream) -> JoinHandle<Vec<Json>> {
     })
 }
 
-/// Checks that each write is there once and in order. Each put of a key increases its version by one, so no change is missing, not even a
-/// write without an answer.
+/// Checks that each write is there once and in order. Each put of a key increases its version by one, so no change is
+/// missing, not even a write without an answer.
 fn check_changes(rows: &[Json], log: &WriteLog) {
     let mut last = 0;
     let mut versions = HashMap::new();

@@ -74,7 +74,8 @@ fn member_that_hangs_does_not_slow_it_down_by_the_clock() {
     find(rows.as_array().unwrap(), "no_quorum");
 }
 
-/// Through one member, a transaction with a write and a read at a revision that does not exist yet makes members differ.
+/// Through one member, a transaction with a write and a read at a revision that does not exist yet makes members
+/// differ.
 #[rstest]
 #[case("3.4")]
 #[case("3.5")]

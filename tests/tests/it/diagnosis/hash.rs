@@ -63,8 +63,8 @@ fn members_with_the_same_data_are_consistent(#[values("3.4", "3.5", "3.6", "3.7"
     assert_eq!((error.code(), error.argument_name()), ("invalid_argument", Some("revision")));
 }
 
-/// After a compaction to the newest revision, hashes are not comparable until the next write. etcd 3.4 hashes nothing then, and a
-/// restarted member returns another hash than those that remember the hash of the compaction.
+/// After a compaction to the newest revision, hashes are not comparable until the next write. etcd 3.4 hashes nothing
+/// then, and a restarted member returns another hash than those that remember the hash of the compaction.
 #[test]
 fn hashes_are_not_comparable_after_a_compaction_to_the_newest_revision() {
     run_on_versions(ETCD_VERSIONS, |setup| {
@@ -131,7 +131,8 @@ fn hashes_are_compared_with_tls_and_a_user(#[values("3.4", "3.5", "3.6", "3.7")]
     assert_eq!(verdict_and_minority(&hash_report(&cluster)).0, "consistent");
 }
 
-/// Stops a member, changes every copy of a value in its database, and starts it again. etcd's database has no checksums.
+/// Stops a member, changes every copy of a value in its database, and starts it again. etcd's database has no
+/// checksums.
 fn corrupt_value(cluster: &TestCluster, name: &str, value: &[u8]) {
     let member = cluster.member(name);
     shared_runner().block_on(member.stop()).unwrap();

@@ -50,7 +50,8 @@ fn format_hex(number: &Json) -> String {
     format!("{:x}", number.as_u64().unwrap())
 }
 
-/// Returns our status and that of etcdctl, from a time in which no database has grown. etcd commits its first entries after it serves.
+/// Returns our status and that of etcdctl, from a time in which no database has grown. etcd commits its first entries
+/// after it serves.
 fn read_both_statuses(cluster: &TestCluster) -> (Json, Json) {
     let read = || serde_json::from_str::<Json>(&cluster.run_etcdctl(&["endpoint", "status", "-w", "json"])).unwrap();
     let list_sizes =

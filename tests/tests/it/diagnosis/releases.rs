@@ -9,7 +9,8 @@ use etcdsh_core::version::Version;
 use etcdsh_tests::{EtcdPrograms, list_etcd_releases};
 use rstest::rstest;
 
-/// An invalid setting, and the error that etcd prints for it once all other settings are accepted. The server exits before it uses data.
+/// An invalid setting, and the error that etcd prints for it once all other settings are accepted. The server exits
+/// before it uses data.
 const INVALID_SETTING: (&str, &str, &str) = ("auto-compaction-mode", "nonsense", "unknown auto-compaction-mode");
 
 fn run_etcd(tools: &EtcdPrograms, args: &[String]) -> String {

@@ -1,4 +1,5 @@
-//! Members and endpoints that do not match the member list: wrongly restored members, learners, proxies and shared addresses.
+//! Members and endpoints that do not match the member list: wrongly restored members, learners, proxies and shared
+//! addresses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -129,7 +129,8 @@ fn failed_flushes_and_renames_are_errors() {
     assert!(!output.contains("file_failed") && file_names(&out) == ["backup.db"], "{output}");
 }
 
-/// Checks that a script printed an error with this code, which names the file and the reason of the system. Returns its remedy.
+/// Checks that a script printed an error with this code, which names the file and the reason of the system. Returns its
+/// remedy.
 fn check_error(printed: &str, code: &str, reason: &str) -> String {
     let mut lines = printed.lines();
     let [first, message, remedy] = [(); 3].map(|()| lines.next().unwrap_or_default());

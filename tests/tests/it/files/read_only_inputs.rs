@@ -30,8 +30,8 @@ fn read_content(paths: &[&Path]) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
     content
 }
 
-/// Returns a script with every operation on a snapshot and on the data directory of a stopped member. The catalogue lists the operations that
-/// read a file instead of a cluster.
+/// Returns a script with every operation on a snapshot and on the data directory of a stopped member. The catalogue
+/// lists the operations that read a file instead of a cluster.
 fn write_script(snapshot: &Path, data_dir: &Path, made: &Path) -> String {
     let reading = CATALOGUE.iter().filter(|entry| entry.spec.target == OperationTarget::ClusterOrFile);
     let reading = reading.map(|entry| {

@@ -1,4 +1,5 @@
-//! Advice that depends on the settings, a change whose cluster stops responding afterwards, and errors of the shells themselves.
+//! Advice that depends on the settings, a change whose cluster stops responding afterwards, and errors of the shells
+//! themselves.
 
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::profile::Profile;
@@ -13,7 +14,8 @@ use etcdsh_tests::fake_etcd::server_url;
 #[test]
 fn unreachable_default_endpoint_suggests_a_profile() {
     let caller = TestCaller::new();
-    // Without settings the endpoint is port 2379 of this host. The test uses a free port, because a server may listen there.
+    // Without settings the endpoint is port 2379 of this host. The test uses a free port, because a server may listen
+    // there.
     let nowhere = Endpoint::parse(&format!("127.0.0.1:{}", find_free_port()), false).unwrap();
     let assumed = caller.profile(&[]).unwrap();
     assert_eq!(assumed.endpoints, [Endpoint::parse("http://127.0.0.1:2379", false).unwrap()]);
@@ -45,8 +47,8 @@ fn change_succeeds_when_the_server_stops_afterwards() {
     let peer_urls = vec![url.to_owned()];
     let only = MemberMessage { name, peer_urls, ..before.members[0].clone() };
     let after = MemberListMessage { members: vec![only], ..before.clone() };
-    // Every read of the cluster requests the list twice, once confirmed by a quorum: before the plan, with the lock, before the step, and
-    // after it.
+    // Every read of the cluster requests the list twice, once confirmed by a quorum: before the plan, with the lock,
+    // before the step, and after it.
     let mut lists = vec![vec![send_step(&before)]; 6];
     lists.extend(vec![vec![send_step(&after)]; 2]);
     lists.push(vec![AnswerStep::Fail(14, "etcdserver: server stopped".into())]);

@@ -1,5 +1,5 @@
-//! Error codes of common failures. Each failure has its own code, and the same code and message in core, Nushell and Rhai. No output and no
-//! log, even at level trace, contains a secret.
+//! Error codes of common failures. Each failure has its own code, and the same code and message in core, Nushell and
+//! Rhai. No output and no log, even at level trace, contains a secret.
 
 use std::any::Any;
 use std::collections::BTreeSet;

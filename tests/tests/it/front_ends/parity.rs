@@ -1,4 +1,5 @@
-//! Nushell and Rhai offer every operation of the catalogue, and nothing else. Their help is committed as reference pages.
+//! Nushell and Rhai offer every operation of the catalogue, and nothing else. Their help is committed as reference
+//! pages.
 
 use std::process::Command;
 

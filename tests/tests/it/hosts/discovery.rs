@@ -48,7 +48,8 @@ impl EtcdNodes {
         }
     }
 
-    /// Repeats a shell line until it succeeds: the members of a layout start in the background, with the timeouts of their installer.
+    /// Repeats a shell line until it succeeds: the members of a layout start in the background, with the timeouts of
+    /// their installer.
     fn wait_for(&self, machine: usize, line: &str) -> ProgramOutput {
         wait_until_within(Duration::from_secs(240), line, || match self.0.try_shell(machine, line) {
             output if output.status.success() => Ok(output),

@@ -48,7 +48,8 @@ fn prepare_first_member(machines: &PackagedMachines) {
     carry_out(machines, "profile init prod --ssh root@10.99.0.1 --force");
 }
 
-/// Does some work while a client writes to some machines, and checks that the remaining members have each acknowledged key.
+/// Does some work while a client writes to some machines, and checks that the remaining members have each acknowledged
+/// key.
 fn check_no_write_lost(machines: &PackagedMachines, written: &[usize], remaining: &[usize], work: impl FnOnce()) {
     let acknowledged = std::thread::scope(|scope| {
         let (running, ended) = channel::<()>();

@@ -1,5 +1,5 @@
-//! A cluster whose members are systemd units, static pods or started by a script, on this host or on one machine each, and its profile.
-//! The data and certificates come from a sandbox.
+//! A cluster whose members are systemd units, static pods or started by a script, on this host or on one machine each,
+//! and its profile. The data and certificates come from a sandbox.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -129,7 +129,8 @@ impl HostedCluster {
         fleet
     }
 
-    /// Prepares a machine for another member. Its unit or manifest has the flags of the first member of the new cluster.
+    /// Prepares a machine for another member. Its unit or manifest has the flags of the first member of the new
+    /// cluster.
     pub(crate) fn add_spare_machine(&mut self, name: &str) {
         let client_url = self.cluster.find_free_peer_url();
         let peer_url = self.cluster.find_free_peer_url();
@@ -406,7 +407,8 @@ fn machine_paths(cluster: &TestCluster, name: &str, kind: HostKind) -> (PathBuf,
     }
 }
 
-/// Writes the unit of a member. The flags that a start configuration replaces are variables, with the values of the new cluster.
+/// Writes the unit of a member. The flags that a start configuration replaces are variables, with the values of the new
+/// cluster.
 fn write_member_unit(place: &HostedMember, member: &str) {
     let variable = |word: &String| {
         let (flag, value) = word.strip_prefix("--")?.split_once('=')?;

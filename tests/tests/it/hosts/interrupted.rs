@@ -1,5 +1,5 @@
-//! `member replace` and `rolling-restart` that crash after the stop of a member, on hosts of every kind. They are resumed with the
-//! journal, or repeated with or without peer URLs in the profile.
+//! `member replace` and `rolling-restart` that crash after the stop of a member, on hosts of every kind. They are
+//! resumed with the journal, or repeated with or without peer URLs in the profile.
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
@@ -46,7 +46,8 @@ fn a_crashed_replacement_is_completed() {
     });
 }
 
-/// A crash between stop and start leaves a member down. A new restart stops no other member, and a resumed one starts this member first.
+/// A crash between stop and start leaves a member down. A new restart stops no other member, and a resumed one starts
+/// this member first.
 #[test]
 fn a_crashed_restart_is_resumed() {
     run_on_versions(select_versions("3.7", &["3.4", "3.7"]), |setup| {
@@ -73,7 +74,8 @@ fn a_crashed_restart_is_resumed() {
     });
 }
 
-/// If the host of a new member cannot be checked, the member is not started. With its old manifest it could start a cluster of its own.
+/// If the host of a new member cannot be checked, the member is not started. With its old manifest it could start a
+/// cluster of its own.
 #[test]
 #[ignore = "slow"]
 fn a_new_member_is_not_started_without_a_start_configuration() {

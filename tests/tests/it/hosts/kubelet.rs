@@ -1,8 +1,8 @@
-//! A stand-in for a kubelet. It runs the command of each manifest in its directory, stops it when the manifest is removed, and restarts
-//! it when it has ended.
+//! A stand-in for a kubelet. It runs the command of each manifest in its directory, stops it when the manifest is
+//! removed, and restarts it when it has ended.
 //!
-//! One that is cut off has reached no API server since its start. It then stops no pod (`deletePod` in the kubelet's source), and starts
-//! no changed manifest of a pod that it knows (`allowStaticPodStart`) until it is restarted.
+//! One that is cut off has reached no API server since its start. It then stops no pod (`deletePod` in the kubelet's
+//! source), and starts no changed manifest of a pod that it knows (`allowStaticPodStart`) until it is restarted.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -124,8 +124,8 @@ pub(crate) struct KubeletLoop {
 }
 
 impl KubeletLoop {
-    /// Runs the manifests in the directory `manifests` of a machine. The log and the process id of each pod are in files beside that directory,
-    /// with the name of its manifest.
+    /// Runs the manifests in the directory `manifests` of a machine. The log and the process id of each pod are in
+    /// files beside that directory, with the name of its manifest.
     pub(crate) fn start(home: &Path) -> Self {
         let ends = Arc::new(AtomicBool::new(false));
         let home = home.to_owned();
@@ -160,8 +160,8 @@ impl PodProcess {
         if std::fs::remove_file(place.with_file_name("kubelet_restarted")).is_ok() {
             (self.known, self.ended) = (None, None);
         }
-        // A real kubelet's back-off grows to five minutes, and ends when the manifest is removed or the kubelet restarts.
-        // It watches the directory, so it also notices a removal between two checks.
+        // A real kubelet's back-off grows to five minutes, and ends when the manifest is removed or the kubelet
+        // restarts. It watches the directory, so it also notices a removal between two checks.
         let file = std::fs::metadata(place.with_file_name("manifests").join(place.file_name().unwrap()));
         let placed = file.ok().map(|file| (file.ctime(), file.ctime_nsec()));
         if self.placed != placed && self.process.is_none() {
@@ -207,7 +207,8 @@ fn run_pods(home: &Path, ends: &AtomicBool) {
     pods.into_values().for_each(|pod| stop_pod(pod.process));
 }
 
-/// Reads the manifests of a directory, without files whose names begin with a dot. If two files name the same pod, the last one counts.
+/// Reads the manifests of a directory, without files whose names begin with a dot. If two files name the same pod, the
+/// last one counts.
 fn read_manifests(directory: &Path) -> BTreeMap<String, String> {
     let files = std::fs::read_dir(directory).unwrap().flatten().map(|file| file.file_name().into_string().unwrap());
     let mut files: Vec<String> = files.filter(|name| !name.starts_with('.')).collect();

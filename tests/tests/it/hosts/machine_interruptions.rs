@@ -1,5 +1,5 @@
-//! `kill -9` of etcdsh, a reboot and a power cut at the steps of changes on real machines. Afterwards one cluster serves and has every
-//! acknowledged write. `cargo xtask test --full` tries each fault at each step.
+//! `kill -9` of etcdsh, a reboot and a power cut at the steps of changes on real machines. Afterwards one cluster
+//! serves and has every acknowledged write. `cargo xtask test --full` tries each fault at each step.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -75,7 +75,8 @@ fn write_key(machines: &RealMachines, machine: usize) -> Option<(String, Json)> 
     Some((key, output.stdout.parse::<Json>().ok()?["header"]["cluster_id"].take()))
 }
 
-/// Writes through each machine during some work. Then checks that one cluster has all these keys, but for those of a replaced one.
+/// Writes through each machine during some work. Then checks that one cluster has all these keys, but for those of a
+/// replaced one.
 pub(super) fn check_writes_during<T>(machines: &RealMachines, replaced: &Json, work: impl FnOnce() -> T) -> T {
     let (done, written) = std::thread::scope(|scope| {
         let start_writer = |machine| {
@@ -109,7 +110,8 @@ fn check_nothing_bootstrapped(machines: &RealMachines, machine: usize) {
     machines.run_shell(machine, &format!("! journalctl -o cat -u etcd | grep '{bootstrapped}'"));
 }
 
-/// Resumes the last change. A power cut may have corrupt the data of the new member; then the error names the command that removes it.
+/// Resumes the last change. A power cut may have corrupt the data of the new member; then the error names the command
+/// that removes it.
 fn resume_change(machines: &RealMachines) {
     let id = machines.read_result("change list")[0]["id"].take();
     let resume = || machines.run_etcdsh(&format!("change resume {}", id.as_str().unwrap()));
@@ -122,7 +124,8 @@ fn resume_change(machines: &RealMachines) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// After a power cut right after it has joined, a member of etcd 3.6 may panic at each start. No other failure is repaired here.
+/// After a power cut right after it has joined, a member of etcd 3.6 may panic at each start. No other failure is
+/// repaired here.
 fn recover_lost_member(machines: &RealMachines, machine: usize) {
     let has_panicked = wait_until("the member serves, or has panicked", || {
         let read = machines.run_etcdctl(machine, "get key --command-timeout=2s");

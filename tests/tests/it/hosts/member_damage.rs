@@ -11,7 +11,8 @@ use super::hosted_cluster::HostedCluster;
 const CORRUPT_BYTES: usize = 128 * 1024;
 
 impl HostedCluster {
-    /// Replaces the data of a member with an old copy, as when a virtual machine is reset to a snapshot. Waits until its process ends.
+    /// Replaces the data of a member with an old copy, as when a virtual machine is reset to a snapshot. Waits until
+    /// its process ends.
     pub(crate) fn make_stale(&self, name: &str) {
         let data = self.data_dir(name).join("member");
         let old = self.data_dir(name).with_extension("old");

@@ -99,8 +99,8 @@ fn a_profile_with_wrong_hosts_restores_nothing() {
     assert_eq!(dry["executed"], false, "{dry}");
 }
 
-/// etcd does not start with a new database and an old WAL. The WAL directory may be set in a variable, as in Debian's unit, or in a
-/// configuration file.
+/// etcd does not start with a new database and an old WAL. The WAL directory may be set in a variable, as in Debian's
+/// unit, or in a configuration file.
 #[test]
 fn a_separate_wal_dir_is_found_in_variables_and_files() {
     let fleet = HostedCluster::start_with_wal(

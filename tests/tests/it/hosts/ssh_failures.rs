@@ -1,5 +1,5 @@
-//! `member replace` with ssh connections that fail, each before its command or after it. A resumed or repeated replacement succeeds,
-//! and no member starts a cluster of its own. `ETCDSH_SSH_SEED` chooses the queries that fail.
+//! `member replace` with ssh connections that fail, each before its command or after it. A resumed or repeated
+//! replacement succeeds, and no member starts a cluster of its own. `ETCDSH_SSH_SEED` chooses the queries that fail.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -65,7 +65,8 @@ fn a_replacement_succeeds_whichever_ssh_call_fails(
     assert!(has_failed, "no query has failed");
 }
 
-/// Chooses among a cluster's share of the queries. Each number has a fixed rank, so a few more queries hardly change the sample.
+/// Chooses among a cluster's share of the queries. Each number has a fixed rank, so a few more queries hardly change
+/// the sample.
 fn choose_queries(seed: &impl Hash, first: usize, queries: usize) -> Vec<usize> {
     let mut numbers: Vec<usize> = (first..=queries).step_by(CLUSTERS).collect();
     numbers.sort_by_key(|number| {
@@ -77,8 +78,8 @@ fn choose_queries(seed: &impl Hash, first: usize, queries: usize) -> Vec<usize> 
     numbers
 }
 
-/// Replaces a member while one ssh call fails: the one with this number among those of a kind (`query`, `change` or `any`), counted from
-/// the start or from the end of a step. Returns whether there was such a call.
+/// Replaces a member while one ssh call fails: the one with this number among those of a kind (`query`, `change` or
+/// `any`), counted from the start or from the end of a step. Returns whether there was such a call.
 fn replace_with_failed_call(fleet: &HostedCluster, call_kind: &str, number: usize, when: &str, behind: &str) -> bool {
     let bin = fleet.cluster.bin();
     let was_cut = bin.join("was_cut");

@@ -97,7 +97,8 @@ pub(crate) fn write_programs(machine: &Path) {
     }
 }
 
-/// Writes a unit that has never run. The variables are in the environment file of a package. A start configuration overrides them.
+/// Writes a unit that has never run. The variables are in the environment file of a package. A start configuration
+/// overrides them.
 pub(crate) fn write_unit(directory: &Path, name: &str, command: &str, variables: &str) {
     std::fs::create_dir_all(directory.join("drop_ins")).unwrap();
     let own = directory.join("etcd.default");

@@ -1,4 +1,5 @@
-//! Profiles with wrong hosts, such as two that are swapped, and hosts that cannot run an operation. Nothing is changed on them.
+//! Profiles with wrong hosts, such as two that are swapped, and hosts that cannot run an operation. Nothing is changed
+//! on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
@@ -220,7 +221,8 @@ fn an_etcd_in_another_container_is_not_the_member() {
     assert_eq!(process_state, HostProcessState::Stopped);
 }
 
-/// Without its WAL, a data directory does not show its member. A WAL directory with those of other members must not be moved.
+/// Without its WAL, a data directory does not show its member. A WAL directory with those of other members must not be
+/// moved.
 #[test]
 #[ignore = "slow"]
 fn a_separate_wal_dir_must_be_in_the_profile() {

@@ -1,4 +1,5 @@
-//! The adapter between core and Nushell: all kinds of values, closures, failing streams and panics. See `nu_plugin_probe`.
+//! The adapter between core and Nushell: all kinds of values, closures, failing streams and panics. See
+//! `nu_plugin_probe`.
 
 use etcdsh_tests::{NuError, TestHome};
 use rstest::rstest;

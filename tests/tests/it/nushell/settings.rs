@@ -1,4 +1,5 @@
-//! Order of the settings in Nushell: flags, environment, Nushell's configuration and the config file; paths relative to the current directory.
+//! Order of the settings in Nushell: flags, environment, Nushell's configuration and the config file; paths relative to
+//! the current directory.
 
 use etcdsh_tests::{SharedCluster, TestHome};
 use serde_json::json;

@@ -388,8 +388,8 @@ fn database_ahead_of_its_wal_must_have_its_writes(#[values(false, true)] is_same
     assert_eq!(refusal, (!is_same_history).then_some("no_copy"));
 }
 
-/// Returns a function that replaces the data of a member as `etcdutl snapshot restore` does. With the same token, the restored members have
-/// the IDs and the first entries of the old ones.
+/// Returns a function that replaces the data of a member as `etcdutl snapshot restore` does. With the same token, the
+/// restored members have the IDs and the first entries of the old ones.
 fn prepare_restore_by_hand(cluster: &TestCluster) -> impl Fn(&str, &std::path::Path) {
     let rows = cluster.sandbox.member_rows().unwrap();
     let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", rows[0].pid.unwrap())).unwrap();
@@ -637,8 +637,8 @@ fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
     assert!(warnings.borrow().concat().contains("`cluster recover --dry-run`"), "{warnings:?}");
 }
 
-/// Lets infra1 and infra2 start again empty, and infra3 join them with its old data. Raft allows that only if both histories have the
-/// same terms; returns none if an election has prevented that.
+/// Lets infra1 and infra2 start again empty, and infra3 join them with its old data. Raft allows that only if both
+/// histories have the same terms; returns none if an election has prevented that.
 fn join_two_histories() -> Option<TestCluster> {
     let cluster = TestCluster::start_three("3.6");
     let write = |member: &str, prefix: &str, count: usize| {

@@ -29,8 +29,8 @@ pub(super) enum Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MemberFault {
     pub(super) kind: Fault,
-    /// True if the member is started on its bad data. A cluster of its own gets a key then. In a live cluster, the supervisor
-    /// starts the member in any case, and this decides only about such keys.
+    /// True if the member is started on its bad data. A cluster of its own gets a key then. In a live cluster, the
+    /// supervisor starts the member in any case, and this decides only about such keys.
     pub(super) is_started: bool,
 }
 
@@ -47,13 +47,15 @@ pub(super) struct ClusterSetup {
     pub(super) leader: usize,
     /// True if it was restored before. Its WALs do not have all of its data then.
     pub(super) is_restored: bool,
-    /// True if it has grown from one member as with kubeadm, a supervisor restarts what exits, and a client keeps writing.
+    /// True if it has grown from one member as with kubeadm, a supervisor restarts what exits, and a client keeps
+    /// writing.
     pub(super) is_live: bool,
 }
 
 /// The value that a fault changes.
 pub(super) const VALUE: &str = "TRUE-VALUE-OF-THE-KEY";
-/// The keys from before the backup, from before the outdated copies, and from after them. The kill follows the last one.
+/// The keys from before the backup, from before the outdated copies, and from after them. The kill follows the last
+/// one.
 const KEYS: [&str; 6] = ["/key/backup", "/key/early", "/key/late1", "/key/late2", "/key/late3", "/key/last"];
 const RESTORED_KEY: &str = "/key/restored";
 
@@ -93,7 +95,8 @@ pub(super) fn find_bytes(file: &Path, text: &str) -> Vec<usize> {
     memchr::memmem::find_iter(&bytes, text).collect()
 }
 
-/// Waits until the databases of these members have a text. etcd commits its writes in batches, after it has acknowledged them.
+/// Waits until the databases of these members have a text. etcd commits its writes in batches, after it has
+/// acknowledged them.
 pub(super) fn wait_until_stored(cluster: &TestCluster, names: &[impl AsRef<str>], text: &str) {
     let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
     wait_until("every database has the text", || {
@@ -203,7 +206,8 @@ impl BrokenCluster {
             if !is_live || fault.kind == Fault::OwnCluster {
                 start_broken(&cluster, &name, fault);
             } else if fault.kind == Fault::Killed {
-                // Like a unit that is not enabled, after a reboot. Otherwise this fault would be the same as `Restarted`.
+                // Like a unit that is not enabled, after a reboot. Otherwise this fault would be the same as
+                // `Restarted`.
                 shared_runner().block_on(cluster.member(&name).stop()).unwrap();
             }
         }
@@ -254,7 +258,8 @@ impl BrokenCluster {
         ChosenData { pairs, url: Some(source.client_url().to_owned()), earlier_puts: puts.len() }
     }
 
-    /// Checks that the cluster is healthy, and has the chosen data and what the source or a present member has acknowledged since.
+    /// Checks that the cluster is healthy, and has the chosen data and what the source or a present member has
+    /// acknowledged since.
     pub(super) fn check_chosen(&self, chosen: &ChosenData) {
         let keys = self.read_healthy_keys();
         let lost: Vec<_> = chosen.pairs.iter().filter(|(key, value)| keys.get(*key) != Some(value)).collect();
@@ -300,8 +305,9 @@ impl BrokenCluster {
         check_acknowledged(puts, &keys);
     }
 
-    /// Returns the present ID of a wiped first member, if the others have had a quorum without any repair. Their leader can replace
-    /// what it has accepted alone by a Raft snapshot. The member then keeps its ID, unlike one whose data a recovery has discarded.
+    /// Returns the present ID of a wiped first member, if the others have had a quorum without any repair. Their leader
+    /// can replace what it has accepted alone by a Raft snapshot. The member then keeps its ID, unlike one whose data a
+    /// recovery has discarded.
     fn find_overwritten_member(&self) -> Option<u64> {
         let running = [Fault::Nothing, Fault::Restarted, Fault::Stale, Fault::ChangedValue, Fault::Wiped];
         let others = self.faults[1..].iter().filter(|it| running.contains(&it.kind)).count();

@@ -1,4 +1,5 @@
-//! The profile and the backups say what the cluster should be. Each test reads one kind of fact; `tests/scenarios` has the decisions.
+//! The profile and the backups say what the cluster should be. Each test reads one kind of fact; `tests/scenarios` has
+//! the decisions.
 
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;

@@ -1,5 +1,6 @@
-//! Every combination of faults on the members of a cluster. `ETCDSH_RECOVER_SEED` chooses the order of the members, the leader, the
-//! version, whether the cluster was restored before, which half of the clusters is live, and which members are started on their bad data.
+//! Every combination of faults on the members of a cluster. `ETCDSH_RECOVER_SEED` chooses the order of the members, the
+//! leader, the version, whether the cluster was restored before, which half of the clusters is live, and which members
+//! are started on their bad data.
 
 use std::sync::Mutex;
 
@@ -129,7 +130,8 @@ fn dozen_combinations_of_faults_are_recovered() {
     run_cases(3, |number| chosen.contains(&number));
 }
 
-/// `ETCDSH_RECOVER_MEMBERS` sets another number of members, and `ETCDSH_RECOVER_CASES` selects combinations by their numbers.
+/// `ETCDSH_RECOVER_MEMBERS` sets another number of members, and `ETCDSH_RECOVER_CASES` selects combinations by their
+/// numbers.
 #[test]
 #[ignore = "slow"]
 fn all_combinations_of_faults_are_recovered() {

@@ -124,7 +124,8 @@ fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_wri
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
-/// Stops infra1, writes a key to the others if one is given, kills them, and starts infra1 once with `--force-new-cluster`.
+/// Stops infra1, writes a key to the others if one is given, kills them, and starts infra1 once with
+/// `--force-new-cluster`.
 fn force_beside_later_write(key: Option<&str>) -> TestCluster {
     let cluster = TestCluster::start_three("3.6");
     let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
@@ -198,7 +199,8 @@ fn source_chooses_between_two_lists(
     check_voters_have(&cluster, members, &["/key/1", key]);
 }
 
-/// Lets the leader log writes that are never acknowledged, and kills it. Its peers then put `/key/2`. Returns their names.
+/// Lets the leader log writes that are never acknowledged, and kills it. Its peers then put `/key/2`. Returns their
+/// names.
 fn depose_leader(cluster: &TestCluster, names: [&'static str; 3]) -> Vec<&'static str> {
     let leader = cluster.wait_for_leader();
     let peers: Vec<_> = names.into_iter().filter(|name| *name != leader).collect();
@@ -248,7 +250,8 @@ fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(
     check_voters_have(&cluster, NAMES, &["/key/1", "/key/2"]);
 }
 
-/// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old cluster.
+/// infra2 has no quorum of its own, so the cluster of infra1 is rebuilt from its data, and infra2 keeps the old
+/// cluster.
 #[rstest]
 #[ignore = "slow"]
 fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: bool) {

@@ -26,7 +26,8 @@ pub(super) fn expect_outcome(setup: ClusterSetup, faults: &[MemberFault]) -> Exp
     let first_meets_others = first_bootstraps && !setup.is_restored;
     if setup.is_live {
         started_stale = count(&[Fault::Stale]);
-        // Of the members that have joined, only the last has the whole cluster in its flags. Without data, the others exit.
+        // Of the members that have joined, only the last has the whole cluster in its flags. Without data, the others
+        // exit.
         let last_joins = faults[1..].last().is_some_and(|last| last.kind == Fault::Wiped);
         started_empty = usize::from(first_meets_others) + usize::from(last_joins);
         written_clusters = faults[1..].iter().filter(|it| it.kind == Fault::OwnCluster && it.is_started).count();

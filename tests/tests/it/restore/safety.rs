@@ -1,5 +1,5 @@
-//! Safety of cluster restores: repeated revisions, data of a newer etcd, clusters without login or writes, running clusters, and
-//! interrupted restores.
+//! Safety of cluster restores: repeated revisions, data of a newer etcd, clusters without login or writes, running
+//! clusters, and interrupted restores.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
@@ -320,7 +320,8 @@ fn cluster_with_one_reachable_member_is_not_replaced() {
         );
     };
     check_refusal(quorum["cluster_id"].as_str().unwrap());
-    // The reachable member may be cut off from the others, which looks the same as if they were gone. Their processes still count.
+    // The reachable member may be cut off from the others, which looks the same as if they were gone. Their processes
+    // still count.
     ["infra2", "infra3"].iter().for_each(|name| cluster.pause(name));
     check_refusal(" 3 of 3 ");
 }

@@ -10,14 +10,16 @@ use etcdsh_tests::{
 };
 use serde_json::Value as Json;
 
-/// Further findings about a busy test host. Two runs of `doctor` may differ in them, and in the numbers of their messages.
+/// Further findings about a busy test host. Two runs of `doctor` may differ in them, and in the numbers of their
+/// messages.
 const LOAD_CODES: [&str; 3] = ["applies_slow", "not_checked", "proposals_failing"];
 
 fn run_cli(cluster: &TestCluster, line: &str) -> ProgramOutput {
     ProgramOutput::run(cluster.command(find_program("etcdsh")).current_dir(cluster.home()).args(line.split(' ')))
 }
 
-/// Removes the sizes from a plan of `defrag`. They change in an idle cluster too, because each list of alarms is a commit.
+/// Removes the sizes from a plan of `defrag`. They change in an idle cluster too, because each list of alarms is a
+/// commit.
 fn hide_free_space(plan: &str) -> String {
     let Some((before, rest)) = plan.split_once(" are free") else { return plan.to_owned() };
     format!("{}{rest}", before.rsplit_once("; ").unwrap().0)

@@ -71,7 +71,8 @@ fn check_plan_is_printed(report: &serde_json::Value, printed: &str) {
     assert!(!plan.is_empty(), "{report}");
     for step in plan {
         assert!(printed.contains(step["step"].as_str().unwrap()), "{step}: {printed}");
-        // Commands in backticks differ between the languages, numbers may change, and Nushell wraps the text between words.
+        // Commands in backticks differ between the languages, numbers may change, and Nushell wraps the text between
+        // words.
         let texts = step["reason"].as_str().unwrap().split('`').step_by(2).flat_map(str::split_whitespace);
         let mut words = texts.filter(|word| word.chars().all(char::is_alphabetic));
         assert!(words.all(|word| printed.contains(word)), "{step}: {printed}");

@@ -121,7 +121,8 @@ impl ClusterSite {
             .any(|life| self.lives[life].newest_revision() >= revision && self.list_keys(life, revision) == keys)
     }
 
-    /// Returns true if the site had this revision with these keys at a time, or until a write that was still on its way.
+    /// Returns true if the site had this revision with these keys at a time, or until a write that was still on its
+    /// way.
     pub(super) fn had_at_time(&self, time: UtcTimestamp, revision: i64, keys: &[StoredKey]) -> bool {
         for state in self.states.iter().rev().filter(|state| state.since <= time) {
             // Nothing shows that there were writes, if a restore has undone them before a watch saw them.

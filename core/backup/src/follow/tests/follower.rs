@@ -1,5 +1,5 @@
-//! A simulated `backup follow`. It calls the real parts in the order of `follow.rs` and `follow/housekeeping.rs`, and rests where
-//! those sleep.
+//! A simulated `backup follow`. It calls the real parts in the order of `follow.rs` and `follow/housekeeping.rs`, and
+//! rests where those sleep.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -160,7 +160,8 @@ impl ModelHost {
         CallContext::without_cluster(&self.dirs, &|_| {}, &CancelToken::new())
     }
 
-    /// Saves a snapshot of a site: the base snapshot of a chain, or else an ordinary one. The name of its member is that of the site.
+    /// Saves a snapshot of a site: the base snapshot of a chain, or else an ordinary one. The name of its member is
+    /// that of the site.
     pub(super) async fn save_snapshot<'t>(
         &'t self,
         site: &SharedSite,

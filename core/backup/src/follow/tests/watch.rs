@@ -29,7 +29,8 @@ impl ModelWatch {
         RevisionProbe { time: UtcTimestamp(now.0 - MILLISECOND), revision: self.site.lock().revision() }
     }
 
-    /// Continues the chain of the spool, or begins a new one. Hashes are not compared, as on a host without a private key.
+    /// Continues the chain of the spool, or begins a new one. Hashes are not compared, as on a host without a private
+    /// key.
     async fn connect(&mut self, now: UtcTimestamp) -> Result<ChangeRecorder> {
         let live = self.site.connect();
         let probe = self.probe(now);

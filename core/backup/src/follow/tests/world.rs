@@ -228,7 +228,8 @@ impl ModelWorld {
         }
     }
 
-    /// Returns the settings of a command. The key is left out only after encrypted data were stored, so that must be refused.
+    /// Returns the settings of a command. The key is left out only after encrypted data were stored, so that must be
+    /// refused.
     fn choose_settings(&self, site: usize, has_key: bool) -> FollowSettings {
         match has_key || !self.location.has_encrypted(site) {
             true => self.settings.clone(),

@@ -26,7 +26,8 @@ fn build_range(after: i64, last: i64) -> SegmentRange {
     SegmentRange { from, to, after_revision: Revision(after), last_revision: Revision(last) }
 }
 
-/// Writes a log whose segments are all merged, and none deleted. Old entries are deleted by their numbers, so they need no files.
+/// Writes a log whose segments are all merged, and none deleted. Old entries are deleted by their numbers, so they need
+/// no files.
 fn write_log(location: &TestLocation, hours: i64) -> ManifestEntry {
     let last = hours * SEGMENTS_PER_HOUR;
     for hour in 0..hours {
@@ -85,6 +86,7 @@ async fn a_pass_over_a_locked_week_costs_no_more_than_over_an_hour() {
     let hour = count_requests(1).await;
     let week = count_requests(7 * 24).await;
     assert!(week[0] <= hour[0] && hour[0] <= 10, "{hour:?} {week:?}");
-    // No merged file of the hour has expired. Of the others, three batches are tried, so that a legal hold blocks only one.
+    // No merged file of the hour has expired. Of the others, three batches are tried, so that a legal hold blocks only
+    // one.
     assert!(week[1] <= hour[1] + 3, "{hour:?} {week:?}");
 }

@@ -7,7 +7,8 @@ use etcdsh_storage::format::mvcc::StoredKeyValue;
 use super::super::recent::{MAX_RECENT_REVISIONS, QUICK_WINDOW, ReplayedEvents, TipMatch};
 use super::*;
 
-/// Replays a store with two events in each revision, of which one revision may be changed. A compaction leaves one event of its own.
+/// Replays a store with two events in each revision, of which one revision may be changed. A compaction leaves one
+/// event of its own.
 fn replay(last: i64, compacted: Option<i64>, changed: Option<i64>) -> ReplayedEvents {
     let mut replayed = ReplayedEvents::new(Revision(last), MAX_RECENT_REVISIONS, compacted.map(Revision));
     for modified in replayed.first_revision().into_iter().flat_map(|first| first.0..=last) {

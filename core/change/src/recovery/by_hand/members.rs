@@ -27,8 +27,8 @@ pub(in crate::recovery) fn needs_steps_by_hand(diagnosis: &ClusterDiagnosis<'_>,
         && misplaced::suggest_for_pair(diagnosis, member).is_none()
 }
 
-/// Lists the steps for some members. All leave before the first one joins: etcd adds no member while a voter is down, and a new member
-/// could copy the data of one that differs.
+/// Lists the steps for some members. All leave before the first one joins: etcd adds no member while a voter is down,
+/// and a new member could copy the data of one that differs.
 pub(super) fn list_member_steps(diagnosis: &ClusterDiagnosis<'_>, members: Members<'_>) -> Vec<String> {
     if members.is_empty() {
         return Vec::new();

@@ -25,7 +25,8 @@ impl<'d> Planner<'d> {
     }
 
     pub(super) fn plan_from_disk(&self, data: NewData) -> RecoveryPlan<'d> {
-        // These may be serving at other endpoints. A quorum that is seen to hold nothing gives way to the members' own data.
+        // These may be serving at other endpoints. A quorum that is seen to hold nothing gives way to the members' own
+        // data.
         let unseen = self.count_voters(|member| {
             member.process == ProcessFact::Running
                 && member.copy.is_some()

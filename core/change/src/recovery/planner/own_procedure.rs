@@ -1,4 +1,5 @@
-//! Leaves replacements and new clusters to k3s and RKE2, which write the settings of etcd and manage its members themselves.
+//! Leaves replacements and new clusters to k3s and RKE2, which write the settings of etcd and manage its members
+//! themselves.
 
 use etcdsh_observe::platform::Platform;
 

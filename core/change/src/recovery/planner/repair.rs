@@ -135,7 +135,8 @@ impl<'d> Planner<'d> {
         self.diagnosis.evidence.view.hosting.joins_by_wal(&member.name)
     }
 
-    /// Lists the hosts that stay outside, and run a cluster that this one has replaced, or beside which no quorum may be started.
+    /// Lists the hosts that stay outside, and run a cluster that this one has replaced, or beside which no quorum may
+    /// be started.
     fn list_given_up(&self) -> Members<'d> {
         let others = if self.has_quorum() { Vec::new() } else { self.list_running_others() };
         self.select(|host| {
@@ -306,7 +307,8 @@ impl<'d> Planner<'d> {
         is_joining && member.state.needs_new_data()
     }
 
-    /// Starts the stopped members. Without a quorum, the first ones are just enough for one, so that it cannot form without the best copy.
+    /// Starts the stopped members. Without a quorum, the first ones are just enough for one, so that it cannot form
+    /// without the best copy.
     fn plan_starts(
         &self,
         plan: &mut RecoveryPlan<'_>,

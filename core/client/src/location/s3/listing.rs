@@ -110,8 +110,8 @@ impl Bucket {
     }
 }
 
-/// Returns the name of a key directly below a prefix, unless no path can address it. That includes the empty object that
-/// some tools create for a directory.
+/// Returns the name of a key directly below a prefix, unless no path can address it. That includes the empty object
+/// that some tools create for a directory.
 fn to_name(key: &str, prefix: &str) -> Option<String> {
     let name = key.strip_prefix(prefix)?;
     let is_invalid =

@@ -1,7 +1,8 @@
 //! Reads elements from the responses of S3. An XML parser would reject a whole listing because of one key: keys may
 //! contain characters that XML forbids, and servers send them anyway.
 
-/// Returns the raw content of each element with this name. Such elements must have no attributes and must not be nested.
+/// Returns the raw content of each element with this name. Such elements must have no attributes and must not be
+/// nested.
 pub(super) fn list_elements<'x>(xml: &'x str, name: &str) -> Vec<&'x str> {
     let end = format!("</{name}>");
     xml.split(&format!("<{name}>")).skip(1).filter_map(|rest| Some(rest.split_once(&end)?.0)).collect()

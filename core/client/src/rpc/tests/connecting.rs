@@ -209,7 +209,8 @@ async fn server_is_accepted_by_ca_and_server_name() {
 
 #[tokio::test]
 async fn ca_certificate_as_server_certificate_needs_its_pin() {
-    // etcd's --auto-tls generates such certificates. The CA certificate in the file has the same name and key, but is another one.
+    // etcd's --auto-tls generates such certificates. The CA certificate in the file has the same name and key, but is
+    // another one.
     let directory = TempDir::new().unwrap();
     let own = TestCa::with(params("self", &["127.0.0.1"]));
     let mut listed = params("self", &[]);

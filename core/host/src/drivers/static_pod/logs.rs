@@ -8,7 +8,8 @@ use super::{POD_LOGS, StaticPodDriver, parse_number, split_path};
 use crate::log_line::split_log_prefix;
 
 impl StaticPodDriver {
-    /// Reads the files from the newest on, until they have enough lines. Of the rotated ones, the last is not compressed.
+    /// Reads the files from the newest on, until they have enough lines. Of the rotated ones, the last is not
+    /// compressed.
     pub(super) async fn read_container_logs(&self, ctx: &CallerContext<'_>, count: usize) -> Result<String> {
         if let Some(file) = &self.site.log {
             return self.site.read_file_end(ctx, file, count).await;

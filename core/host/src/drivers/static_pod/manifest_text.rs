@@ -134,8 +134,9 @@ pub(super) fn find_manifest_problem(manifest: &str) -> Option<String> {
     None
 }
 
-/// Raises the failure threshold of the startup probe to a day. A new member is not ready until it has received all data, and the kubelet
-/// kills it when its startup probe, or else its liveness probe, has failed too often. The transfer would start over each time.
+/// Raises the failure threshold of the startup probe to a day. A new member is not ready until it has received all
+/// data, and the kubelet kills it when its startup probe, or else its liveness probe, has failed too often. The
+/// transfer would start over each time.
 pub(super) fn extend_startup_probe(manifest: &str) -> String {
     let mut lines: Vec<&str> = manifest.lines().collect();
     let container = find_etcd_container(manifest);

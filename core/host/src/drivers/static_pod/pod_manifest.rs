@@ -155,8 +155,8 @@ impl EtcdMounts {
         self.0.iter().any(|mount| mount.must_exist && mounts_directory(mount))
     }
 
-    /// Returns the host path for a path in the container, or none if it is in the container only. The innermost mount applies. Without any
-    /// mounts, paths are taken as host paths.
+    /// Returns the host path for a path in the container, or none if it is in the container only. The innermost mount
+    /// applies. Without any mounts, paths are taken as host paths.
     pub(super) fn host_path(&self, inside: &str) -> Option<String> {
         if self.0.is_empty() {
             return Some(inside.to_owned());

@@ -1,5 +1,5 @@
-//! What a node shows of its kubelet and of a static pod's restarts. The API server may be down, so the facts come from the
-//! process table and from the pod's logs, which the kubelet names after the restart count.
+//! What a node shows of its kubelet and of a static pod's restarts. The API server may be down, so the facts come from
+//! the process table and from the pod's logs, which the kubelet names after the restart count.
 
 use std::time::Duration;
 
@@ -78,8 +78,8 @@ impl StaticPodDriver {
         Ok(report)
     }
 
-    /// Reads how the process of a log has ended. Returns none if the node has booted since its start, or the manifest was
-    /// moved or edited, because that is a deliberate restart.
+    /// Reads how the process of a log has ended. Returns none if the node has booted since its start, or the manifest
+    /// was moved or edited, because that is a deliberate restart.
     async fn read_exit(&self, ctx: &CallerContext<'_>, log: &str) -> Option<ProcessExit> {
         let machine = &self.site.machine;
         let (head, placed, end) = tokio::join!(

@@ -1,6 +1,7 @@
 //! Chooses how the member of a unit joins a cluster, and checks that it can.
 //!
-//! The unit keeps its cluster flags. With them, an etcd that has lost its data exits, instead of serving a cluster of its own.
+//! The unit keeps its cluster flags. With them, an etcd that has lost its data exits, instead of serving a cluster of
+//! its own.
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::endpoint::Endpoint;

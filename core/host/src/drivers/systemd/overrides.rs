@@ -7,8 +7,8 @@ use crate::settings::{
     split_script, variable_for_flag,
 };
 
-/// Returns the first flag on a command line that contradicts the start configuration, with its value. Without a configuration, only the
-/// name and the cluster state are known.
+/// Returns the first flag on a command line that contradicts the start configuration, with its value. Without a
+/// configuration, only the name and the cluster state are known.
 pub(super) fn find_conflict(
     words: &[&str],
     member: &str,
@@ -49,8 +49,9 @@ pub(super) fn find_override(state: &UnitState, script: &str, env_file: Option<&s
     })
 }
 
-/// Finds a setting in a script or a container's command line that overrides or conflicts with the variables of an environment file. A value
-/// that is itself a variable may come from that file, and is accepted. The flags of a command line without a script are checked elsewhere.
+/// Finds a setting in a script or a container's command line that overrides or conflicts with the variables of an
+/// environment file. A value that is itself a variable may come from that file, and is accepted. The flags of a command
+/// line without a script are checked elsewhere.
 pub(super) fn find_file_override(script: &str) -> Option<String> {
     let words = split_script(script);
     let is_fixed = |value: &String| script.starts_with("#!") && !value.is_empty() && !value.contains('$');

@@ -1,4 +1,5 @@
-//! What systemd reports about a unit. Its properties describe only the newest process, so earlier ones come from the journal.
+//! What systemd reports about a unit. Its properties describe only the newest process, so earlier ones come from the
+//! journal.
 
 use std::time::Duration;
 

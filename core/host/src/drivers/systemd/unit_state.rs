@@ -67,7 +67,8 @@ impl UnitState {
         lists.flat_map(str::split_whitespace).filter_map(|bind| split_mount(bind.trim_start_matches('-')))
     }
 
-    /// Returns the unit's own variables, which systemd shows with shell quotes, and those of its files. The last one of a name applies.
+    /// Returns the unit's own variables, which systemd shows with shell quotes, and those of its files. The last one of
+    /// a name applies.
     pub(crate) fn variables(&self) -> Vec<(String, String)> {
         let own = shell_words::split(self.get(ENVIRONMENT)).unwrap_or_default();
         let in_files = self.env_texts.iter().flat_map(|(_, text)| parse_env_file(text));

@@ -213,8 +213,8 @@ fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
     Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
 }
 
-/// Lists the CAs that signed a certificate that was seen. A bundle may also contain old CAs that are no longer used, or were renewed
-/// under the same name.
+/// Lists the CAs that signed a certificate that was seen. A bundle may also contain old CAs that are no longer used, or
+/// were renewed under the same name.
 pub fn list_used_cas(facts: &ClusterFacts) -> Vec<&CertificateFacts> {
     let ports = facts
         .members

@@ -13,8 +13,8 @@ finding_codes! {
     20 REVISION_LOST,
 }
 
-/// Finds a backup with a higher revision than the cluster had afterwards, and returns it with that lower revision. A snapshot has the
-/// revision of its start and the time of its end, so those that overlap in time are not compared.
+/// Finds a backup with a higher revision than the cluster had afterwards, and returns it with that lower revision. A
+/// snapshot has the revision of its start and the time of its end, so those that overlap in time are not compared.
 fn find_higher_backup<'b>(
     facts: &ClusterFacts,
     valid: &'b [ValidBackup],
@@ -100,12 +100,14 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
         return describe_ends(&ends, Error);
     }
 
-    // A backup shows only what one member had, and a member that has lost rows can be behind the others, or ahead of them.
+    // A backup shows only what one member had, and a member that has lost rows can be behind the others, or ahead of
+    // them.
     let is_proof =
         |backup: &ValidBackup| !backup.lacks_revisions && backup.time <= facts.now && backup.revision > current;
     let is_proven = valid.iter().chain(log_ahead.map(|(end, _)| end)).any(is_proof);
 
-    // The change log may have more of the lost history than any snapshot, and a restore may have superseded the snapshot.
+    // The change log may have more of the lost history than any snapshot, and a restore may have superseded the
+    // snapshot.
     let highest = status.fullest.as_ref().filter(|fullest| fullest.revision > later).unwrap_or(highest);
     let finding = if highest.lacks_revisions {
         describe_incomplete(std::slice::from_ref(highest), &status.complete, &commands, Error)
@@ -154,7 +156,8 @@ fn describe_abandoned(
     ClusterFinding::new(severity, FindingCode::REVISION_LOST, message, remedy)
 }
 
-/// Reports states of which one lacks revisions. It may be the best or the worst one to restore, so no command of the remedy names a file.
+/// Reports states of which one lacks revisions. It may be the best or the worst one to restore, so no command of the
+/// remedy names a file.
 fn describe_incomplete(
     ends: &[ValidBackup],
     complete: &[ValidBackup],

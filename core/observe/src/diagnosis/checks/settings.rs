@@ -61,7 +61,8 @@ const SHARED_SETTINGS: [(&str, &str, ReleaseSeverity); 6] = [
 
 fn check_differences(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (name, default, severity) in SHARED_SETTINGS {
-        // A flag that is missing on the command line may be set by a variable or a file, so such a member is not compared.
+        // A flag that is missing on the command line may be set by a variable or a file, so such a member is not
+        // compared.
         let find_value = |known: &MemberFacts| match known.setting(&[name]) {
             Some(value) => Some(value.to_owned()),
             None if known.knows_all_settings && !default.is_empty() => Some(default.to_owned()),
@@ -210,8 +211,8 @@ fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_next_upgrade(facts));
 }
 
-/// Returns the severity of a bug in a running member; none if it is not worth naming. Nearly every release has a bug with a rare trigger,
-/// so a warning about those would hide the others.
+/// Returns the severity of a bug in a running member; none if it is not worth naming. Nearly every release has a bug
+/// with a rare trigger, so a warning about those would hide the others.
 fn rate_bug(facts: &ClusterFacts, known: &MemberFacts, bug: &ReleaseBug) -> Option<ReleaseSeverity> {
     if bug.needs_auth && facts.is_auth_enabled == Some(false) {
         return None;

@@ -138,7 +138,8 @@ fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_history(facts));
 }
 
-/// Returns the option that `alarm disarm` and `space recover` need for servers before 3.6, which do not report their quota.
+/// Returns the option that `alarm disarm` and `space recover` need for servers before 3.6, which do not report their
+/// quota.
 fn quota_option(facts: &ClusterFacts) -> String {
     let omits_quota = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
     let without_quota = facts.each_member().filter(|(member, _)| omits_quota(member));
@@ -250,7 +251,8 @@ fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     Some(finding.with_evidence("db_size", Value::Size(size)).with_evidence("quota", Value::Size(quota)))
 }
 
-/// Estimates when the database reaches its quota. Compactions free space, so the parts in use are compared, over at least an hour.
+/// Estimates when the database reaches its quota. Compactions free space, so the parts in use are compared, over at
+/// least an hour.
 fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let (_, quota) = facts.size_and_quota(member, known)?;
     let in_use = member.known_status()?.db_in_use;
@@ -380,8 +382,8 @@ fn observe_window(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> 
     Some(ObservedWrites { durations, period, is_weak })
 }
 
-/// Returns the writes since the last earlier run that has enough of them, or else since startup. They can show that a disk was slow,
-/// but not that it is fast.
+/// Returns the writes since the last earlier run that has enough of them, or else since startup. They can show that a
+/// disk was slow, but not that it is fast.
 fn observe_past(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
     let name = if is_fsync { FSYNC } else { COMMIT };
     let metrics = known.newest_metrics()?;

@@ -96,7 +96,8 @@ fn check_loaded(facts: &ClusterFacts, member: &MemberView, file: &HostTlsFile) -
     ))
 }
 
-/// Reports a revocation list that etcd 3.6 cannot read. That is an error if the member runs, or will run, such a version.
+/// Reports a revocation list that etcd 3.6 cannot read. That is an error if the member runs, or will run, such a
+/// version.
 pub(super) fn check_crl_format(known: &MemberFacts, version: Option<Version>) -> Option<ClusterFinding> {
     let files = &known.tls_files()?.files;
     let file = files.iter().find(|file| file.revoked.as_ref().is_some_and(|list| list.has_old_format))?;

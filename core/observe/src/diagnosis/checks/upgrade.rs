@@ -68,7 +68,8 @@ pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluster
     }
 }
 
-/// Refuses to restart members with a version if a check of the upgrade finds an error. The guards check the health of the cluster.
+/// Refuses to restart members with a version if a check of the upgrade finds an error. The guards check the health of
+/// the cluster.
 pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &ClusterInspection) -> Vec<StepRefusal> {
     let view = &facts.view;
     let minor = to.cluster_version();
@@ -225,8 +226,8 @@ fn check_minor_upgrade(
     findings.push(VersionFinding::new(Info, ErrorCode::WAY_BACK, message, "save a snapshot first"));
 }
 
-/// Checks that authentication is off for an upgrade to 3.5. Members of 3.4 and 3.5 cannot read each other's raft entries about users.
-/// Changes of users during the upgrade would make the members differ permanently.
+/// Checks that authentication is off for an upgrade to 3.5. Members of 3.4 and 3.5 cannot read each other's raft
+/// entries about users. Changes of users during the upgrade would make the members differ permanently.
 fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding> {
     let (severity, message) = match auth {
         Ok(false) => return None,
@@ -400,7 +401,8 @@ fn convert_finding(found: ClusterFinding) -> VersionFinding {
     }
 }
 
-/// Reports settings that the target version does not support. If the settings of a member are unknown, all removed settings are listed.
+/// Reports settings that the target version does not support. If the settings of a member are unknown, all removed
+/// settings are listed.
 pub fn check_settings(
     view: &ClusterView,
     to: Version,
@@ -478,7 +480,8 @@ fn build_setting_finding(
     finding.with_source(row.source)
 }
 
-/// Formats a setting as a flag, variable or config entry. Only an unsupported value is included, because others may be secret.
+/// Formats a setting as a flag, variable or config entry. Only an unsupported value is included, because others may be
+/// secret.
 fn format_setting(setting: &StartSetting, value: Option<&str>) -> String {
     let value = value.map(|value| format!("={value}")).unwrap_or_default();
     match setting.origin {
@@ -540,11 +543,12 @@ fn check_leftovers(
 }
 
 const V2_STORE: &str = "https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/#v2-store";
-// Observed with 3.5.35, 3.6.16 and 3.7.3: a member that is upgraded from one to the next within a few entries exits with `panic: unmarshal
-// should never fail`. A restart with 3.6 prevents that, because it writes a snapshot.
+// Observed with 3.5.35, 3.6.16 and 3.7.3: a member that is upgraded from one to the next within a few entries exits
+// with `panic: unmarshal should never fail`. A restart with 3.6 prevents that, because it writes a snapshot.
 const V2_ENTRIES: &str = "https://github.com/etcd-io/etcd/blob/v3.6.14/server/etcdserver/server.go#L1978";
 
-/// Reports v2 keys, users and roles. 3.6 does not start with them in the v2 store, and panics on v2 requests in the WAL.
+/// Reports v2 keys, users and roles. 3.6 does not start with them in the v2 store, and panics on v2 requests in the
+/// WAL.
 fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
     let (message, remedy) = match left {
         V2Leftovers { requests: 1.., .. } => (

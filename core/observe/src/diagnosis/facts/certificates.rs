@@ -250,7 +250,8 @@ async fn read_members(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Clust
     Ok(facts)
 }
 
-/// An expired certificate may keep the members from being listed. Until a started member has a quorum, only its peer port presents one.
+/// An expired certificate may keep the members from being listed. Until a started member has a quorum, only its peer
+/// port presents one.
 async fn read_without_hosts(ctx: &CallContext<'_>, error: Error, list: &mut CertificateList) -> Result<ClusterFacts> {
     let cluster = ctx.require_cluster()?;
     if let Some(view) = view_of_earlier_run(ctx, &error) {

@@ -1,5 +1,5 @@
-//! Followers that cannot connect to the leader. Raft works if either of two members can connect to the other, and their metrics then
-//! show a link. But a follower forwards lease requests over a connection of its own, so these fail.
+//! Followers that cannot connect to the leader. Raft works if either of two members can connect to the other, and their
+//! metrics then show a link. But a follower forwards lease requests over a connection of its own, so these fail.
 
 use etcdsh_base::id::{LeaseId, MemberId};
 use etcdsh_base::units::escape_word;

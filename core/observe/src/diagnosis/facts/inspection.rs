@@ -1,5 +1,5 @@
-//! Facts for a change of the version that the status of the members lacks: whether authentication is enabled, the settings of the
-//! members' processes, and their leftovers of the v2 API.
+//! Facts for a change of the version that the status of the members lacks: whether authentication is enabled, the
+//! settings of the members' processes, and their leftovers of the v2 API.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Healthy voters that are not connected to each other. The cluster serves as long as one voter is connected to a quorum, but it
-//! tolerates fewer failures than the number of healthy voters suggests.
+//! Healthy voters that are not connected to each other. The cluster serves as long as one voter is connected to a
+//! quorum, but it tolerates fewer failures than the number of healthy voters suggests.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ const RECONNECT_TIME: Duration = Duration::from_secs(1);
 pub struct BrokenLinks(pub Vec<(MemberId, MemberId)>);
 
 impl BrokenLinks {
-    /// Reads the links of the healthy voters, twice if one is missing. A link is not broken if the metrics of an end are unknown.
+    /// Reads the links of the healthy voters, twice if one is missing. A link is not broken if the metrics of an end
+    /// are unknown.
     ///
     /// # Errors
     /// The call was interrupted.
@@ -73,8 +74,8 @@ impl BrokenLinks {
         BrokenLinks(broken)
     }
 
-    /// Lowers a tolerance that was counted from the voters to the number of failures after which a voter is still connected to a
-    /// quorum. The result is negative if none is connected to a quorum now.
+    /// Lowers a tolerance that was counted from the voters to the number of failures after which a voter is still
+    /// connected to a quorum. The result is negative if none is connected to a quorum now.
     pub fn limit_tolerance(&self, view: &ClusterView, counted: i64) -> i64 {
         if self.0.is_empty() {
             return counted;
@@ -87,7 +88,8 @@ impl BrokenLinks {
         fewest.map_or(counted, |failures| to_i64(failures) - 1)
     }
 
-    /// Returns whether this number of failures, among the voters from the index `first` on, can leave no voter connected to a quorum.
+    /// Returns whether this number of failures, among the voters from the index `first` on, can leave no voter
+    /// connected to a quorum.
     fn can_lose_quorum(&self, voters: &[MemberId], first: usize, failures: usize, quorum: usize) -> bool {
         if failures == 0 {
             let is_linked = |a: MemberId, b: MemberId| !self.0.contains(&(a, b)) && !self.0.contains(&(b, a));
@@ -102,8 +104,9 @@ impl BrokenLinks {
     }
 }
 
-/// Returns true for the link between the leader and a follower that serves, whose reads have just passed over it. The metrics can deny
-/// such a link for good, if a request to a former address of the peer fails after the connection is made.
+/// Returns true for the link between the leader and a follower that serves, whose reads have just passed over it. The
+/// metrics can deny such a link for good, if a request to a former address of the peer fails after the connection is
+/// made.
 pub(crate) fn is_link_in_use(view: &ClusterView, one: MemberId, other: MemberId) -> bool {
     let ends = [one, other];
     let has_leader = view.leader().is_some_and(|leader| ends.contains(&leader.member.id));

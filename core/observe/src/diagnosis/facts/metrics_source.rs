@@ -1,4 +1,5 @@
-//! Finds and reads the metrics of a member: at the URL in the profile, at its client port, or else at the port that its host names.
+//! Finds and reads the metrics of a member: at the URL in the profile, at its client port, or else at the port that its
+//! host names.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

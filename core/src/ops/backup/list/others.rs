@@ -95,7 +95,8 @@ fn describe_recovery(catalog: &BackupCatalog) -> Vec<String> {
     lines
 }
 
-/// Finds at most `limit` snapshots of other tools, the newest first. Files with metadata are backups, whatever their name.
+/// Finds at most `limit` snapshots of other tools, the newest first. Files with metadata are backups, whatever their
+/// name.
 async fn find_others(repository: &BackupRepository, catalog: &BackupCatalog, limit: usize) -> Result<Vec<BackupRow>> {
     let is_other =
         |path: &PathBuf| !has_backup_name(path) && catalog.snapshots.backups.iter().all(|backup| backup.path != *path);

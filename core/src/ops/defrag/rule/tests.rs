@@ -12,8 +12,8 @@ use rstest::rstest;
 use super::*;
 use super::{ExpressionType, RuleErrorKind};
 
-/// Returns a cluster with a leader that uses 100 of 400 MB, a follower that lags by 20 and reports no quota, a member that is down, and a
-/// learner.
+/// Returns a cluster with a leader that uses 100 of 400 MB, a follower that lags by 20 and reports no quota, a member
+/// that is down, and a learner.
 fn cluster() -> ClusterView {
     let mut members = vec![
         build_member(1, TestMemberState::Healthy, false, Some(1), 0),

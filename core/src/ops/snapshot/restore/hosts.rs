@@ -155,7 +155,8 @@ impl PlannedRestore {
         Ok(())
     }
 
-    /// Checks that members with the same name have the same peer URLs as in the snapshot. Otherwise the others would use outdated URLs.
+    /// Checks that members with the same name have the same peer URLs as in the snapshot. Otherwise the others would
+    /// use outdated URLs.
     fn check_peer_urls_unchanged(&self, old: &ClusterView) -> Result<(), RestoreRefusal> {
         for new in &self.new.members {
             let Some(current) = find_by_name(old, &new.spec.name) else { continue };
@@ -170,8 +171,8 @@ impl PlannedRestore {
         Ok(())
     }
 
-    /// Checks that the configured user can log in to the restored cluster and compare its members. Authentication is enabled there if it
-    /// was in the snapshot.
+    /// Checks that the configured user can log in to the restored cluster and compare its members. Authentication is
+    /// enabled there if it was in the snapshot.
     fn check_login(&self, ctx: &CallContext<'_>) -> Result<()> {
         let profile = ctx.require_cluster()?.profile();
         let records = &self.checked.records;
@@ -198,8 +199,9 @@ impl PlannedRestore {
         }
     }
 
-    /// Checks that no old member still runs that is not part of the new cluster. If none responds, the old members are those in the
-    /// snapshot, unless the new cluster shares no peer URL with them: then it is a copy, and replaces none.
+    /// Checks that no old member still runs that is not part of the new cluster. If none responds, the old members are
+    /// those in the snapshot, unless the new cluster shares no peer URL with them: then it is a copy, and replaces
+    /// none.
     async fn check_old_members_stopped(&self, ctx: &CallContext<'_>) -> Result<()> {
         let members = self.list_old_members();
         let urls = members.iter().flat_map(|member| &member.peer_urls);
@@ -274,7 +276,8 @@ impl PlannedRestore {
             has_endpoint || others.clone().any(|urls| same_urls(&urls, &member.peer_urls))
         };
         if stored.iter().any(is_in_profile) {
-            // Those hosts may be unreadable. A snapshot has no cluster ID, but it follows from the members unless they have changed.
+            // Those hosts may be unreadable. A snapshot has no cluster ID, but it follows from the members unless they
+            // have changed.
             let known = self.new.origins.iter().find_map(|origin| origin.parse().ok());
             self.new.replaces.push(known.unwrap_or_else(|| etcdsh_storage::restore::NewCluster::compute_id(stored)));
         }
@@ -346,7 +349,8 @@ impl PlannedRestore {
         Err(RestoreRefusal::ClusterChanged { cluster_id, run: resumed.run.clone(), token: self.new.token.clone() })
     }
 
-    /// Checks that too few old members run for a quorum. The old cluster did not respond, but could serve clients that reach it.
+    /// Checks that too few old members run for a quorum. The old cluster did not respond, but could serve clients that
+    /// reach it.
     async fn check_no_quorum_running(&self, ctx: &CallContext<'_>, views: &[HostView], source: Error) -> Result<()> {
         let hosts = list_hosts(ctx)?;
         let read_process_id = async |host: &MemberDriver| match self.new.find_member(host.member_name()) {
@@ -416,8 +420,8 @@ impl PlannedRestore {
     }
 }
 
-/// Returns the state of the cluster to replace, for `--live` and `--hosts`. It is none if no member responds. The error is set if too few
-/// members respond to know that the cluster is down.
+/// Returns the state of the cluster to replace, for `--live` and `--hosts`. It is none if no member responds. The error
+/// is set if too few members respond to know that the cluster is down.
 pub(super) async fn observe_old_cluster(
     ctx: &CallContext<'_>,
     args: &Args,
@@ -466,7 +470,8 @@ pub(super) fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -
     Ok(staging)
 }
 
-/// Returns an error if the voters with unknown state could be a quorum, so that the cluster may still serve other clients.
+/// Returns an error if the voters with unknown state could be a quorum, so that the cluster may still serve other
+/// clients.
 fn find_unreachable_quorum(old: &ClusterView) -> Option<Error> {
     // etcd 3.4 returns its status without authentication, but not reads.
     let is_known = |voter: &&MemberView| {
@@ -508,8 +513,8 @@ fn check_host_identity(
     Ok(())
 }
 
-/// Returns the number of voters of the old cluster. If none responds, it is estimated from the snapshot, and limited to the number of
-/// hosts: members may have been removed since, and etcd 3.4 keeps members from before a restore.
+/// Returns the number of voters of the old cluster. If none responds, it is estimated from the snapshot, and limited to
+/// the number of hosts: members may have been removed since, and etcd 3.4 keeps members from before a restore.
 fn count_old_voters(old: Option<&ClusterView>, snapshot: &[Member], hosts: usize) -> usize {
     if let Some(old) = old {
         return old.voters().count();

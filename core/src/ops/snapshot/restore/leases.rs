@@ -1,4 +1,5 @@
-//! The locks and leaders that a restore brings back. Patroni promotes the node that its leader key names, however far that lags.
+//! The locks and leaders that a restore brings back. Patroni promotes the node that its leader key names, however far
+//! that lags.
 
 use etcdsh_base::file::{NewFile, StagingDir};
 use etcdsh_host::{CopiedPart, MemberDriver};

@@ -114,8 +114,8 @@ impl PlannedRestore {
         self.is_in_snapshot(member) || self.new.origins.contains(&cluster.to_string())
     }
 
-    /// Returns the revision above which the data of a member are newer; none if its revisions are not comparable. For a cluster that was
-    /// restored on this host, it is its initial revision.
+    /// Returns the revision above which the data of a member are newer; none if its revisions are not comparable. For a
+    /// cluster that was restored on this host, it is its initial revision.
     fn find_limit(&self, ctx: &CallContext<'_>, member: MemberId, cluster: ClusterId) -> Option<Revision> {
         if self.is_of_origin(member, cluster) {
             Some(Revision(self.checked.span.newest_revision()))
@@ -220,7 +220,8 @@ impl PlannedRestore {
     }
 }
 
-/// Counts the revisions after a limit that have changed a key of etcdsh, up to the first one that has changed another key.
+/// Counts the revisions after a limit that have changed a key of etcdsh, up to the first one that has changed another
+/// key.
 async fn count_own_revisions(ctx: &CallContext<'_>, host: &MemberDriver, limit: Revision) -> Result<usize> {
     let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
     let Some(database) = host.copy_disk(ctx, CopiedPart::All(u64::MAX), staging.path()).await?.database else {

@@ -73,8 +73,8 @@ args! {
         skip_hash_check: bool,
         /// Timeout for each step on a member's host, and for all members to become healthy.
         wait: ElapsedTime = "2min",
-        /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data, writes_missing, leader_differs,
-        /// claims_remain, selinux_relabel, runtime_untested, platform_untested.
+        /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data, writes_missing,
+        /// leader_differs, claims_remain, selinux_relabel, runtime_untested, platform_untested.
         allow: Vec<RestoreRefusalCode>,
         /// Run all checks, but change nothing.
         dry_run: bool,
@@ -102,7 +102,8 @@ record! {
         data_dir: String,
         /// The path to which the old data directory was archived.
         data_dir_aside: Option<String>,
-        /// The command that restores this member alone: etcdutl 3.5.10 or later, or etcdsh for options that etcdutl lacks.
+        /// The command that restores this member alone: etcdutl 3.5.10 or later, or etcdsh for options that etcdutl
+        /// lacks.
         command: String,
         /// With `--data-dirs`, the command that starts etcd on the new data directory. It has no TLS options.
         start_command: Option<String>,
@@ -340,7 +341,8 @@ pub(crate) fn is_restore(run: &RunRecord) -> bool {
     [SnapshotRestorePlan::SPEC.name, RestoreCluster::SPEC.name].contains(&run.operation.as_str())
 }
 
-/// Resumes a restore for `change resume`, which has the report of a change. Its summary ends with the failed checks and the advice.
+/// Resumes a restore for `change resume`, which has the report of a change. Its summary ends with the failed checks and
+/// the advice.
 pub(crate) async fn resume_restore(
     ctx: &CallContext<'_>,
     operation: &'static str,
@@ -658,8 +660,8 @@ fn choose_bump_and_token(args: &Args, given: Option<u64>, bump: &mut RevisionBum
     (by, token)
 }
 
-/// Returns the members of the snapshot with their names. etcd before 3.5.20 does not save the names of added members, so missing names come
-/// from the running cluster, or from the hosts by the member IDs in their data.
+/// Returns the members of the snapshot with their names. etcd before 3.5.20 does not save the names of added members,
+/// so missing names come from the running cluster, or from the hosts by the member IDs in their data.
 async fn add_member_names(
     ctx: &CallContext<'_>,
     args: &Args,
@@ -720,7 +722,8 @@ fn list_voter_urls(members: &[Member], source_name: &'static str) -> Result<Vec<
         return Err(UnusableMembers { source_name, reason: "there are no voters".to_owned() }.into());
     }
 
-    // etcd 3.5.0 to 3.5.19 does not save changed peer URLs, such as those of a member that started with etcd's defaults.
+    // etcd 3.5.0 to 3.5.19 does not save changed peer URLs, such as those of a member that started with etcd's
+    // defaults.
     if let Some(local) = find_local_only(voters()) {
         let reason = format!(
             "{} has the peer URL {}, which other members cannot reach",

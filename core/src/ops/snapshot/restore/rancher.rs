@@ -33,7 +33,8 @@ impl PlannedRestore {
         Err(PlanRefused { operation, refusals: vec![refusal] })
     }
 
-    /// Returns the platform whose steps take the place of the commands for etcd. Other members mean a copy on plain etcd.
+    /// Returns the platform whose steps take the place of the commands for etcd. Other members mean a copy on plain
+    /// etcd.
     pub(super) fn own_procedure(&self) -> Option<RancherProduct> {
         let is_by_hand = !self.args.hosts && self.args.data_dirs.is_none();
         if !is_by_hand || !self.args.initial_cluster.is_empty() {

@@ -1,4 +1,5 @@
-//! The new cluster of `cluster recover`. It is built like that of a restore, after the planner has made the checks on the data.
+//! The new cluster of `cluster recover`. It is built like that of a restore, after the planner has made the checks on
+//! the data.
 
 use etcdsh_backup::hints::find_backup;
 use etcdsh_base::args::{Args as _, complete_args};

@@ -82,7 +82,8 @@ impl PlannedRestore {
         options
     }
 
-    /// Returns the command that starts a member. The client URLs are those in the snapshot, unless the member has moved.
+    /// Returns the command that starts a member. The client URLs are those in the snapshot, unless the member has
+    /// moved.
     fn build_start_command(&self, member: &RestoreMember) -> String {
         let spec = &member.spec;
         let peer_urls = &member.peer_urls;
@@ -155,8 +156,8 @@ impl PlannedRestore {
         }
     }
 
-    /// Returns the member of the snapshot's cluster with the newest revision, if that is newer than the snapshot. Revisions of a restored
-    /// cluster are raised, and cannot be compared with the snapshot's.
+    /// Returns the member of the snapshot's cluster with the newest revision, if that is newer than the snapshot.
+    /// Revisions of a restored cluster are raised, and cannot be compared with the snapshot's.
     pub(super) fn find_newer_member(&self) -> Option<(Revision, String)> {
         // A point-in-time recovery discards newer data on purpose.
         if split_point_in_time(&self.args.file).is_some() {
@@ -281,7 +282,8 @@ impl PlannedRestore {
     }
 }
 
-/// Returns true if only the call's profile has the object storage settings of a file. `snapshot restore` has no profile.
+/// Returns true if only the call's profile has the object storage settings of a file. `snapshot restore` has no
+/// profile.
 fn needs_profile(ctx: &CallContext<'_>, file: &Path) -> bool {
     let describe = |profile| format!("{:?}", find_object_storage_settings(file, profile, ctx.caller_dirs()).ok());
     is_bucket_url(file) && describe(ctx.require_settings().ok()) != describe(None)

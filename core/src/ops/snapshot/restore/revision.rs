@@ -1,9 +1,9 @@
 //! The initial revision of a restored cluster, and the token from which a resumed restore reads it.
 //!
-//! A client remembers the last revision that it has seen. If the restored cluster reaches that revision a second time, the client mistakes
-//! old values for new ones, without any error. So the revision must start above everything that clients have seen: the newest known
-//! revision, and the writes since then. etcd's documentation proposes 1000000000, which is enough for a week of 1500 writes per second. A
-//! revision has room for nine billion such bumps.
+//! A client remembers the last revision that it has seen. If the restored cluster reaches that revision a second time,
+//! the client mistakes old values for new ones, without any error. So the revision must start above everything that
+//! clients have seen: the newest known revision, and the writes since then. etcd's documentation proposes 1000000000,
+//! which is enough for a week of 1500 writes per second. A revision has room for nine billion such bumps.
 
 use std::path::Path;
 use std::time::Duration;
@@ -161,11 +161,12 @@ pub(crate) fn recommend_for_snapshot(
 
 const FINGERPRINT_DIGITS: usize = 8;
 
-/// The inputs that define restored data, except the bump. The token of a restore on hosts depends on all of them, and so do the IDs in the
-/// data, by which a resumed restore recognizes restored members.
+/// The inputs that define restored data, except the bump. The token of a restore on hosts depends on all of them, and
+/// so do the IDs in the data, by which a resumed restore recognizes restored members.
 ///
-/// The token is `BASE-NONCE-BUMP-FINGERPRINT`. It has the bump, because the recommended one may have grown when the restore is resumed. With
-/// the nonce, only a token from an earlier run resumes a restore: reusing the same base starts a new restore.
+/// The token is `BASE-NONCE-BUMP-FINGERPRINT`. It has the bump, because the recommended one may have grown when the
+/// restore is resumed. With the nonce, only a token from an earlier run resumes a restore: reusing the same base starts
+/// a new restore.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenInputs<'c> {
     /// The SHA-256 of the file's data, in hex.

@@ -126,7 +126,8 @@ async fn compare_with_view(
     if compacted.is_some_and(|compacted| compacted >= revision) {
         return Ok(report_compacted(CLUSTER, revision, compacted));
     }
-    // Right after a compaction to the newest revision, members report the previous compaction, which the file no longer has.
+    // Right after a compaction to the newest revision, members report the previous compaction, which the file no longer
+    // has.
     if ours.compacted.is_some_and(|compacted| compacted >= revision) {
         return Ok(report_compacted(CLUSTER, revision, ours.compacted));
     }

@@ -184,8 +184,8 @@ pub(super) fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Op
     Some(new_finding(VerifySeverity::Error, ErrorCode::LOG_INCOMPLETE, message, DOES_NOT_START))
 }
 
-/// Compares the members of the database with those of the v2 store, which etcd up to 3.5 uses. Also looks for v2 data, with which etcd 3.6
-/// does not start.
+/// Compares the members of the database with those of the v2 store, which etcd up to 3.5 uses. Also looks for v2 data,
+/// with which etcd 3.6 does not start.
 pub(super) fn check_v2_store(
     records: &ClusterRecords,
     log: &WalSummary,

@@ -76,7 +76,8 @@ pub struct BoltFile {
     length: u64,
     meta_pages: MetaPages,
     control: Arc<ReadControl>,
-    /// The SHA-256 at its end. It is read with the meta pages, so that a snapshot that overwrites this one does not match it.
+    /// The SHA-256 at its end. It is read with the meta pages, so that a snapshot that overwrites this one does not
+    /// match it.
     stored_hash: Option<[u8; 32]>,
     /// The SHA-256 at its end was checked and matches.
     is_hash_verified: AtomicBool,
@@ -160,8 +161,8 @@ impl BoltFile {
         Ok(image)
     }
 
-    /// Opens a member's database as of its last transaction, and as of the one before. Each has only the pages that are left of a
-    /// truncated file. Without a valid meta page, the root is page 0, so that every page counts as free.
+    /// Opens a member's database as of its last transaction, and as of the one before. Each has only the pages that are
+    /// left of a truncated file. Without a valid meta page, the root is page 0, so that every page counts as free.
     pub(in crate::format) fn open_transactions(path: &Path, control: &Arc<ReadControl>) -> Result<Vec<Self>> {
         let last = Self::open_transaction(path, control, None)?;
         match last.meta_pages.other {
@@ -211,8 +212,8 @@ impl BoltFile {
         if let Err(std::fs::TryLockError::WouldBlock) = file.try_lock_shared() {
             return Err(file_error(StorageFileError::InUse));
         }
-        // An etcd that starts now must not wait for a reader. Its writes change the file's modification time, which is checked
-        // later.
+        // An etcd that starts now must not wait for a reader. Its writes change the file's modification time, which is
+        // checked later.
         let _ = file.unlock();
 
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
@@ -385,8 +386,8 @@ impl BoltFile {
         }
     }
 
-    /// Checks that the file did not change while it was read. If its modification time has changed, a second SHA-256 decides: in a
-    /// mounted bucket, the time of a new file changes for some seconds, until the upload is complete.
+    /// Checks that the file did not change while it was read. If its modification time has changed, a second SHA-256
+    /// decides: in a mounted bucket, the time of a new file changes for some seconds, until the upload is complete.
     ///
     /// # Errors
     /// The file has changed.

@@ -6,7 +6,8 @@
 //! | page size | page size | meta page 1, of the previous transaction, with the same root |
 //! | 2 × page size | | pages that existed before, if any, and the appended pages |
 //!
-//! Both meta pages are like those in a snapshot from a member. Neither has a freelist, because etcd finds free pages itself.
+//! Both meta pages are like those in a snapshot from a member. Neither has a freelist, because etcd finds free pages
+//! itself.
 
 use std::collections::BTreeMap;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -125,8 +126,8 @@ impl<W: Write + Seek> BoltWriter<W> {
     }
 }
 
-// Writes a tree from the lowest key to the highest. Each page is written when it is full. Only the first keys and numbers of
-// its children are kept for a branch, so that memory is bounded for any number of rows.
+// Writes a tree from the lowest key to the highest. Each page is written when it is full. Only the first keys and
+// numbers of its children are kept for a branch, so that memory is bounded for any number of rows.
 
 /// The fewest children of a branch, as in bbolt.
 const MIN_CHILDREN: usize = 2;
@@ -246,8 +247,8 @@ impl PendingBranch {
     }
 }
 
-/// Writes the branches of the remaining children: one, or two if one would be longer than `most`. Two are enough, because at
-/// most one child exceeds a full page.
+/// Writes the branches of the remaining children: one, or two if one would be longer than `most`. Two are enough,
+/// because at most one child exceeds a full page.
 pub(super) fn write_last_branches<W: Write + Seek>(
     out: &mut BoltWriter<W>,
     mut children: Vec<ChildPage>,

@@ -50,8 +50,8 @@ pub fn with_hash(mut file: Vec<u8>) -> Vec<u8> {
     file
 }
 
-/// Corrects the checksums of the meta pages and the SHA-256 at the end, if there is one. The meta pages then have no more pages
-/// than the file.
+/// Corrects the checksums of the meta pages and the SHA-256 at the end, if there is one. The meta pages then have no
+/// more pages than the file.
 pub fn fix_checksums(mut file: Vec<u8>) -> Vec<u8> {
     let size = u32_at(&file, 24).filter(|size| size.is_power_of_two() && meta_page::PAGE_SIZES.contains(size));
     let size = size.unwrap_or(PAGE as u32) as usize;

@@ -1,4 +1,5 @@
-//! The two meta pages. Transactions write them in turn, so that the previous one is still valid if the newer one is torn.
+//! The two meta pages. Transactions write them in turn, so that the previous one is still valid if the newer one is
+//! torn.
 //!
 //! | offset in page | bytes | field |
 //! | -------------- | ----- | --- |
@@ -145,7 +146,8 @@ impl MetaPage {
 }
 
 impl MetaPages {
-    /// Chooses the page in use like bbolt: the valid one with the higher transaction ID. In a snapshot, that is always page 0.
+    /// Chooses the page in use like bbolt: the valid one with the higher transaction ID. In a snapshot, that is always
+    /// page 0.
     ///
     /// # Errors
     /// Neither page is valid.

@@ -94,8 +94,9 @@ impl BranchElement {
     }
 }
 
-/// The bytes of a page that are left for keys and values. bbolt writes keys and values one after another, so each byte belongs
-/// to one element. If elements could share bytes, a page of a few megabytes could have rows of hundreds of gigabytes.
+/// The bytes of a page that are left for keys and values. bbolt writes keys and values one after another, so each byte
+/// belongs to one element. If elements could share bytes, a page of a few megabytes could have rows of hundreds of
+/// gigabytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PageSpace(usize);
 

@@ -30,7 +30,8 @@ pub(super) struct PageBuilder {
     data: Vec<u8>,
 }
 
-/// An element without the position of its key, which depends on the number of elements; `start` is the offset in the data.
+/// An element without the position of its key, which depends on the number of elements; `start` is the offset in the
+/// data.
 #[derive(Debug)]
 struct PendingElement {
     words: [u32; 4],

@@ -1,5 +1,5 @@
-//! Copies a database by appending the changed pages to the old ones. No freelist has to be updated: etcd keeps none, so that
-//! every page that the new root does not lead to is free.
+//! Copies a database by appending the changed pages to the old ones. No freelist has to be updated: etcd keeps none, so
+//! that every page that the new root does not lead to is free.
 //!
 //! | pages | |
 //! | ----- | --- |

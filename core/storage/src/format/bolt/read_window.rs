@@ -1,5 +1,5 @@
-//! The part of a file in memory: one page, or several where the tree has them in the order of the file. The following pages
-//! then need no further system call.
+//! The part of a file in memory: one page, or several where the tree has them in the order of the file. The following
+//! pages then need no further system call.
 
 use std::ops::Range;
 
@@ -11,8 +11,8 @@ use crate::format::storage_error::{Result, StorageError};
 const MAX_READ_AHEAD: usize = 64 << 10;
 /// The largest distance between pages that follow one another. Branches may lie between leaves.
 const MAX_GAP: u64 = 64 << 10;
-/// The largest size of a page with its overflow pages, in bytes. etcd may put up to four large values into one page, and warns
-/// of values above 10 MiB.
+/// The largest size of a page with its overflow pages, in bytes. etcd may put up to four large values into one page,
+/// and warns of values above 10 MiB.
 pub(in crate::format) const MAX_PAGE_SIZE: u64 = 64 << 20;
 
 #[derive(Debug, Default)]
@@ -67,7 +67,8 @@ impl ReadWindow {
         if let Some(gate) = gate
             && !gate.has_read(end)
         {
-            // Without the cache, one page near the end of the file would delay the whole walk until the SHA-256 is done.
+            // Without the cache, one page near the end of the file would delay the whole walk until the SHA-256 is
+            // done.
             if !image.read_if_cached(buffer, offset) {
                 gate.wait_until_read(end);
                 image.read_at(buffer, offset)?;

@@ -1,5 +1,5 @@
-//! Walks through the whole file: every bucket in the order of their names, every row in the order of their keys, every page
-//! once. Several checks can share this walk as one [`DatabaseVisitor`].
+//! Walks through the whole file: every bucket in the order of their names, every row in the order of their keys, every
+//! page once. Several checks can share this walk as one [`DatabaseVisitor`].
 
 use super::bolt_file::{BoltError, BoltFile};
 use super::bucket::BoltBucket;
@@ -105,8 +105,8 @@ fn report_error(visitor: &mut impl DatabaseVisitor, problem: StorageError) -> Re
     if problem.stops_reading() { Err(problem) } else { visitor.handle_error(problem) }
 }
 
-// The freelist. etcd writes none, and finds free pages by walking the tree. A file that another bbolt tool wrote to may have
-// one. An error in it loses no data.
+// The freelist. etcd writes none, and finds free pages by walking the tree. A file that another bbolt tool wrote to may
+// have one. An error in it loses no data.
 //
 // | offset in page | bytes | field |
 // | -------------- | ----- | --- |
@@ -223,11 +223,11 @@ fn read_entries(
     Ok(())
 }
 
-// Rows left in free pages. bbolt never overwrites a page in use: it writes changes to free pages, and frees the old ones. So
-// free pages show older data, and newer data if the database was written to afterwards.
+// Rows left in free pages. bbolt never overwrites a page in use: it writes changes to free pages, and frees the old
+// ones. So free pages show older data, and newer data if the database was written to afterwards.
 
-/// Passes the rows of the leaves among the unused pages to `take`, in each leaf from the last row on, until `take` returns
-/// false for that leaf. Pages that are not leaves or were partly overwritten are skipped.
+/// Passes the rows of the leaves among the unused pages to `take`, in each leaf from the last row on, until `take`
+/// returns false for that leaf. Pages that are not leaves or were partly overwritten are skipped.
 ///
 /// # Errors
 /// The file cannot be read, or the reading was stopped.

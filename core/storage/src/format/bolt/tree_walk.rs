@@ -12,7 +12,8 @@ use super::survey::TreeShape;
 use crate::format::read_ahead::ReadGate;
 use crate::format::storage_error::{FileLocation, Result, StorageError, StorageFileError};
 
-/// The largest depth of a tree. A tree of 2^28 pages has six levels if each branch has the fewest children that bbolt allows.
+/// The largest depth of a tree. A tree of 2^28 pages has six levels if each branch has the fewest children that bbolt
+/// allows.
 pub(super) const MAX_LEVELS: usize = 32;
 /// The largest size of a branch in bytes. bbolt splits a branch that is longer than a page and has more than four keys.
 const MAX_BRANCH_SIZE: u64 = 1 << 20;

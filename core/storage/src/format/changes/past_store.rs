@@ -1,7 +1,8 @@
 //! The store at a past revision: the rows of a base snapshot, and then one row for each event. Event *i* of revision
 //! *R* is the row (*R*, *i*).
 //!
-//! Memory: up to 24 bytes for each key, a bit for each row if the result is compacted, and about 60 bytes for each lease.
+//! Memory: up to 24 bytes for each key, a bit for each row if the result is compacted, and about 60 bytes for each
+//! lease.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter};
@@ -84,8 +85,8 @@ pub struct PastStore<'p> {
 /// A transaction ID that no database reaches by counting: "etcdsh" in ASCII.
 const EXTRACTED_MARK: u64 = 0x6574_6364_7368;
 
-/// Returns true for a file that `backup extract` has built from a change log. It has the Raft index of its base snapshot, so it has
-/// writes that follow that index. etcd removes the mark with its first transaction.
+/// Returns true for a file that `backup extract` has built from a change log. It has the Raft index of its base
+/// snapshot, so it has writes that follow that index. etcd removes the mark with its first transaction.
 pub fn is_extracted(image: &BoltFile) -> bool {
     image.active_meta().transaction == EXTRACTED_MARK + 1
 }
@@ -111,8 +112,8 @@ impl PastStore<'_> {
         hash_rows(self.base, None, compacted, &mut |take| self.walk_rows(take, &mut |_| ()).map(drop))
     }
 
-    /// Writes a snapshot with its SHA-256 into an empty file that is open for reading and writing. The caller syncs it. The base's
-    /// [`BoltFile::read_control`] stops the work. A file for the user is marked; see [`is_extracted`].
+    /// Writes a snapshot with its SHA-256 into an empty file that is open for reading and writing. The caller syncs it.
+    /// The base's [`BoltFile::read_control`] stops the work. A file for the user is marked; see [`is_extracted`].
     ///
     /// # Errors
     /// The base snapshot or a segment is corrupt, a revision is missing, or the file cannot be written.
@@ -265,8 +266,8 @@ impl PastStore<'_> {
         Ok(rows)
     }
 
-    /// Appends the SHA-256 of a database, and returns the new size with the hash. The first pages are written last, so the file is read
-    /// again.
+    /// Appends the SHA-256 of a database, and returns the new size with the hash. The first pages are written last, so
+    /// the file is read again.
     fn append_hash(&self, file: &DataFile, path: &Path) -> Result<(u64, String)> {
         let file_error = |cause: StorageFileError| Error::from(StorageError::new(FileLocation::for_file(path), cause));
         let failed = |error: io::Error| file_error(StorageFileError::Write(error));

@@ -234,7 +234,8 @@ fn leases_have_the_ttl_of_their_time() {
     assert_eq!(list_leases(7), (vec![(2, 60), (8, GUESSED_LEASE_TTL), (77, 900)], 1));
 }
 
-/// Writes 1,000,000 events of 300 bytes: 800,000 puts, a tenth of them with leases, and one transaction of 200,000 deletions.
+/// Writes 1,000,000 events of 300 bytes: 800,000 puts, a tenth of them with leases, and one transaction of 200,000
+/// deletions.
 fn write_million_changes(path: &Path) {
     let file = std::io::BufWriter::new(File::create(path).unwrap());
     let mut writer = ChangeWriter::new(flate2::write::GzEncoder::new(file, flate2::Compression::fast()));

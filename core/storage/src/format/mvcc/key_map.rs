@@ -1,8 +1,9 @@
 //! A map from keys to small values, which takes 10 bytes and the value for each key, however long the key is.
 //!
-//! Keys are stored as 80-bit fingerprints, which differ in each read. With ten million keys, two of them collide in one of 24 billion
-//! reads. The entries are one sorted list, into which changes are merged in batches. Unlike a hash table, the list has no free entries,
-//! needs no second copy to grow, and does not slow down when it outgrows the CPU's caches.
+//! Keys are stored as 80-bit fingerprints, which differ in each read. With ten million keys, two of them collide in one
+//! of 24 billion reads. The entries are one sorted list, into which changes are merged in batches. Unlike a hash table,
+//! the list has no free entries, needs no second copy to grow, and does not slow down when it outgrows the CPU's
+//! caches.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -63,7 +64,8 @@ impl<T: Copy + Default> KeyMap<T> {
         }
     }
 
-    /// Merges from the end, so that the list is changed in place. The stable sort keeps the order of changes to the same key.
+    /// Merges from the end, so that the list is changed in place. The stable sort keeps the order of changes to the
+    /// same key.
     fn merge_changes(&mut self) {
         let KeyMap { pending, entries, .. } = self;
         pending.sort_by_key(KeyMapEntry::fingerprint);

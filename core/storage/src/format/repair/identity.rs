@@ -88,8 +88,8 @@ impl ClusterIdentity {
     }
 }
 
-/// Applies a member change from the WAL, unless etcd rejected it. etcd validates changes when it applies them, so rejected ones stay in the
-/// WAL. Source: `ValidateConfigurationChange` in etcd's `membership/cluster.go`.
+/// Applies a member change from the WAL, unless etcd rejected it. etcd validates changes when it applies them, so
+/// rejected ones stay in the WAL. Source: `ValidateConfigurationChange` in etcd's `membership/cluster.go`.
 pub fn apply_member_change(members: &mut BTreeMap<MemberId, Member>, change: ConfChange, stored: &BTreeSet<MemberId>) {
     let ConfChange { kind, member: id, attributes, .. } = change;
     let urls = attributes.as_ref().map(|attributes| attributes.peer_urls.clone()).unwrap_or_default();

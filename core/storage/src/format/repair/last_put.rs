@@ -1,8 +1,8 @@
 //! Compares the last put of a database with the WAL.
 //!
-//! Pages have no checksum and no transaction ID. A page that did not reach the disk, or a page of the previous transaction that an
-//! unfinished one has reused, can leave a valid tree whose rows end before or after its Raft index. The WAL would then be applied from
-//! the wrong entry on.
+//! Pages have no checksum and no transaction ID. A page that did not reach the disk, or a page of the previous
+//! transaction that an unfinished one has reused, can leave a valid tree whose rows end before or after its Raft index.
+//! The WAL would then be applied from the wrong entry on.
 
 use crate::format::bolt::BoltFile;
 use crate::format::mvcc::for_each_row;

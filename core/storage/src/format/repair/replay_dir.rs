@@ -1,7 +1,7 @@
 //! A temporary data directory, in which etcd applies the requests of a WAL to a database.
 //!
-//! The last request raises a CORRUPT alarm. From then on etcd rejects every write, so no lease expires while it runs. The alarm in the
-//! database also proves that etcd has applied and saved all requests.
+//! The last request raises a CORRUPT alarm. From then on etcd rejects every write, so no lease expires while it runs.
+//! The alarm in the database also proves that etcd has applied and saved all requests.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};

@@ -1,7 +1,8 @@
 //! Writes a valid database with the readable rows of a corrupt one.
 //!
-//! A row of the bucket `key` never changes, so any leaf that has it will do. Leaves outside the tree have lost their branch, or were
-//! freed. They may have rows that a compaction has removed, so they are used only where the tree has a hole.
+//! A row of the bucket `key` never changes, so any leaf that has it will do. Leaves outside the tree have lost their
+//! branch, or were freed. They may have rows that a compaction has removed, so they are used only where the tree has a
+//! hole.
 
 use std::collections::BTreeMap;
 use std::io::BufWriter;

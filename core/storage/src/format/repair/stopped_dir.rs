@@ -1,11 +1,12 @@
 //! The data directory of a stopped member, which is locked against etcd while it is repaired.
 //!
-//! New files are installed so that a kill leaves the old member or the new one, and never an empty directory, in which etcd would
-//! bootstrap a cluster: they are completed under the name of the archive, which is then exchanged with `member`.
+//! New files are installed so that a kill leaves the old member or the new one, and never an empty directory, in which
+//! etcd would bootstrap a cluster: they are completed under the name of the archive, which is then exchanged with
+//! `member`.
 //!
-//! A separate WAL directory may be a mount point, so its files are copied to the old `member`, and replaced before the exchange. etcd
-//! cannot start in between, because the new WAL begins after the old database. The next repair finds the new files by their copy of
-//! that WAL, and finishes.
+//! A separate WAL directory may be a mount point, so its files are copied to the old `member`, and replaced before the
+//! exchange. etcd cannot start in between, because the new WAL begins after the old database. The next repair finds the
+//! new files by their copy of that WAL, and finishes.
 
 use std::fs::{File, Metadata, Permissions, TryLockError};
 use std::io::{self, Read, Write};

@@ -1,5 +1,5 @@
-//! Runs every reader on every file of the fuzz corpus (`corpus/README.md`), as it is and with repaired checksums. Each reader returns a
-//! result or an error with its location, without a panic and in a short time.
+//! Runs every reader on every file of the fuzz corpus (`corpus/README.md`), as it is and with repaired checksums. Each
+//! reader returns a result or an error with its location, without a panic and in a short time.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,7 +22,8 @@ fn lease_rows(count: usize) -> FixtureRows {
     (0..count).map(|number| (format!("key{number:05}").into_bytes(), vec![7; 40])).collect()
 }
 
-/// Replaces some bytes of a file, and returns the page, the element, the code and the error of the first structural finding.
+/// Replaces some bytes of a file, and returns the page, the element, the code and the error of the first structural
+/// finding.
 fn first_finding(page: usize, at: usize, bytes: &[u8]) -> (Option<u64>, Option<u32>, &'static str, Bolt) {
     let mut file = fixture::database_file(&[("key", vec![]), ("lease", lease_rows(60))]);
     file[page * PAGE + at..][..bytes.len()].copy_from_slice(bytes);

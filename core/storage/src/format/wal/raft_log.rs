@@ -12,7 +12,8 @@ use crate::format::bolt::BoltFile;
 use crate::format::leases::for_each_lease;
 use crate::format::storage_error::{Result, StorageErrorKind};
 
-/// An entry of a log. Two clusters with the same IDs have the same terms too, so the checksum of its data is part of it.
+/// An entry of a log. Two clusters with the same IDs have the same terms too, so the checksum of its data is part of
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogEntry {
     pub term: u64,
@@ -156,7 +157,8 @@ impl RaftLog {
     }
 }
 
-/// Reads the requests after an index that decide what the store contains. Those about members and versions are left out.
+/// Reads the requests after an index that decide what the store contains. Those about members and versions are left
+/// out.
 ///
 /// # Errors
 /// The directory has no WAL files, or they cannot be read.
@@ -165,8 +167,8 @@ pub fn read_store_requests(directory: &Path, after: u64) -> Result<Vec<Vec<u8>>>
     Ok(found.into_iter().map(|(_, data)| data).collect())
 }
 
-/// Returns the last entry after an index whose grant or revocation of a lease a database has. etcd 3.4 applies those without storing their
-/// index.
+/// Returns the last entry after an index whose grant or revocation of a lease a database has. etcd 3.4 applies those
+/// without storing their index.
 ///
 /// # Errors
 /// The WAL or the database cannot be read.

@@ -97,7 +97,8 @@ pub struct ConfChange {
     pub member: MemberId,
     /// The new attributes of the member, if the change has any.
     pub attributes: Option<Member>,
-    /// The ID of the client's request. It is 0 if etcd made the change itself: for a new cluster, or for `--force-new-cluster`.
+    /// The ID of the client's request. It is 0 if etcd made the change itself: for a new cluster, or for
+    /// `--force-new-cluster`.
     pub request: u64,
 }
 

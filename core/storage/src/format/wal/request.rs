@@ -1,5 +1,5 @@
-//! The type of the request in a WAL entry. It is the number of the one field that is set, apart from the header and ID of the
-//! request. Source: etcd's `etcdserverpb/raft_internal.proto`.
+//! The type of the request in a WAL entry. It is the number of the one field that is set, apart from the header and ID
+//! of the request. Source: etcd's `etcdserverpb/raft_internal.proto`.
 
 use super::{EntryKind, WalEntry};
 use crate::format::proto::{FieldContent, MessageField, read_fields};
@@ -134,7 +134,8 @@ pub fn list_puts(data: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     list_parts(data, PUT_REQUEST).chain(of_txn).map(move |put| (read_part(put, KEY_FIELD), read_part(put, VALUE_FIELD)))
 }
 
-/// Returns whether a request puts this key and value in any branch of its transactions. A put without a value may keep the old one.
+/// Returns whether a request puts this key and value in any branch of its transactions. A put without a value may keep
+/// the old one.
 pub fn may_put(data: &[u8], key: &[u8], value: &[u8]) -> bool {
     let mut puts: Vec<_> = list_parts(data, PUT_REQUEST).collect();
     let mut txns: Vec<_> = list_parts(data, TXN_REQUEST).collect();
@@ -149,7 +150,8 @@ pub fn may_put(data: &[u8], key: &[u8], value: &[u8]) -> bool {
         .any(|put| list_parts(put, KEY_FIELD).eq([key]) && list_parts(put, VALUE_FIELD).all(|own| own == value))
 }
 
-/// Returns whether a request puts a key whatever the store contains: it has no comparison, and only puts of a key and a value.
+/// Returns whether a request puts a key whatever the store contains: it has no comparison, and only puts of a key and a
+/// value.
 pub(in crate::format) fn always_puts(data: &[u8]) -> bool {
     let is_plain = |put: &[u8]| read_fields(put).flatten().all(|field| field.number <= VALUE_FIELD);
     let is_plain_txn = |txn: &[u8]| {
@@ -222,8 +224,8 @@ fn read_v2_request<'e>(entry: &WalEntry<'e>) -> Option<(&'e [u8], &'e [u8])> {
     Some((read_bytes(request, V2_METHOD_FIELD), read_bytes(request, V2_PATH_FIELD)))
 }
 
-/// Returns whether an entry is a user's request to the v2 API. Up to 3.5, etcd itself wrote member attributes and the cluster
-/// version with such requests. etcd 3.6 understands only those.
+/// Returns whether an entry is a user's request to the v2 API. Up to 3.5, etcd itself wrote member attributes and the
+/// cluster version with such requests. etcd 3.6 understands only those.
 pub fn is_v2_user_request(entry: &WalEntry<'_>) -> bool {
     let Some((method, path)) = read_v2_request(entry) else { return false };
     let is_attributes = path.starts_with(b"/0/members/") && path.ends_with(b"/attributes");

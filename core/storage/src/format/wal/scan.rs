@@ -1,6 +1,7 @@
 //! Reads a WAL past its corrupt records. Damage to entries that a database has already applied loses nothing.
 //!
-//! A record's checksum continues that of the record before it. So after a corrupt part, two records in a row verify the second one.
+//! A record's checksum continues that of the record before it. So after a corrupt part, two records in a row verify the
+//! second one.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};

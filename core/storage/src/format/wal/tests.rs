@@ -15,8 +15,8 @@ fn hex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
 }
 
-/// Rewrites the valid records of a file with correct checksums. Returns the file, and the offset of the last record that can be
-/// the first of a file.
+/// Rewrites the valid records of a file with correct checksums. Returns the file, and the offset of the last record
+/// that can be the first of a file.
 pub(crate) fn fix_checksums(file: &[u8]) -> (Vec<u8>, usize) {
     let mut writer = WalWriter::default();
     let mut rest = file;

@@ -1,4 +1,5 @@
-//! The hash of extracted files at random revisions, under load and faults. `--full` takes 1,000 revisions on each version.
+//! The hash of extracted files at random revisions, under load and faults. `--full` takes 1,000 revisions on each
+//! version.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -84,7 +85,8 @@ fn disturb(setup: &FollowSetup<'_>, round: usize, follower: &mut RunningFollower
             cluster.resume(&watched);
         }
         _ if round == 9 => {
-            // A leader keeps 5,000 entries for a member that lags behind. The follower is suspended too, so that it does not leave the member.
+            // A leader keeps 5,000 entries for a member that lags behind. The follower is suspended too, so that it
+            // does not leave the member.
             kill_process(Pid::from_child(&follower.child), Signal::STOP).unwrap();
             cluster.pause(&watched);
             wait_for_writes(7500);

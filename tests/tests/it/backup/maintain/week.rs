@@ -1,4 +1,5 @@
-//! A week of `maintain` in fast motion. Its backups and its state share a disk that fills up, members fail, and its clock jumps.
+//! A week of `maintain` in fast motion. Its backups and its state share a disk that fills up, members fail, and its
+//! clock jumps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
@@ -33,7 +34,8 @@ enum WeekEvent {
 }
 use WeekEvent::*;
 
-/// The hours in which something happens, with all news of that run. The members keep the real time, so their clocks look wrong.
+/// The hours in which something happens, with all news of that run. The members keep the real time, so their clocks
+/// look wrong.
 const WEEK: &[(i64, WeekEvent, &[&str])] = &[
     (0, Nothing, &[]),
     (1, Nothing, &["new clock_off"]),

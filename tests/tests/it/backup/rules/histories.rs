@@ -376,7 +376,8 @@ fn plain_backup_of_a_twin_does_not_turn_encryption_off() {
     host.save_backup("");
 }
 
-/// The new cluster has the first keys of the lost one, or its last snapshot, and has a higher revision when it is first copied.
+/// The new cluster has the first keys of the lost one, or its last snapshot, and has a higher revision when it is first
+/// copied.
 #[rstest]
 fn cluster_that_overtook_the_lost_one_does_not_continue_its_history_in_the_copy(
     #[values("backup run --also COPY --keep-last 1", "backup copy OWN COPY")] copy_line: &str,
@@ -608,7 +609,8 @@ fn twin_with_the_same_first_writes_keeps_its_last_backup() {
     check_choices(&host.location, [&of_first, &of_twin]);
 }
 
-/// Records a write at the first URL of a member, and one at a new URL. Returns the host, which has the new one, and the last state.
+/// Records a write at the first URL of a member, and one at a new URL. Returns the host, which has the new one, and the
+/// last state.
 fn follow_across_a_move(member: &mut SingleMember) -> (BackupHost, ObservedState) {
     let record = |member: &SingleMember, key, ready| {
         let host = BackupHost::for_dir(member);

@@ -1,5 +1,5 @@
-//! The requests that a continuous backup sends to a bucket in a month. Each interval is measured from a moment before it begins, so a
-//! slow machine can only lower the result.
+//! The requests that a continuous backup sends to a bucket in a month. Each interval is measured from a moment before
+//! it begins, so a slow machine can only lower the result.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -21,7 +21,8 @@ fn scale_to_month(requests: usize, period: Duration) -> u128 {
     requests as u128 * MONTH.as_millis() / period.as_millis()
 }
 
-/// Waits for a number of marker requests after the first one, and returns all requests from the first to before the last.
+/// Waits for a number of marker requests after the first one, and returns all requests from the first to before the
+/// last.
 fn wait_for_rounds(
     proxy: &S3Proxy,
     rounds: usize,

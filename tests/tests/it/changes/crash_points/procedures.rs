@@ -13,8 +13,8 @@ pub(super) struct Procedure {
     pub(super) versions: &'static [&'static str],
     /// The least number of events at which it can crash. A full run tries all of them.
     pub(super) min_points: usize,
-    /// The crash points of other runs: an event, with or without a step, and its number among such events. The versions share them in
-    /// this order, and every other version loses the journals.
+    /// The crash points of other runs: an event, with or without a step, and its number among such events. The versions
+    /// share them in this order, and every other version loses the journals.
     pub(super) points: &'static [(&'static str, usize)],
     /// Prepares the cluster. Returns the arguments of the procedure, and data for `check`.
     pub(super) prepare: fn(&TestCluster) -> (Json, Json),
@@ -24,7 +24,8 @@ pub(super) struct Procedure {
     pub(super) repeat_errors: &'static [&'static str],
 }
 
-/// The points of a procedure with one step. At `acted` the change is made and not recorded: this is tried with and without the journal.
+/// The points of a procedure with one step. At `acted` the change is made and not recorded: this is tried with and
+/// without the journal.
 const ONE_STEP: &[(&str, usize)] = &[("intent", 1), ("acted", 1), ("acted", 1), ("outcome", 1)];
 
 /// Returns the member IDs by name.
@@ -90,7 +91,8 @@ pub(super) const REPLACE: Procedure = Procedure {
     repeat_errors: &["member_healthy"],
 };
 
-/// Replaces a running member by one with another name and peer URL, back and forth. The new member votes before the old one is removed.
+/// Replaces a running member by one with another name and peer URL, back and forth. The new member votes before the old
+/// one is removed.
 pub(super) const RELOCATE: Procedure = Procedure {
     operation: "member replace",
     versions: ETCD_VERSIONS,

@@ -26,7 +26,8 @@ struct PausedChange<'s> {
 }
 
 impl<'s> PausedChange<'s> {
-    /// Runs an operation up to the event with this number. Returns none if it has succeeded with fewer events of these kinds.
+    /// Runs an operation up to the event with this number. Returns none if it has succeeded with fewer events of these
+    /// kinds.
     fn start(set: &'s TestStatefulSet, kinds: &str, at: usize, operation: &str, args: &Json) -> Option<Self> {
         let mut command = set.command(find_program("crash_at"));
         command.args(["--then", "wait", "--kinds", kinds, "--at", &at.to_string(), operation, &args.to_string()]);

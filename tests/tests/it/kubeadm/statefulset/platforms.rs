@@ -1,4 +1,5 @@
-//! SELinux and CRI-O, which the node does not have. A kubectl in front of the real one gives the answers that they are said to give.
+//! SELinux and CRI-O, which the node does not have. A kubectl in front of the real one gives the answers that they are
+//! said to give.
 
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::statefulset::TestStatefulSet;

@@ -1,4 +1,5 @@
-//! What procedures need of the program: help, grants, the terminal and webhooks; and the example of docs/guides/scripts.md.
+//! What procedures need of the program: help, grants, the terminal and webhooks; and the example of
+//! docs/guides/scripts.md.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -15,7 +16,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::{ScriptDir, directory, run_to_end};
 use crate::fixtures::terminal::TestTerminal;
 
-/// Starts an https server. Returns its address, the file of its CA, and a thread that returns the first request that arrives.
+/// Starts an https server. Returns its address, the file of its CA, and a thread that returns the first request that
+/// arrives.
 fn serve_webhook(directory: &std::path::Path) -> (String, std::path::PathBuf, JoinHandle<String>) {
     let authority = CertAuthority::new(directory, "hooks", CertValidity::Current);
     let files = authority.issue_server("hook", &["127.0.0.1"], CertValidity::Current);

@@ -85,7 +85,8 @@ fn check_backup_and_drill_scripts(version: &str, language: &str) {
     let sandboxes = cluster.call("sandbox list", json!({})).unwrap();
     assert!(!sandboxes.to_string().contains("drill-"), "{sandboxes}");
 
-    // A corrupt backup and a missing one fail. The backup of another cluster in the same directory is tested all the same.
+    // A corrupt backup and a missing one fail. The backup of another cluster in the same directory is tested all the
+    // same.
     let id = quorum["cluster_id"].as_str().unwrap();
     let name = path.file_name().unwrap().to_str().unwrap();
     let other = path.with_file_name(name.replace(id, "abc"));
@@ -152,7 +153,8 @@ fn restore_lost_cluster(version: &str, language: &str) {
     // etcd 3.4 has no comparable hash right after a restore.
     let hash = done.lines().find(|line| line.contains(" hash: ")).unwrap_or_else(|| panic!("{done}"));
     assert_eq!((code, hash.starts_with("ok ")), (Some(0), version != "3.4"), "{done}");
-    // The running member had newer data than the backup. The advice names their directory, and the option that accepts it.
+    // The running member had newer data than the backup. The advice names their directory, and the option that accepts
+    // it.
     let is_advice = |line: &&str| line.contains("infra2") && line.replace('-', "_").contains("skip_hash_check");
     let advice = done.lines().find(is_advice).unwrap_or_else(|| panic!("{done}"));
     assert!(!named_dirs(advice).is_empty(), "{advice}");
