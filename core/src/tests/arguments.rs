@@ -123,7 +123,6 @@ fn unknown_and_ambiguous_members() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn invalid_settings() {
     let home = tempfile::tempdir().unwrap();
     let text = home.path().to_string_lossy().into_owned();

@@ -80,7 +80,6 @@ fn wal_dir_inside_the_data_dir_is_ignored() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn invalid_host_settings() {
     let errors = [
         hosts_error("hosts = 'a'\n"),

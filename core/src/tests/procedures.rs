@@ -48,7 +48,6 @@ fn stopped_member_is_removed_before_its_replacement_is_added() {
 /// All states in which a replacement can be interrupted. It is resumed by name from another host, and with the
 /// arguments in the journal.
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn remaining_steps_follow_from_member_list_and_data() {
     let journalled = || Args {
         member: MemberRef("2".to_owned()),

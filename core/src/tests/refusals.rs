@@ -34,7 +34,6 @@ fn with_alarm(mut view: ClusterView, id: u64, kind: AlarmKind) -> ClusterView {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn process_and_data_must_belong_to_the_member() {
     let restart = ChangeAction::from(RestartMember::new(MemberId(2), "infra2"));
     let start = ChangeAction::from(StartMember { name: "infra2".to_owned(), peer_urls: vec![url(2)] });

@@ -12,7 +12,6 @@ fn permission_denied() -> io::Error {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn errors_of_sandboxes_have_codes() {
     let name = "dev".to_owned();
     let member = "infra2".to_owned();

@@ -55,7 +55,6 @@ fn history_server(reads: &[i64], watches: Vec<Vec<AnswerStep>>) -> FakeEtcd {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn invalid_watch_answers_end_the_read() {
     let caller = TestCaller::new();
     let mut table = CaseTable::default();

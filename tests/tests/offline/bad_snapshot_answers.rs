@@ -36,7 +36,6 @@ fn a_valid_snapshot_is_saved() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn invalid_snapshots_are_rejected_and_leave_no_file() {
     let caller = TestCaller::new();
     let odd = |blob: Vec<u8>| {

@@ -128,7 +128,7 @@ impl RestoreKeys {
                     run.begin_batch(std::mem::take(&mut batch)).await?;
                     bytes = 0;
                     begun += 1;
-                    if begun % BATCHES_PER_EVENT == 0 {
+                    if begun.is_multiple_of(BATCHES_PER_EVENT) {
                         ctx.send_event(&OperationEvent::Keys { done: run.counts.restored, total: Some(self.count) });
                     }
                 }

@@ -208,7 +208,6 @@ impl TlsServer {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn rejected_certificates_have_their_own_codes() {
     let server = TlsServer::start();
     let TlsServer { cluster, authority } = &server;

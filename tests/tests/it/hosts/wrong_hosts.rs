@@ -317,7 +317,6 @@ fn members_are_restarted_although_another_host_is_unreachable() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
 fn unsuitable_hosts_are_reported_before_any_change() {
     let cluster = start_plain_cluster("3.6");
     let unit = SystemdUnit::new(&cluster, &[]);

@@ -778,7 +778,6 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::too_many_lines, reason = "a table of cases and their results")]
     fn refused_and_incomplete_restores_name_their_remedy() {
         let incomplete = |source: Error| -> Error {
             RestoreIncomplete { token: "again".to_owned(), archives: Vec::new(), source }.into()
