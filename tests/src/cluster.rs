@@ -33,12 +33,22 @@ pub struct TestCluster {
     pub caller: TestCaller,
 }
 
-impl TestCluster {
-    /// Starts three members of a minor version, with TLS.
-    pub fn start_three(minor: &str) -> Self {
-        Self::start(minor, SandboxOptions::default())
-    }
+/// Returns the options for this number of members with TLS.
+pub fn with_tls(members: usize) -> SandboxOptions {
+    SandboxOptions { members, ..SandboxOptions::default() }
+}
 
+pub fn without_tls(members: usize) -> SandboxOptions {
+    SandboxOptions { tls: false, ..with_tls(members) }
+}
+
+/// Adds flags of etcd to the options.
+pub fn add_flags(mut options: SandboxOptions, flags: &[&str]) -> SandboxOptions {
+    options.flags.extend(flags.iter().map(ToString::to_string));
+    options
+}
+
+impl TestCluster {
     /// Starts a cluster of a minor version.
     pub fn start(minor: &str, options: SandboxOptions) -> Self {
         let tools = find_etcd(minor);

@@ -31,8 +31,9 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::host::{DataOwner, HostProcessState, HostView};
 use etcdsh_core::id::{ClusterId, MemberId};
 use etcdsh_core::member::StartConfiguration;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_on_versions, select_versions, wait_until};
+use etcdsh_tests::{
+    ETCD_VERSIONS, TestCluster, get_row, run_on_versions, select_versions, wait_until, with_tls, without_tls,
+};
 use rstest::rstest;
 use serde_json::json;
 
@@ -167,15 +168,10 @@ fn check_sandbox_host(cluster: &TestCluster) {
     assert_eq!(host.peer_urls().unwrap(), [url]);
 }
 
-/// Starts a cluster without TLS, so that new members need no certificate.
-fn start_plain_cluster(version: &str) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() })
-}
-
 #[test]
 fn a_systemd_unit_is_replaced() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         let unit = SystemdUnit::new(&cluster, &["--wal-dir=$HOME/wal"]);
         let host = unit.blocking_host(&format!("wal_dir = \"{}/wal\"", unit.machine_dir().display()));
         assert!(host.describe_driver().contains("etcd.service"), "{}", host.describe_driver());
@@ -189,7 +185,7 @@ fn a_systemd_unit_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn a_unit_with_a_configuration_file_is_replaced() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let unit = SystemdUnit::new(&cluster, &[]);
     let command = unit.read_file("command");
     let (program, flags) = command.split_once(' ').unwrap();
@@ -204,7 +200,7 @@ fn a_unit_with_a_configuration_file_is_replaced() {
 #[test]
 fn a_static_pod_is_replaced() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         let kubelet = KubeletHost::new(&cluster);
         let host = kubelet.blocking_host("");
         check_member_lifecycle(&cluster, &host, "infra4", &kubelet.peer_url);
@@ -213,7 +209,7 @@ fn a_static_pod_is_replaced() {
 
 #[test]
 fn only_a_large_database_extends_the_startup_probe() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let kubelet = KubeletHost::new(&cluster);
     let manifest = kubelet.machine_dir().join("etcdsh-parked/etcd.yaml");
     let read = || std::fs::read_to_string(&manifest).unwrap();
@@ -231,7 +227,7 @@ fn only_a_large_database_extends_the_startup_probe() {
 #[case::in_the_container("inside")]
 #[ignore = "slow"]
 fn a_static_pod_with_another_data_dir_in_the_container_is_replaced(#[case] directory: &str) {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let kubelet = KubeletHost::new(&cluster);
     kubelet.mount_data_at("inside");
     let host = kubelet.blocking_host(&format!("data_dir = \"{}/{directory}\"", kubelet.machine_dir().display()));
@@ -249,7 +245,7 @@ const ODD: &str = "a 'b' \"c\" $HOME `d` *;é\\";
 #[ignore = "slow"]
 fn a_member_on_another_machine_is_replaced(#[case] kind: &str) {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        check_remote_host(&start_plain_cluster(setup.version), kind)
+        check_remote_host(&TestCluster::start(setup.version, without_tls(3)), kind)
     });
 }
 
@@ -289,7 +285,7 @@ fn check_remote_host(cluster: &TestCluster, kind: &str) {
 
 #[test]
 fn special_characters_in_paths_reach_another_machine() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let unit = SystemdUnit::new(&cluster, &[]);
     let log = unit.machine_dir().join(ODD);
     std::fs::write(&log, "{\"level\":\"fatal\",\"msg\":\"told\"}\n").unwrap();
@@ -303,7 +299,7 @@ fn special_characters_in_paths_reach_another_machine() {
 #[test]
 #[ignore = "slow"]
 fn a_parked_manifest_is_found() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let kubelet = KubeletHost::new(&cluster);
     let host = kubelet.blocking_host("");
     let home = kubelet.machine_dir();
@@ -331,7 +327,7 @@ fn a_parked_manifest_is_found() {
 #[test]
 #[ignore = "slow"]
 fn a_static_pod_with_a_configuration_file_is_replaced() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let kubelet = KubeletHost::new(&cluster);
     let host = kubelet.blocking_host("");
     let home = kubelet.machine_dir();
@@ -357,7 +353,7 @@ fn a_static_pod_with_a_configuration_file_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn a_member_of_an_idle_cluster_is_replaced() {
-    let cluster = start_plain_cluster("3.7");
+    let cluster = TestCluster::start("3.7", without_tls(3));
     // The leader keeps 5,000 entries, so it has to send a snapshot.
     std::thread::scope(|scope| (0..22).for_each(|_| drop(scope.spawn(|| cluster.put_repeatedly("key", 250)))));
     let args = json!({ "member": "infra2", "allow": ["member_healthy"] });
@@ -394,7 +390,7 @@ fn file_names_in(directory: &std::path::Path) -> Vec<String> {
 #[case("3.5", "wiped", "has already been bootstrapped")]
 #[ignore = "slow"]
 fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #[case] why: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     cluster.call("sandbox break", json!({ "member": "infra2", "how": how })).unwrap();
     let health = cluster.call("health", json!({})).unwrap();
     let infra2 = get_row(&health, "infra2");
@@ -407,7 +403,7 @@ fn health_names_why_a_member_is_down(#[case] version: &str, #[case] how: &str, #
 
 #[test]
 fn members_without_a_host_in_the_profile_have_no_driver() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let unit = SystemdUnit::new(&cluster, &[]);
     assert!(BlockingHost::new(&unit.write_profile(""), &unit.dirs, "infra1").is_none());
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use etcdsh_core::file::to_hex;
 use etcdsh_tests::failures::file_names;
 use etcdsh_tests::s3::{S3Fault, S3Proxy, S3Server, SECRET_KEY};
-use etcdsh_tests::{ProgramOutput, TestCluster, find_nu, find_program, find_tool, get_column, run_command, wait_until};
+use etcdsh_tests::{
+    ProgramOutput, TestCluster, find_nu, find_program, find_tool, get_column, run_command, wait_until, without_tls,
+};
 use serde_json::{Value as Json, json};
 
-use crate::backup::run_and_list::start_plain_member;
 use crate::data::kube::put_objects;
 
 pub(crate) const HOURS: Duration = Duration::from_secs(2 * 3600);
@@ -25,7 +26,7 @@ pub(crate) struct BucketSetup {
 impl BucketSetup {
     pub(crate) fn start() -> Self {
         let server = S3Server::start();
-        BucketSetup { cluster: start_plain_member("3.6"), proxy: S3Proxy::start(&server), server }
+        BucketSetup { cluster: TestCluster::start("3.6", without_tls(1)), proxy: S3Proxy::start(&server), server }
     }
 
     fn program(&self, program: PathBuf) -> Command {

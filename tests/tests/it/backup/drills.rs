@@ -6,7 +6,9 @@ use etcdsh_core::context::CancelToken;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, TestCluster, find_etcd, json_to_record, run_on_versions, wait_until};
+use etcdsh_tests::{
+    CrashOutcome, ETCD_VERSIONS, TestCluster, find_etcd, json_to_record, run_on_versions, wait_until, without_tls,
+};
 use serde_json::{Value as Json, json};
 
 use crate::files::offline::{save_snapshot, start_with_data};
@@ -23,10 +25,7 @@ fn with_all_versions(mut cluster: TestCluster) -> TestCluster {
 }
 
 fn start_plain_member(version: &str) -> TestCluster {
-    with_all_versions(TestCluster::start(
-        version,
-        SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() },
-    ))
+    with_all_versions(TestCluster::start(version, without_tls(1)))
 }
 
 /// Returns a column.
@@ -92,10 +91,7 @@ fn a_drill_succeeds_with_each_version() {
 #[test]
 fn a_drill_converts_the_data_for_another_version() {
     run_on_versions(&["3.4", "3.7"], |setup| {
-        let cluster = with_all_versions(start_with_data(
-            setup.version,
-            SandboxOptions { tls: false, ..SandboxOptions::default() },
-        ));
+        let cluster = with_all_versions(start_with_data(setup.version, without_tls(3)));
         if setup.version == "3.7" {
             cluster.wait_for_storage_version();
         }

@@ -10,13 +10,12 @@ use std::process::{Child, Command, Stdio};
 use etcdsh_core::format::hashkv::compute_hashkv;
 use etcdsh_core::format::store::open_store;
 use etcdsh_core::id::Revision;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::s3::{S3Fault, S3Proxy, S3Server};
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, find_tool, run_command, shared_runner, wait_until};
+use etcdsh_tests::{
+    ProgramOutput, TestCluster, find_program, find_tool, run_command, shared_runner, wait_until, without_tls,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
-
-use crate::changes::procedure_faults::{start_cluster, start_without_tls};
 
 /// A cluster, an address, and the settings of all commands for them.
 struct FollowSetup<'c> {
@@ -190,7 +189,7 @@ fn copy_dir(from: &Path, to: &Path) {
 /// etcd 3.4 drops a deletion from a watch that starts at the compacted revision.
 #[test]
 fn compaction_is_a_gap_only_after_the_last_revision() {
-    let cluster = start_cluster("3.4", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.4", without_tls(1));
     let setup = FollowSetup::for_dir(&cluster);
     let compact = || cluster.run_etcdctl(&["compact", "--physical", &read_revision(&cluster).to_string()]);
     let follower = setup.start(&[]);
@@ -231,7 +230,7 @@ fn compaction_is_a_gap_only_after_the_last_revision() {
 /// The cluster keeps its ID, and passes the last known revision again.
 #[test]
 fn cluster_restored_in_place_starts_a_new_history() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let setup = FollowSetup::for_dir(&cluster);
     let copy = cluster.home().join("copy");
     let data = cluster.member("infra1").data_dir();
@@ -278,7 +277,7 @@ fn cluster_restored_in_place_starts_a_new_history() {
 
 #[test]
 fn old_segments_are_merged_and_deleted() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let setup = FollowSetup::for_dir(&cluster);
     let flags = ["--fold-every", "6s", "--merge-every", "15s", "--keep-changes", "25s", "--keep-last", "1"];
     let follower = setup.start(&flags);
@@ -318,7 +317,7 @@ fn old_segments_are_merged_and_deleted() {
 
 #[test]
 fn encrypted_changes_outlast_the_store_the_follower_and_the_cluster() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let server = S3Server::start();
     let proxy = S3Proxy::start(&server);
     let key = cluster.home().join("key.txt");
@@ -363,7 +362,7 @@ fn encrypted_changes_outlast_the_store_the_follower_and_the_cluster() {
 
 #[test]
 fn second_follower_waits_and_takes_over_without_losing_a_revision() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let setup = FollowSetup::for_dir(&cluster);
     let first = setup.start(&[]);
     first.wait_for("saved the base", 1);
@@ -397,7 +396,7 @@ fn second_follower_waits_and_takes_over_without_losing_a_revision() {
 
 #[test]
 fn full_disk_loses_nothing_that_the_cluster_still_has() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let setup = FollowSetup::for_dir(&cluster);
     // The follower may write no file of more than 1 MB, until the limit is raised.
     let plain = setup.command(&[]);

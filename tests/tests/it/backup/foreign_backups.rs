@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, run_command};
+use etcdsh_tests::{TestCluster, run_command, without_tls};
 use serde_json::{Value as Json, json};
 
 use crate::files::offline::save_snapshot;
@@ -12,7 +11,7 @@ use etcdsh_tests::failures::error_text;
 
 #[test]
 fn v2_backup_is_refused_and_the_snapshot_in_it_is_suggested() {
-    let cluster = TestCluster::start("3.4", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.4", without_tls(1));
     cluster.run_etcdctl(&["put", "a", "1"]);
     // Kubespray's layout: a v2 backup of the data directory, and a snapshot beside it.
     let directory = cluster.home().join("etcd-backup");
@@ -51,7 +50,7 @@ fn v2_backup_is_refused_and_the_snapshot_in_it_is_suggested() {
 
 #[test]
 fn backup_list_can_include_snapshots_of_other_tools() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "a", "1"]);
     let directory = cluster.home().join("backups");
     std::fs::create_dir_all(directory.join("2026-11-27T03:00:00Z-000001")).unwrap();
@@ -86,7 +85,7 @@ fn backup_list_can_include_snapshots_of_other_tools() {
 
 #[test]
 fn save_and_verify_return_the_same_sha256() {
-    let cluster = TestCluster::start("3.5", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.5", without_tls(1));
     let path = cluster.home().join("backup.db");
     let saved = cluster.call("snapshot save", json!({ "path": path })).unwrap();
     let verified = cluster.call("snapshot verify", json!({ "file": path })).unwrap();
@@ -100,7 +99,7 @@ fn save_and_verify_return_the_same_sha256() {
 
 #[test]
 fn gzip_snapshots_are_supported() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "a", "1"]);
     let plain = save_snapshot(&cluster, "backup.db");
     run_command(Command::new("gzip").arg("--keep").arg(&plain), "").unwrap();

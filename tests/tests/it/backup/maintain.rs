@@ -10,7 +10,9 @@ use std::time::Duration;
 use etcdsh_core::observe::diagnosis::FindingCode;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::s3::S3Server;
-use etcdsh_tests::{LONG_TIMEOUT, ProgramOutput, TestCluster, TestHome, find_program, find_tool, wait_until};
+use etcdsh_tests::{
+    LONG_TIMEOUT, ProgramOutput, TestCluster, TestHome, add_flags, find_program, find_tool, wait_until, with_tls,
+};
 use serde_json::Value as Json;
 
 /// The findings that depend neither on the load of this host nor on the release of etcd.
@@ -76,11 +78,6 @@ fn list_steps(report: &Json) -> Vec<String> {
     list_pairs(&report["steps"], "step", "outcome")
 }
 
-fn start_single(flags: &[&str]) -> TestCluster {
-    let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    TestCluster::start("3.6", SandboxOptions { members: 1, flags, ..SandboxOptions::default() })
-}
-
 fn start_run(home: &TestHome) -> Child {
     build_command(home, "maintain --profile prod -o json")
         .stdout(Stdio::piped())
@@ -91,7 +88,7 @@ fn start_run(home: &TestHome) -> Child {
 
 #[test]
 fn of_two_runs_one_works_and_a_killed_one_blocks_nothing() {
-    let cluster = start_single(&[]);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let read_revision = || cluster.call("quorum", serde_json::json!({})).unwrap()["revision"].clone();
     let slow = create_machine(&cluster, "sample = \"10min\"");
     let other = create_machine(&cluster, "");
@@ -120,7 +117,7 @@ fn of_two_runs_one_works_and_a_killed_one_blocks_nothing() {
 
 #[test]
 fn full_cluster_gets_its_backup_without_a_lock_and_no_defragmentation() {
-    let cluster = start_single(&["--quota-backend-bytes=2000000"]);
+    let cluster = TestCluster::start("3.6", add_flags(with_tls(1), &["--quota-backend-bytes=2000000"]));
     let home = create_machine(&cluster, "defrag = \"db_size > 1kB\"");
     let value = "x".repeat(500_000);
     wait_until("the quota is exceeded", || match cluster.run_etcdctl_with_input(&["put", "big"], &value) {
@@ -145,7 +142,7 @@ fn full_cluster_gets_its_backup_without_a_lock_and_no_defragmentation() {
 
 #[test]
 fn report_says_how_far_an_encrypted_backup_in_a_bucket_was_checked() {
-    let cluster = start_single(&[]);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let store = S3Server::start();
     let home = create_machine(&cluster, "");
     let created = ProgramOutput::run(home.command(find_tool("age-keygen")).args(["-o", "key.txt"]));
@@ -188,7 +185,7 @@ fn user_without_rights_gets_the_lock_and_the_check_but_no_installation() {
 
 #[test]
 fn locked_backup_location_is_a_problem_without_a_recent_backup() {
-    let cluster = start_single(&[]);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let home = create_machine(&cluster, "");
     let id = cluster.call("quorum", serde_json::json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     let name = format!("backups/.{id}.lock");

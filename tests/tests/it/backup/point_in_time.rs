@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::pages::work_tree_root;
 use etcdsh_tests::s3::S3Server;
 use etcdsh_tests::{
     ETCD_VERSIONS, MemberConfig, ProgramOutput, RestoredCluster, TestCluster, find_program, find_tool, get_column,
-    run_command, run_on_versions, select_versions, wait_until,
+    run_command, run_on_versions, select_versions, wait_until, without_tls,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
@@ -85,10 +84,6 @@ impl PastUser<'_> {
     }
 }
 
-fn start_single(version: &str) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
-}
-
 /// The second before an accident.
 struct RecoveryTarget {
     time: String,
@@ -124,7 +119,7 @@ fn follow_accident(user: &PastUser<'_>, address: &str, options: &str) -> Recover
 #[test]
 fn point_in_time_is_read_and_restored() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = start_single(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(1));
         let user = PastUser { cluster: &cluster, variables: vec![("TZ", "XXX-2".to_owned())] };
         let good = follow_accident(&user, "backups", "");
         check_extracted_files(&user, &good);
@@ -329,7 +324,7 @@ fn check_refusals(user: &PastUser<'_>, good: &RecoveryTarget) {
 
 #[test]
 fn encrypted_point_in_time_is_read_from_a_bucket() {
-    let cluster = start_single("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let server = S3Server::start();
     let key = cluster.home().join("key.txt");
     run_command(Command::new(find_tool("age-keygen")).arg("-o").arg(&key), "").unwrap();

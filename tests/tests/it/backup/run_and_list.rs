@@ -8,7 +8,8 @@ use std::process::Command;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
-    ETCD_VERSIONS, ProgramOutput, TestCluster, json_to_record, run_command, run_on_versions, select_versions,
+    ETCD_VERSIONS, ProgramOutput, TestCluster, json_to_record, run_command, run_on_versions, select_versions, with_tls,
+    without_tls,
 };
 use serde_json::{Value as Json, json};
 
@@ -34,11 +35,6 @@ fn owned_column(rows: &Json, name: &str) -> Vec<Json> {
 
 fn backup_path(row: &Json) -> PathBuf {
     row["path"].as_str().unwrap().into()
-}
-
-/// Starts one member without TLS, which takes the least time.
-pub(crate) fn start_plain_member(version: &str) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
 }
 
 #[test]
@@ -98,7 +94,7 @@ fn check_metadata_file(saved: &Json) {
 
 #[test]
 fn a_killed_run_leaves_no_corrupt_backup_and_no_lock() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let log = cluster.home().join("strace.log");
     let args = json!({ "folder": directory, "keep_last": 2 });
@@ -140,7 +136,7 @@ fn a_killed_run_leaves_no_corrupt_backup_and_no_lock() {
 
 #[test]
 fn concurrent_runs_save_a_backup_or_report_the_other_run() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let args = || json!({ "folder": directory, "keep_last": 9 });
     let ended: Vec<_> = std::thread::scope(|scope| {
@@ -162,8 +158,8 @@ fn concurrent_runs_save_a_backup_or_report_the_other_run() {
 
 #[test]
 fn clusters_in_one_directory_keep_each_others_backups() {
-    let one = start_plain_member("3.6");
-    let other = start_plain_member("3.5");
+    let one = TestCluster::start("3.6", without_tls(1));
+    let other = TestCluster::start("3.5", without_tls(1));
     let directory = one.home().join("backups");
     let first = run_backup(&one, &directory, json!({ "keep_last": 1 }));
     let theirs = run_backup(&other, &directory, json!({ "keep_last": 1 }));
@@ -178,7 +174,7 @@ fn clusters_in_one_directory_keep_each_others_backups() {
 
 #[test]
 fn renamed_backups_and_links_are_kept_and_not_counted() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let made = [(); 3].map(|()| backup_path(&run_backup(&cluster, &directory, json!({}))["saved"]));
     for end in ["db", "json"] {
@@ -246,7 +242,7 @@ fn corrupt_backups_are_listed_with_an_error_and_kept() {
 
 #[test]
 fn backups_with_a_future_time_are_kept_with_a_warning() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let path = backup_path(&run_backup(&cluster, &directory, json!({}))["saved"]);
     let note = std::fs::read_to_string(path.with_extension("json")).unwrap();
@@ -286,7 +282,7 @@ fn backups_with_a_future_time_are_kept_with_a_warning() {
 
 #[test]
 fn other_files_with_the_name_of_a_backup_are_listed_last() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let saved = run_backup(&cluster, &directory, json!({}))["saved"].clone();
     let named =
@@ -347,7 +343,7 @@ fn a_failed_backup_removes_no_file() {
 
 #[test]
 fn without_a_quorum_a_named_member_is_backed_up() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let directory = cluster.home().join("backups");
     let before = run_backup(&cluster, &directory, json!({ "keep_last": 1 }));
     cluster.kill(&["infra2", "infra3"]);
@@ -361,7 +357,7 @@ fn without_a_quorum_a_named_member_is_backed_up() {
 #[test]
 fn a_full_disk_leaves_no_partial_backup() {
     etcdsh_tests::require_mounts();
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let size = run_backup(&cluster, &directory, json!({}))["saved"]["size"].as_u64().unwrap();
     // The first disk has no room for the snapshot, the second none for its metadata file.

@@ -9,11 +9,13 @@ use etcdsh_core::units::{UtcTimestamp, format_rfc3339};
 use etcdsh_tests::fake_etcd::wire::SnapshotMessage;
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step, snapshot_messages};
 use etcdsh_tests::s3::{S3Proxy, S3Server};
-use etcdsh_tests::{TestCaller, TestCluster, get_column, json_to_record, value_to_json as shown, wait_until};
+use etcdsh_tests::{
+    TestCaller, TestCluster, get_column, json_to_record, value_to_json as shown, wait_until, without_tls,
+};
 use h2::Reason;
 use serde_json::{Value as Json, json};
 
-use crate::backup::run_and_list::{list_backups, run_backup, start_plain_member};
+use crate::backup::run_and_list::{list_backups, run_backup};
 use crate::files::offline::{save_snapshot, start_with_data};
 use etcdsh_tests::failures::{error_text, file_names, test_profile};
 use etcdsh_tests::fake_etcd::server_url;
@@ -43,7 +45,7 @@ fn check_warning(warnings: &[String], old: &Json, newest: &Json) {
 
 #[test]
 fn the_last_backup_before_a_data_loss_is_kept() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     (0..20).for_each(|key| drop(cluster.run_etcdctl(&["put", &format!("/k/{key}"), "v"])));
     let rules = || json!({ "folder": directory, "keep_last": 1, "keep_daily": 7 });
@@ -82,7 +84,7 @@ fn the_last_backup_before_a_data_loss_is_kept() {
 /// The hashes in the metadata cannot tell this from a member that has not finished the compaction.
 #[test]
 fn a_compacted_backup_is_kept_if_the_same_keys_were_written_again() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let write =
         |count, value| (0..count).for_each(|at| drop(cluster.run_etcdctl(&["put", &format!("/k/{}", at % 2), value])));
@@ -104,7 +106,7 @@ fn a_compacted_backup_is_kept_if_the_same_keys_were_written_again() {
 
 #[test]
 fn a_corrupt_backup_is_kept_with_a_warning() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     cluster.run_etcdctl(&["put", "/k", "value 2"]);
     let old = run_backup(&cluster, &directory, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
@@ -120,7 +122,7 @@ fn a_corrupt_backup_is_kept_with_a_warning() {
 
 #[test]
 fn the_time_of_a_backup_is_not_before_its_data() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     cluster.run_etcdctl(&["put", "/k", "bad"]);
     let written = format_rfc3339(UtcTimestamp::now().0);
@@ -161,7 +163,7 @@ fn an_upload_begins_with_the_snapshot_and_ends_only_after_its_check() {
     let variables = proxy.variables();
     let read = move |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone());
     caller.dirs = caller.dirs.clone().with_variables(read);
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "/k", "value 2"]);
     let mut data = std::fs::read(save_snapshot(&cluster, "good.db")).unwrap();
     data.truncate(data.len() - 32);

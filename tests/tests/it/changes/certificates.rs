@@ -5,12 +5,11 @@ use std::ops::Deref;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::certs::set_expiry;
 use etcdsh_tests::load::{LoadWriter, check_writes};
 use etcdsh_tests::{
     CrashOutcome, ProgramOutput, TestCluster, find_program, get_column, require_mounts, run_command, wait_until,
-    wait_until_within,
+    wait_until_within, with_tls,
 };
 use rstest::rstest;
 use serde_json::{Value as Json, json};
@@ -55,7 +54,7 @@ impl Deref for CertCluster {
 impl CertCluster {
     fn start(version: &str, members: usize, key: &str) -> Self {
         etcdsh_tests::find_tool("openssl");
-        let cluster = TestCluster::start(version, SandboxOptions { members, ..SandboxOptions::default() });
+        let cluster = TestCluster::start(version, with_tls(members));
         let cluster = CertCluster { cluster, names: (1..=members).map(|number| format!("infra{number}")).collect() };
         let names = cluster.names.join(" ");
         cluster.run_shell(&format!(

@@ -11,7 +11,7 @@ use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, TestCluster, VersionSetup, get_column, is_full_run, run_on_versions, select_versions,
-    shared_runner, wait_until,
+    shared_runner, wait_until, with_tls,
 };
 use member_steps::{ARCHIVE, RESTART_ONE, START, STOP};
 use procedures::{
@@ -150,7 +150,7 @@ fn crashed_procedure_is_completed(#[case] procedures: &[Procedure]) {
 /// The new member keeps its data, so nothing has to be compared with the quorum.
 #[test]
 fn replacement_is_resumed_while_the_new_database_is_written() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let (args, before) = (REPLACE.prepare)(&cluster);
     let outcome = cluster.run_until_crash("sandbox", &["step promote_member"], Some(1), REPLACE.operation, &args);
     assert_eq!(outcome, CrashOutcome::Crashed);
@@ -177,7 +177,7 @@ fn replaced_member_that_loses_its_data_gets_a_new_id() {
 }
 
 fn check_replacement_that_loses_its_data(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     cluster.kill(&["infra2"]);
     cluster.call("member replace", json!({ "member": "infra2" })).unwrap();
     let old_id = member_ids(&cluster)["infra2"].clone();

@@ -13,7 +13,7 @@ use etcdsh_tests::{
 use serde_json::json;
 
 use crate::changes::procedure_faults::{
-    call_with_events, list_member_ids, list_process_ids, resume_newest_run, start_cluster, wait_until_healthy,
+    call_with_events, list_member_ids, list_process_ids, resume_newest_run, wait_until_healthy,
 };
 use etcdsh_tests::failures::error_text;
 
@@ -36,7 +36,7 @@ impl ProxiedPeers {
             (name.clone(), MemberOptions { advertise_peer_url: Some(url), flags, ..MemberOptions::default() })
         };
         let only = proxies.iter().map(only).collect();
-        let cluster = start_cluster(setup.version, SandboxOptions { tls: false, only, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { tls: false, only, ..setup.options });
         let members = cluster.call("member list", json!({})).unwrap();
         for (name, proxy) in &proxies {
             assert_eq!(get_row(&members, name)["peer_urls"], json!([format!("http://127.0.0.1:{}", proxy.port)]));
@@ -220,7 +220,7 @@ fn follower_that_cannot_connect_to_the_leader_is_reported() {
 /// Two members dial the third, and nothing is listening at their own peer URLs.
 #[test]
 fn the_member_that_connects_the_others_is_not_taken_down() {
-    let cluster = start_cluster("3.6", SandboxOptions::default());
+    let cluster = TestCluster::start("3.6", SandboxOptions::default());
     for name in ["infra1", "infra2"] {
         cluster.call("member update", json!({ "member": name, "peer_urls": [cluster.find_free_peer_url()] })).unwrap();
     }

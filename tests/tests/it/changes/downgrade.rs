@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, UpgradableCluster, get_column, json_to_record, wait_until};
+use etcdsh_tests::{TestCluster, UpgradableCluster, get_column, json_to_record, wait_until, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
 fn start_ready_cluster(version: &str) -> TestCluster {
-    let cluster = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, without_tls(3));
     cluster.wait_for_storage_version();
     cluster
 }

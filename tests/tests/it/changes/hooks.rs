@@ -1,9 +1,9 @@
 //! The hooks of `rolling-restart`, and what it says about restarts that did not happen.
 
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, without_tls};
 use serde_json::json;
 
-use super::procedure_faults::{list_process_ids, start_without_tls, wait_until_healthy};
+use super::procedure_faults::{list_process_ids, wait_until_healthy};
 
 /// Runs a shell script in which `$E` is etcdsh, with the sandbox as its cluster.
 pub(super) fn run_shell(cluster: &TestCluster, script: &str) -> ProgramOutput {
@@ -18,7 +18,7 @@ pub(super) fn read_file(cluster: &TestCluster, name: &str) -> String {
 
 #[test]
 fn failed_hook_leaves_its_member_stopped_until_the_run_is_resumed() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     wait_until_healthy(&cluster, 3);
     let follower = cluster.list_followers().remove(0);
     let processes = list_process_ids(&cluster);
@@ -46,7 +46,7 @@ fn failed_hook_leaves_its_member_stopped_until_the_run_is_resumed() {
 
 #[test]
 fn restart_that_was_not_seen_is_not_claimed() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     wait_until_healthy(&cluster, 3);
     let follower = cluster.list_followers().remove(0);
 
@@ -66,7 +66,7 @@ fn restart_that_was_not_seen_is_not_claimed() {
 #[test]
 #[ignore = "slow"]
 fn guards_run_again_after_a_hook() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     wait_until_healthy(&cluster, 3);
 
     let script =

@@ -10,9 +10,7 @@ use etcdsh_tests::{
 };
 use serde_json::json;
 
-use crate::changes::procedure_faults::{
-    list_member_ids, list_process_ids, resume_newest_run, start_cluster, wait_until_healthy,
-};
+use crate::changes::procedure_faults::{list_member_ids, list_process_ids, resume_newest_run, wait_until_healthy};
 use etcdsh_tests::failures::error_text;
 
 /// Cancels an operation at the start of this step. Returns the text of its error, and the warnings.
@@ -43,7 +41,7 @@ fn interrupt_at_step(cluster: &TestCluster, step: &str, name: &str, args: serde_
 #[test]
 fn an_interrupted_restart_starts_the_member_first() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         let before = list_process_ids(&cluster);
         let (message, warnings) =
             interrupt_at_step(&cluster, "restart_member", "rolling-restart", json!({ "settle": "1s" }));
@@ -66,7 +64,7 @@ fn an_interrupted_restart_starts_the_member_first() {
 #[test]
 fn an_interrupted_replacement_is_resumed() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         for step in ["stop_member", "set_data_aside", "start_member"] {
             let old = list_member_ids(&cluster);
             if step == "stop_member" {
@@ -88,7 +86,7 @@ fn an_interrupted_replacement_is_resumed() {
 #[test]
 fn a_resumed_restart_starts_the_stopped_member_first() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         let before = list_process_ids(&cluster);
         let args = json!({ "settle": "1s" });
         assert_eq!(

@@ -13,7 +13,7 @@ use etcdsh_tests::{
 };
 use serde_json::{Value as Json, json};
 
-use crate::changes::procedure_faults::{list_member_ids, start_cluster, wait_until_healthy};
+use crate::changes::procedure_faults::{list_member_ids, wait_until_healthy};
 use etcdsh_tests::failures::error_text;
 
 /// A cluster with a proxy in front of each client URL.
@@ -32,7 +32,7 @@ impl ProxiedClients {
         };
         let only = proxies.iter().enumerate().map(only).collect();
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let cluster = start_cluster(setup.version, SandboxOptions { tls: false, only, flags, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { tls: false, only, flags, ..setup.options });
         let proxied = ProxiedClients { cluster, proxies };
         proxied.redirect_to_members();
         proxied

@@ -14,7 +14,8 @@ use etcdsh_core::observe::refusal::MAX_LAG;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultProxy, FaultRepeat, FaultTrigger};
 use etcdsh_tests::{
-    ETCD_VERSIONS, TestCluster, get_column, json_to_record, run_on_versions, select_versions, shared_runner, wait_until,
+    ETCD_VERSIONS, TestCluster, get_column, json_to_record, run_on_versions, select_versions, shared_runner,
+    wait_until, with_tls, without_tls,
 };
 use rstest::rstest;
 use serde_json::{Value as Json, json};
@@ -70,8 +71,7 @@ impl Drop for JoiningMember {
 #[ignore = "slow"]
 fn member_add_without_quorum_returns_start_settings_again() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        let cluster =
-            TestCluster::start(setup.version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+        let cluster = TestCluster::start(setup.version, without_tls(1));
         let peer = cluster.find_free_peer_url();
         cluster.run_etcdctl(&["member", "add", "infra2", "--peer-urls", &peer]);
         wait_until("the quorum is lost", || match call(&cluster, "quorum", json!({})) {
@@ -97,7 +97,7 @@ fn member_add_without_quorum_returns_start_settings_again() {
 /// Nothing is sent, because a server would connect to such a URL.
 #[test]
 fn remote_member_is_refused_while_peers_use_localhost() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let add = |url: &str| json!({ "name": "infra2", "peer_urls": [url], "dry_run": true });
     let refused = call(&cluster, "member add", add("http://0.0.0.0:2380"));
     assert_eq!(list_refusal_codes(&refused), ["peer_url_local"]);
@@ -124,7 +124,7 @@ fn member_joins_with_reported_start_settings() {
 }
 
 fn check_joining_member(version: &str) {
-    let cluster = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, without_tls(3));
     let (cluster, peer) = (&cluster, cluster.find_free_peer_url());
     let client_url = cluster.find_free_peer_url();
     let add = |more: Json| {
@@ -235,7 +235,7 @@ fn check_journal(report: &Json, entries: &[&str]) {
 
 #[rstest]
 fn promote_waits_for_lagging_learner(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(1);
     let cluster = TestCluster::start(version, options);
     // The learner fetches the log through a proxy.
     let proxy = FaultProxy::start_to(Endpoint::parse(cluster.member("infra1").peer_url(), false).unwrap().port());
@@ -292,7 +292,7 @@ fn members_are_removed_while_quorum_remains() {
 }
 
 fn check_member_removal(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let [dead, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let (cluster, leader) = (&cluster, cluster.wait_for_leader());
     cluster.kill(&[&dead]);

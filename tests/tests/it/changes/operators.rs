@@ -12,13 +12,12 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::value::Value;
 use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, TestCaller, TestCluster, get_column, json_to_record, run_on_versions, select_versions,
-    value_to_json as to_json, wait_until, wait_until_within,
+    value_to_json as to_json, wait_until, wait_until_within, without_tls,
 };
 use serde_json::json;
 
 use crate::changes::procedure_faults::{
-    call_with_events, list_member_ids, list_process_ids, resume_newest_run, run_on_other_thread, start_cluster,
-    start_without_tls, wait_until_healthy,
+    call_with_events, list_member_ids, list_process_ids, resume_newest_run, run_on_other_thread, wait_until_healthy,
 };
 use etcdsh_tests::failures::error_text;
 
@@ -32,7 +31,7 @@ fn make_other_user(cluster: &TestCluster) -> (TestCaller, Profile) {
 #[test]
 fn second_change_waits_for_the_first() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        run_second_operator(&start_cluster(setup.version, setup.options))
+        run_second_operator(&TestCluster::start(setup.version, setup.options))
     });
 }
 
@@ -121,7 +120,7 @@ fn run_second_operator(cluster: &TestCluster) {
 #[test]
 fn change_during_a_restart_names_the_other_change() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let cluster = &start_cluster(setup.version, setup.options);
+        let cluster = &TestCluster::start(setup.version, setup.options);
         run_during_restart(cluster, true, |go_on| {
             let (caller, profile) = make_other_user(cluster);
             let error = caller.call(&profile, "defrag", json!({})).unwrap_err();
@@ -139,7 +138,7 @@ fn change_during_a_restart_names_the_other_change() {
 #[test]
 fn second_replacement_of_a_member_is_refused_as_stale() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = &start_cluster(setup.version, setup.options);
+        let cluster = &TestCluster::start(setup.version, setup.options);
         cluster.call("sandbox break", json!({ "member": "infra2", "how": "stale-data" })).unwrap();
         let old = list_member_ids(cluster);
         let (planned, waits) = mpsc::channel();
@@ -180,7 +179,7 @@ fn second_replacement_of_a_member_is_refused_as_stale() {
 #[test]
 fn lock_of_a_killed_run_is_taken_over() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        take_over_lock(&start_cluster(setup.version, setup.options))
+        take_over_lock(&TestCluster::start(setup.version, setup.options))
     });
 }
 
@@ -209,8 +208,8 @@ fn take_over_lock(cluster: &TestCluster) {
 
 #[test]
 fn resume_on_another_cluster_is_refused() {
-    let mine = start_without_tls(3);
-    let other = start_without_tls(3);
+    let mine = TestCluster::start("3.6", without_tls(3));
+    let other = TestCluster::start("3.6", without_tls(3));
     let crashed = mine.run_until_crash("sandbox", &["step"], Some(2), "rolling-restart", &json!({ "settle": "1s" }));
     assert_eq!(crashed, CrashOutcome::Crashed);
     let id = mine.call("change list", json!({})).unwrap()[0]["id"].clone();
@@ -234,7 +233,7 @@ fn resume_on_another_cluster_is_refused() {
 
 #[test]
 fn concurrent_resumes_run_once() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let crashed = cluster.run_until_crash("sandbox", &["step"], Some(2), "rolling-restart", &json!({ "settle": "1s" }));
     assert_eq!(crashed, CrashOutcome::Crashed);
     let id = cluster.call("change list", json!({})).unwrap()[0]["id"].clone();
@@ -265,7 +264,7 @@ fn concurrent_resumes_run_once() {
 #[test]
 fn step_for_a_removed_member_is_refused() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        remove_planned_member(&start_cluster(setup.version, SandboxOptions { members: 4, ..setup.options }))
+        remove_planned_member(&TestCluster::start(setup.version, SandboxOptions { members: 4, ..setup.options }))
     });
 }
 

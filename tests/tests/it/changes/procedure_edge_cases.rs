@@ -8,13 +8,13 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::value::Value;
 use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, TestCluster, get_column, json_to_record, run_on_versions, select_versions,
-    shared_runner, value_to_json as to_json, wait_until,
+    shared_runner, value_to_json as to_json, wait_until, with_tls,
 };
 use serde_json::{Value as Json, json};
 
 use crate::changes::crash_points::procedures::check_old_key;
 use crate::changes::crash_points::wait_until_healthy;
-use crate::changes::procedure_faults::{list_member_ids, start_cluster};
+use crate::changes::procedure_faults::list_member_ids;
 
 /// Returns the ID of the newest run.
 fn newest_run(cluster: &TestCluster) -> Json {
@@ -26,7 +26,7 @@ fn newest_run(cluster: &TestCluster) -> Json {
 #[test]
 fn corrupt_member_is_replaced() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         let old = list_member_ids(&cluster)["infra2"].clone();
         cluster.raise_alarm(AlarmType::Corrupt, "infra2");
         for operation in ["rolling-restart", "defrag"] {
@@ -44,7 +44,7 @@ fn corrupt_member_is_replaced() {
 /// An existing file is never overwritten or used as the snapshot of this run, even after `change resume`.
 #[test]
 fn existing_file_is_not_used_as_snapshot() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.kill(&["infra2"]);
     cluster.write_file("yesterday.db", "yesterday");
     let file = cluster.path().join("yesterday.db");
@@ -74,7 +74,7 @@ fn existing_file_is_not_used_as_snapshot() {
 #[test]
 fn resume_replaces_member_whose_data_were_lost() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         cluster.kill(&["infra2"]);
         // Step 5 follows the removal, the renaming of the data directory and the adding.
         let ended =
@@ -101,7 +101,7 @@ fn resume_replaces_member_whose_data_were_lost() {
 /// A closure that restarts no member stops the run before the next member.
 #[test]
 fn closure_without_restart_stops_the_run() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     let called = Cell::new(0);
     let nothing = |_: Value| {
         called.set(called.get() + 1);
@@ -146,7 +146,7 @@ fn only_member_gets_new_name_and_peer_url() {
 /// The alarm of a removed member still blocks writes. `member remove` disarms the alarms of the member.
 #[test]
 fn alarm_of_removed_member_is_reported() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     let old = list_member_ids(&cluster)["infra2"].clone();
     cluster.raise_alarm(AlarmType::Nospace, "infra2");
     // etcdctl leaves the alarm.

@@ -21,15 +21,6 @@ use serde_json::{Value as Json, json};
 
 use etcdsh_tests::failures::error_text;
 
-pub(crate) fn start_without_tls(members: usize) -> TestCluster {
-    start_cluster("3.6", SandboxOptions { members, tls: false, ..SandboxOptions::default() })
-}
-
-/// Starts a cluster of an installed version.
-pub(crate) fn start_cluster(version: &str, options: SandboxOptions) -> TestCluster {
-    TestCluster::start(version, options)
-}
-
 /// Runs work on another thread, because the callback of a call must not wait for another call.
 pub(crate) fn run_on_other_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(work).join().unwrap())
@@ -155,7 +146,7 @@ fn replace_completes_when_the_leader_dies_after_any_step() {
     let boundaries = AtomicUsize::new(0);
     run_on_versions(ETCD_VERSIONS, |setup| {
         let numbers = setup.own_numbers();
-        let cluster = start_cluster(setup.version, SandboxOptions { members: 5, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 5, ..setup.options });
         let victim = RefCell::new(String::new());
         let old = RefCell::new(BTreeMap::new());
         let before = || {
@@ -187,7 +178,7 @@ fn rolling_restart_completes_when_the_leader_dies_after_any_step() {
     let stops = AtomicUsize::new(0);
     run_on_versions(ETCD_VERSIONS, |setup| {
         let numbers = setup.own_numbers();
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         let old = RefCell::new(BTreeMap::new());
         let before = || {
             old.replace(list_process_ids(&cluster));
@@ -231,7 +222,7 @@ fn space_procedures_complete_when_the_leader_dies_after_any_step(
     let boundaries = AtomicUsize::new(0);
     run_on_versions(ETCD_VERSIONS, |setup| {
         let numbers = setup.own_numbers();
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         let before = || {
             leave_free_space(&cluster);
             args.clone()
@@ -256,7 +247,7 @@ fn space_procedures_complete_when_the_leader_dies_after_any_step(
 #[ignore = "slow"]
 fn frozen_member_stops_or_delays_rolling_restart() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        freeze_members(&start_cluster(setup.version, setup.options))
+        freeze_members(&TestCluster::start(setup.version, setup.options))
     });
 }
 
@@ -326,7 +317,7 @@ fn find_leader(cluster: &TestCluster) -> String {
 #[test]
 fn member_that_stays_down_stops_the_run() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        keep_member_down(&start_cluster(setup.version, setup.options))
+        keep_member_down(&TestCluster::start(setup.version, setup.options))
     });
 }
 
@@ -378,7 +369,7 @@ fn keep_member_down(cluster: &TestCluster) {
 #[test]
 fn alarm_of_a_new_member_stops_the_run() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         cluster.kill(&["infra2"]);
         let raise = |event: &OperationEvent| {
             if matches!(event, OperationEvent::Outcome { step, .. } if step == "compare_hashes") {

@@ -7,7 +7,7 @@ use std::process::Command;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_core::value::Value;
-use etcdsh_tests::{TestCluster, find_etcd, find_program, get_column, shared_runner, wait_until};
+use etcdsh_tests::{TestCluster, find_etcd, find_program, get_column, shared_runner, wait_until, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -76,7 +76,7 @@ fn replace_recovers_a_member_with_stale_data_in_one_call(#[values("nu", "rhai")]
 #[rstest]
 #[ignore = "slow"]
 fn closure_restarts_members(#[values("nu", "rhai", "rhai with its options first")] front_end: &str) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     wait_until_healthy(&cluster, 3);
     let leader = cluster.wait_for_leader();
     let before = list_process_ids(&cluster);
@@ -109,7 +109,7 @@ fn closure_restarts_members(#[values("nu", "rhai", "rhai with its options first"
 #[rstest]
 #[ignore = "slow"]
 fn failing_closure_stops_the_run(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     wait_until_healthy(&cluster, 3);
     let before = list_process_ids(&cluster);
     let (code, message) = if front_end == "nu" {
@@ -152,7 +152,7 @@ fn failing_closure_stops_the_run(#[values("nu", "rhai")] front_end: &str) {
 /// A member that did not come up after its restart is restarted again by `change resume`.
 #[test]
 fn resume_repeats_a_restart_that_failed() {
-    let cluster = TestCluster::start_three("3.7");
+    let cluster = TestCluster::start("3.7", with_tls(3));
     wait_until_healthy(&cluster, 3);
     let down = std::cell::Cell::new(true);
     let calls = std::cell::RefCell::new(Vec::new());
@@ -197,7 +197,7 @@ fn resume_repeats_a_restart_that_failed() {
 /// The closure succeeds without starting the member.
 #[test]
 fn member_not_started_by_the_closure_is_an_error() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     wait_until_healthy(&cluster, 3);
     cluster.kill(&["infra3"]);
     let mut args = etcdsh_tests::json_to_record(json!({ "member": "infra3", "wait": "20s" }));
@@ -232,7 +232,7 @@ fn member_not_started_by_the_closure_is_an_error() {
 
 #[rstest]
 fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     wait_until_healthy(&cluster, 3);
     cluster.kill(&["infra3"]);
     let report = match front_end {
@@ -262,7 +262,7 @@ fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
 
 #[rstest]
 fn replace_moves_a_member_to_another_address(#[values("3.4", "3.7")] version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     wait_until_healthy(&cluster, 3);
     let leader = cluster.wait_for_leader();
     let args = json!({ "member": leader, "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] });
@@ -334,7 +334,7 @@ fn every_version_can_be_restarted_and_defragmented(#[values("3.4", "3.5", "3.6",
 /// One call replaces a member, however its data was lost.
 #[rstest]
 fn replace_recovers_every_kind_of_broken_member(#[values("wiped", "bad-disk", "lost-wal")] how: &str) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     wait_until_healthy(&cluster, 3);
     if how == "lost-wal" {
         let member = cluster.member("infra2");

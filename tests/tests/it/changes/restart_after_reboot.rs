@@ -6,19 +6,17 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ETCD_VERSIONS, get_column, run_on_versions, select_versions};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_column, run_on_versions, select_versions, without_tls};
 use serde_json::json;
 
-use crate::changes::procedure_faults::{
-    call_with_events, list_process_ids, start_cluster, start_without_tls, wait_until_healthy,
-};
+use crate::changes::procedure_faults::{call_with_events, list_process_ids, wait_until_healthy};
 use etcdsh_tests::failures::error_text;
 
 #[test]
 fn two_of_three_stopped_members_are_started() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         // Without a quorum, a cluster with authentication accepts no login.
-        let cluster = start_cluster(setup.version, SandboxOptions { auth: false, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { auth: false, ..setup.options });
         wait_until_healthy(&cluster, 3);
         cluster.run_etcdctl(&["put", "kept", "before"]);
         let before = list_process_ids(&cluster);
@@ -55,7 +53,7 @@ fn two_of_three_stopped_members_are_started() {
 #[test]
 #[ignore = "slow"]
 fn four_of_five_stopped_members_are_started() {
-    let cluster = start_without_tls(5);
+    let cluster = TestCluster::start("3.6", without_tls(5));
     wait_until_healthy(&cluster, 5);
     cluster.kill(&["infra1", "infra2", "infra4", "infra5"]);
     let members = json!(["infra1", "infra2", "infra4", "infra5"]);
@@ -66,7 +64,7 @@ fn four_of_five_stopped_members_are_started() {
 
 #[test]
 fn two_of_five_stopped_members_are_started_in_one_or_two_calls() {
-    let cluster = start_without_tls(5);
+    let cluster = TestCluster::start("3.6", without_tls(5));
     wait_until_healthy(&cluster, 5);
     let before = list_process_ids(&cluster);
     for calls in [vec![json!(["infra4"]), json!(["infra5"])], vec![json!(["infra5", "infra4"])]] {

@@ -9,8 +9,9 @@ use etcdsh_core::id::MemberId;
 use etcdsh_core::observe::ClusterView;
 use etcdsh_core::observe::view::MemberView;
 use etcdsh_core::profile::Profile;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, VersionSetup, run_command, run_on_versions, wait_until};
+use etcdsh_tests::{
+    ETCD_VERSIONS, TestCluster, VersionSetup, run_command, run_on_versions, wait_until, with_tls, without_tls,
+};
 use serde_json::json;
 
 /// The limit for refusals that are temporary.
@@ -143,7 +144,7 @@ fn answers_to_three_members_are_predicted() {
 }
 
 fn check_three_members(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let (cluster, new, newer) = (&cluster, cluster.find_free_peer_url(), cluster.find_free_peer_url());
     let [follower, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let by_quorum = version != "3.4";
@@ -217,7 +218,7 @@ fn answers_after_quorum_loss_are_predicted() {
 }
 
 fn check_two_members_with_one_down(version: &str) {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 2, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, without_tls(2));
     let (cluster, follower, new) = (&cluster, cluster.list_followers().remove(0), cluster.find_free_peer_url());
     // Its connections are old enough to count.
     assert!(check_prediction(cluster, &add_learner(&new)) && remove_member(cluster, &new));

@@ -1,14 +1,14 @@
 //! `change lock`, and the changes that share the lock.
 
-use etcdsh_tests::{find_program, get_column};
+use etcdsh_tests::{TestCluster, find_program, get_column, without_tls};
 use serde_json::json;
 
 use super::hooks::{read_file, run_shell};
-use super::procedure_faults::{start_without_tls, wait_until_healthy};
+use super::procedure_faults::wait_until_healthy;
 
 #[test]
 fn changes_inside_share_the_lock_and_take_turns() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     wait_until_healthy(&cluster, 3);
 
     // Each turn fails if the other one is running.
@@ -57,7 +57,7 @@ fn changes_inside_share_the_lock_and_take_turns() {
 
 #[test]
 fn lost_lock_allows_only_the_start_of_a_stopped_member() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     wait_until_healthy(&cluster, 3);
 
     let script = r#"etcd.change_lock("a", || {

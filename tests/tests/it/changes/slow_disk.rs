@@ -15,9 +15,7 @@ use etcdsh_tests::{
 };
 use serde_json::json;
 
-use crate::changes::procedure_faults::{
-    call_with_events, list_member_ids, list_process_ids, start_cluster, wait_until_healthy,
-};
+use crate::changes::procedure_faults::{call_with_events, list_member_ids, list_process_ids, wait_until_healthy};
 use crate::diagnosis::doctor_faults::wait_during;
 use etcdsh_tests::failures::error_text;
 
@@ -51,7 +49,7 @@ fn start_with_slow_disk(setup: VersionSetup, directory: &Path, call: &str, delay
     let slow = write_slow_etcd(directory, &tools.program("etcd"), call, delay);
     let only = MemberOptions { etcd: Some(slow.to_string_lossy().into_owned()), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra2".to_owned(), only)]);
-    (start_cluster(setup.version, SandboxOptions { only, ..setup.options }), directory.join("trace"))
+    (TestCluster::start(setup.version, SandboxOptions { only, ..setup.options }), directory.join("trace"))
 }
 
 /// Counts the delayed system calls.
@@ -111,7 +109,7 @@ fn doctor_finds_a_slow_disk_from_few_writes() {
     let slow = write_slow_etcd(directory.path(), &tools.program("etcd"), "fdatasync", Duration::from_millis(300));
     let only = MemberOptions { etcd: Some(slow.to_string_lossy().into_owned()), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra1".to_owned(), only)]);
-    let cluster = start_cluster("3.6", SandboxOptions { members: 1, only, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, only, ..SandboxOptions::default() });
     let put = || drop(cluster.run_etcdctl_with_input(&["put", "a", "b"], ""));
     wait_during(put, "the slow disk is found", || {
         let rows = cluster.call("doctor", json!({})).unwrap();

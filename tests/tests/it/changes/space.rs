@@ -9,7 +9,7 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::value::Record;
 use etcdsh_tests::load::LoadWriter;
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, run_on_versions, select_versions, wait_until};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, run_on_versions, select_versions, wait_until, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -200,7 +200,7 @@ fn defrag_rule_selects_members() {
 
 fn check_defrag_rule(version: &str) {
     // Eight megabytes may exceed the small quota, so this cluster has the usual one.
-    let options = SandboxOptions { members: 3, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(3);
     let cluster = TestCluster::start(version, options);
     let value = "x".repeat(1 << 20);
     for _ in 0..8 {
@@ -244,7 +244,7 @@ fn defrag_skips_members_without_free_space() {
 }
 
 fn check_defrag_of_members_without_free_space(version: &str) {
-    let options = SandboxOptions { members: 3, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(3);
     let cluster = TestCluster::start(version, options);
     // With larger values, etcd would copy them whenever a key is added to their page.
     (0..40).for_each(|_| cluster.put_hundred(&"x".repeat(9_000)));

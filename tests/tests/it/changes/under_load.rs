@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::error::Result;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::value::Value;
 use etcdsh_tests::load::{
     AvailabilityReport, AvailabilitySampler, FLOOR, LoadWriter, MemberOutage, WriteLog, check_writes,
 };
-use etcdsh_tests::{TestCluster, UpgradableCluster, get_row, json_to_record, value_to_json as to_json, wait_until};
+use etcdsh_tests::{
+    TestCluster, UpgradableCluster, get_row, json_to_record, value_to_json as to_json, wait_until, with_tls,
+};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -149,7 +150,7 @@ fn procedures_lose_no_acknowledged_write(#[case] members: usize, #[case] version
 }
 
 fn run_all_procedures(members: usize, version: &str, next: &str) -> Option<()> {
-    let upgradable = UpgradableCluster::start(version, SandboxOptions { members, ..SandboxOptions::default() });
+    let upgradable = UpgradableCluster::start(version, with_tls(members));
     let cluster = &upgradable.cluster;
     let old = find_member_id(cluster, "infra2");
     let load = LoadedCluster::start(cluster);
@@ -193,7 +194,7 @@ fn restart_members(cluster: &TestCluster, load: &LoadedCluster<'_>) {
 }
 
 fn run_with_load(title: &str, members: usize, work: impl Fn(&TestCluster, &LoadedCluster<'_>)) -> Option<()> {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(members));
     let load = LoadedCluster::start(&cluster);
     work(&cluster, &load);
     load.end(title)

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use etcdsh_core::error::Result;
 use etcdsh_core::id::Revision;
 use etcdsh_core::rpc::{AlarmKind, Node};
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, shared_runner};
+use etcdsh_tests::{TestCluster, add_flags, shared_runner, without_tls};
 use rstest::rstest;
 
 /// Runs calls on the connection to the first member.
@@ -23,14 +22,9 @@ fn make_deadline() -> Instant {
     Instant::now() + Duration::from_secs(20)
 }
 
-fn start_one_member(version: &str, flags: &[&str]) -> TestCluster {
-    let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
-    TestCluster::start(version, SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() })
-}
-
 #[rstest]
 fn compact_and_defragment_free_space(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_one_member(version, &[]);
+    let cluster = TestCluster::start(version, without_tls(1));
     assert_eq!(
         call_first_member(&cluster, async |node| node.compacted_revision(b"a", make_deadline()).await).unwrap(),
         None
@@ -64,7 +58,7 @@ fn compact_and_defragment_free_space(#[values("3.4", "3.5", "3.6", "3.7")] versi
 
 #[rstest]
 fn probe_write_detects_a_nospace_alarm(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_one_member(version, &["--quota-backend-bytes=16777216"]);
+    let cluster = TestCluster::start(version, add_flags(without_tls(1), &["--quota-backend-bytes=16777216"]));
     let probe =
         || call_first_member(&cluster, async |node| node.cluster_writer().probe_write("probe", make_deadline()).await);
     let first = probe().unwrap();
@@ -106,7 +100,7 @@ fn probe_write_detects_a_nospace_alarm(#[values("3.4", "3.5", "3.6", "3.7")] ver
 #[case("3.6", "3.5.0", ["ok", "ok", "ok", "downgrade_in_progress", "downgrade_in_progress", "ok", "ok"])]
 #[case("3.7", "3.6.0", ["ok", "ok", "ok", "downgrade_in_progress", "downgrade_in_progress", "ok", "ok"])]
 fn downgrade_calls_return_known_codes(#[case] version: &str, #[case] older: &str, #[case] expected: [&str; 7]) {
-    let cluster = start_one_member(version, &[]);
+    let cluster = TestCluster::start(version, without_tls(1));
     cluster.wait_for_storage_version();
     let code_of = |answer: Result<()>| answer.map_or_else(|error| error.code(), |()| "ok");
     let validate = |to: &str| {

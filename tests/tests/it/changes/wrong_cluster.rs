@@ -7,14 +7,12 @@ use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
     ETCD_VERSIONS, TestCluster, VersionSetup, get_column, json_to_record, run_on_versions, select_versions,
-    value_to_json as to_json, wait_until,
+    value_to_json as to_json, wait_until, without_tls,
 };
 use serde_json::json;
 
 use crate::changes::lost_answers::ProxiedClients;
-use crate::changes::procedure_faults::{
-    list_process_ids, resume_newest_run, start_cluster, start_without_tls, wait_until_healthy,
-};
+use crate::changes::procedure_faults::{list_process_ids, resume_newest_run, wait_until_healthy};
 use etcdsh_tests::failures::error_text;
 
 /// Returns the members, the revision and the process IDs, which would show a change.
@@ -28,7 +26,7 @@ fn run_stops_when_its_endpoints_lead_to_another_cluster() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         // With authentication, the login at the other cluster would fail first.
         let options = SandboxOptions { tls: false, auth: false, ..setup.options };
-        let other = start_cluster(setup.version, SandboxOptions { members: 1, ..options.clone() });
+        let other = TestCluster::start(setup.version, SandboxOptions { members: 1, ..options.clone() });
         let proxied = ProxiedClients::start(VersionSetup { options, ..setup }, &[]);
         wait_until_healthy(&proxied.cluster, 3);
         for operation in ["defrag", "rolling-restart"] {
@@ -71,8 +69,8 @@ fn run_stops_when_its_endpoints_lead_to_another_cluster() {
 /// The profile has the endpoints of one cluster and the hosts of another, one member of which is down.
 #[test]
 fn hosts_of_another_cluster_are_not_changed() {
-    let mine = start_without_tls(3);
-    let other = start_without_tls(3);
+    let mine = TestCluster::start("3.6", without_tls(3));
+    let other = TestCluster::start("3.6", without_tls(3));
     wait_until_healthy(&mine, 3);
     wait_until_healthy(&other, 3);
     mine.kill(&["infra2"]);

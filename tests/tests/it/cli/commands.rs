@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{SharedCluster, TestCluster, TestHome, find_program, run_on_versions};
+use etcdsh_tests::{SharedCluster, TestCluster, TestHome, find_program, run_on_versions, with_tls};
 use serde_json::Value;
 
 use crate::fixtures::terminal::TestTerminal;
@@ -38,10 +38,6 @@ impl CliOutput {
     }
 }
 
-fn start_cluster(members: usize) -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() })
-}
-
 #[test]
 fn cli_commands_return_what_scripts_get() {
     run_on_versions(&["3.4", "3.7"], |setup| {
@@ -63,7 +59,7 @@ fn cli_commands_return_what_scripts_get() {
 
 #[test]
 fn exit_codes_tell_a_monitoring_job_what_is_wrong() {
-    let cluster = start_cluster(3);
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let code = |args: &[&str]| plain(&cluster, args).code;
     assert_eq!([code(&["health"]), code(&["quorum"]), code(&["can", "restart", "infra2"])], [0; 3]);
     cluster.kill(&["infra3"]);
@@ -110,7 +106,7 @@ fn mistakes_lead_to_the_right_command() {
 
 #[test]
 fn a_command_line_stands_in_for_a_closure() {
-    let cluster = start_cluster(3);
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let program = find_program("etcdsh");
     let template = format!("{} sandbox restart {{name}}", program.display());
     let restarted = plain(&cluster, &["rolling-restart", &template, "--settle", "0s", "-o", "json"]);
@@ -134,7 +130,7 @@ fn a_command_line_stands_in_for_a_closure() {
 
 #[test]
 fn steps_are_written_while_a_change_runs() {
-    let cluster = start_cluster(3);
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let mut command = cluster.command(find_program("etcdsh"));
     command.env("ETCDSH_PROFILE", "sandbox").args(["rolling-restart", "--settle", "1s"]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -148,7 +144,7 @@ fn steps_are_written_while_a_change_runs() {
 
 #[test]
 fn each_format_keeps_the_value() {
-    let cluster = start_cluster(1);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let binary: Vec<u8> = (0..=255).collect();
     let file = cluster.home().join("value");
     std::fs::write(&file, &binary).unwrap();
@@ -185,7 +181,7 @@ fn an_empty_result_says_so() {
 
 #[test]
 fn etcdctl_runs_with_our_settings_and_without_warnings() {
-    let cluster = start_cluster(1);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let etcdsh = find_program("etcdsh");
     let etcdctl = cluster.etcdctl_for_profile(&cluster.profile());
     let script = format!(
@@ -200,7 +196,7 @@ fn etcdctl_runs_with_our_settings_and_without_warnings() {
 /// Ids, URLs and names stay in one piece at each width, and no line is longer than the screen.
 #[test]
 fn tables_fit_the_terminal() {
-    let cluster = start_cluster(3);
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/long", &"value ".repeat(200)]);
     cluster.kill(&["infra3"]);
     let members = plain(&cluster, &["member", "list", "-o", "json"]).json();
@@ -247,7 +243,7 @@ fn complete_in_bash(cluster: &TestCluster, line: &str) -> Vec<String> {
 
 #[test]
 fn bash_completes_members_profiles_and_changes_by_the_clock() {
-    let cluster = start_cluster(3);
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let [over, open] = crate::nushell::complete::write_journals(&cluster);
     let complete = |line: &str| complete_in_bash(&cluster, line);
     assert_eq!(complete("etcdsh member rem"), ["remove"]);

@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, without_tls};
 
 use crate::fixtures::terminal::TestTerminal;
 
 fn start_guarded() -> TestCluster {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let config = format!(
         "profile = 'prod'\n[profiles.prod]\nendpoints = ['{}']\nconfirm = true\nbackups = '~/backups'\n\
          hosts = {{ driver = 'sandbox', sandbox = 'sandbox' }}\n",

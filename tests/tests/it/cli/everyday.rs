@@ -4,12 +4,11 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, TestHome, find_nu, find_program};
+use etcdsh_tests::{TestCluster, TestHome, find_nu, find_program, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
 use super::words::run;
-use crate::changes::procedure_faults::start_without_tls;
 use crate::fixtures::terminal::TestTerminal;
 
 fn read_value(cluster: &TestCluster, key: &str) -> String {
@@ -18,7 +17,7 @@ fn read_value(cluster: &TestCluster, key: &str) -> String {
 
 #[test]
 fn ls_counts_one_level_of_a_cluster_or_a_snapshot() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let keys = ["/a", "/a-b", "/a/", "/a//x", "/a/1", "/a/b/1", "/a/b/c/2", "top"];
     let puts: String = keys.iter().map(|key| format!("put {key} v\n")).collect();
     cluster.run_etcdctl_with_input(&["txn"], &format!("\n{puts}\n\n")).unwrap();
@@ -35,7 +34,7 @@ fn ls_counts_one_level_of_a_cluster_or_a_snapshot() {
 
 #[test]
 fn edit_keeps_the_lease_and_after_a_conflict_the_text() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let edit = |code, editor: &str, command: &str| {
         cluster.write_file("editor", editor);
         run(&cluster, code, &format!("VISUAL= EDITOR='sh editor' etcdsh {command}"))
@@ -62,7 +61,7 @@ fn edit_keeps_the_lease_and_after_a_conflict_the_text() {
 
 #[rstest]
 fn editor_gets_the_terminal(#[values("cli", "repl", "nu -e", "nu -c")] front_end: &str) {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "/k", "old"]);
     cluster.write_file("editor", "echo editing; read line; echo $line > $1");
     let mut command = cluster.command(if front_end.starts_with("nu") { find_nu() } else { find_program("etcdsh") });
@@ -86,7 +85,7 @@ fn editor_gets_the_terminal(#[values("cli", "repl", "nu -e", "nu -c")] front_end
 
 #[test]
 fn import_shows_a_diff_and_refuses_stale_or_ambiguous_rows() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "/a", "one\r\n"]);
     run(&cluster, 0, "etcdsh keys -o jsonl | sed s/one/two/ > rows.json");
     let diff = run(&cluster, 0, "etcdsh import rows.json -n -o json").parse_json()["diff"].take();
@@ -131,7 +130,7 @@ fn dry_run_names_what_etcd_would_reject(#[values("3.4", "3.7")] version: &str) {
 
 #[test]
 fn usage_error_never_follows_a_change() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     for (code, options) in [(2, "-o raw"), (2, "-o raw --columns steps"), (1, "--output-file absent/file")] {
         run(&cluster, code, &format!("etcdsh put /a v {options}"));
     }
@@ -143,7 +142,7 @@ fn usage_error_never_follows_a_change() {
 
 #[test]
 fn changes_with_nothing_to_do_have_no_steps() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     for words in [
         "member remove x --if-exists",
         "member promote infra1 --if-exists",
@@ -162,7 +161,7 @@ fn changes_with_nothing_to_do_have_no_steps() {
 
 #[test]
 fn health_waits_for_a_cluster_that_is_down() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.kill(&["infra1"]);
     assert!(run(&cluster, 4, "etcdsh health --wait 100ms").stdout.contains("infra1"));
     assert_eq!(cluster.call("health", json!({ "wait": "100ms" })).unwrap_err().code(), "wait_timeout");

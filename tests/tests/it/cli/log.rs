@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, without_tls};
 use rstest::rstest;
 
 /// Returns Nushell or etcdsh with the same operation and a log.
@@ -81,7 +81,7 @@ fn calls_and_steps_are_logged(#[values("nu", "rhai")] front_end: &str) {
 
 #[rstest]
 fn failed_calls_are_logged_with_their_error_code(#[values("nu", "rhai")] front_end: &str) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     cluster.kill(&["infra1"]);
     let output = ProgramOutput::run(&mut command_with_log(&cluster, front_end, "etcd health", "etcd.health()"));
     let dead = cluster.member("infra1").client_url().to_owned();

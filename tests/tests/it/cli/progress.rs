@@ -3,8 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program};
+use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -17,7 +16,7 @@ const COLUMNS: u16 = 40;
 
 /// Returns a cluster of two stopped members. A restart of one of them times out.
 fn start_without_quorum() -> TestCluster {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 2, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(2));
     cluster.kill(&["infra1", "infra2"]);
     cluster
 }
@@ -112,7 +111,7 @@ fn terminals_without_colour_or_erasing_are_supported() {
 
 #[test]
 fn shell_shows_steps_as_progress_and_erases_it() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let leader = cluster.wait_for_leader();
     let mut command = cluster.command(find_program("etcdsh"));
     command.args(["--profile", "sandbox"]);
@@ -191,7 +190,7 @@ fn events_are_json_lines(#[values("eval", "run")] front_end: &str) {
 
 #[rstest]
 fn snapshot_shows_its_progress(#[values("eval", "nu")] front_end: &str) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let value = "x".repeat(1 << 20);
     for number in 0..20 {
         cluster.run_etcdctl_with_input(&["put", &format!("big/{number}")], &value).unwrap();

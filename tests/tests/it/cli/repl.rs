@@ -5,8 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::catalogue::find_entry;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, find_program, shared_runner};
+use etcdsh_tests::{TestCluster, find_program, shared_runner, without_tls};
 
 use crate::fixtures::terminal::TestTerminal;
 
@@ -25,7 +24,7 @@ pub(crate) struct ClusterShell {
 
 impl ClusterShell {
     pub(crate) fn start(members: usize) -> Self {
-        let options = SandboxOptions { members, tls: false, ..SandboxOptions::default() };
+        let options = without_tls(members);
         let cluster = TestCluster::start("3.6", options);
         let shell = ClusterShell { terminal: TestTerminal::start(&Self::shell_command(&cluster), 40, 120), cluster };
         shell.wait_for_prompt();

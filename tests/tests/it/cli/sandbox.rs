@@ -1,13 +1,13 @@
 //! Local test clusters.
 
-use etcdsh_core::sandbox::{Sandbox, SandboxOptions};
-use etcdsh_tests::{TestCluster, find_program};
+use etcdsh_core::sandbox::Sandbox;
+use etcdsh_tests::{TestCluster, find_program, with_tls, without_tls};
 use rstest::rstest;
 use serde_json::{Value, json};
 
 #[rstest]
 fn wiped_member_and_new_member_join(#[values("3.4", "3.6")] version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let call = |name: &str, args: Value| cluster.call(name, args).unwrap();
     let infra2 = call("sandbox break", json!({"member": "infra2", "how": "stale-data"}));
     assert_eq!((&infra2["state"], &infra2["exit_code"]), (&json!("exited"), &json!(2)), "{infra2}");
@@ -39,7 +39,7 @@ fn wiped_member_and_new_member_join(#[values("3.4", "3.6")] version: &str) {
 
 #[test]
 fn sandbox_outlives_the_command_that_started_it() {
-    let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(1);
     let cluster = TestCluster::start("3.6", options);
     let etcd = cluster.tools.program("etcd");
     let script = format!(
@@ -61,7 +61,7 @@ fn sandbox_outlives_the_command_that_started_it() {
 
 #[rstest]
 fn members_run_with_wrong_data(#[values("3.4", "3.6")] version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let break_member =
         |name: &str, how: &str| cluster.call("sandbox break", json!({"member": name, "how": how})).unwrap();
     assert_eq!(break_member("infra2", "changed-value")["state"], "running");
@@ -81,7 +81,7 @@ fn members_run_with_wrong_data(#[values("3.4", "3.6")] version: &str) {
 
 #[rstest]
 fn members_are_broken_without_a_quorum(#[values("3.4", "3.7")] version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let break_member = |name: &str, how: &str, leave_stopped: bool| {
         cluster.call("sandbox break", json!({"member": name, "how": how, "leave_stopped": leave_stopped}))
     };

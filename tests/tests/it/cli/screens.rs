@@ -3,7 +3,7 @@
 
 use etcdsh_core::output::display::wrap_text;
 use etcdsh_tests::pages::compare_page;
-use etcdsh_tests::{ProgramOutput, TEST_HOST_CODES, TestCluster, find_program};
+use etcdsh_tests::{ProgramOutput, TEST_HOST_CODES, TestCluster, find_program, with_tls};
 
 use crate::fixtures::terminal::TestTerminal;
 
@@ -16,7 +16,7 @@ struct ScreenRecorder {
 
 impl ScreenRecorder {
     fn start() -> Self {
-        let cluster = TestCluster::start_three("3.6");
+        let cluster = TestCluster::start("3.6", with_tls(3));
         cluster.wait_for_storage_version();
         ScreenRecorder { cluster, page: String::new() }
     }

@@ -3,9 +3,7 @@
 
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::fake_etcd::{FakeEtcd, server_url};
-use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, TestHome, find_etcd, find_program};
-
-use crate::changes::procedure_faults::start_without_tls;
+use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, TestHome, find_etcd, find_program, with_tls, without_tls};
 
 /// Runs a line in bash, and checks its exit code.
 #[track_caller]
@@ -84,7 +82,7 @@ fn dash_is_standard_input_or_output() {
 
 #[test]
 fn words_of_etcdctl_and_kubectl_are_accepted_or_lead_to_a_command_that_works() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let etcdsh = |code: i32, words: &str| run(&cluster, code, &format!("etcdsh {words}"));
     let object = r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"x","namespace":"prod"}}"#;
     for (key, value) in [("/x", "1"), ("/x", "2"), ("/y", "3"), ("/registry/secrets/prod/x", object)] {
@@ -150,7 +148,7 @@ fn words_of_etcdctl_and_kubectl_are_accepted_or_lead_to_a_command_that_works() {
 
 #[test]
 fn results_fit_mails_pagers_and_spreadsheets() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let read = |line: &str| run(&cluster, 0, line).stdout;
     let puts: String = (0..40).map(|n| format!("put /config/app{n}/a 1\n")).collect();
     cluster.run_etcdctl_with_input(&["txn"], &format!("\n{puts}put /config/x {}\n\n\n", "x".repeat(99))).unwrap();
@@ -194,7 +192,7 @@ fn results_fit_mails_pagers_and_spreadsheets() {
 
 #[test]
 fn backup_run_tells_of_lost_data_and_restore_cluster_brings_it_back() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     run(&cluster, 0, "etcdsh put a 1 && etcdsh backup run b && cp b/*.db old.db");
     run(&cluster, 0, "etcdsh sandbox kill infra1 && etcdsh sandbox wipe infra1 && etcdsh sandbox restart");
     assert!(run(&cluster, 3, "etcdsh backup run b --quiet").stderr.contains("lost data"));
@@ -208,7 +206,7 @@ fn backup_run_tells_of_lost_data_and_restore_cluster_brings_it_back() {
 
 #[test]
 fn upgrade_stops_at_an_old_program_and_is_resumed_as_the_message_says() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     let install = |version: &str| cluster.write_file("installed", find_etcd(version).program("etcd").to_str().unwrap());
     assert_eq!(run(&cluster, 0, "etcdsh cluster upgrade-check --fail-on never --columns to -o raw").stdout, "3.6\n");
     install("3.5");
@@ -248,7 +246,7 @@ fn unused_certificates_are_reported_for_other_machines() {
     }
     assert!(!warns(&[("endpoints", "http://a.example")]));
     // 0.0.0.0 leads to the test's own server, but is no loopback address.
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let url = cluster.member("infra1").client_url().replace("127.0.0.1", "0.0.0.0");
     let tls = SandboxOptions::default();
     let issuer = TestCluster::start("3.6", SandboxOptions { members: 1, ..tls });

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::profile::{HostsConfig, MemberHost, ProcessManager};
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::s3::S3Server;
-use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, TestHome, find_program, get_column};
+use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, TestHome, find_program, get_column, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -116,7 +115,7 @@ fn backups_are_found_and_a_restore_begins_above_what_clients_saw() {
 
 #[test]
 fn compact_to_an_age_knows_the_revisions_by_time() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     for number in 0..10 {
         cluster.run_etcdctl(&["put", "key", &number.to_string()]);
     }
@@ -148,7 +147,7 @@ fn files_of_10ea7a7_are_read() {
     assert_eq!(get_column(&runs, "operation"), ["defrag", "role add", "delete", "put", "put"], "{runs}");
     assert_eq!(get_column(&runs, "state"), ["done"; 5], "{runs}");
 
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "/app/a", "1"]);
     let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     let looks = std::fs::read_to_string(stored.join("state/beacons/a8851d0ee819d26f.usage.jsonl")).unwrap();

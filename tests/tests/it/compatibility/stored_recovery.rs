@@ -5,8 +5,7 @@
 
 use etcdsh_core::change::ChangeAction;
 use etcdsh_core::observe::local_history::runs::list_selectable;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, get_column};
+use etcdsh_tests::{TestCluster, get_column, without_tls};
 use serde_json::json;
 
 use super::stored_files::{check_fields_kept, copy_dir, find_stored};
@@ -30,7 +29,7 @@ fn steps_of_c63ae7b_are_read_whole() {
 /// The disks are empty, as after the old data were archived. So only the journal leads to the data.
 #[test]
 fn interrupted_recovery_of_c63ae7b_is_resumed() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     for name in ["infra1", "infra2", "infra3"] {
         cluster.kill(&[name]);
         std::fs::remove_dir_all(cluster.member(name).data_dir().join("member")).unwrap();

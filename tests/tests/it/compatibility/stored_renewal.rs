@@ -5,10 +5,9 @@
 use etcdsh_core::change::ChangeAction;
 use etcdsh_core::observe::local_history::runs::{RunRecord, list_runs};
 use etcdsh_core::rpc::CertificateFacts;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::units::UtcTimestamp;
 use etcdsh_tests::certs::set_expiry;
-use etcdsh_tests::{TestCluster, get_column};
+use etcdsh_tests::{TestCluster, get_column, with_tls};
 use serde_json::json;
 
 use super::stored_files::{check_fields_kept, find_stored};
@@ -80,7 +79,7 @@ fn renewal_of_8aea351b_is_read_whole() {
 
 #[test]
 fn interrupted_renewal_of_8aea351b_is_resumed_and_undone() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let original = read_fingerprints(&cluster);
     install_stored_run(&cluster);
     let interrupted = read_fingerprints(&cluster);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use etcdsh_core::error::{Error, SendState};
 use etcdsh_core::profile::{Profile, SecretText, UserCredentials};
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, get_column, record_rpc_calls, wait_until};
+use etcdsh_tests::{TestCluster, get_column, record_rpc_calls, wait_until, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -19,10 +19,6 @@ fn start_with_auth(version: &str, options: SandboxOptions) -> TestCluster {
     let flags = ["--auth-token-ttl=1", "--log-level=debug"];
     let flags = flags.map(str::to_owned).to_vec();
     TestCluster::start(version, SandboxOptions { auth: true, flags, ..options })
-}
-
-fn one_member() -> SandboxOptions {
-    SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() }
 }
 
 fn profile_with_user(cluster: &TestCluster, name: &str, password: &str) -> Profile {
@@ -180,7 +176,7 @@ fn check_changes_as_root(cluster: &TestCluster) {
 
 #[rstest]
 fn an_expired_token_is_renewed(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_with_auth(version, one_member());
+    let cluster = start_with_auth(version, without_tls(1));
     let cluster = &cluster;
     cluster.run_etcdctl(&["put", "a", "1"]);
     let url = cluster.member("infra1").client_url().to_owned();
@@ -254,7 +250,7 @@ fn an_expired_token_is_renewed(#[values("3.4", "3.5", "3.6", "3.7")] version: &s
 
 #[rstest]
 fn a_user_is_ignored_without_authentication(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = TestCluster::start(version, one_member());
+    let cluster = TestCluster::start(version, without_tls(1));
     cluster.run_etcdctl(&["put", "a", "1"]);
     let root = profile_with_user(&cluster, "root", "any-canary");
     for name in WITHOUT_PERMISSION {

@@ -7,7 +7,7 @@ use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::ports::{BlackHole, StubServer};
 use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultRepeat, FaultTrigger};
-use etcdsh_tests::{TestCaller, TestCluster, find_free_port, get_column, json_to_record};
+use etcdsh_tests::{TestCaller, TestCluster, find_free_port, get_column, json_to_record, without_tls};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ fn each_unusable_endpoint_gets_its_own_error_code() {
 
 #[test]
 fn endpoints_of_two_clusters_are_rejected_before_any_change() {
-    let one = || TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let one = || TestCluster::start("3.6", without_tls(1));
     let first = one();
     let second = one();
     let caller = &first.caller;

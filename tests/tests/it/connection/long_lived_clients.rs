@@ -8,11 +8,8 @@ use etcdsh_core::profile::{Profile, SecretText, TlsSettings, UserCredentials};
 use etcdsh_core::rpc::{Cluster, Node};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
+use etcdsh_tests::with_tls;
 use etcdsh_tests::{TestCluster, record_rpc_calls, shared_runner, wait_until};
-
-fn start_member(minor: &str, tls: bool, auth: bool) -> TestCluster {
-    TestCluster::start(minor, SandboxOptions { members: 1, tls, auth, ..SandboxOptions::default() })
-}
 
 /// Reads the status, and returns `ok` or the code of the error.
 fn read_status(client: &Cluster, deadline: Instant) -> &'static str {
@@ -26,7 +23,7 @@ fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) {
 
 #[test]
 fn new_connection_uses_renewed_files_and_ignores_incomplete_ones() {
-    let cluster = start_member("3.6", true, false);
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: true, auth: false, ..with_tls(1) });
     let home = cluster.home();
     let valid = cluster.profile().tls;
     let other = CertAuthority::new(home, "other", CertValidity::Current);
@@ -67,7 +64,7 @@ fn new_connection_uses_renewed_files_and_ignores_incomplete_ones() {
 #[test]
 fn watched_connection_ends_with_a_restart_and_not_with_a_late_response() {
     for (version, tls) in [("3.5", true), ("3.6", false)] {
-        let cluster = start_member(version, tls, false);
+        let cluster = TestCluster::start(version, SandboxOptions { tls, auth: false, ..with_tls(1) });
         let client = Cluster::new(cluster.profile()).unwrap();
         assert_eq!(read_status(&client, client.call_deadline()), "ok");
         let has_ended = client.node(&client.profile().endpoints[0]).unwrap().watch_connection();
@@ -83,7 +80,7 @@ fn watched_connection_ends_with_a_restart_and_not_with_a_late_response() {
 
 #[test]
 fn user_of_a_cluster_without_authentication_logs_in_once() {
-    let cluster = start_member("3.6", false, false);
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, auth: false, ..with_tls(1) });
     let user = UserCredentials { name: "ann".to_owned(), password: SecretText::new("word".to_owned()) };
     let client = Cluster::new(Profile { user: Some(user), ..cluster.profile() }).unwrap();
     let ((), calls) = record_rpc_calls(cluster.member("infra1").client_url(), || {
@@ -100,7 +97,7 @@ fn user_of_a_cluster_without_authentication_logs_in_once() {
 #[test]
 fn auth_status_has_the_revision_of_users_and_roles() {
     for (minor, has_auth) in [("3.5", false), ("3.6", true)] {
-        let cluster = start_member(minor, false, has_auth);
+        let cluster = TestCluster::start(minor, SandboxOptions { tls: false, auth: has_auth, ..with_tls(1) });
         let client = Cluster::new(cluster.profile()).unwrap();
         let node = client.node(&client.seed_endpoints()[0]).unwrap();
         let read = || shared_runner().block_on(node.read_auth_status(client.call_deadline())).unwrap();

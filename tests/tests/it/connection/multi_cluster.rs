@@ -5,19 +5,14 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::profile::Profile;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::failures::file_names;
 use etcdsh_tests::ports::StubServer;
 use etcdsh_tests::{
-    ProgramOutput, TestCluster, TestHome, UnresponsiveServer, find_program, is_full_run, wait_until_within,
+    ProgramOutput, TestCluster, TestHome, UnresponsiveServer, find_program, is_full_run, wait_until_within, with_tls,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
-
-fn start_cluster(members: usize) -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { members, ..SandboxOptions::default() })
-}
 
 fn describe_endpoints(name: &str, endpoints: &[String]) -> String {
     format!("[profiles.{name}]\nendpoints = {endpoints:?}\n")
@@ -61,7 +56,12 @@ fn list_states(rows: &[Value]) -> Value {
 
 #[test]
 fn every_cluster_has_a_row_in_every_front_end() {
-    let (home, one, three, (_port, dead)) = (TestHome::new(), start_cluster(1), start_cluster(3), reserve_dead_port());
+    let (home, one, three, (_port, dead)) = (
+        TestHome::new(),
+        TestCluster::start("3.6", with_tls(1)),
+        TestCluster::start("3.6", with_tls(3)),
+        reserve_dead_port(),
+    );
     let prod = "labels = { env = \"prod\" }\n";
     let config = [
         describe_profile("prod-1", &one.profile()) + prod,
@@ -254,9 +254,9 @@ fn measure_command(home: &TestHome, line: &str) -> (Vec<Value>, Duration, u64) {
 #[cfg(target_os = "linux")]
 fn hundred_profiles_take_ten_seconds_and_100_mb_by_the_clock() {
     let home = TestHome::new();
-    let frozen = start_cluster(3);
-    let mut live = vec![start_cluster(3)];
-    live.extend((1..if is_full_run() { 20 } else { 1 }).map(|_| start_cluster(1)));
+    let frozen = TestCluster::start("3.6", with_tls(3));
+    let mut live = vec![TestCluster::start("3.6", with_tls(3))];
+    live.extend((1..if is_full_run() { 20 } else { 1 }).map(|_| TestCluster::start("3.6", with_tls(1))));
     let dead: Vec<_> = (0..3).map(|_| reserve_dead_port()).collect();
     let unresponsive: Vec<_> = (0..12).map(|_| StubServer::start_unresponsive()).collect();
     let unresponsive: Vec<_> = unresponsive.iter().map(|server| format!("http://127.0.0.1:{}", server.port)).collect();

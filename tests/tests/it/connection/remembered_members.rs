@@ -6,10 +6,11 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::proxy::FaultProxy;
 use etcdsh_tests::{
     ETCD_VERSIONS, ProgramOutput, TestCluster, find_free_port, find_program, run_on_versions, select_versions,
+    without_tls,
 };
 use serde_json::{Value, json};
 
-use crate::changes::procedure_faults::{start_without_tls, wait_until_healthy};
+use crate::changes::procedure_faults::wait_until_healthy;
 
 fn run(cluster: &TestCluster, line: &str) -> ProgramOutput {
     ProgramOutput::run(cluster.command(find_program("etcdsh")).args(line.split(' ')))
@@ -70,8 +71,8 @@ fn cluster_is_maintained_while_its_only_endpoint_is_unreachable() {
 
 #[test]
 fn remembered_members_never_lead_to_another_cluster() {
-    let cluster = start_without_tls(3);
-    let other = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(3));
+    let other = TestCluster::start("3.6", without_tls(1));
     let read_id = |of: &TestCluster| of.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     let port_of = |profile: Profile| profile.endpoints[0].port();
     let forward = FaultProxy::start_to(port_of(cluster.profile()));

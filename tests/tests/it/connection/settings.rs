@@ -11,7 +11,7 @@ use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::dns::DnsServer;
 use etcdsh_tests::{
     MemberConfig, ProgramOutput, RestoredCluster, SharedCluster, TestCaller, TestCluster, find_etcd, find_program,
-    run_command, shared_runner,
+    run_command, shared_runner, with_tls, without_tls,
 };
 use rstest::rstest;
 use serde_json::json;
@@ -62,7 +62,7 @@ fn check_both_read(cluster: &TestCluster, variables: &[(&str, &str)]) {
 
 #[rstest]
 fn etcdctl_variables_work_without_tls(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(1);
     let cluster = TestCluster::start(version, options);
     cluster.run_etcdctl(&["put", "a", "1"]);
     let url = cluster.member("infra1").client_url().to_owned();
@@ -94,7 +94,7 @@ fn etcdctl_variables_work_without_tls(#[values("3.4", "3.5", "3.6", "3.7")] vers
 
 #[test]
 fn etcdctl_variables_work_with_tls() {
-    let cluster = TestCluster::start("3.7", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.7", with_tls(1));
     cluster.run_etcdctl(&["put", "a", "1"]);
     let url = cluster.member("infra1").client_url().to_owned();
     let address = url.strip_prefix("https://").unwrap();

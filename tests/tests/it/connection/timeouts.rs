@@ -14,7 +14,7 @@ use etcdsh_tests::fake_etcd::wire::WatchMessage;
 use etcdsh_tests::fake_etcd::{AnswerStep, FakeEtcd, send_step, server_url, snapshot_messages};
 use etcdsh_tests::ports::{BlackHole, StubServer};
 use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultRepeat, FaultTrigger};
-use etcdsh_tests::{TestCaller, TestCluster, get_row, json_to_record, value_to_json};
+use etcdsh_tests::{TestCaller, TestCluster, get_row, json_to_record, value_to_json, with_tls};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -183,7 +183,7 @@ fn long_timeout_gets_every_read_and_dry_run_through_a_slow_tunnel(#[values(false
 
 #[test]
 fn frozen_endpoint_is_left_before_a_long_timeout() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let frozen = cluster.list_followers().remove(0);
     let profile =
         Profile { limits: TimeLimits::new(Some(LONG_TIMEOUT), None), ..cluster.profile_of_members(&[&frozen]) };
@@ -199,7 +199,7 @@ fn frozen_endpoint_is_left_before_a_long_timeout() {
 
 #[test]
 fn late_diagnosis_is_shown_as_timed_out() {
-    let mut cluster = TestCluster::start_three("3.6");
+    let mut cluster = TestCluster::start("3.6", with_tls(3));
     let dead = cluster.list_followers().remove(0);
     cluster.kill(&[&dead]);
 
@@ -246,7 +246,7 @@ fn profile_with_ssh(cluster: &TestCluster, ssh: &str) -> Profile {
 
 #[test]
 fn late_host_is_shown_as_timed_out() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let profile = profile_with_ssh(&cluster, "exec sleep 600").with_timeout(Duration::from_secs(10));
     cluster.kill(&["infra3"]);
     cluster.wait_until_serving(&["infra1", "infra2"]);
@@ -257,7 +257,7 @@ fn late_host_is_shown_as_timed_out() {
 
 #[test]
 fn timeouts_and_unreadable_hosts_prove_no_lost_quorum() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let profile = profile_with_ssh(&cluster, "exit 255").with_timeout(Duration::from_secs(1));
     // This commits the member list to each database.
     cluster.run_etcdctl(&["defrag"]);

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use etcdsh_core::profile::{Profile, TlsSettings};
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::certs::{CertAuthority, CertFiles, CertValidity, write_file};
 use etcdsh_tests::ports::StubServer;
-use etcdsh_tests::{SharedCluster, TestCaller, TestCluster, run_command};
+use etcdsh_tests::{SharedCluster, TestCaller, TestCluster, run_command, with_tls};
 use serde_json::json;
 
 use etcdsh_tests::failures::{
@@ -186,7 +185,7 @@ struct TlsServer {
 
 impl TlsServer {
     fn start() -> Self {
-        let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+        let cluster = TestCluster::start("3.6", with_tls(1));
         let authority = CertAuthority::new(cluster.home(), "test", CertValidity::Current);
         TlsServer { cluster, authority }
     }

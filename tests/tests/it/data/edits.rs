@@ -15,10 +15,6 @@ use serde_json::{Value as Json, json};
 
 use etcdsh_tests::failures::error_text;
 
-fn start_member(version: &str, options: SandboxOptions) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, ..options })
-}
-
 fn run(cluster: &TestCluster, name: &str, args: Json) -> Json {
     let report = cluster.call(name, args.clone());
     report.unwrap_or_else(|error| panic!("{name} {args}: {} {:?}", error_text(&error), error.partial_report()))
@@ -55,7 +51,7 @@ pub(crate) fn put_many(cluster: &TestCluster, prefix: &str, count: usize) {
 #[test]
 fn keys_are_written_deleted_and_restored() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_member(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         check_put(&cluster);
         check_delete_and_undelete(&cluster);
         check_leases(&cluster);
@@ -240,7 +236,7 @@ fn check_compaction(cluster: &TestCluster) {
 #[test]
 fn old_deletions_are_found() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_member(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         put_many(&cluster, "/app/", 300);
         for key in ["/app/00001", "/app/00002"] {
             cluster.run_etcdctl(&["del", key]);
@@ -271,7 +267,7 @@ fn old_deletions_are_found() {
 #[test]
 fn times_select_revisions() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        let cluster = start_member(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         assert_eq!(fail(&cluster, "get", json!({ "key": "/a", "at": "1hr" })), "time_unknown");
         cluster.run_etcdctl(&["put", "/a", "old"]);
         let id = run(&cluster, "quorum", json!({}))["cluster_id"].as_str().unwrap().to_owned();
@@ -301,7 +297,7 @@ fn times_select_revisions() {
 #[test]
 fn writes_of_other_clients_survive() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_member(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         put_many(&cluster, "/app/", 3_000);
         let is_done = AtomicBool::new(false);
         let written = std::thread::scope(|scope| {

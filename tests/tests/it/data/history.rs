@@ -9,7 +9,7 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_core::value::{Record, Value};
 use etcdsh_tests::{
     ETCD_VERSIONS, ProgramOutput, TestCluster, find_program, get_column, record_rpc_calls, run_command,
-    run_on_versions, select_versions,
+    run_on_versions, select_versions, without_tls,
 };
 use serde_json::{Value as Json, json};
 
@@ -18,10 +18,6 @@ use etcdsh_tests::failures::error_text;
 
 /// More than etcd sends in one batch of a watch.
 const MANY: usize = 1_100;
-
-fn start_member(version: &str, options: SandboxOptions) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, ..options })
-}
 
 fn read_history(cluster: &TestCluster, key: &str) -> Json {
     cluster.call("history", json!({ "key": key })).unwrap_or_else(|error| panic!("{key}: {}", error_text(&error)))
@@ -60,7 +56,7 @@ fn check_same_history<const N: usize>(cluster: &TestCluster, name: &str, keys: [
 #[ignore = "slow"]
 fn history_has_all_changes_of_a_key() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_member(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         cluster.run_etcdctl(&["put", "/k", "one"]);
         cluster.run_etcdctl(&["put", "/k", "two"]);
         cluster.run_etcdctl(&["put", "/other", "x"]);
@@ -155,7 +151,7 @@ fn check_large_values(cluster: &TestCluster) {
 #[ignore = "slow"]
 fn users_read_the_history_of_permitted_keys() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_member(setup.version, SandboxOptions { auth: true, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, auth: true, ..setup.options });
         cluster.run_etcdctl(&["put", "/mine/gone", "1"]);
         cluster.run_etcdctl(&["put", "/mine/k", "1"]);
         cluster.run_etcdctl(&["put", "/other", "1"]);
@@ -290,7 +286,7 @@ fn check_binary_values(cluster: &TestCluster) {
 
 #[test]
 fn nushell_and_rhai_read_a_history() {
-    let cluster = start_member("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     for value in ["one", "two"] {
         cluster.run_etcdctl(&["put", "/k", value]);
     }
@@ -331,7 +327,7 @@ fn check_corrupt_file(cluster: &TestCluster) {
 
 #[test]
 fn history_of_a_key_warns_of_a_compaction() {
-    let cluster = start_member("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let count_warnings = |name: &str| {
         let file = save_snapshot(&cluster, name);
         let member = cluster.member("infra1");

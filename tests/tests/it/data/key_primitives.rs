@@ -4,14 +4,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, get_column, json_to_record, wait_until};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, get_column, json_to_record, wait_until, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
-
-fn start_one(version: &str) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() })
-}
 
 fn etcdsh(cluster: &TestCluster, args: &[&str]) -> Command {
     let mut command = cluster.command(find_program("etcdsh"));
@@ -35,8 +30,8 @@ fn build_rows(keys: impl IntoIterator<Item = usize>, value: &str) -> Json {
 
 #[rstest]
 fn pipe_copies_a_prefix_and_undo_reverts_it(#[values("3.4", "3.6")] version: &str) {
-    let from = start_one("3.6");
-    let to = start_one(version);
+    let from = TestCluster::start("3.6", with_tls(1));
+    let to = TestCluster::start(version, with_tls(1));
     from.call("import", json!({ "rows": build_rows(0..300, "new") })).unwrap();
     let binary = "etcd.put(\"/app/\".to_blob() + blob(1, 255), blob(3, 254)); etcd.put(\"/app/empty\", \"\")";
     assert!(ProgramOutput::run(&mut etcdsh(&from, &["eval", binary])).status.success());
@@ -65,7 +60,7 @@ fn pipe_copies_a_prefix_and_undo_reverts_it(#[values("3.4", "3.6")] version: &st
 
 #[test]
 fn import_checks_the_whole_input_first() {
-    let cluster = start_one("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let first = "{\"key\":\"/a/1\",\"value\":\"v\"}\n";
     let inputs = [
         ("{\"key\":\"/a/2\",\"value\":null}", "no value"),
@@ -92,7 +87,7 @@ fn import_checks_the_whole_input_first() {
 
 #[test]
 fn writes_depend_on_the_revision_that_was_read() {
-    let cluster = start_one("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let put =
         |revision: &Json| cluster.call("put", json!({ "key": "/app/1", "value": "own", "mod_revision": revision }));
     put(&json!(0)).unwrap();
@@ -121,7 +116,7 @@ fn writes_depend_on_the_revision_that_was_read() {
 
 #[test]
 fn granted_lease_takes_keys_and_certificates_are_listed() {
-    let cluster = start_one("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let id = cluster.call("lease grant", json!({ "ttl": "10min" })).unwrap()["lease_id"].take();
     cluster.call("put", json!({ "key": "/k", "value": "v", "lease": id })).unwrap();
     let lease = cluster.run_etcdctl(&["lease", "timetolive", "--keys", id.as_str().unwrap()]);
@@ -145,7 +140,7 @@ fn granted_lease_takes_keys_and_certificates_are_listed() {
 
 #[rstest]
 fn lock_excludes_etcdctl_and_passes_on_the_exit_code(#[values("3.4", "3.7")] version: &str) {
-    let cluster = start_one(version);
+    let cluster = TestCluster::start(version, with_tls(1));
     let wait_for_keys = |count| {
         wait_until("the lock has its keys", || {
             (read_pairs(&cluster, "/l/").len() == count).then_some(()).ok_or(String::new())
@@ -175,7 +170,7 @@ fn lock_excludes_etcdctl_and_passes_on_the_exit_code(#[values("3.4", "3.7")] ver
 
 #[rstest]
 fn lost_lock_stops_the_command_and_its_children(#[values("cli", "rhai", "nu")] front_end: &str) {
-    let cluster = start_one("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(1));
     cluster.write_file(
         "job",
         "(trap '' TERM; exec sleep 300 >/dev/null 2>&1) & echo $! > pid.new; mv pid.new pid; wait; touch ended",
@@ -202,7 +197,7 @@ fn lost_lock_stops_the_command_and_its_children(#[values("cli", "rhai", "nu")] f
 
 #[test]
 fn undo_of_a_stopped_import_leaves_the_keys_that_it_did_not_write() {
-    let cluster = start_one("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(1));
     cluster.call("import", json!({ "rows": build_rows(100..400, "old") })).unwrap();
     let delete_last = |event: &OperationEvent| {
         if matches!(event, OperationEvent::Intent { .. }) {
@@ -221,7 +216,7 @@ fn undo_of_a_stopped_import_leaves_the_keys_that_it_did_not_write() {
 
 #[test]
 fn lock_with_a_long_timeout_outlasts_two_members_that_hang_by_the_clock() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 5, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(5));
     cluster.call("leader move", json!({ "member": "infra1" })).unwrap();
     cluster.write_file("job", "touch started; sleep 13");
 

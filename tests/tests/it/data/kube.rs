@@ -6,10 +6,10 @@ use std::sync::Mutex;
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::kube::object::read_object;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::failures::error_text;
 use etcdsh_tests::{
-    ETCD_VERSIONS, ProgramOutput, TestCluster, find_program, get_column, json_to_record, run_on_versions, value_to_json,
+    ETCD_VERSIONS, ProgramOutput, TestCluster, find_program, get_column, json_to_record, run_on_versions,
+    value_to_json, without_tls,
 };
 use serde_json::{Value as Json, json};
 
@@ -71,14 +71,10 @@ pub(crate) fn put_objects(cluster: &TestCluster) {
     put("example.com/databases/prod/main", database.to_string().as_bytes());
 }
 
-pub(crate) fn start_member(version: &str) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() })
-}
-
 #[test]
 fn kube_operations_return_the_same_on_a_snapshot() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_member(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(1));
         put_objects(&cluster);
         let flunder = encode_object("wardle.example.com/v1", "Flunder", &[(1, "one"), (3, "prod")], b"");
         put_value(&cluster, "/registry/wardle.example.com/flunders/prod/one", &flunder);
@@ -161,7 +157,7 @@ fn check_errors(cluster: &TestCluster) {
 
 #[test]
 fn object_is_shown_in_its_history_and_on_the_command_line() {
-    let cluster = start_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     put_objects(&cluster);
     let key = "/registry/configmaps/prod/app";
     let newer = encode_object("v1", "ConfigMap", &[(1, "app"), (3, "prod")], &encode_field(9, b"?"));
@@ -231,7 +227,7 @@ fn published_samples_of_all_kinds_are_equal() {
 #[test]
 fn unreadable_object_is_restored_or_deleted() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_member(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(1));
         put_objects(&cluster);
         let (edited, corrupt, healthy) =
             ["prod/app", "prod/damaged", "default/app"].map(|path| format!("/registry/configmaps/{path}")).into();

@@ -1,14 +1,15 @@
 //! What API servers store and accept beyond the usual case.
 
+use etcdsh_tests::{TestCluster, without_tls};
 use serde_json::{Value as Json, json};
 
 use crate::data::edits::put_many;
-use crate::data::kube::{encode_field, encode_object, put_value, start_member};
+use crate::data::kube::{encode_field, encode_object, put_value};
 use crate::data::rights::CliUser;
 
 #[test]
 fn rare_stores_and_values_are_understood() {
-    let cluster = &start_member("3.6");
+    let cluster = &TestCluster::start("3.6", without_tls(1));
     let user = &CliUser(cluster, "");
     put_value(cluster, "/registry/events/a/e", &encode_object("v1", "Event", &[(1, "e")], b""));
     user.run("snapshot save events.db");

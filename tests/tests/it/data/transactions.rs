@@ -4,7 +4,7 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, ProgramOutput, TestCluster, find_program, json_to_record, run_on_versions,
-    value_to_json,
+    value_to_json, with_tls,
 };
 use serde_json::{Value as Json, json};
 
@@ -96,7 +96,7 @@ fn check_races(cluster: &TestCluster) {
 /// A second run could take the other branch, so a transaction is never resumed.
 #[test]
 fn crashed_transaction_is_applied_whole_or_not_at_all() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let args = json!({ "compare": ["version(/a) = 0"], "put": ["/a=1", "/b=2"] });
 
     for (event, is_applied) in [("step", false), ("intent", false), ("acted", true), ("outcome", true)] {
@@ -114,7 +114,7 @@ fn crashed_transaction_is_applied_whole_or_not_at_all() {
 
 #[test]
 fn each_front_end_has_its_form_of_a_transaction() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let home = cluster.caller.test_home();
     let run = |words: &[&str]| {
         let output =

@@ -17,7 +17,7 @@ use etcdsh_core::stream::ValueStream;
 use etcdsh_tests::load::{LoadWriter, WriteLog, WriteRecord};
 use etcdsh_tests::{
     ETCD_VERSIONS, ProgramOutput, TestCluster, VersionSetup, find_program, get_column, is_full_run, json_to_record,
-    run_on_versions, shared_runner, value_to_json, wait_until_within,
+    run_on_versions, shared_runner, value_to_json, wait_until_within, with_tls, without_tls,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
@@ -162,7 +162,7 @@ fn watch_returns_changes_of_keys_prefixes_and_revisions() {
 
 #[test]
 fn lost_cluster_ends_the_watch() {
-    let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(1);
     let cluster = TestCluster::start("3.6", options);
     let mut rows = start_watch(&cluster, cluster.profile(), json!({ "prefix": "", "wait": "2s" })).unwrap();
     cluster.run_etcdctl(&["put", "/a", "1"]);
@@ -189,7 +189,7 @@ fn lost_cluster_ends_the_watch() {
 
 #[test]
 fn front_ends_show_each_change_at_once() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     for args in [&["watch", "/a"][..], &["watch", "/a", "-o", "jsonl"], &["watch", "/a", "-o", "csv"]] {
         let mut command = cluster.command(find_program("etcdsh"));
         command.env("ETCDSH_PROFILE", "sandbox").args(args).stdout(Stdio::piped()).stderr(Stdio::piped());

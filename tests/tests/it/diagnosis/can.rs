@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcdsh_core::profile::Profile;
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_column, get_row, run_on_versions, select_versions};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_column, get_row, run_on_versions, select_versions, with_tls};
 use serde_json::{Value as Json, json};
 
 /// Asks about a change. Returns whether it is allowed, whether the server accepts it, and the codes of the refusals.
@@ -21,7 +21,7 @@ fn can_knows_each_kind_of_member() {
 }
 
 fn check_each_kind_of_member(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let cluster = &cluster;
     let all = cluster.profile();
     let leader = cluster.wait_for_leader();

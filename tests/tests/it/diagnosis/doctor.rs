@@ -6,12 +6,10 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::profile::{Profile, TlsSettings};
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, VersionSetup, run_command, run_on_versions, wait_until};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, VersionSetup, run_command, run_on_versions, wait_until, with_tls};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
-
-use crate::changes::procedure_faults::start_cluster;
 
 /// Findings that depend on the release, and not on the cluster.
 const RELEASE_CODES: [&str; 3] = ["version_faulty", "version_unsupported", "upgrade_blocked"];
@@ -35,7 +33,7 @@ pub(crate) fn find<'r>(rows: &'r [Json], code: &str) -> &'r Json {
 fn healthy_cluster_has_no_finding_by_the_clock() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let version = setup.version;
-        let cluster = start_cluster(setup.version, setup.options);
+        let cluster = TestCluster::start(setup.version, setup.options);
         let before = cluster.observe().unwrap();
         let rows = examine(&cluster, json!({}));
         let wrong: Vec<_> = rows
@@ -57,7 +55,7 @@ fn healthy_cluster_has_no_finding_by_the_clock() {
 
 #[test]
 fn member_that_hangs_does_not_slow_it_down_by_the_clock() {
-    let cluster = start_cluster("3.6", SandboxOptions::default());
+    let cluster = TestCluster::start("3.6", SandboxOptions::default());
     cluster.pause("infra2");
     let start = Instant::now();
     let rows = examine(&cluster, json!({}));
@@ -82,7 +80,7 @@ fn member_that_hangs_does_not_slow_it_down_by_the_clock() {
 #[case("3.6")]
 #[ignore = "slow"]
 fn members_with_different_data_are_found(#[case] version: &str) {
-    let cluster = start_cluster(version, SandboxOptions::default());
+    let cluster = TestCluster::start(version, SandboxOptions::default());
     let revision = cluster.observe().unwrap().newest_revision().unwrap().0;
     assert!(
         cluster.call("health", json!({})).unwrap().as_array().unwrap().iter().all(|row| row["verdict"] == "healthy")
@@ -121,7 +119,7 @@ pub(crate) fn replace_certificate(directory: &Path, member: &str, days: i64, nam
 #[ignore = "slow"]
 fn certificates_that_end_or_have_another_name_are_found() {
     run_on_versions(ETCD_VERSIONS, |VersionSetup { version, .. }| {
-        let cluster = start_cluster(version, SandboxOptions::default());
+        let cluster = TestCluster::start(version, SandboxOptions::default());
         let directory = cluster.sandbox.directory().to_owned();
         // A leader with an expired certificate would keep the restarted member out.
         cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
@@ -156,7 +154,7 @@ fn certificates_that_end_or_have_another_name_are_found() {
 
 #[test]
 fn expired_client_certificate_is_a_finding() {
-    let cluster = start_cluster("3.6", SandboxOptions::default());
+    let cluster = TestCluster::start("3.6", SandboxOptions::default());
     let directory = cluster.sandbox.directory().to_owned();
     let profile = cluster.profile();
     replace_certificate(&directory, "old", -1, "client");
@@ -173,14 +171,14 @@ fn expired_client_certificate_is_a_finding() {
 fn dangerous_flags_are_found() {
     let only = MemberOptions { flags: vec!["--unsafe-no-fsync".to_owned()], ..MemberOptions::default() };
     let options = SandboxOptions { only: BTreeMap::from([("infra2".to_owned(), only)]), ..SandboxOptions::default() };
-    let cluster = start_cluster("3.6", options);
+    let cluster = TestCluster::start("3.6", options);
     assert_eq!(find(&examine_quickly(&cluster), "fsync_off")["member"], "infra2");
     // Without access to the machines, the member itself tells its flags.
     let remote = Profile { hosts: None, ..cluster.profile() };
     let rows = cluster.call_with_profile(&remote, "doctor", json!({ "sample": "500ms" })).unwrap();
     find(rows.as_array().unwrap(), "fsync_off");
     let flags = vec!["--force-new-cluster".to_owned()];
-    let single = start_cluster("3.5", SandboxOptions { members: 1, flags, ..SandboxOptions::default() });
+    let single = TestCluster::start("3.5", SandboxOptions { members: 1, flags, ..SandboxOptions::default() });
     assert_eq!(find(&examine_quickly(&single), "force_new_cluster")["severity"], "error");
 }
 
@@ -190,7 +188,7 @@ fn space_and_alarms_are_found() {
     const QUOTA: &str = "--quota-backend-bytes=33554432";
     run_on_versions(ETCD_VERSIONS, |VersionSetup { version, .. }| {
         let options = SandboxOptions { members: 1, flags: vec![QUOTA.to_owned()], ..SandboxOptions::default() };
-        let cluster = start_cluster(version, options);
+        let cluster = TestCluster::start(version, options);
         let value = "x".repeat(1 << 20);
         for _ in 0..20 {
             cluster.run_etcdctl_with_input(&["put", "big"], &value).unwrap();
@@ -212,7 +210,7 @@ fn space_and_alarms_are_found() {
 
 #[test]
 fn backups_and_ignored_codes() {
-    let cluster = start_cluster("3.7", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.7", with_tls(1));
     let directory = cluster.home().join("backups");
     std::fs::create_dir(&directory).unwrap();
     let args = json!({ "sample": "500ms", "backups": directory });
@@ -232,7 +230,7 @@ fn backups_and_ignored_codes() {
 #[ignore = "slow"]
 fn defragmentation_at_a_restart_frees_space() {
     run_on_versions(&["3.5", "3.6", "3.7"], |VersionSetup { version, .. }| {
-        let cluster = start_cluster(version, SandboxOptions::default());
+        let cluster = TestCluster::start(version, SandboxOptions::default());
         let value = "x".repeat(1 << 20);
         for number in 0..12 {
             cluster.run_etcdctl_with_input(&["put", &format!("big/{number}")], &value).unwrap();
@@ -250,7 +248,7 @@ fn defragmentation_at_a_restart_frees_space() {
         let after = size();
         assert!(after * 4 < before, "{version}: {before} {after}");
     });
-    let old = start_cluster("3.4", SandboxOptions::default());
+    let old = TestCluster::start("3.4", SandboxOptions::default());
     let refused = old.call("defrag", json!({ "restart": true })).unwrap_err();
     assert_eq!((refused.code(), refused.argument_name()), ("invalid_argument", Some("restart")));
 }

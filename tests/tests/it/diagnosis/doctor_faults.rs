@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use etcd_client::AlarmType;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
-use etcdsh_tests::{TestCluster, find_etcd, run_command, wait_until};
+use etcdsh_tests::{TestCluster, find_etcd, run_command, wait_until, with_tls};
 use serde_json::{Value as Json, json};
 
-use crate::changes::procedure_faults::{list_member_ids, list_process_ids, start_cluster};
+use crate::changes::procedure_faults::{list_member_ids, list_process_ids};
 use crate::diagnosis::doctor::{examine, examine_quickly, find};
 use crate::diagnosis::remedies::prove_remedy;
 
@@ -54,7 +54,7 @@ fn has(rows: &[Json], code: &str) -> bool {
 fn faults_of_settings_and_clients_are_found() {
     let flags = ["--heartbeat-interval=200", "--election-timeout=2000", "--max-request-bytes=20971520"];
     let flags = flags.map(str::to_owned).to_vec();
-    let cluster = start_cluster("3.6", only_second(MemberOptions { flags, ..MemberOptions::default() }));
+    let cluster = TestCluster::start("3.6", only_second(MemberOptions { flags, ..MemberOptions::default() }));
     let ids = list_member_ids(&cluster);
     // etcdctl leaves no trace on this host, unlike `leader move`.
     for _ in 0..5 {
@@ -77,7 +77,7 @@ fn faults_of_settings_and_clients_are_found() {
 #[test]
 #[ignore = "slow"]
 fn faults_of_the_member_list_are_found() {
-    let cluster = start_cluster("3.5", SandboxOptions::default());
+    let cluster = TestCluster::start("3.5", SandboxOptions::default());
     let old = list_member_ids(&cluster)["infra2"].clone();
     cluster.raise_alarm(AlarmType::Nospace, "infra2");
     // A server refuses removals for some seconds after its start.
@@ -101,14 +101,14 @@ fn faults_of_the_member_list_are_found() {
 fn different_versions_are_found() {
     let etcd = find_etcd("3.6").program("etcd").to_string_lossy().into_owned();
     let newer = MemberOptions { etcd: Some(etcd), ..MemberOptions::default() };
-    let cluster = start_cluster("3.5", only_second(newer));
+    let cluster = TestCluster::start("3.5", only_second(newer));
     assert_eq!(severity_of(&examine_quickly(&cluster), "versions_differ"), "warning");
 }
 
 #[test]
 #[ignore = "slow"]
 fn free_space_in_a_database_is_found_and_released() {
-    let cluster = start_cluster("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let value = "x".repeat(1_400_000);
     for number in 0..90 {
         cluster.run_etcdctl_with_input(&["put", &format!("big/{number}")], &value).unwrap();
@@ -129,7 +129,7 @@ fn free_space_in_a_database_is_found_and_released() {
 #[test]
 #[ignore = "slow"]
 fn failing_writes_are_found() {
-    let cluster = start_cluster("3.7", SandboxOptions::default());
+    let cluster = TestCluster::start("3.7", SandboxOptions::default());
     cluster.pause("infra2");
     cluster.pause("infra3");
     let only = cluster.profile_of_members(&["infra1"]);
@@ -147,7 +147,7 @@ fn failing_writes_are_found() {
 #[cfg(target_os = "linux")]
 #[test]
 fn limit_of_open_files_is_found() {
-    let cluster: TestCluster = start_cluster("3.6", SandboxOptions::default());
+    let cluster: TestCluster = TestCluster::start("3.6", SandboxOptions::default());
     let pid = list_process_ids(&cluster)["infra2"].to_string();
     let open = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
     let limit = format!("--nofile={}:", 150 + open);

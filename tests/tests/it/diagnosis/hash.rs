@@ -7,14 +7,10 @@ use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
     ETCD_VERSIONS, MemberConfig, RestoredCluster, TestCluster, get_column, get_row, run_on_versions, select_versions,
-    shared_runner, wait_until,
+    shared_runner, wait_until, without_tls,
 };
 use rstest::rstest;
 use serde_json::{Value as Json, json};
-
-fn start_plain_cluster(version: &str, members: usize) -> TestCluster {
-    TestCluster::start(version, SandboxOptions { members, tls: false, ..SandboxOptions::default() })
-}
 
 fn hash_report(cluster: &TestCluster) -> Json {
     cluster.call("hash", json!({})).unwrap()
@@ -33,7 +29,7 @@ fn verdict_and_minority(report: &Json) -> (&str, Vec<&str>) {
 
 #[rstest]
 fn members_with_the_same_data_are_consistent(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_plain_cluster(version, 3);
+    let cluster = TestCluster::start(version, without_tls(3));
     for number in 0..5 {
         cluster.run_etcdctl(&["put", "a", &number.to_string()]);
     }
@@ -68,7 +64,7 @@ fn members_with_the_same_data_are_consistent(#[values("3.4", "3.5", "3.6", "3.7"
 #[test]
 fn hashes_are_not_comparable_after_a_compaction_to_the_newest_revision() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_plain_cluster(setup.version, 3);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         for number in 0..5 {
             cluster.run_etcdctl(&["put", "a", &number.to_string()]);
         }
@@ -92,7 +88,7 @@ fn hashes_are_not_comparable_after_a_compaction_to_the_newest_revision() {
 
 #[rstest]
 fn members_are_consistent_during_writes_and_compactions(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_plain_cluster(version, 3);
+    let cluster = TestCluster::start(version, without_tls(3));
     let cluster = &cluster;
     let done = AtomicBool::new(false);
     let written = AtomicU32::new(0);
@@ -151,7 +147,7 @@ const VALUE: &str = "a value to search for";
 
 #[rstest]
 fn the_member_with_different_data_is_named(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_plain_cluster(version, 3);
+    let cluster = TestCluster::start(version, without_tls(3));
     cluster.run_etcdctl(&["put", "a", VALUE]);
     let victim = cluster.list_followers().remove(0);
     corrupt_value(&cluster, &victim, VALUE.as_bytes());
@@ -177,7 +173,7 @@ fn the_member_with_different_data_is_named(#[values("3.4", "3.5", "3.6", "3.7")]
 
 #[rstest]
 fn keys_that_differ_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_plain_cluster(version, 5);
+    let cluster = TestCluster::start(version, without_tls(5));
     let compare = || cluster.call("hash", json!({ "keys": true, "wait": "5s" })).unwrap();
     // More keys than fit into the first page.
     for batch in 0..7 {
@@ -214,7 +210,7 @@ fn keys_that_differ_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &s
 #[ignore = "slow"]
 fn a_member_with_different_data_can_be_replaced() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version, 3);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         cluster.run_etcdctl(&["put", "a", VALUE]);
         // The leader is the harder case: the new member must not copy its data.
         let victim = if setup.index % 2 == 0 { cluster.wait_for_leader() } else { cluster.list_followers().remove(0) };
@@ -248,7 +244,7 @@ fn profile_of_restored(source: &TestCluster, configs: &[MemberConfig]) -> etcdsh
 #[ignore = "slow"]
 fn members_from_different_backups_are_divergent() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let source = start_plain_cluster(setup.version, 1);
+        let source = TestCluster::start(setup.version, without_tls(1));
         let save = |name: &str| {
             let file = source.home().join(name);
             source.call("snapshot save", json!({ "path": file })).unwrap();
@@ -314,7 +310,7 @@ fn check_minority_is_known(caller: &TestCluster, profile: &Profile, minority: &s
 #[ignore = "slow"]
 fn a_lagging_member_is_consistent() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain_cluster(setup.version, 3);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         let lagging = cluster.list_followers().remove(0);
         for _ in 0..3 {
             cluster.pause(&lagging);
@@ -328,7 +324,7 @@ fn a_lagging_member_is_consistent() {
 
 #[rstest]
 fn members_without_a_hash_are_listed(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = start_plain_cluster(version, 3);
+    let cluster = TestCluster::start(version, without_tls(3));
     let added =
         cluster.call("member add", json!({ "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] })).unwrap();
     let initial_cluster = added["start"]["ETCD_INITIAL_CLUSTER"].as_str().unwrap();

@@ -4,7 +4,7 @@ use etcdsh_core::endpoint::Endpoint;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_core::value::{Record, Value};
-use etcdsh_tests::{TestCluster, get_column, get_row, wait_until};
+use etcdsh_tests::{TestCluster, get_column, get_row, wait_until, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -148,7 +148,7 @@ fn check_discovery(cluster: &TestCluster, tls: bool) {
 
 #[rstest]
 fn cluster_of_one_is_healthy_or_down(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, with_tls(1));
     assert_eq!(get_column(&call_operation(&cluster, "health"), "verdict"), ["healthy"]);
     assert_eq!(get_column(&call_operation(&cluster, "status"), "role"), ["leader"]);
     assert_eq!(get_column(&call_operation(&cluster, "member list"), "is_leader"), [true]);
@@ -174,7 +174,7 @@ fn disabled_quota_is_null(#[values("3.6", "3.7")] version: &str) {
 
 #[rstest]
 fn new_learner_is_unstarted_and_then_healthy(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let peer = cluster.find_free_peer_url();
     let added = cluster.call("member add", json!({ "name": "infra4", "peer_urls": [peer] })).unwrap();
     let id = &added["member_id"];

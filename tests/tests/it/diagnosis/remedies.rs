@@ -13,11 +13,11 @@ use etcdsh_core::spec::OperationEffect;
 use etcdsh_tests::proxy::FaultProxy;
 use etcdsh_tests::{
     ETCD_VERSIONS, ProgramOutput, TestCluster, find_free_port, find_program, get_column, get_row, run_on_versions,
-    select_versions, shared_runner, wait_until,
+    select_versions, shared_runner, wait_until, without_tls,
 };
 use serde_json::{Value as Json, json};
 
-use crate::changes::procedure_faults::{list_member_ids, start_cluster, wait_until_healthy};
+use crate::changes::procedure_faults::{list_member_ids, wait_until_healthy};
 use crate::diagnosis::doctor::{examine_quickly, find, replace_certificate};
 
 /// The findings whose remedy no test carries out, by reason.
@@ -131,10 +131,6 @@ pub(crate) fn prove_remedy(cluster: &TestCluster, code: &str, number: usize) -> 
     before
 }
 
-fn start_plain(version: &str) -> TestCluster {
-    start_cluster(version, SandboxOptions { tls: false, ..SandboxOptions::default() })
-}
-
 #[track_caller]
 fn assert_has(text: &Json, part: &str) {
     assert!(text.as_str().is_some_and(|text| text.contains(part)), "no {part} in {text}");
@@ -143,7 +139,7 @@ fn assert_has(text: &Json, part: &str) {
 #[test]
 fn stopped_member_is_started_or_replaced() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         let name = cluster.list_followers().remove(0);
         let only = Profile { hosts: None, ..cluster.profile_of_members(&[&name]) };
         cluster.kill(&[&name]);
@@ -166,7 +162,7 @@ fn stopped_member_is_started_or_replaced() {
 #[ignore = "slow"]
 fn last_member_waits_while_the_others_are_started() {
     run_on_versions(select_versions("3.6", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         let endpoints = format!("--endpoints {} --timeout 5s", cluster.member("infra3").client_url());
         cluster.kill(&["infra1", "infra2"]);
         let rows = run_remedy(&cluster, "member_waiting", 0);
@@ -194,7 +190,7 @@ fn last_member_waits_while_the_others_are_started() {
 #[test]
 fn learners_and_peer_schemes_are_diagnosed_alike() {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
-        let cluster = start_plain(setup.version);
+        let cluster = TestCluster::start(setup.version, without_tls(3));
         assert_has(
             &expect_exit(&cluster, "member remove infra1 --dry-run", 0)["summary"],
             "2 voters and tolerate no failures",
@@ -234,8 +230,10 @@ fn learners_and_peer_schemes_are_diagnosed_alike() {
 fn only_member_gets_space_an_address_and_its_data_back() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |setup| {
         let flags = vec!["--quota-backend-bytes=16777216".to_owned()];
-        let cluster =
-            start_cluster(setup.version, SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() });
+        let cluster = TestCluster::start(
+            setup.version,
+            SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() },
+        );
         assert_eq!(expect_exit(&cluster, "status", 0)[0]["db_quota"], 16 << 20);
         let value = "x".repeat(400_000);
         wait_until("old revisions fill the quota", || {
@@ -278,7 +276,7 @@ fn only_member_gets_space_an_address_and_its_data_back() {
 #[ignore = "slow"]
 fn expired_peer_certificate_refuses_restarts_and_replacements() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, SandboxOptions::default());
+        let cluster = TestCluster::start(setup.version, SandboxOptions::default());
         let directory = cluster.sandbox.directory();
         // The client port gets a certificate of its own, which expires later.
         replace_certificate(directory, "front", 300, "127.0.0.1");
@@ -326,7 +324,8 @@ fn automatic_peer_certificates_are_not_checked() {
         ..MemberOptions::default()
     };
     let only = BTreeMap::from([("infra1".to_owned(), only)]);
-    let cluster = start_cluster("3.6", SandboxOptions { members: 1, tls: false, only, ..SandboxOptions::default() });
+    let cluster =
+        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, only, ..SandboxOptions::default() });
     let rows = examine_quickly(&cluster);
     let text = json!(rows).to_string();
     assert!(
@@ -343,7 +342,8 @@ fn cluster_behind_one_port_is_healthy_and_takes_writes() {
             (format!("infra{number}"), MemberOptions { advertise_client_url, ..MemberOptions::default() })
         };
         let only = (1..=3).map(hidden).collect();
-        let cluster = start_cluster(setup.version, SandboxOptions { tls: false, only, ..SandboxOptions::default() });
+        let cluster =
+            TestCluster::start(setup.version, SandboxOptions { tls: false, only, ..SandboxOptions::default() });
         let [reached, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
         let forward = FaultProxy::start_to(cluster.profile_of_members(&[&reached]).endpoints[0].port());
         let url = format!("http://127.0.0.1:{}", forward.port);

@@ -10,11 +10,11 @@ use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_tests::proxy::FaultProxy;
 use etcdsh_tests::{
     ETCD_VERSIONS, TestCluster, get_column, get_row, run_command, run_on_versions, select_versions, shared_runner,
-    wait_until,
+    wait_until, without_tls,
 };
 use serde_json::{Value as Json, json};
 
-use crate::changes::procedure_faults::{start_cluster, start_without_tls, wait_until_healthy};
+use crate::changes::procedure_faults::wait_until_healthy;
 use etcdsh_tests::failures::error_text;
 
 /// Restores a member as a cluster of one, which is the default of `etcdctl snapshot restore`, and starts it.
@@ -42,7 +42,7 @@ fn restore_alone(cluster: &TestCluster, name: &str) {
 #[ignore = "slow"]
 fn member_restored_alone_is_degraded_and_can_be_replaced() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
         wait_until_healthy(&cluster, 3);
         cluster.run_etcdctl(&["put", "color", "old"]);
         restore_alone(&cluster, "infra1");
@@ -103,7 +103,7 @@ fn stopped_member_behind_a_shared_address_is_down() {
             (format!("infra{}", number + 1), options)
         })
         .collect();
-    let cluster = start_cluster("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() });
     for (endpoint, proxy) in cluster.profile().endpoints.iter().zip(&own) {
         proxy.set_target(endpoint.port());
     }
@@ -133,7 +133,8 @@ fn login_works_with_mixed_versions() {
     let other = etcdsh_tests::find_etcd("3.5").program("etcd").to_string_lossy().into_owned();
     let only = MemberOptions { etcd: Some(other), ..MemberOptions::default() };
     let only = BTreeMap::from([("infra3".to_owned(), only)]);
-    let cluster = start_cluster("3.4", SandboxOptions { tls: false, auth: true, only, ..SandboxOptions::default() });
+    let cluster =
+        TestCluster::start("3.4", SandboxOptions { tls: false, auth: true, only, ..SandboxOptions::default() });
     for seeds in [&["infra1", "infra2", "infra3"] as &[&str], &["infra3", "infra1"], &["infra3"], &["infra1"]] {
         wait_until("every member is healthy", || {
             let health = cluster.call_with_profile(&cluster.profile_of_members(seeds), "health", json!({}));
@@ -149,7 +150,7 @@ fn login_works_with_mixed_versions() {
 /// Unlike later versions, 3.4 lists its members and their status without a login.
 #[test]
 fn missing_login_is_no_lost_quorum() {
-    let cluster = start_cluster("3.4", SandboxOptions { tls: false, auth: true, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.4", SandboxOptions { tls: false, auth: true, ..SandboxOptions::default() });
     let call = |name| cluster.call_with_profile(&Profile { user: None, ..cluster.profile() }, name, json!({}));
     assert_eq!(call("cluster recover").unwrap_err().code(), "unauthenticated");
     let health = call("health").unwrap();
@@ -162,7 +163,7 @@ fn missing_login_is_no_lost_quorum() {
 #[test]
 fn learner_as_endpoint_supports_some_operations() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_cluster(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
         wait_until_healthy(&cluster, 3);
         cluster.run_etcdctl(&["put", "color", "blue"]);
         let add = json!({ "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] });
@@ -208,7 +209,7 @@ fn learner_as_endpoint_supports_some_operations() {
 #[ignore = "slow"]
 fn grpc_proxy_as_endpoint_supports_some_operations() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let cluster = start_cluster(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { auth: false, tls: false, ..setup.options });
         wait_until_healthy(&cluster, 3);
         cluster.run_etcdctl(&["put", "gone", "1"]);
         cluster.run_etcdctl(&["del", "gone"]);
@@ -282,13 +283,15 @@ impl Drop for GrpcProxy {
 fn disabled_quota_needs_no_space_recovery() {
     run_on_versions(&["3.6", "3.7"], |setup| {
         let flags = vec!["--quota-backend-bytes=-1".to_owned()];
-        let cluster =
-            start_cluster(setup.version, SandboxOptions { members: 1, flags, tls: false, ..SandboxOptions::default() });
+        let cluster = TestCluster::start(
+            setup.version,
+            SandboxOptions { members: 1, flags, tls: false, ..SandboxOptions::default() },
+        );
         let status = cluster.call("status", json!({})).unwrap();
         assert_eq!(status[0]["db_quota"], Json::Null, "{status}");
         let report = cluster.call("space recover", json!({ "dry_run": true })).unwrap();
         assert_eq!((&report["ok"], &report["refusals"]), (&json!(true), &json!([])), "{report}");
     });
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     assert_eq!(cluster.call("status", json!({})).unwrap()[0]["db_quota"], 2_i64 << 30);
 }

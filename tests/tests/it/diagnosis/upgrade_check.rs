@@ -7,7 +7,9 @@ use std::time::Duration;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::{TestCluster, UpgradableCluster, find_etcd, get_column, shared_runner, wait_until};
+use etcdsh_tests::{
+    TestCluster, UpgradableCluster, find_etcd, get_column, shared_runner, wait_until, with_tls, without_tls,
+};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -31,7 +33,7 @@ fn healthy_cluster_can_be_upgraded(
     #[case] unread: &[&str],
     #[case] advice: &[&str],
 ) {
-    let cluster = TestCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, without_tls(3));
     cluster.wait_for_storage_version();
     let report = check_upgrade(&cluster, next);
     assert_eq!((&report["ok"], &report["from"]), (&json!(true), &json!(cluster.tools.version)), "{report}");
@@ -166,7 +168,7 @@ fn unsupported_flags_prevent_the_upgrade(#[case] version: &str, #[case] next: &s
 #[case::at_once(false)]
 #[case::restarted(true)]
 fn old_wal_entries_prevent_the_upgrade_to_3_7(#[case] once_more: bool) {
-    let upgradable = UpgradableCluster::start("3.5", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let upgradable = UpgradableCluster::start("3.5", with_tls(1));
     let cluster = &upgradable.cluster;
     cluster.run_etcdctl(&["put", "key", "value"]);
     for _ in 0..=usize::from(once_more) {

@@ -9,8 +9,7 @@ use etcdsh_core::format::prefix::KeyGrouping;
 use etcdsh_core::format::snapshot_stats::read_snapshot_stats;
 use etcdsh_core::format::usage::measure_usage;
 use etcdsh_core::format::view::{KeyQuery, StoredKey, read_key_history, read_keys};
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::TestCluster;
+use etcdsh_tests::{TestCluster, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -65,7 +64,7 @@ fn newest_revision(cluster: &TestCluster) -> i64 {
 
 #[rstest]
 fn a_snapshot_has_the_keys_of_its_server(#[values("3.4", "3.6", "3.7")] version: &str) {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, with_tls(1));
     let granted = cluster.run_etcdctl(&["lease", "grant", "3600"]);
     let lease = granted.split_whitespace().nth(1).unwrap();
     write_keys(&cluster, 0);

@@ -9,8 +9,7 @@ use etcdsh_core::format::check::check_file;
 use etcdsh_core::format::hashkv::compute_hashkv;
 use etcdsh_core::format::snapshot_stats::read_snapshot_stats;
 use etcdsh_core::format::wal;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, run_command};
+use etcdsh_tests::{TestCluster, run_command, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -18,7 +17,7 @@ use crate::files::offline::save_snapshot;
 
 /// Starts one member with keys, leases, users, large values and deletions, and returns its newest revision.
 pub(crate) fn start_with_revisions(version: &str) -> (TestCluster, i64) {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, with_tls(1));
     for round in 0..3 {
         cluster.put_each((0..20).map(|key| (format!("k/{key:03}"), format!("value {round}"))));
         cluster.run_etcdctl(&["del", &format!("k/00{round}")]);

@@ -6,6 +6,7 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
     ETCD_VERSIONS, ProgramOutput, TestCluster, find_program, get_column as cells, json_to_record, run_on_versions,
+    without_tls,
 };
 use serde_json::{Value as Json, json};
 
@@ -251,7 +252,7 @@ fn check_data_dir(cluster: &TestCluster) {
 #[test]
 fn verify_recognizes_a_snapshot_of_another_cluster() {
     run_on_versions(ETCD_VERSIONS, |setup| {
-        let options = || SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+        let options = || without_tls(1);
         let one = TestCluster::start(setup.version, options());
         let other = TestCluster::start(setup.version, options());
         for round in 0..5 {

@@ -13,7 +13,7 @@ use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{
     ETCD_VERSIONS, MemberConfig, ProgramOutput, RestoredCluster, TestCluster, find_program, is_full_run, run_command,
-    run_on_versions, select_versions,
+    run_on_versions, select_versions, without_tls,
 };
 use serde_json::{Value as Json, json};
 
@@ -350,7 +350,7 @@ fn writes_of_the_wal_are_never_dropped_silently() {
 
 #[test]
 fn running_member_and_larger_cluster_are_refused() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let directory = cluster.member("infra1").data_dir().to_owned();
     let repair = || cluster.call("data-dir repair", json!({ "dir": directory, "in_place": true })).unwrap_err().code();
     assert_eq!(repair(), "file_in_use");

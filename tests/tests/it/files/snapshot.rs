@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use etcdsh_core::error::Error;
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_command, run_on_versions, select_versions};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_command, run_on_versions, select_versions, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn sha256sum(file: &Path) -> String {
 
 #[rstest]
 fn saved_snapshot_is_valid_for_etcdutl(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     cluster.wait_for_storage_version();
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("a.db");
@@ -83,7 +83,7 @@ fn failed_snapshot_leaves_no_file() {
 }
 
 fn check_failed_snapshot(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("a.db");
     let fails = |args: Json| {

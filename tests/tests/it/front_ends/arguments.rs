@@ -1,10 +1,9 @@
 //! Invalid arguments that are found only when an operation runs.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::TestCluster;
 use etcdsh_tests::fake_etcd::FakeEtcd;
 use etcdsh_tests::fake_etcd::send_step;
 use etcdsh_tests::fake_etcd::wire::{MemberListMessage, MemberMessage};
+use etcdsh_tests::{TestCluster, without_tls};
 use serde_json::json;
 
 use etcdsh_tests::failures::{CaseTable, expect_error, test_profile};
@@ -12,7 +11,7 @@ use etcdsh_tests::fake_etcd::server_url;
 
 #[test]
 fn invalid_arguments_are_named_in_the_error() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let mut table = CaseTable::default();
     for (name, args, data) in [
         ("get", json!({"key": ""}), "`keys`"),

@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use etcdsh_core::error::Error;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::{CrashOutcome, get_row, wait_until};
+use etcdsh_tests::{CrashOutcome, get_row, wait_until, without_tls};
 use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
@@ -38,7 +37,7 @@ pub(super) fn write_member_script(directory: &Path, name: &str, words: &[String]
 }
 
 fn start_cluster(version: &str, kind: HostKind) -> HostedCluster {
-    let fleet = HostedCluster::start(version, SandboxOptions { tls: false, ..SandboxOptions::default() }, kind);
+    let fleet = HostedCluster::start(version, without_tls(3), kind);
     fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
     fleet
 }
@@ -222,8 +221,7 @@ fn careless_scripts_found_no_cluster_over_ssh_and_sudo() {
 
 #[test]
 fn restarts_stop_at_the_first_member_with_a_bad_peer_setting() {
-    let fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::Script);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::Script);
     for name in fleet.member_names() {
         let url = fleet.peer_url(name).replace("http:", "https:");
         let script = std::fs::read_to_string(fleet.script(name)).unwrap();

@@ -4,15 +4,14 @@ use std::process::{Command, Stdio};
 
 use etcdsh_core::host::{HostProcessState, JoinMethod};
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::wait_until;
+use etcdsh_tests::{TestCluster, wait_until, without_tls};
 
-use super::start_plain_cluster;
 use super::systemd_unit::{SystemdUnit, etcd_command};
 use etcdsh_tests::failures::CaseTable;
 
 #[test]
 fn containers_and_scripts_are_checked_without_a_start() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let unit = SystemdUnit::new(&cluster, &[]);
     let home = unit.machine_dir().to_string_lossy().into_owned();
     let bare = unit.blocking_host("join = \"settings\"");
@@ -61,7 +60,7 @@ fn containers_and_scripts_are_checked_without_a_start() {
 
 #[test]
 fn unit_that_ignores_start_settings_gets_a_join_wal() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let unit = SystemdUnit::new(&cluster, &[]);
     let host = unit.blocking_host("");
     assert_eq!(host.choose_join_method().unwrap(), JoinMethod::Settings);
@@ -87,7 +86,7 @@ fn unit_that_ignores_start_settings_gets_a_join_wal() {
 
 #[test]
 fn a_process_is_found_by_a_link_to_its_data_dir() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let unit = SystemdUnit::new(&cluster, &[]);
     std::fs::create_dir_all(unit.machine_dir().join("data")).unwrap();
     std::os::unix::fs::symlink("data", unit.machine_dir().join("seen")).unwrap();

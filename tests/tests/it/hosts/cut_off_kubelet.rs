@@ -1,7 +1,6 @@
 //! Static pods whose kubelets reach no API server, as after a reboot without a quorum.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{get_column, get_row, wait_until};
+use etcdsh_tests::{get_column, get_row, wait_until, without_tls};
 use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
@@ -9,8 +8,7 @@ use super::kubelet::cut_off_kubelet;
 use super::operations::check_replaced_member;
 
 fn start_cut_off() -> HostedCluster {
-    let fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemotePod);
     fleet.member_names().for_each(|name| cut_off_kubelet(fleet.machine_dir(name)));
     fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
     fleet

@@ -8,7 +8,7 @@ use std::time::Duration;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::packaged_machines::PackagedMachines;
-use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program};
+use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, with_tls};
 use serde_json::{Value as Json, json};
 
 use super::hosted_cluster::{HostKind, HostedCluster};
@@ -185,7 +185,7 @@ fn script_sees_the_profile_that_its_changes_write() {
 
 #[test]
 fn promotion_waits_for_a_learner_that_starts_later() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     cluster.call("member add", json!({ "name": "infra2", "peer_urls": [cluster.find_free_peer_url()] })).unwrap();
 
     let early = cluster.call("member promote", json!({ "member": "infra2", "if_exists": true, "wait": "1s" }));

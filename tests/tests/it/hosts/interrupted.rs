@@ -2,8 +2,9 @@
 //! resumed with the journal, or repeated with or without peer URLs in the profile.
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, VersionSetup, json_to_record, run_on_versions, select_versions};
+use etcdsh_tests::{
+    CrashOutcome, ETCD_VERSIONS, VersionSetup, json_to_record, run_on_versions, select_versions, without_tls,
+};
 use serde_json::{Value as Json, json};
 
 use super::blocking_host::BlockingHost;
@@ -79,8 +80,7 @@ fn a_crashed_restart_is_resumed() {
 #[test]
 #[ignore = "slow"]
 fn a_new_member_is_not_started_without_a_start_configuration() {
-    let fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemotePod);
     fleet.corrupt_database("infra2");
     let machine = fleet.machine_dir("infra2");
     let caller = &fleet.cluster.caller;

@@ -3,7 +3,7 @@
 use etcdsh_core::releases::TESTED_WITH_JOIN_WAL;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, run_on_versions, select_versions, wait_until};
+use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, run_on_versions, select_versions, wait_until, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -23,7 +23,7 @@ fn start_cluster(version: &str, options: SandboxOptions, has_wal_dir: bool) -> H
 }
 
 fn start_plain_cluster(has_wal_dir: bool) -> HostedCluster {
-    start_cluster("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, has_wal_dir)
+    start_cluster("3.6", without_tls(3), has_wal_dir)
 }
 
 fn find_learner(fleet: &HostedCluster) -> String {

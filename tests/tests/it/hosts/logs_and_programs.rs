@@ -1,8 +1,7 @@
 //! `member logs`, `member exec` and `metrics`.
 
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::machines::RealMachines;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, get_column, get_row, run_on_versions};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, get_column, get_row, run_on_versions, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -68,7 +67,7 @@ fn check_programs(cluster: &TestCluster) {
 #[ignore = "slow"]
 #[case::scripts(HostKind::RemoteScript)]
 fn stopped_member_is_reached_over_ssh(#[case] kind: HostKind) {
-    let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, kind);
+    let fleet = HostedCluster::start("3.6", without_tls(3), kind);
     fleet.call("member restart", json!({ "member": "infra2" })).unwrap();
     fleet.call("member stop", json!({ "member": "infra2" })).unwrap();
 

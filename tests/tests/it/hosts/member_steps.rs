@@ -3,7 +3,7 @@
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::machines::{MACHINES, RealMachines};
 use etcdsh_tests::pages::{list_blocks, read_page, work_tree_root};
-use etcdsh_tests::{ProgramOutput, TestCluster, find_nu, find_program, get_column, get_row, shared_runner};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_nu, find_program, get_column, get_row, shared_runner, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -61,7 +61,7 @@ fn leader_is_stopped_started_and_replaced(#[case] kind: HostKind) {
 #[test]
 #[ignore = "slow"]
 fn stopped_cluster_starts_except_for_a_member_without_data() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     cluster.run_etcdctl(&["put", "kept", "before"]);
     for name in ["infra3", "infra2", "infra1"] {
         let args = json!({ "member": name, "allow": ["quorum_at_risk", "no_quorum", "last_voter"] });
@@ -83,7 +83,7 @@ fn stopped_cluster_starts_except_for_a_member_without_data() {
 
 #[test]
 fn rows_select_members_in_both_languages() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let name = cluster.list_followers().remove(0);
 
     let pipeline = format!(

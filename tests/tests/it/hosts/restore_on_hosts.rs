@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use etcdsh_core::profile::HostsConfig;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::{ETCD_VERSIONS, get_column, run_on_versions, select_versions};
+use etcdsh_tests::{ETCD_VERSIONS, get_column, run_on_versions, select_versions, without_tls};
 use serde_json::json;
 
 use super::hosted_cluster::{HostKind, HostedCluster};
@@ -68,7 +67,7 @@ fn a_cluster_is_restored_on_its_machines() {
 
 #[test]
 fn a_profile_with_wrong_hosts_restores_nothing() {
-    let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::Unit);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::Unit);
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     ["infra1", "infra2"].iter().for_each(|name| fleet.kill(name));
@@ -103,12 +102,7 @@ fn a_profile_with_wrong_hosts_restores_nothing() {
 /// unit, or in a configuration file.
 #[test]
 fn a_separate_wal_dir_is_found_in_variables_and_files() {
-    let fleet = HostedCluster::start_with_wal(
-        "3.6",
-        SandboxOptions { tls: false, ..SandboxOptions::default() },
-        HostKind::RemoteUnit,
-        true,
-    );
+    let fleet = HostedCluster::start_with_wal("3.6", without_tls(3), HostKind::RemoteUnit, true);
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     fleet.write_profile(|name| {
@@ -137,8 +131,7 @@ fn a_separate_wal_dir_is_found_in_variables_and_files() {
 #[test]
 #[ignore = "slow"]
 fn a_full_disk_on_one_machine_prevents_the_restore() {
-    let fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemoteUnit);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemoteUnit);
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     // These flags would override a start configuration. A restore does not need one.
@@ -203,8 +196,7 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
 
 #[test]
 fn an_etcd_outside_of_its_unit_prevents_the_restore() {
-    let fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemoteUnit);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemoteUnit);
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     // The unit has no process, as after a manual start of etcd.
@@ -223,7 +215,7 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
 #[test]
 #[ignore = "slow"]
 fn a_point_in_time_restore_is_resumed_with_the_same_target() {
-    let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::Unit);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::Unit);
     let user = crate::backup::point_in_time::PastUser { cluster: &fleet.cluster, variables: Vec::new() };
     let follower = user.follow("backups", "");
     fleet.cluster.run_etcdctl(&["put", "key", "good"]);

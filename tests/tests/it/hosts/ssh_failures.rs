@@ -4,8 +4,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{json_to_record, value_to_json as to_json};
+use etcdsh_tests::{json_to_record, value_to_json as to_json, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
@@ -19,7 +18,7 @@ const CLUSTERS: usize = 3;
 const SAMPLED_QUERIES: usize = 4;
 
 fn start_cluster(kind: HostKind) -> HostedCluster {
-    let fleet = HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, kind);
+    let fleet = HostedCluster::start("3.6", without_tls(3), kind);
     fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
     fleet
 }

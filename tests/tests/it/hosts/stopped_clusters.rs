@@ -1,7 +1,9 @@
 //! Clusters whose members are all stopped. Their data is kept, and `rolling-restart` starts them.
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_column, get_row, run_on_versions, select_versions, wait_until};
+use etcdsh_tests::{
+    ETCD_VERSIONS, TestCluster, get_column, get_row, run_on_versions, select_versions, wait_until, without_tls,
+};
 use serde_json::json;
 
 use super::blocking_host::BlockingHost;
@@ -82,7 +84,7 @@ fn writes_of_a_killed_member_are_newer_too() {
 
 #[test]
 fn member_without_its_data_is_not_started() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     cluster.run_etcdctl(&["put", "k", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("sandbox wipe", json!({ "member": "infra3" })).unwrap();

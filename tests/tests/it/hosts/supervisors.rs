@@ -1,8 +1,7 @@
 //! Restart loops, units that are not enabled, and missing kubelets.
 
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::machines::RealMachines;
-use etcdsh_tests::{get_column, get_row, wait_until};
+use etcdsh_tests::{get_column, get_row, wait_until, without_tls};
 use serde_json::{Value as Json, json};
 
 use super::hosted_cluster::{HostKind, HostedCluster};
@@ -10,7 +9,7 @@ use super::machine_faults::{carry_out, find_by_code, find_command};
 
 #[test]
 fn nothing_is_started_or_stopped_without_a_kubelet() {
-    let options = SandboxOptions { tls: false, ..SandboxOptions::default() };
+    let options = without_tls(3);
     let fleet = HostedCluster::start("3.6", options, HostKind::RemotePod);
     let machine = fleet.machine_dir("infra2");
     std::fs::write(machine.join("backs_off"), "").unwrap();

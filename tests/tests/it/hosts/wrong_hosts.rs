@@ -9,15 +9,16 @@ use std::time::{Duration, Instant};
 use etcdsh_core::error::Error;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::host::HostProcessState;
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::{VersionSetup, get_column, get_row, json_to_record, run_on_versions, select_versions, wait_until};
+use etcdsh_tests::{
+    TestCluster, VersionSetup, get_column, get_row, json_to_record, run_on_versions, select_versions, wait_until,
+    without_tls,
+};
 use serde_json::{Value as Json, json};
 
 use super::hosted_cluster::{HostKind, HostedCluster};
 use super::kubelet::KubeletHost;
 use super::operations::check_replaced_member;
-use super::start_plain_cluster;
 use super::systemd_unit::{SystemdUnit, etcd_command};
 use etcdsh_tests::failures::CaseTable;
 
@@ -127,8 +128,7 @@ fn no_member_is_restarted_with_swapped_hosts() {
 #[test]
 #[ignore = "slow"]
 fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
-    let fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemotePod);
     fleet.write_profile(|name| fleet.host_settings(name).replace("file_check = \"1s\"", "file_check = \"15s\""));
     fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
     let old = fleet.member_ids();
@@ -172,8 +172,7 @@ fn data_is_archived_only_after_the_kubelet_has_stopped_the_pod() {
 /// Without a manifest, the member would end for good as soon as its kubelet works again.
 #[test]
 fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
-    let fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemotePod);
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemotePod);
     let blind = fleet.machine_dir("infra2").join("blind");
     let pid = fleet.process_id("infra2");
     std::fs::write(&blind, "").unwrap();
@@ -194,7 +193,7 @@ fn a_manifest_is_restored_if_the_kubelet_does_not_respond() {
 #[test]
 fn an_etcd_in_another_container_is_not_the_member() {
     etcdsh_tests::require_mounts();
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let kubelet = KubeletHost::new(&cluster);
     let host = kubelet.blocking_host("");
     let home = kubelet.machine_dir();
@@ -281,8 +280,7 @@ fn a_separate_wal_dir_must_be_in_the_profile() {
 #[test]
 #[ignore = "slow"]
 fn members_are_restarted_although_another_host_is_unreachable() {
-    let mut fleet =
-        HostedCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() }, HostKind::RemoteUnit);
+    let mut fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemoteUnit);
     fleet.add_spare_machine("infra4");
     fleet.write_profile(|name| fleet.host_settings(name).replace("infra2.test", "away.test"));
     let unreached = "ssh: connect to host away.test port 22: Connection refused";
@@ -318,7 +316,7 @@ fn members_are_restarted_although_another_host_is_unreachable() {
 
 #[test]
 fn unsuitable_hosts_are_reported_before_any_change() {
-    let cluster = start_plain_cluster("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let unit = SystemdUnit::new(&cluster, &[]);
     let mut table = CaseTable::default();
     let away = unit.blocking_host("host = \"root@away.test\"").inspect_member().unwrap_err();

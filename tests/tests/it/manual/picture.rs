@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcdsh_tests::pages::{read_page, work_tree_root};
-use etcdsh_tests::{TestCluster, wait_until_within};
+use etcdsh_tests::{TestCluster, wait_until_within, with_tls};
 use vt100::{Color, Screen};
 
 use super::add_etcdsh_to_path;
@@ -66,7 +66,7 @@ fn draw_screen(screen: &Screen) -> String {
 /// IDs, times and the leader differ in each run, so only the states are compared with the committed picture.
 #[test]
 fn picture_of_the_readme_shows_a_recovery() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     add_etcdsh_to_path(&cluster);
     let mut bash = cluster.command("bash".into());
     let terminal = TestTerminal::start(bash.args(["-c", &read_page("tests/manual/picture.sh")]), ROWS, COLUMNS);

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use etcdsh_tests::pages::{list_blocks, read_page};
-use etcdsh_tests::{TestCluster, find_program};
+use etcdsh_tests::{TestCluster, find_program, with_tls};
 use rstest::rstest;
 use serde_json::Value as Json;
 
@@ -13,7 +13,7 @@ const CONFIG: &str =
     r#"{"ttl": 30, "id": 17250000000000000001, "postgresql": {"parameters": {"max_connections": 100}}}"#;
 
 fn prepare_cluster() -> TestCluster {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     add_etcdsh_to_path(&cluster);
     cluster.write_file(
         "bin/start-member",

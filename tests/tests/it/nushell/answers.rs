@@ -2,7 +2,7 @@
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::report::ReportShape;
-use etcdsh_tests::{NuError, SharedCluster, TestCluster};
+use etcdsh_tests::{NuError, SharedCluster, TestCluster, with_tls};
 use serde_json::{Value, json};
 
 /// The reading commands that need no argument.
@@ -28,7 +28,7 @@ fn fits_column(kind: Kind, optional: bool, described: &str) -> bool {
 
 #[test]
 fn columns_and_types_match_the_catalogue() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/a", "b"]);
     for name in READING {
         let script = format!(
@@ -53,7 +53,7 @@ fn columns_and_types_match_the_catalogue() {
 
 #[test]
 fn stopped_member_has_a_row_in_every_table() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.kill(&["infra3"]);
     let script = "$env.ETCDSH_PROFILE = 'sandbox'; {health: (etcd health | select name verdict error | sort-by name), \
                   status: (etcd status | get name | sort), quorum: (etcd quorum)} | to json --raw";
@@ -70,7 +70,7 @@ fn stopped_member_has_a_row_in_every_table() {
 
 #[test]
 fn keys_and_values_keep_their_bytes() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/text", "né"]);
     cluster.run_etcdctl(&["put", "/nul", "a\u{1}b"]);
     let script = "$env.ETCDSH_PROFILE = 'sandbox'; [(etcd get /text | get value) (etcd get /nul | get value | describe) \
@@ -91,7 +91,7 @@ fn missing_key_returns_nothing() {
 
 #[test]
 fn change_reports_whether_it_was_executed() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let script = "$env.ETCDSH_PROFILE = 'sandbox'; let dry = etcd member remove infra3 --dry-run; \
                   let done = etcd member remove infra3; \
                   {dry: ($dry | select executed ok), done: ($done | select executed ok), left: (etcd member list | get name | sort)} \
@@ -104,7 +104,7 @@ fn change_reports_whether_it_was_executed() {
 
 #[test]
 fn refused_change_names_its_codes_and_no_dangerous_override() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let [gone, there] = cluster.list_followers().try_into().unwrap();
     cluster.kill(&[&gone]);
     let NuError { code, details, .. } =

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use etcdsh_tests::{ProgramOutput, SharedCluster, TestCluster, TestHome, UnresponsiveServer, find_program};
+use etcdsh_tests::{ProgramOutput, SharedCluster, TestCluster, TestHome, UnresponsiveServer, find_program, with_tls};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ fn members_complete_by_name_and_id_by_the_clock() {
 
 #[test]
 fn keys_users_and_items_of_lists_complete_by_the_clock() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     for key in ["/app/a", "/app/b/c", "/other"] {
         cluster.run_etcdctl(&["put", key, "x"]);
     }
@@ -69,7 +69,7 @@ fn keys_users_and_items_of_lists_complete_by_the_clock() {
 
 #[test]
 fn sandboxes_and_their_members_complete() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let home: &TestHome = &cluster;
     let members = complete_line(home, "", "etcd sandbox kill inf");
     assert_eq!(list_values(&members), ["infra1", "infra2", "infra3"]);

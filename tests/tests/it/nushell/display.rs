@@ -1,8 +1,7 @@
 //! The hook that shows results as the command line does, in an interactive Nushell of each tested release.
 
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::pages::read_page;
-use etcdsh_tests::{TestCluster, find_nu, find_program, list_nu_releases};
+use etcdsh_tests::{TestCluster, find_nu, find_program, list_nu_releases, with_tls};
 use rstest::rstest;
 
 use crate::fixtures::terminal::TestTerminal;
@@ -11,7 +10,7 @@ use crate::fixtures::terminal::TestTerminal;
 #[case::closure(r#"{|| first 1 | to nuon | $"own hook: ($in)" }"#)]
 #[case::string(r#"'first 1 | to nuon | $"own hook: ($in)"'"#)]
 fn hook_shows_screens_and_passes_on_everything_else(#[case] previous: &str) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let guide = read_page("docs/guides/nushell.md");
     let line = guide.lines().find(|line| line.contains("= etcd display-hook")).unwrap();
     let settings = "$env.config.show_banner = false; $env.ETCDSH_PROFILE = 'sandbox'; $env.PROMPT_COMMAND = 'ready'";
@@ -44,7 +43,7 @@ fn hook_shows_screens_and_passes_on_everything_else(#[case] previous: &str) {
 
 #[test]
 fn prompt_shows_the_answers_of_a_loop_and_a_refusal_once() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let settings = "$env.config.show_banner = false; $env.ETCDSH_PROFILE = 'sandbox'; $env.PROMPT_COMMAND = 'ready'";
     cluster.write_file("config.nu", &format!("{settings}\n$env.config.hooks.display_output = etcd display-hook null"));
     cluster.write_file("env.nu", "");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcd_client::AlarmType;
 use etcdsh_core::error::{CallInterrupted, Error};
-use etcdsh_tests::{ProgramOutput, SharedCluster, TestCluster, TestHome, UnresponsiveServer, wait_until};
+use etcdsh_tests::{ProgramOutput, SharedCluster, TestCluster, TestHome, UnresponsiveServer, wait_until, with_tls};
 use rstest::rstest;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -71,7 +71,7 @@ fn ctrl_c_after_the_change_reports_its_result_by_the_clock() {
 
 #[test]
 fn ctrl_c_during_a_change_reports_its_steps_by_the_clock() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     // Every read of the cluster waits for the frozen member, so the effect of the step is not seen in time.
     cluster.pause(&cluster.list_followers()[0]);
     let child = spawn_nu(&cluster, "nu_plugin_etcd", "etcd leader move --profile sandbox --timeout 2sec");
@@ -111,7 +111,7 @@ fn calls_run_in_parallel() {
 /// Without Nushell the change cannot be followed or interrupted.
 #[test]
 fn change_stops_at_a_safe_point_when_nushell_is_killed() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let mut child =
         spawn_nu(&cluster, "nu_plugin_etcd", "etcd rolling-restart --profile sandbox --settle 2min --wait 5min");
     let state = || cluster.call("change list", serde_json::json!({})).unwrap()[0].clone();
@@ -144,7 +144,7 @@ fn empty_list_of_members_is_refused() {
 
 #[test]
 fn warnings_are_shown_without_a_terminal() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.raise_alarm(AlarmType::Nospace, "infra2");
     let output = cluster.run_nu("etcd rolling-restart --profile sandbox --members [infra2] --settle 0sec | get ok");
     assert!(output.status.success() && output.stdout.contains("true"), "{output:?}");

@@ -1,6 +1,6 @@
 //! Input from the pipeline in the real Nushell, and the pipelines of the help and the manual.
 
-use etcdsh_tests::TestCluster;
+use etcdsh_tests::{TestCluster, with_tls};
 use serde_json::{Value, json};
 
 const SANDBOX: &str = "$env.ETCDSH_PROFILE = 'sandbox'";
@@ -17,7 +17,7 @@ fn check_pipelines(cluster: &TestCluster, cases: &[(&str, Value)]) {
 
 #[test]
 fn piped_keys_are_used_or_refused() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let refused = || json!("etcd::invalid_input");
     check_pipelines(
         &cluster,
@@ -67,7 +67,7 @@ fn piped_keys_are_used_or_refused() {
 
 #[test]
 fn piped_members_and_backups_are_the_target() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let refused = || json!("etcd::invalid_input");
     let restarted = |input: &str| {
         format!(
@@ -134,7 +134,7 @@ fn piped_members_and_backups_are_the_target() {
 
 #[test]
 fn pipelines_of_the_help_have_their_results() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let script = "scope commands | where category == etcd | get examples | flatten | where example =~ ' \\| |^\\(' and example !~ '{\\|it' | to json";
     let examples = cluster.run_nu(script).parse_json();
     let examples = examples.as_array().unwrap();
@@ -154,7 +154,7 @@ fn pipelines_of_the_help_have_their_results() {
 
 #[test]
 fn recipes_of_the_manual_run() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let blocks = include_str!("../../../../docs/guides/nushell.md").split("```nushell").skip(1);
     let recipes: String = blocks.map(|block| block.split("```").next().unwrap()).collect();
     let recipes = recipes.replace("^etcdsh", &format!("^{}", etcdsh_tests::find_program("etcdsh").display()));

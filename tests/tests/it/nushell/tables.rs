@@ -1,6 +1,6 @@
 //! Tables in the real Nushell at 80, 100 and 120 columns.
 
-use etcdsh_tests::TestCluster;
+use etcdsh_tests::{TestCluster, with_tls};
 
 use crate::fixtures::terminal::TestTerminal;
 
@@ -35,7 +35,7 @@ fn check_one_line_a_row(cluster: &TestCluster, command: &str, rows: usize, words
 
 #[test]
 fn tables_say_who_and_what_is_wrong_in_one_line() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     check_one_line_a_row(&cluster, "etcd health", 3, &["infra1", "healthy"]);
     check_one_line_a_row(&cluster, "etcd status", 3, &["infra1"]);
     cluster.kill(&["infra3"]);

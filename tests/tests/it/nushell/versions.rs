@@ -3,7 +3,7 @@
 use std::io::{BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Stdio};
 
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, list_nu_releases};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, list_nu_releases, with_tls};
 use serde_json::{Value, json};
 
 /// Each field checks one part of the protocol, and must be true.
@@ -37,7 +37,7 @@ open value.txt | etcd put /text | ignore
 
 #[test]
 fn every_tested_release_runs_the_plugin_and_parses_the_scripts() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.write_file("empty.nu", "");
     let scripts =
         std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts")).unwrap().map(|it| it.unwrap().path());
@@ -127,7 +127,7 @@ impl FutureNushell {
 
 #[test]
 fn unknown_messages_fail_their_own_call_and_write_nothing() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let mut nushell = FutureNushell::start(&cluster, "0.900.0");
     let sandbox = text("sandbox");
     let put = json!({"Run": {"name": "etcd put", "call": {"head": SPAN(), "positional": [text("/k"), text("v")], "named": []}, "input": "Empty"}});

@@ -1,7 +1,7 @@
 //! The steps that the dry run prints without `hosts`, carried out as printed.
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, wait_until};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, wait_until, without_tls};
 use serde_json::{Value as Json, json};
 
 use super::faults::Fault::{ChangedValue, Nothing};
@@ -51,7 +51,7 @@ fn steps_replace_a_corrupt_leader_and_clear_the_alarm() {
 
 #[test]
 fn stopped_cluster_that_was_never_seen_gets_the_steps_for_its_endpoints() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     cluster.kill(&["infra1", "infra2", "infra3"]);
     drop(std::fs::remove_dir_all(cluster.caller.dirs.state.join("members")));
     let output = run_without_hosts(&cluster, "cluster recover --dry-run");

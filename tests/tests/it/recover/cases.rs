@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record};
+use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, with_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -189,7 +189,7 @@ fn restore_refuses_an_older_snapshot_whatever_the_survivor_does(#[values(Nothing
 
 #[test]
 fn lock_keys_are_not_newer_data() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let file = cluster.home().join("backup.db");
     cluster.run_etcdctl(&["put", "k", "v"]);
     let saved = cluster.call("snapshot save", json!({ "path": file })).unwrap();
@@ -270,7 +270,7 @@ fn wal_of_a_restored_cluster_is_dropped_only_with_the_override() {
 
 #[test]
 fn wal_continues_the_base_snapshot_of_a_change_log_and_no_extracted_state() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let backups = cluster.home().join("backups");
     let extracted = cluster.home().join("state.db");
     let mut follow = cluster.command(etcdsh_tests::find_program("etcdsh"));
@@ -365,7 +365,7 @@ fn last_write_of_a_restored_cluster_of_3_4_is_kept() {
 /// Only the content tells a backup from before a new bootstrap from a database whose WAL has lost its end.
 #[rstest]
 fn database_ahead_of_its_wal_must_have_its_writes(#[values(false, true)] is_same_history: bool) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let data = cluster.member("infra1").data_dir();
     let call = |name| cluster.call(name, json!({ "member": "infra1" }));
     let wal = data.join(super::faults::WAL);
@@ -414,7 +414,7 @@ fn restore_by_hand_that_was_only_begun_loses_no_write(
     #[case] is_newer: bool,
     #[case] source: Option<&str>,
 ) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let file = cluster.home().join("backup.db");
     let restore = prepare_restore_by_hand(&cluster);
     let put = |value| cluster.run_etcdctl_on("infra1", &["put", "/key", value]);
@@ -494,7 +494,7 @@ fn wal_beside_an_outdated_database_keeps_its_writes(#[case] is_alone: bool, #[ca
 #[test]
 fn backup_of_another_cluster_in_the_profile_is_not_restored() {
     let broken = break_cluster("3.6", &[Wiped]);
-    let other = TestCluster::start_three("3.6");
+    let other = TestCluster::start("3.6", with_tls(3));
     let backups = other.home().join("backups");
     other.call("backup run", json!({ "folder": backups })).unwrap();
     let mut profile = broken.cluster.profile();
@@ -564,7 +564,7 @@ fn login_at_a_member_without_authentication_does_not_stop_the_recovery() {
 #[case(&["put", "/new", "1"], &["get", "/new"])]
 #[case(&["user", "add", "new", "--no-password"], &["user", "list"])]
 fn backup_of_an_abandoned_history_does_not_replace_later_writes(#[case] write: &[&str], #[case] read: &[&str]) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let [first, second, abandoned] = ["first.db", "second.db", "abandoned.db"].map(|name| cluster.home().join(name));
     let save = |path| cluster.call("snapshot save", json!({ "path": path })).unwrap();
     let restore = |file, bump: i64| {
@@ -592,7 +592,7 @@ fn backup_of_an_abandoned_history_does_not_replace_later_writes(#[case] write: &
 
 #[test]
 fn member_that_restarted_empty_is_offered_the_backup_of_its_profile() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let mut profile = cluster.profile();
     profile.backups = Some(cluster.home().join("backups"));
     cluster.run_etcdctl(&["put", "/k", "saved"]);
@@ -610,7 +610,7 @@ fn member_that_restarted_empty_is_offered_the_backup_of_its_profile() {
 
 #[test]
 fn wiped_member_that_could_not_join_has_no_data() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/k", "v"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "wiped" })).unwrap();
     let report = cluster.call("cluster recover", json!({ "dry_run": true })).unwrap();
@@ -619,7 +619,7 @@ fn wiped_member_that_could_not_join_has_no_data() {
 
 #[test]
 fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let profile = etcdsh_core::profile::Profile { hosts: None, cluster_id: None, ..cluster.profile() };
     cluster.call("sandbox break", json!({ "member": "infra2", "how": "own-cluster" })).unwrap();
     cluster.kill(&["infra1", "infra3"]);
@@ -640,7 +640,7 @@ fn lone_member_is_not_taken_for_the_cluster_without_hosts() {
 /// Lets infra1 and infra2 start again empty, and infra3 join them with its old data. Raft allows that only if both
 /// histories have the same terms; returns none if an election has prevented that.
 fn join_two_histories() -> Option<TestCluster> {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let write = |member: &str, prefix: &str, count: usize| {
         let put = |number| cluster.run_etcdctl_on(member, &["put", &format!("{prefix}{number}"), "v", "-w", "json"]);
         (0..count)
@@ -682,7 +682,7 @@ fn last_copy_that_has_joined_an_empty_quorum_is_not_outvoted() {
 /// A restarted member then hashes other revisions than the rest.
 #[test]
 fn diverged_member_is_found_after_a_compaction_to_the_newest_revision() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
     cluster.run_etcdctl_on("infra3", &["compact", "2", "--physical"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "changed-value" })).unwrap();
@@ -710,7 +710,7 @@ fn quota_is_read_from_the_metrics_and_not_guessed_from_the_alarm() {
 #[rstest]
 #[ignore = "slow"]
 fn leader_that_diverges_after_a_compaction_to_the_newest_revision_is_not_copied(#[values("3.4", "3.6")] version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     cluster.run_etcdctl(&["put", "/k", "TRUE-VALUE"]);
     let leader = cluster.wait_for_leader();
     let follower = cluster.list_followers().remove(0);
@@ -757,7 +757,7 @@ fn member_is_replaced_under_an_alarm_after_a_compaction_to_the_newest_revision()
 
 #[test]
 fn lone_member_is_not_healthy_while_the_other_hosts_have_the_real_cluster() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let profile = etcdsh_core::profile::Profile { cluster_id: None, ..cluster.profile() };
     cluster.call("sandbox break", json!({ "member": "infra2", "how": "own-cluster" })).unwrap();
     cluster.wait_until_serving(&["infra2"]);
@@ -784,7 +784,7 @@ fn denied_write_before_a_crash_is_no_failed_start() {
 #[test]
 #[ignore = "slow"]
 fn expired_certificates_are_named_instead_of_a_lost_quorum() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let expire = |name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1");
     expire("infra1");
     let report = cluster.call("cluster recover", json!({})).unwrap();
@@ -802,7 +802,7 @@ fn expired_certificates_are_named_instead_of_a_lost_quorum() {
 
 #[rstest]
 fn lease_change_that_the_quorum_lacks_is_a_write(#[values("grant", "revoke")] change: &str) {
-    let cluster = TestCluster::start_three("3.4");
+    let cluster = TestCluster::start("3.4", with_tls(3));
     let names = ["infra1", "infra2", "infra3"];
     let data = |name| cluster.member(name).data_dir().join("member");
     let lease = cluster.run_etcdctl(&["lease", "grant", "900"]);

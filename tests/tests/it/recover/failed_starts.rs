@@ -1,7 +1,7 @@
 //! Members that do not start or do not join, and the recoveries that they leave unfinished.
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, TestCluster, wait_until};
+use etcdsh_tests::{CrashOutcome, TestCluster, wait_until, with_tls};
 use serde_json::{Value as Json, json};
 
 use super::cases::{break_cluster, list_steps, read_summary};
@@ -65,7 +65,7 @@ fn member_without_its_raft_snapshots_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     cluster.run_etcdctl(&["put", "/key", "v"]);
     std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member")).unwrap();
     let report = cluster.call("cluster recover", json!({})).unwrap();
@@ -83,7 +83,7 @@ fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
 #[test]
 #[ignore = "slow"]
 fn frozen_process_with_the_last_copy_is_not_killed() {
-    let cluster = TestCluster::start_three("3.4");
+    let cluster = TestCluster::start("3.4", with_tls(3));
     cluster.call("sandbox stop", json!({ "member": "infra3" })).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key", "v"]);
     let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
@@ -168,7 +168,7 @@ fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
 }
 
 fn start_and_stop_one(version: &str) -> TestCluster {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, with_tls(1));
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
     cluster
@@ -210,7 +210,7 @@ fn health_names_the_state_of_a_member_that_is_too_large_to_verify() {
 
 #[test]
 fn expired_certificates_are_listed_while_they_prevent_a_quorum() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let all = ["infra1", "infra2", "infra3"];
     cluster.kill(&all);
     all.iter().for_each(|name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1"));
@@ -227,7 +227,7 @@ fn expired_certificates_are_listed_while_they_prevent_a_quorum() {
 #[test]
 #[ignore = "slow"]
 fn last_write_that_only_a_wal_beside_a_corrupt_database_has_is_named() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     let old = cluster.home().join("old");
     cluster.wait_for_storage_version();

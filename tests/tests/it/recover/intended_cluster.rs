@@ -2,8 +2,7 @@
 //! the decisions.
 
 use etcdsh_core::profile::Profile;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, find_free_port, find_tool, get_column, run_command};
+use etcdsh_tests::{TestCluster, find_free_port, find_tool, get_column, run_command, without_tls};
 use serde_json::{Value as Json, json};
 
 use super::cases::{break_cluster, list_steps};
@@ -11,10 +10,6 @@ use super::faults::Fault::{CorruptDatabase, Killed, Stale, Wiped};
 use super::faults::{parse_command_in, parse_first_command, wait_until_stored};
 
 const NAMES: [&str; 3] = ["infra1", "infra2", "infra3"];
-
-fn choose_options(members: usize) -> SandboxOptions {
-    SandboxOptions { members, tls: false, ..SandboxOptions::default() }
-}
 
 /// Deletes the data of some members. The first member starts again, and a client writes there.
 fn wipe_and_write(cluster: &TestCluster, names: &[&str], writes: usize) {
@@ -61,7 +56,7 @@ fn follow_refusal(cluster: &TestCluster, profile: &Profile, code: &str) -> Json 
 
 #[test]
 fn wiped_first_member_does_not_displace_the_member_list() {
-    let cluster = TestCluster::grow("3.5", choose_options(3));
+    let cluster = TestCluster::grow("3.5", without_tls(3));
     let profile = cluster.profile();
     cluster.run_etcdctl_on("infra3", &["put", "/old", "v"]);
     cluster.kill(&NAMES);
@@ -73,7 +68,7 @@ fn wiped_first_member_does_not_displace_the_member_list() {
 
 #[test]
 fn cached_list_and_backup_each_show_the_members_of_a_wiped_cluster() {
-    let cluster = TestCluster::grow("3.6", choose_options(3));
+    let cluster = TestCluster::grow("3.6", without_tls(3));
     let pinned = Profile { cluster_id: Some(cluster.observe().unwrap().cluster_id), ..write_and_back_up(&cluster) };
     let without_backups = Profile { backups: None, ..pinned.clone() };
     assert!(passes_checks(&cluster, &without_backups));
@@ -87,7 +82,7 @@ fn cached_list_and_backup_each_show_the_members_of_a_wiped_cluster() {
 
 #[test]
 fn wiped_only_member_needs_a_choice_once() {
-    let cluster = TestCluster::start("3.6", choose_options(1));
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let profile = write_and_back_up(&cluster);
     let recover = |args| cluster.call_with_profile(&profile, "cluster recover", args);
     // It passes the revision of the backup.
@@ -114,7 +109,7 @@ fn wiped_only_member_needs_a_choice_once() {
 
 #[test]
 fn rebuild_waits_for_the_key_of_a_newer_backup() {
-    let cluster = TestCluster::start("3.7", choose_options(3));
+    let cluster = TestCluster::start("3.7", without_tls(3));
     let run_keygen = |option| run_command(cluster.command(find_tool("age-keygen")).args([option, "key"]), "");
     let recipient = run_keygen("-o").and_then(|_| run_keygen("-y")).unwrap();
     let backups = cluster.home().join("backups");
@@ -136,7 +131,7 @@ fn rebuild_waits_for_the_key_of_a_newer_backup() {
 
 #[test]
 fn removed_members_are_named_and_rejoin() {
-    let cluster = TestCluster::grow("3.6", choose_options(3));
+    let cluster = TestCluster::grow("3.6", without_tls(3));
     let profile = cluster.profile();
     cluster.run_etcdctl(&["put", "/old", "v"]);
     for name in ["infra3", "infra2"] {
@@ -153,7 +148,7 @@ fn removed_members_are_named_and_rejoin() {
 
 #[test]
 fn new_addresses_of_all_members_need_one_command() {
-    let cluster = TestCluster::start("3.5", choose_options(3));
+    let cluster = TestCluster::start("3.5", without_tls(3));
     cluster.run_etcdctl(&["put", "/old", "v"]);
     cluster.kill(&NAMES);
     let path = cluster.sandbox.directory().join("state.json");
@@ -171,7 +166,7 @@ fn new_addresses_of_all_members_need_one_command() {
 
 #[test]
 fn voter_that_never_ran_needs_one_command() {
-    let cluster = TestCluster::start("3.6", choose_options(1));
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "/old", "v"]);
     cluster.run_etcdctl(&["member", "add", "second", "--peer-urls", &cluster.find_free_peer_url()]);
     cluster.wait_for_lost_leader("infra1");
@@ -204,7 +199,7 @@ fn unreadable_backups_prevent_a_rebuild_but_no_start() {
 
 #[test]
 fn restore_finds_another_history_at_a_lower_revision() {
-    let cluster = TestCluster::start("3.5", choose_options(1));
+    let cluster = TestCluster::start("3.5", without_tls(1));
     let file = write_and_back_up(&cluster).backups;
     wipe_and_write(&cluster, &NAMES[..1], 1);
     wait_until_stored(&cluster, &NAMES[..1], "/new");

@@ -1,7 +1,6 @@
 //! Obstacles on the host that runs the recovery, which say nothing about the members.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, find_tool, run_command};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, find_tool, run_command, with_tls};
 use serde_json::json;
 
 use super::cases::break_cluster;
@@ -26,7 +25,7 @@ fn full_state_directory_is_not_blamed_on_the_only_copy() {
 
 #[test]
 fn advice_for_an_encrypted_backup_keeps_the_writes_of_a_wal() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let run_keygen = |option| run_command(cluster.command(find_tool("age-keygen")).args([option, "my key"]), "");
     let recipient = run_keygen("-o").and_then(|_| run_keygen("-y")).unwrap();
     cluster.run_etcdctl(&["put", "/base", "v"]);

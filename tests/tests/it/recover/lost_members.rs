@@ -5,7 +5,7 @@ use std::process::Command;
 use etcdsh_core::id::ClusterId;
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, TestCluster, run_command, wait_until};
+use etcdsh_tests::{CrashOutcome, TestCluster, run_command, wait_until, with_tls};
 use serde_json::json;
 
 use crate::diagnosis::doctor::replace_certificate;
@@ -14,7 +14,7 @@ const LOST: [&str; 2] = ["infra1", "infra2"];
 
 /// Interrupts a rebuild without two members before one of its steps.
 fn interrupt_rebuild(step: usize) -> TestCluster {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     let outcome =
@@ -76,7 +76,7 @@ fn repeated_rebuild_checks_the_names_and_kills_frozen_members() {
 
 #[test]
 fn member_that_waits_for_a_quorum_is_not_lost() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("sandbox break", json!({ "member": "infra1", "how": "restarted" })).unwrap();
@@ -126,7 +126,7 @@ fn hide_processes(cluster: &TestCluster, work: impl FnOnce()) {
 
 #[test]
 fn endpoint_with_a_bad_certificate_may_be_a_lost_member() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.kill(&["infra3"]);
     LOST.iter().for_each(|name| replace_certificate(cluster.sandbox.directory(), name, -1, "127.0.0.1"));
     hide_processes(&cluster, || {
@@ -154,7 +154,7 @@ fn endpoint_that_rejects_the_password_may_be_a_lost_member() {
 #[test]
 #[ignore = "slow"]
 fn frozen_members_are_killed_if_they_are_lost() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl_on("infra3", &["put", "/key", "v"]);
     LOST.iter().for_each(|name| cluster.pause(name));
     assert_eq!(cluster.call("cluster recover", json!({ "lost": LOST })).unwrap()["ok"], true);
@@ -163,7 +163,7 @@ fn frozen_members_are_killed_if_they_are_lost() {
 
 /// Rebuilds the cluster on the third member, which then gets the key `/new`.
 fn rebuild_alone(version: &str) -> TestCluster {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
     cluster.call("cluster recover", json!({ "lost": LOST })).unwrap();
@@ -295,7 +295,7 @@ fn advice_without_hosts_starts_no_lost_member() {
 #[test]
 #[ignore = "slow"]
 fn old_disk_beside_corrupt_databases_is_not_the_only_choice() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     let directory = cluster.sandbox.directory();
     let backup = cluster.sandbox.directory().join("backup.db");
     let data = |name| cluster.member(name).data_dir().join("member");

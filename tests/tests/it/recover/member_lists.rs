@@ -3,8 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, get_column, run_command, wait_until};
+use etcdsh_tests::{TestCluster, get_column, run_command, wait_until, with_tls};
 use rstest::rstest;
 use serde_json::json;
 
@@ -38,7 +37,7 @@ fn list_with_dead_peer_url(cluster: &TestCluster, name: &str) {
 
 /// Grows a cluster from one member to three, and gives infra1 its disk from before. It is stopped afterwards.
 fn grow_and_revert(version: &str) -> TestCluster {
-    let cluster = TestCluster::start(version, SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start(version, with_tls(1));
     let data = cluster.member("infra1").data_dir();
     let old = cluster.home().join("old");
     cluster.run_etcdctl(&["put", "/key/1", "v"]);
@@ -70,7 +69,7 @@ fn member_that_has_joined_after_the_disks_were_copied_must_be_declared_lost(
     #[case] copies: usize,
     #[case] has_host: bool,
 ) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let data = |name| cluster.member(name).data_dir().join("member");
     let old = |name| cluster.home().join(name);
     cluster.run_etcdctl(&["put", "/key/1", "v"]);
@@ -127,7 +126,7 @@ fn two_quorums_are_an_error_and_are_joined(#[case] version: &str, #[case] is_wri
 /// Stops infra1, writes a key to the others if one is given, kills them, and starts infra1 once with
 /// `--force-new-cluster`.
 fn force_beside_later_write(key: Option<&str>) -> TestCluster {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let pid = cluster.sandbox.member_rows().unwrap()[0].pid.unwrap();
     let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
@@ -237,7 +236,7 @@ fn database_without_its_wal_beats_the_longer_log_of_a_deposed_leader(
     #[case] version: &str,
     #[case] is_log_alone: bool,
 ) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let peers = depose_leader(&cluster, NAMES);
     if let Some(leader) = NAMES.iter().find(|name| is_log_alone && !peers.contains(name)) {
         std::fs::write(cluster.member(leader).data_dir().join("member/snap/db"), [0xa5; 32 << 10]).unwrap();
@@ -292,7 +291,7 @@ fn rebuild_from_a_former_member_is_not_undone(#[values(false, true)] is_killed: 
 #[test]
 #[ignore = "slow"]
 fn swapped_data_directories_are_explained() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     let swap = || {
         let paths = [cluster.home().join("moved"), data("infra1"), data("infra3"), cluster.home().join("moved")];
@@ -322,7 +321,7 @@ fn swapped_data_directories_are_explained() {
 #[test]
 #[ignore = "slow"]
 fn copied_data_directory_with_the_last_write_can_be_the_source() {
-    let cluster = TestCluster::start_three("3.5");
+    let cluster = TestCluster::start("3.5", with_tls(3));
     let data = |name: &str| cluster.member(name).data_dir().join("member");
     cluster.kill(&["infra1", "infra3"]);
     std::fs::remove_dir_all(data("infra1")).unwrap();
@@ -341,7 +340,7 @@ fn copied_data_directory_with_the_last_write_can_be_the_source() {
 #[test]
 #[ignore = "slow"]
 fn rebuild_takes_the_peer_urls_of_the_profile() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     list_with_dead_peer_url(&cluster, "infra3");
     cluster.run_etcdctl_on("infra1", &["put", "/key/1", "v"]);
     cluster.kill(&NAMES);

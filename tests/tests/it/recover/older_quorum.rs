@@ -1,7 +1,6 @@
 //! A quorum has gone back to older disks, one of them with a changed value, and the stopped infra3 has later writes.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::CrashOutcome;
+use etcdsh_tests::{CrashOutcome, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
@@ -11,7 +10,7 @@ use super::faults::{BrokenCluster, MemberFault, damage_disk};
 
 /// If infra3 has no fault, a backup gets its later writes before it is killed.
 fn serve_older_data(third: MemberFault) -> BrokenCluster {
-    let options = SandboxOptions { tls: false, ..SandboxOptions::default() };
+    let options = without_tls(3);
     let broken = BrokenCluster::start_with("3.5", options, 2, &[Stale.into(), Stale.into(), third]);
     if third.kind == Nothing {
         broken.cluster.call("backup run", json!({ "folder": broken.backups, "member": "infra3" })).unwrap();

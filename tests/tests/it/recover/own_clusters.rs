@@ -5,7 +5,9 @@ use std::sync::Once;
 
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{CrashOutcome, TestCluster, get_column, get_row, json_to_record, run_command, value_to_json};
+use etcdsh_tests::{
+    CrashOutcome, TestCluster, get_column, get_row, json_to_record, run_command, value_to_json, with_tls,
+};
 use rstest::rstest;
 use serde_json::json;
 
@@ -15,7 +17,7 @@ use super::faults::{BrokenCluster, wait_until_stored};
 use crate::changes::procedure_faults::run_on_other_thread;
 
 fn start_with_own_cluster() -> TestCluster {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/key", "v"]);
     cluster.call("sandbox break", json!({ "member": "infra3", "how": "own-cluster" })).unwrap();
     cluster

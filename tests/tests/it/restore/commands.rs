@@ -2,9 +2,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use etcdsh_tests::{ProgramOutput, find_program, find_tool, run_command, wait_until};
-
-use crate::backup::run_and_list::start_plain_member;
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, find_tool, run_command, wait_until, without_tls};
 
 /// A pasted command that keeps running. It is killed on drop.
 struct PastedProcess(Child);
@@ -22,7 +20,7 @@ fn find_printed<'o>(output: &'o ProgramOutput, title: &str) -> Option<&'o str> {
 
 #[test]
 fn printed_commands_restore_and_start_a_member() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directories = [find_program("etcdsh").parent().unwrap().to_owned(), cluster.tools.directory.clone()];
     let paste = |line: &str| -> Command {
         let mut shell = cluster.command("/bin/sh".into());

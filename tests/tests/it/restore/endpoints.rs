@@ -2,15 +2,15 @@
 
 use etcdsh_core::profile::Profile;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
+use etcdsh_tests::{TestCluster, without_tls};
 use serde_json::{Value as Json, json};
 
-use crate::changes::procedure_faults::{start_cluster, start_without_tls};
 use crate::files::offline::save_snapshot;
 use etcdsh_tests::failures::error_text;
 
 #[test]
 fn profile_with_the_old_cluster_id_is_to_be_corrected() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     let profile = Profile { cluster_id: Some(cluster.observe().unwrap().cluster_id), ..cluster.profile() };
@@ -34,7 +34,7 @@ fn restore_succeeds_with_one_reachable_member() {
     let away =
         MemberOptions { advertise_client_url: Some("http://127.0.0.1:1".to_owned()), ..MemberOptions::default() };
     let only = ["infra2", "infra3"].map(|name| (name.to_owned(), away.clone())).into();
-    let cluster = start_cluster("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     cluster.kill(&["infra1", "infra2", "infra3"]);
@@ -51,7 +51,7 @@ fn restore_succeeds_with_one_reachable_member() {
 /// The member got another peer URL after the snapshot. With the old one the other members would not find it.
 #[test]
 fn changed_peer_url_is_refused() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let file = save_snapshot(&cluster, "backup.db");
     let moved = cluster.find_free_peer_url();
     cluster.call("member update", json!({ "member": "infra1", "peer_urls": [moved] })).unwrap();

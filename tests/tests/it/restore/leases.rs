@@ -6,10 +6,8 @@ use std::process::Stdio;
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::failures::error_text;
 use etcdsh_tests::patroni::LEADER_KEY;
-use etcdsh_tests::{TestCluster, get_column};
+use etcdsh_tests::{TestCluster, get_column, with_tls, without_tls};
 use serde_json::{Value as Json, json};
-
-use crate::backup::run_and_list::start_plain_member;
 
 fn put_leased(cluster: &TestCluster, keys: &[&str], value: &str) {
     let granted = cluster.run_etcdctl(&["lease", "grant", "3600"]);
@@ -31,7 +29,7 @@ fn plan_restore(cluster: &TestCluster) -> etcdsh_core::error::Result<Json> {
 
 #[test]
 fn former_leader_of_patroni_comes_back_only_with_an_override() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     put_leased(&cluster, &[LEADER_KEY, "/locks/a", "/locks/b", "/locks/same"], "pg1");
     save_backup(&cluster);
     cluster.run_etcdctl(&["del", "/locks/a"]);
@@ -59,7 +57,7 @@ fn former_leader_of_patroni_comes_back_only_with_an_override() {
 
 #[test]
 fn unknown_leader_is_a_warning() {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     put_leased(&cluster, &[LEADER_KEY], "pg1");
     save_backup(&cluster);
     cluster.kill(&["infra1"]);
@@ -89,7 +87,7 @@ fn v2_data_are_mentioned_only_if_they_exist() {
 /// Each member would wait for its watcher, and the sandbox would give up waiting for the last one.
 #[test]
 fn watchers_do_not_hold_up_the_stop_of_all_members() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/k", "v"]);
     save_backup(&cluster);
     let watchers = ["infra1", "infra2", "infra3"].map(|name| {

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::patroni::{LEADER_KEY, PatroniNode};
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program, wait_until, wait_until_within};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, wait_until, wait_until_within, without_tls};
 use rustix::process::{Pid, Signal, kill_process};
 
 const LONGEST_CHANGE: std::time::Duration = std::time::Duration::from_secs(300);
@@ -62,7 +61,7 @@ fn wait_for_sender(primary: &PatroniNode<'_>) -> Pid {
 #[test]
 #[ignore = "slow"]
 fn postgres_keeps_every_committed_row() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let mut former = PatroniNode::start(&cluster, "pg1");
     let mut current = PatroniNode::start(&cluster, "pg2");
     wait_for_sender(&former);

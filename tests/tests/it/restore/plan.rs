@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{
     CrashOutcome, ETCD_VERSIONS, MemberConfig, ProgramOutput, RestoredCluster, TestCluster, find_program, get_column,
-    is_full_run, run_command, run_on_versions, select_versions,
+    is_full_run, run_command, run_on_versions, select_versions, with_tls, without_tls,
 };
 use serde_json::{Value as Json, json};
 
-use crate::changes::procedure_faults::{list_process_ids, start_cluster, start_without_tls, wait_until_healthy};
+use crate::changes::procedure_faults::{list_process_ids, wait_until_healthy};
 use crate::files::offline::{save_snapshot, start_with_data, write_test_data};
 use etcdsh_tests::failures::{error_fields, error_text, find_value};
 
@@ -55,7 +55,7 @@ fn check_restored(cluster: &TestCluster, report: &Json) {
 #[test]
 fn cluster_without_quorum_is_restored_on_its_hosts() {
     run_on_versions(select_versions("3.4", ETCD_VERSIONS), |setup| {
-        let cluster = start_cluster(setup.version, SandboxOptions { members: 3, ..setup.options });
+        let cluster = TestCluster::start(setup.version, SandboxOptions { members: 3, ..setup.options });
         write_test_data(&cluster);
         let file = save_snapshot(&cluster, "backup.db");
         cluster.run_etcdctl(&["put", "later", "1"]);
@@ -126,7 +126,7 @@ fn cluster_without_quorum_is_restored_on_its_hosts() {
 #[test]
 #[ignore = "slow"]
 fn killed_restore_on_hosts_can_be_resumed() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     write_test_data(&cluster);
     let file = save_snapshot(&cluster, "backup.db");
     cluster.run_etcdctl(&["put", "later", "1"]);
@@ -193,7 +193,7 @@ fn list_run_states(cluster: &TestCluster) -> Vec<String> {
 
 #[test]
 fn crashed_restore_is_resumed_from_its_journal() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     write_test_data(&cluster);
     let file = save_snapshot(&cluster, "backup.db");
     cluster.run_etcdctl(&["put", "later", "1"]);
@@ -240,7 +240,7 @@ fn crashed_restore_is_resumed_from_its_journal() {
 
 #[test]
 fn crashed_restore_is_resumed_by_its_token_with_or_without_a_journal() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     write_test_data(&cluster);
     let file = save_snapshot(&cluster, "backup.db");
     let crash_and_resume = |event: &str, forgotten: &[&str]| {
@@ -262,7 +262,7 @@ fn crashed_restore_is_resumed_by_its_token_with_or_without_a_journal() {
 
 #[test]
 fn restored_data_dirs_start_a_cluster() {
-    let cluster = start_with_data("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = start_with_data("3.6", with_tls(1));
     let file = save_snapshot(&cluster, "backup.db");
     let configs = MemberConfig::for_members(3, &cluster.home().join("made"), false);
     let list: Vec<String> = configs.iter().map(|config| format!("{}={}", config.name, config.peer_url)).collect();
@@ -403,7 +403,7 @@ fn check_refusals(cluster: &TestCluster, file: &std::path::Path, configs: &[Memb
 
 #[test]
 fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
-    let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(1);
     let cluster = TestCluster::start("3.6", options);
     let run = |line: &str| {
         let mut etcdsh = cluster.command(find_program("etcdsh"));

@@ -1,7 +1,7 @@
 //! Plain etcd with the keys of k3s or the paths of RKE2. Neither platform runs.
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, without_tls};
 use serde_json::json;
 
 /// Returns all output, without its line breaks.
@@ -12,7 +12,7 @@ fn run_line(cluster: &TestCluster, line: &str) -> String {
 
 #[test]
 fn keys_of_k3s_bring_its_token_and_its_procedures() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let url = cluster.member("infra1").client_url().to_string();
     let run_on_cluster = |line: &str| run_line(&cluster, &format!("{line} --endpoints {url}"));
     assert!(!run_on_cluster("backup run plain").contains("token"));

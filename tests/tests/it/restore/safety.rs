@@ -7,13 +7,11 @@ use std::process::Stdio;
 use etcdsh_core::error::{Error, SendState};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
-use etcdsh_tests::{TestCluster, find_program, get_column};
+use etcdsh_tests::{TestCluster, find_program, get_column, without_tls};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 
-use crate::changes::procedure_faults::{
-    call_with_events, list_process_ids, run_on_other_thread, start_cluster, start_without_tls, wait_until_healthy,
-};
+use crate::changes::procedure_faults::{call_with_events, list_process_ids, run_on_other_thread, wait_until_healthy};
 use crate::files::offline::save_snapshot;
 use etcdsh_tests::failures::{error_text, find_value};
 
@@ -27,7 +25,7 @@ fn expect_refusal(cluster: &TestCluster, args: Json) -> Error {
 
 #[test]
 fn revisions_increase_with_every_restore() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     let mut highest = 0;
@@ -83,7 +81,7 @@ fn revisions_increase_with_every_restore() {
 /// Each restore finds its cluster down, so only the data identify it.
 #[test]
 fn restore_of_an_older_snapshot_exceeds_later_revisions() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let mut files = Vec::new();
     let mut highest = 0;
     for name in ["first.db", "second.db"] {
@@ -100,10 +98,10 @@ fn restore_of_an_older_snapshot_exceeds_later_revisions() {
 
 #[test]
 fn snapshot_of_a_newer_etcd_needs_target_version() {
-    let newer = start_cluster("3.7", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let newer = TestCluster::start("3.7", without_tls(1));
     newer.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&newer, "newer.db");
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let list = vec![format!("infra1={}", cluster.member("infra1").peer_url())];
     cluster.kill(&["infra1"]);
     let with = |more: Json| {
@@ -138,7 +136,7 @@ fn snapshot_of_a_newer_etcd_needs_target_version() {
 
 #[test]
 fn restore_without_valid_login_is_refused() {
-    let cluster = start_cluster("3.6", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, auth: true, ..SandboxOptions::default() });
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     cluster.kill(&["infra1"]);
@@ -177,7 +175,8 @@ fn restore_without_valid_login_is_refused() {
 #[test]
 fn restore_with_nospace_alarm_is_no_success() {
     let flags = vec!["--quota-backend-bytes=2097152".to_owned()];
-    let cluster = start_cluster("3.6", SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() });
+    let cluster =
+        TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() });
     let put = |round: usize| cluster.run_etcdctl_with_input(&["put", "big"], &round.to_string().repeat(1 << 18));
     assert!((10..60).any(|round| put(round).is_err()));
     let file = save_snapshot(&cluster, "full.db");
@@ -201,11 +200,11 @@ fn restore_with_nospace_alarm_is_no_success() {
 
 #[test]
 fn snapshot_of_another_cluster_is_refused() {
-    let other = start_without_tls(1);
+    let other = TestCluster::start("3.6", without_tls(1));
     other.run_etcdctl(&["put", "k", "other"]);
     let bytes = std::fs::read(save_snapshot(&other, "backup.db")).unwrap();
     drop(other);
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let file = cluster.home().join("other.db");
     std::fs::write(&file, bytes).unwrap();
     let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
@@ -246,7 +245,7 @@ fn snapshot_of_another_cluster_is_refused() {
 
 #[test]
 fn same_given_token_restores_twice() {
-    let cluster = start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "cfg", "good"]);
     let file = save_snapshot(&cluster, "backup.db");
     for _ in 0..2 {
@@ -265,7 +264,7 @@ fn start_with_one_reachable() -> TestCluster {
     let away =
         MemberOptions { advertise_client_url: Some("http://127.0.0.1:1".to_owned()), ..MemberOptions::default() };
     let only = ["infra2", "infra3"].map(|name| (name.to_owned(), away.clone())).into();
-    start_cluster("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() })
+    TestCluster::start("3.6", SandboxOptions { tls: false, only, ..SandboxOptions::default() })
 }
 
 /// The only endpoint is that of a stopped member, and the other members serve where this host does not reach them.
@@ -328,7 +327,7 @@ fn cluster_with_one_reachable_member_is_not_replaced() {
 
 #[test]
 fn restore_stops_when_the_cluster_recovers() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     let before = list_process_ids(&cluster)["infra2"];
@@ -357,7 +356,7 @@ fn restore_stops_when_the_cluster_recovers() {
 /// Ctrl-C in each step, in Rhai. Once members were changed, the error has the token that resumes the restore.
 #[test]
 fn interrupted_restore_can_be_resumed() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     let mut resumed = 0;

@@ -1,14 +1,13 @@
 //! `snapshot restore` for a cluster of three members: one is restored in Nushell, one in Rhai, and one through core.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{MemberConfig, ProgramOutput, RestoredCluster, TestCluster, find_program};
+use etcdsh_tests::{MemberConfig, ProgramOutput, RestoredCluster, TestCluster, find_program, with_tls};
 use serde_json::{Value as Json, json};
 
 use etcdsh_tests::failures::{error_fields, error_text};
 
 #[test]
 fn three_members_are_restored_from_one_snapshot() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", with_tls(1));
     cluster.put_each((0..30).map(|number| (format!("/k/{number:02}"), "v".to_owned())));
     let file = cluster.home().join("backup.db");
     cluster.call("snapshot save", json!({ "path": file })).unwrap();
@@ -117,7 +116,7 @@ fn check_refusals(cluster: &TestCluster, configs: &[MemberConfig], args: &dyn Fn
 
 #[rstest::rstest]
 fn database_of_a_restore_does_not_fit_the_old_wal(#[values("3.4", "3.6", "3.7")] version: &str) {
-    let options = SandboxOptions { members: 1, ..SandboxOptions::default() };
+    let options = with_tls(1);
     let cluster = TestCluster::start(version, options);
     let file = cluster.home().join("a.db");
     let new = cluster.home().join("new");

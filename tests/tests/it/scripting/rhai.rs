@@ -5,17 +5,13 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{SharedCluster, TestCluster, TestHome, find_program};
+use etcdsh_tests::{SharedCluster, TestCluster, TestHome, find_program, without_tls};
 use rstest::{fixture, rstest};
 
 mod check;
 mod early_exit;
 mod failure_events;
 mod procedures;
-
-fn start_cluster(members: usize) -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { members, tls: false, ..SandboxOptions::default() })
-}
 
 /// A directory without a cluster.
 struct ScriptDir(tempfile::TempDir);
@@ -94,7 +90,7 @@ fn check_member_names(rows: &serde_json::Value) -> serde_json::Value {
 
 #[test]
 fn streams_are_read_in_parts() {
-    let cluster = start_cluster(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.put_each((0..25).map(|number| (format!("/k/{number:03}"), "v".to_owned())));
     let script = r#"
         let seen = 0;
@@ -238,7 +234,7 @@ fn caught_error_is_a_map(directory: ScriptDir) {
 
 #[test]
 fn script_needs_allow_for_changes() {
-    let cluster = start_cluster(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let add = |dry_run: bool| {
         format!(
             "try {{ etcd.member_add(\"x\", #{{ peer_urls: [\"http://127.0.0.1:1\"], dry_run: {dry_run} }}); print(\"added\") }} \
@@ -301,7 +297,7 @@ fn imports_outside_the_script_directory_are_refused(directory: ScriptDir) {
 
 #[test]
 fn connect_ignores_flags_and_environment() {
-    let cluster = start_cluster(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let endpoint = cluster.profile().endpoints[0].to_string();
     let script = format!(
         "print(connect(#{{ endpoints: [{endpoint:?}] }}).member_list()[0].name); print(connect(\"sandbox\").quorum().verdict)"

@@ -6,7 +6,8 @@ use std::process::{Command, Output};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{
-    ETCD_VERSIONS, TEST_HOST_CODES, TestCluster, find_nu, find_program, run_on_versions, select_versions, shared_runner,
+    ETCD_VERSIONS, TEST_HOST_CODES, TestCluster, find_nu, find_program, run_on_versions, select_versions,
+    shared_runner, with_tls,
 };
 use rstest::rstest;
 use serde_json::json;
@@ -50,7 +51,7 @@ fn write_shell_script(cluster: &TestCluster, name: &str, script: &str) -> PathBu
 
 #[rstest]
 fn doctor_script_exits_with_the_gravest_finding(#[values("doctor.nu", "doctor.rhai")] name: &str) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     // The first two depend on the release.
     let ignore = &format!("version_faulty,upgrade_blocked,{}", TEST_HOST_CODES.join(","));
     let output = run_script(&cluster, name, false, &["--ignore", ignore]);
@@ -81,7 +82,7 @@ fn check_plan_is_printed(report: &serde_json::Value, printed: &str) {
 
 #[rstest]
 fn health_script_prints_a_line_for_each_member(#[values("health.nu", "health.rhai")] name: &str) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let rows = cluster.call("health", json!({})).unwrap();
     let healthy = |row: &serde_json::Value| {
         let id = row["member_id"].as_str().unwrap();
@@ -113,7 +114,7 @@ fn recover_member_script_replaces_a_member_with_stale_data(#[case] name: &str) {
 }
 
 fn check_recover_member_script(version: &str, name: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let broken = cluster.call("sandbox break", json!({"member": "infra2", "how": "stale-data"})).unwrap();
     assert_eq!(broken["exit_code"], 2, "{broken}");
     assert!(broken["last_log"].as_str().unwrap().contains("is out of range"), "{broken}");
@@ -156,7 +157,7 @@ fn rolling_restart_script_restarts_all_members(#[values("rolling-restart.nu", "r
 }
 
 fn check_rolling_restart_script(version: &str, name: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let before = list_process_ids(&cluster);
     let leader = cluster.wait_for_leader();
 
@@ -181,7 +182,7 @@ fn failing_reboot_command_stops_the_script(#[values("rolling-restart.nu", "rolli
 }
 
 fn check_failing_reboot_command(version: &str, name: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let before = list_process_ids(&cluster);
     let reboot = |command: &str, dry: bool| {
         let members = "--members=infra3,,infra1,";

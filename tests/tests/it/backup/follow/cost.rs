@@ -1,6 +1,7 @@
 //! `backup follow` with many writes and many files. `cargo xtask bench` measures its data loss and its overhead.
 
 use etcdsh_tests::load::LoadWriter;
+use etcdsh_tests::{TestCluster, without_tls};
 
 use super::*;
 use crate::backup::bucket_faults::check_memory_until_exit;
@@ -28,7 +29,7 @@ fn add_files_of_a_week(directory: &Path) {
 #[test]
 #[ignore = "slow"]
 fn busy_continuous_backup_needs_bounded_memory_and_survives_a_kill_under_load() {
-    let cluster = start_without_tls(3);
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let server = S3Server::start();
     let setup =
         FollowSetup { cluster: &cluster, address: "s3://bucket/etcd".to_owned(), variables: server.variables() };

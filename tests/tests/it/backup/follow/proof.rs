@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use etcd_client::{Client, DeleteOptions, PutOptions, Txn, TxnOp};
 use etcdsh_core::random::random_number;
-use etcdsh_tests::{ETCD_VERSIONS, is_full_run, run_on_versions, select_versions};
+use etcdsh_core::sandbox::SandboxOptions;
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, is_full_run, run_on_versions, select_versions};
 
 use super::*;
 
@@ -111,7 +112,8 @@ const FLAGS: &[&str] = &["--merge-every", "20s"];
 fn extracted_files_have_the_hash_of_the_cluster() {
     run_on_versions(select_versions("3.5", ETCD_VERSIONS), |version| {
         let flags = vec!["--snapshot-count=500".to_owned()];
-        let cluster = start_cluster(version.version, SandboxOptions { tls: false, flags, ..SandboxOptions::default() });
+        let cluster =
+            TestCluster::start(version.version, SandboxOptions { tls: false, flags, ..SandboxOptions::default() });
         let setup = FollowSetup::for_dir(&cluster);
         let (rounds, samples) = if is_full_run() { (10, 100) } else { (4, 6) };
         let mut follower = setup.start(FLAGS);

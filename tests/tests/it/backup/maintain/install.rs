@@ -1,7 +1,7 @@
 //! `maintain --install`: units under a real systemd, and the CronJob.
 
 use etcdsh_tests::machines::RealMachines;
-use etcdsh_tests::wait_until_within;
+use etcdsh_tests::{TestCluster, wait_until_within, with_tls};
 
 use super::*;
 
@@ -63,7 +63,7 @@ fn machine_runs_the_installed_units() {
 
 #[test]
 fn units_and_cronjob_have_the_settings_in_place() {
-    let cluster = start_single(&[]);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let home = create_machine(&cluster, "every = \"15min\"\nfollow = true\nkeep_changes = \"2d\"");
     let key = cluster.profile().tls.key.unwrap();
     let report = run_line(&home, "maintain --profile prod --install --units units -o json").parse_json();
@@ -96,7 +96,7 @@ fn units_and_cronjob_have_the_settings_in_place() {
 
 #[test]
 fn cronjob_is_checked_with_the_object_storage_settings_of_its_pod() {
-    let cluster = start_single(&[]);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let server = S3Server::start_with_tls();
     let home = TestHome::new();
     let profile = format_profile(&cluster, "prod", "s3://bucket/prod", "");

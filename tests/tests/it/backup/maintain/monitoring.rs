@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use etcdsh_tests::pages::work_tree_root;
-use etcdsh_tests::run_command;
+use etcdsh_tests::{TestCluster, run_command, with_tls};
 
 use super::*;
 
@@ -70,7 +70,7 @@ fn alert_rules_pass_their_tests() {
 
 #[test]
 fn healthy_cluster_never_alarms_and_a_dead_one_does() {
-    let cluster = start_single(&[]);
+    let cluster = TestCluster::start("3.6", with_tls(1));
     let home = create_machine(&cluster, "");
     let doctor = format!("doctor --sample 500ms --ignore {}", list_unsteady_findings().join(","));
     let file = home.path().join("etcdsh.prom");

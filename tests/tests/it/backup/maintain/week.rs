@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use etcdsh_tests::{is_full_run, shared_runner};
+use etcdsh_tests::{TestCluster, is_full_run, shared_runner, without_tls};
 
 use super::*;
 
@@ -180,7 +180,7 @@ fn list_news(report: &Json) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn week_reports_each_problem_once_and_loses_no_backup() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let machine = SmallMachine::start(&cluster);
     let mut state = WeekState::default();
     let mut last_of_day = BTreeMap::new();

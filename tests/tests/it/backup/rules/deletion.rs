@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use etcdsh_core::profile::Profile;
 use etcdsh_tests::s3::S3Server;
+use etcdsh_tests::{TestCluster, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
@@ -133,7 +134,7 @@ fn wipe_right_after_an_acceptance_is_a_loss() {
 
 #[test]
 fn loss_that_a_recovery_has_kept_can_be_accepted() {
-    let cluster = crate::backup::run_and_list::start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let profile = Profile { backups: Some(cluster.home().join("backups")), ..cluster.profile() };
     let call = |name, args| cluster.call_with_profile(&profile, name, args);
     cluster.run_etcdctl(&["put", "/k", "saved"]);

@@ -3,21 +3,16 @@
 use std::path::Path;
 
 use etcdsh_core::profile::Profile;
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, get_column, shared_runner};
+use etcdsh_tests::{TestCluster, get_column, shared_runner, without_tls};
 use serde_json::{Value as Json, json};
 
 use super::fixtures::*;
 use crate::changes::procedure_faults::wait_until_healthy;
 
-fn start_three() -> TestCluster {
-    TestCluster::start("3.6", SandboxOptions { tls: false, ..SandboxOptions::default() })
-}
-
 /// A changed value lets a transaction succeed on one follower alone, which then has the newest revision.
 #[test]
 fn backup_has_the_data_of_the_majority_and_deletes_nothing_while_members_differ() {
-    let cluster = start_three();
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let name = cluster.list_followers().remove(0);
     let member = cluster.member(&name);
     cluster.run_etcdctl_on(&name, &["put", "/k", "RIGHT"]);
@@ -46,7 +41,7 @@ fn backup_has_the_data_of_the_majority_and_deletes_nothing_while_members_differ(
 
 #[test]
 fn automatic_snapshot_is_encrypted_after_its_change_and_a_requested_one_is_not() {
-    let cluster = start_three();
+    let cluster = TestCluster::start("3.6", without_tls(3));
     let key = AgeKeyPair::generate(&cluster, "key.txt");
     let profile = Profile { encrypt_to: vec![key.recipient], ..cluster.profile() };
     let call = |name, args| cluster.call_with_profile(&profile, name, args).unwrap();

@@ -3,7 +3,10 @@
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_tests::pages::work_tree_root;
 use etcdsh_tests::s3::S3Server;
-use etcdsh_tests::{ProgramOutput, etcdctl_command, find_etcd, find_free_port, get_column, run_command, wait_until};
+use etcdsh_tests::{
+    ProgramOutput, TestCluster, etcdctl_command, find_etcd, find_free_port, get_column, run_command, wait_until,
+    without_tls,
+};
 use serde_json::Value as Json;
 
 use super::fixtures::*;
@@ -118,7 +121,7 @@ fn time_of_day_without_a_zone_warns_outside_utc() {
 
 #[test]
 fn runbook_script_plans_the_same_state_as_the_command() {
-    let cluster = crate::changes::procedure_faults::start_without_tls(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let host = BackupHost::without_profile(cluster.home().join("backups").to_str().unwrap()).with_variables([
         ("ETCDSH_PROFILE", "sandbox".to_owned()),
         ("XDG_STATE_HOME", cluster.home().join("state").display().to_string()),

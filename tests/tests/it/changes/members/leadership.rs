@@ -1,6 +1,6 @@
 //! Changes of the leader and of peer URLs.
 
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_on_versions, select_versions};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_row, run_on_versions, select_versions, with_tls};
 use serde_json::{Value as Json, json};
 
 use super::{call, expect_error, list_outcomes};
@@ -11,7 +11,7 @@ fn leadership_moves_to_healthy_voters_only() {
 }
 
 fn check_leadership_transfer(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let (cluster, first) = (&cluster, cluster.wait_for_leader());
     let dry_run_report = call(cluster, "leader move", json!({ "dry_run": true }));
     assert_eq!(json!([dry_run_report["executed"], dry_run_report["plan"][0]["step"]]), json!([false, "move_leader"]));

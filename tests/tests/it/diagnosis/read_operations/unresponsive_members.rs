@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use etcdsh_core::profile::Profile;
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_column, get_row, run_on_versions, select_versions, wait_until};
+use etcdsh_tests::{
+    ETCD_VERSIONS, TestCluster, get_column, get_row, run_on_versions, select_versions, wait_until, with_tls,
+};
 use serde_json::{Value as Json, json};
 
 use super::{call_and_check_columns, call_operation, list_names};
@@ -36,7 +38,7 @@ fn killed_members_are_down_and_cost_the_quorum_by_the_clock() {
 }
 
 fn check_killed_members(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let [dead, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let leader = cluster.wait_for_leader();
     cluster.kill(&[&dead]);
@@ -108,7 +110,7 @@ fn frozen_member_delays_a_call_by_one_timeout_by_the_clock() {
 }
 
 fn check_frozen_member(version: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     let [frozen, other] = <[String; 2]>::try_from(cluster.list_followers()).unwrap();
     let leader = cluster.wait_for_leader();
     let timeout = Duration::from_secs(2);

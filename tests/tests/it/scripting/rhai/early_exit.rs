@@ -4,10 +4,10 @@ use std::io::Read;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use etcdsh_tests::{TestCluster, shared_runner};
+use etcdsh_tests::{TestCluster, shared_runner, with_tls, without_tls};
 use rstest::rstest;
 
-use super::{ScriptDir, directory, etcdsh, start_cluster};
+use super::{ScriptDir, directory, etcdsh};
 use crate::front_ends::parity::names_operation;
 
 /// Starts a program, and waits for its first output.
@@ -26,7 +26,7 @@ fn send_signal(child: &Child, signal: rustix::process::Signal) {
 #[test]
 fn signals_end_a_script_within_a_second_by_the_clock() {
     use rustix::process::Signal;
-    let cluster = start_cluster(1);
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let member = cluster.sandbox.member("infra1").unwrap();
     shared_runner().block_on(member.pause()).unwrap();
     let waiting = [
@@ -75,7 +75,7 @@ fn nohup_keeps_a_script_running(directory: ScriptDir) {
 #[test]
 fn interrupted_closure_reports_the_steps_of_the_change() {
     use rustix::process::Signal;
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let script = "etcd.rolling_restart(|m| { print(\"begun\"); sleep(600) })";
     let (child, _) = start_program(&mut etcdsh(&cluster, &["eval", "--profile", "sandbox", script]));
     send_signal(&child, Signal::INT);

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::pages::work_tree_root;
-use etcdsh_tests::{TestCluster, find_program, shared_runner};
+use etcdsh_tests::{TestCluster, find_program, shared_runner, with_tls};
 use rstest::rstest;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -132,7 +132,7 @@ fn read_page_blocks(language: &str) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn example_of_the_manual_works_step_by_step() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let home = cluster.home();
     let scripts = read_page_blocks("rhai");
     let commands = read_page_blocks("sh");

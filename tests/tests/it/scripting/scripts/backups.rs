@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use etcdsh_tests::{ETCD_VERSIONS, TestCluster, run_command, run_on_versions, select_versions};
+use etcdsh_tests::{ETCD_VERSIONS, TestCluster, run_command, run_on_versions, select_versions, with_tls, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
 use super::{output_text, run_script, write_shell_script};
 use crate::backup::point_in_time::PastUser;
-use crate::backup::run_and_list::{run_backup, start_plain_member};
+use crate::backup::run_and_list::run_backup;
 use crate::front_ends::parity::names_operation;
 
 /// Returns the snapshots in a directory.
@@ -38,7 +38,7 @@ fn backup_and_drill_scripts_save_and_test_a_snapshot(#[values("nu", "rhai")] lan
 }
 
 fn check_backup_and_drill_scripts(version: &str, language: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     cluster.run_etcdctl(&["put", "a", "1"]);
     let quorum = cluster.call("quorum", json!({})).unwrap();
     let directory = cluster.home().join("backups");
@@ -115,7 +115,7 @@ fn restore_cluster_script_restores_a_lost_cluster(#[case] language: &str, #[case
 }
 
 fn restore_lost_cluster(version: &str, language: &str) {
-    let cluster = TestCluster::start_three(version);
+    let cluster = TestCluster::start(version, with_tls(3));
     cluster.run_etcdctl(&["put", "kept", "1"]);
     let directory = cluster.home().join("backups");
     cluster.call("backup run", json!({ "folder": directory })).unwrap();
@@ -188,7 +188,7 @@ fn restore_lost_cluster(version: &str, language: &str) {
 #[rstest]
 #[ignore = "slow"]
 fn restore_cluster_script_skips_corrupt_backups_and_accepts_an_old_data_dir(#[values("nu", "rhai")] language: &str) {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let directory = cluster.home().join("backups");
     let back_up = || run_backup(&cluster, &directory, json!({}))["saved"]["path"].as_str().unwrap().to_owned();
     cluster.run_etcdctl(&["put", "kept", "1"]);
@@ -221,7 +221,7 @@ fn restore_cluster_script_skips_corrupt_backups_and_accepts_an_old_data_dir(#[va
 
 #[rstest]
 fn scripts_accept_a_snapshot_of_another_tool_by_name(#[values("nu", "rhai")] language: &str) {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "a", "1"]);
     let directory = cluster.home().join("openshift");
     std::fs::create_dir(&directory).unwrap();
@@ -244,7 +244,7 @@ fn scripts_accept_a_snapshot_of_another_tool_by_name(#[values("nu", "rhai")] lan
 /// Returns a cluster whose backup location has an ordinary backup, a base snapshot and two later writes, with the
 /// revision and the time of the first of these writes.
 fn record_change_log() -> (TestCluster, i64, String) {
-    let cluster = start_plain_member("3.6");
+    let cluster = TestCluster::start("3.6", without_tls(1));
     run_backup(&cluster, &cluster.home().join("backups"), json!({}));
     let user = PastUser { cluster: &cluster, variables: Vec::new() };
     let follow = user.follow("backups", "");
@@ -322,7 +322,7 @@ fn restore_object_finds_the_last_version_and_refuses_two_clusters(#[values("nu",
     user.stop_follower("backups", follow);
     check_script(&cluster, &name, &["configmap", "app"], "third");
 
-    let other = start_plain_member("3.6");
+    let other = TestCluster::start("3.6", without_tls(1));
     other.run_etcdctl(&["put", key, object.trim()]);
     run_backup(&other, &directory, json!({}));
     let refused = run_script(&cluster, &name, false, &[directory.to_str().unwrap(), "configmap", "app"]);

@@ -1,7 +1,6 @@
 //! The scripts for Kubernetes objects.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{ProgramOutput, TestCluster};
+use etcdsh_tests::{ProgramOutput, TestCluster, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -10,7 +9,7 @@ use crate::data::kube::put_objects;
 use crate::files::offline::save_snapshot;
 
 fn start_with_objects() -> TestCluster {
-    let options = SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() };
+    let options = without_tls(1);
     let cluster = TestCluster::start("3.6", options);
     put_objects(&cluster);
     cluster

@@ -1,7 +1,6 @@
 //! Invalid options of the runbook scripts, and plans that would be refused.
 
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::TestCluster;
+use etcdsh_tests::{TestCluster, with_tls, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
@@ -16,7 +15,7 @@ use super::{check_plan_is_printed, output_text, run_script};
 #[case("recover-member", &["infra2"])]
 #[case("rolling-restart", &[])]
 fn scripts_refuse_unknown_options_and_arguments(#[case] name: &str, #[case] words: &[&str]) {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let before = cluster.call("sandbox list", json!({})).unwrap();
     for language in ["nu", "rhai"] {
         let name = format!("{name}.{language}");
@@ -57,7 +56,7 @@ fn scripts_refuse_unknown_options_and_arguments(#[case] name: &str, #[case] word
 /// Nushell would use `--dry-run` as the value of the option before it.
 #[test]
 fn dry_run_is_not_the_value_of_another_option() {
-    let cluster = TestCluster::start("3.6", SandboxOptions { members: 1, tls: false, ..SandboxOptions::default() });
+    let cluster = TestCluster::start("3.6", without_tls(1));
     let calls = [
         ("rolling-restart.nu", "--reboot"),
         ("rolling-restart.nu", "--members"),
@@ -76,7 +75,7 @@ fn dry_run_is_not_the_value_of_another_option() {
 #[case("recover-member")]
 #[case("rolling-restart")]
 fn dry_run_of_a_script_shows_all_refusals(#[case] name: &str) {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     // A follower is stopped, because the refusals change during an election.
     let followers = cluster.list_followers();
     // A rolling restart would start a member that has exited.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, wait_until};
+use etcdsh_tests::{ProgramOutput, TestCluster, TestHome, find_program, wait_until, with_tls};
 use rstest::rstest;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -37,7 +37,7 @@ fn check_runbook_tests(cluster: &TestCluster, args: &[&str], edits: &[(&str, &st
 #[test]
 #[ignore = "slow"]
 fn tests_on_a_recording_notice_a_broken_step() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.call("record", json!({ "path": "three.json" })).unwrap();
     let edits = [
         ("patch-nodes.rhai", "member.name, params.reboot", "member.nam, params.reboot"),
@@ -66,7 +66,7 @@ fn tests_on_a_sandbox_reach_the_main_step(#[case] args: &[&str], #[case] edits: 
 
 #[test]
 fn dry_run_changes_no_key_and_quiet_hides_the_steps() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/victim", "1"]);
     let script = "options(#{ dry_run: false }); etcd.lock(\"/l\", || print(etcd.delete(\"/victim\").executed));";
     cluster.write_file("s.rhai", script);

@@ -1,6 +1,6 @@
 //! Scripts of several steps: their dry run, their checks, and their log.
 
-use etcdsh_tests::{ProgramOutput, TestCluster, find_program};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, with_tls};
 use serde_json::json;
 
 const REPLACEMENT: &str = r#"
@@ -46,7 +46,7 @@ fn run_rhai(cluster: &TestCluster, script: &str, args: &[&str]) -> ProgramOutput
 
 #[test]
 fn dry_run_plans_each_step_on_the_result_of_the_earlier_ones() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
     let members = cluster.run_etcdctl(&["member", "list"]);
 
     let locked = format!("etcd.change_lock(\"new disk\", || {{ {REPLACEMENT} }});");
@@ -65,7 +65,7 @@ fn dry_run_plans_each_step_on_the_result_of_the_earlier_ones() {
 
 #[test]
 fn scripts_log_changes_and_fail_on_a_verdict() {
-    let cluster = TestCluster::start_three("3.6");
+    let cluster = TestCluster::start("3.6", with_tls(3));
 
     let output = cluster.run_nu("etcd put /a 1 -P sandbox; etcd defrag -n -P sandbox -m infra1,infra2 | get ok");
     assert_eq!(output.stdout.trim(), "true", "{output:?}");
