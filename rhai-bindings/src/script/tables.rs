@@ -164,10 +164,8 @@ type TableFn = fn(&mut Dynamic, Dynamic, FailFn<'_>) -> EngineResult<Dynamic>;
 
 const SELECT_HELP: &str = "/// Returns rows, or a map, with only these columns. Tables and other output show them in this order.\n///\n\
     /// # Example\n/// ```rhai\n/// etcd.status().select([\"name\", \"db_size\"])\n/// ```";
-pub(super) const SORT_HELP: &str =
-    "/// Sorts rows by a column, and returns them. With `-` before the name, the largest come first. Rows without a\n\
-    /// value come last. With a closure, it is the same as `sort`.\n///\n/// # Example\n///
-    /// ```rhai\n/// etcd.status().sort_by(\"-db_size\")\n/// ```";
+pub(super) const SORT_HELP: &str = "/// Sorts rows by a column, and returns them. With `-` before the name, the largest come first. Rows without a\n\
+    /// value come last. With a closure, it is the same as `sort`.\n///\n/// # Example\n/// ```rhai\n/// etcd.status().sort_by(\"-db_size\")\n/// ```";
 const TABLE_HELP: &str = "/// Formats rows as a table, with all columns or with the chosen ones.\n///\n\
     /// # Example\n/// ```rhai\n/// print(table(etcd.health(), [\"name\", \"verdict\", \"latency\"]));\n/// ```";
 
