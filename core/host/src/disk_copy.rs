@@ -39,7 +39,7 @@ impl MemberDriver {
     /// Returns true if the profile names no WAL directory, and the default one does not exist.
     pub async fn lacks_default_wal_dir(&self, ctx: &CallerContext<'_>) -> Result<bool> {
         let dirs = self.resolve_dirs(ctx).await?;
-        Ok(!self.is_sandbox() && dirs.wal.is_none() && dirs.machine.list_dir(ctx, &dirs.wal_dir()).await??.is_none())
+        Ok(!self.manages_dirs() && dirs.wal.is_none() && dirs.machine.list_dir(ctx, &dirs.wal_dir()).await??.is_none())
     }
 
     /// Copies the member's files into a new directory.

@@ -34,10 +34,14 @@ pub trait MemberLocation: Debug + Send + Sync {
         true
     }
 
-    /// Returns whether etcdsh has set up the files of the member itself, so that nothing has to be checked or tried
-    /// there.
-    fn is_sandbox(&self) -> bool {
-        false
+    /// Returns whether the host is known to have `/proc`, and the options of `stat` on Linux.
+    fn has_linux_tools(&self) -> bool {
+        true
+    }
+
+    /// Returns the directories on the host in which Kubernetes may keep certificates for this cluster.
+    fn kubernetes_dirs(&self) -> &'static [&'static str] {
+        &["/etc/kubernetes/pki", "/etc/kubernetes/ssl", "/var/lib/kubernetes"]
     }
 
     /// Returns the member's peer URLs, if they are configured. They are needed once it is no longer in the member list.
@@ -128,6 +132,11 @@ pub trait ProcessControl: MemberLocation {
         Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
     }
 
+    /// Returns whether somebody may have edited those settings since the process started.
+    fn has_editable_settings(&self) -> bool {
+        true
+    }
+
     /// Returns where the member's certificates come from.
     async fn find_tls_source(&self, ctx: &CallerContext<'_>) -> Result<TlsSource> {
         Ok(TlsSource::Files { settings: self.read_settings(ctx).await?, mounts: Vec::new() })
@@ -180,6 +189,12 @@ pub trait ProcessControl: MemberLocation {
 /// Reads and replaces a member's data.
 #[async_trait(?Send)]
 pub trait DiskAccess: ProcessControl {
+    /// Returns whether the driver creates the member's directories, and cleans up their archives. Their layout and
+    /// permissions then need no check.
+    fn manages_dirs(&self) -> bool {
+        false
+    }
+
     async fn read_owner(&self, ctx: &CallerContext<'_>) -> Result<DataOwner> {
         self.resolve_dirs(ctx).await?.read_owner(ctx).await
     }

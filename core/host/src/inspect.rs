@@ -88,8 +88,7 @@ impl MemberDriver {
             None => String::new(),
         };
 
-        // The archived data of a sandbox is deleted with the sandbox.
-        let old_data = if self.is_sandbox() { Vec::new() } else { list_archives(ctx, dirs).await? };
+        let old_data = if self.manages_dirs() { Vec::new() } else { list_archives(ctx, dirs).await? };
 
         Ok(MachineFacts {
             disks: parse_disks(&disks),

@@ -137,6 +137,8 @@ pub enum BootChange {
     NotNeeded,
     /// Something other than the driver decides that.
     NotManaged,
+    /// The member is not meant to outlast a reboot.
+    NotApplicable,
 }
 
 /// The host driver of one member, whichever the profile names.
@@ -300,7 +302,7 @@ impl MemberDriver {
 
     /// Checks that the member's data can be replaced by a database of this size.
     pub async fn check_can_receive_data(&self, ctx: &CallerContext<'_>, size: u64) -> Result<()> {
-        if self.is_sandbox() {
+        if self.manages_dirs() {
             return Ok(());
         }
 
@@ -324,7 +326,7 @@ impl MemberDriver {
 
     async fn check_can_archive(&self, ctx: &CallerContext<'_>) -> Result<()> {
         self.check_stays_stopped(ctx).await?;
-        if self.is_sandbox() || self.is_disk_skipped(ctx).await {
+        if self.manages_dirs() || self.is_disk_skipped(ctx).await {
             Ok(())
         } else {
             self.resolve_dirs(ctx).await?.check_movable(ctx).await
@@ -334,8 +336,7 @@ impl MemberDriver {
     /// Checks that the member's disks have space for this many more bytes of a database and of a WAL.
     pub async fn check_free_space(&self, ctx: &CallerContext<'_>, size: u64, wal_size: u64) -> Result<()> {
         match self.resolve_dirs(ctx).await?.check_free_space(ctx, size, wal_size).await {
-            // A sandbox also runs where `stat` has other options, as on macOS.
-            Err(error) if error.code() != codes::DISK_FULL && self.is_sandbox() => Ok(()),
+            Err(error) if error.code() != codes::DISK_FULL && !self.has_linux_tools() => Ok(()),
             checked => checked,
         }
     }
@@ -359,7 +360,7 @@ impl MemberDriver {
     pub async fn precheck_work(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
         self.precheck_commands(ctx, work).await?;
         if matches!(work, HostWork::Replace | HostWork::Restore)
-            && !self.is_sandbox()
+            && !self.manages_dirs()
             && !self.is_disk_skipped(ctx).await
         {
             self.resolve_dirs(ctx).await?.precheck_archive(ctx, work).await?;

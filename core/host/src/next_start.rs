@@ -44,7 +44,7 @@ const CLOCK_PRECISION: Duration = Duration::from_secs(2);
 impl MemberDriver {
     /// Describes the settings that a restart would change.
     pub async fn list_setting_changes(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
-        if self.is_sandbox() {
+        if !self.has_editable_settings() {
             return Ok(Vec::new());
         }
         let (process, next) = tokio::try_join!(self.find_process(ctx), self.read_settings(ctx))?;

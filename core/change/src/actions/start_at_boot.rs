@@ -81,12 +81,11 @@ async fn set_start_at_boot(ctx: &CallContext<'_>, name: &str, starts: bool) -> R
     Ok(match host.set_start_at_boot(ctx, starts).await? {
         BootChange::Made => StepEffect::with_detail(format!("{driver} was {state}")),
         BootChange::NotNeeded => StepEffect::already(format!("{driver} is already {state}")),
+        BootChange::NotApplicable => StepEffect::already(format!("{driver} cannot be {state}")),
         BootChange::NotManaged => {
             let detail = format!("{driver} cannot be {state}");
-            if !host.is_sandbox() {
-                let goal = if starts { "starts" } else { "does not start" };
-                ctx.warn(format!("{detail}; make sure that {} {goal} at boot", escape_word(name)));
-            }
+            let goal = if starts { "starts" } else { "does not start" };
+            ctx.warn(format!("{detail}; make sure that {} {goal} at boot", escape_word(name)));
             StepEffect::already(detail)
         }
     })

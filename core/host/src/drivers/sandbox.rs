@@ -16,7 +16,7 @@ use crate::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
 use crate::supervisor::{ProcessEnding, ProcessExit, SupervisorReport};
 use crate::tls_files::TlsSource;
 use crate::{
-    DataOwner, DiskAccess, EtcdRunner, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
+    BootChange, DataOwner, DiskAccess, EtcdRunner, HostProcessState, HostWork, JoinMethod, MemberLocation, MemberSite,
     ProcessControl, SafetyGuards, StartConfiguration,
 };
 
@@ -65,8 +65,13 @@ impl MemberLocation for SandboxDriver {
         self.peer_urls().is_some()
     }
 
-    fn is_sandbox(&self) -> bool {
-        true
+    /// A sandbox also runs on macOS.
+    fn has_linux_tools(&self) -> bool {
+        false
+    }
+
+    fn kubernetes_dirs(&self) -> &'static [&'static str] {
+        &[]
     }
 
     fn peer_urls(&self) -> Option<Vec<String>> {
@@ -125,6 +130,14 @@ impl ProcessControl for SandboxDriver {
         Ok(EtcdSettings::new(&["--name", &self.site.member], &[]))
     }
 
+    fn has_editable_settings(&self) -> bool {
+        false
+    }
+
+    async fn set_start_at_boot(&self, _: &CallerContext<'_>, _starts: bool) -> Result<BootChange> {
+        Ok(BootChange::NotApplicable)
+    }
+
     async fn read_supervisor(&self, ctx: &CallerContext<'_>) -> Result<SupervisorReport> {
         let mut report = SupervisorReport { starts_at_boot: Some(false), ..SupervisorReport::default() };
 
@@ -154,6 +167,10 @@ impl ProcessControl for SandboxDriver {
 
 #[async_trait(?Send)]
 impl DiskAccess for SandboxDriver {
+    fn manages_dirs(&self) -> bool {
+        true
+    }
+
     async fn read_owner(&self, _: &CallerContext<'_>) -> Result<DataOwner> {
         let Some(member) = self.find_member()? else { return Ok(DataOwner::None) };
         Ok(read_local_owner(&member.data_dir(), None))

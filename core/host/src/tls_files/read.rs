@@ -28,7 +28,6 @@ const FILE_FLAGS: [(&str, TlsRole); 8] = [
     ("client-crl-file", TlsRole::ClientCrl),
     ("peer-crl-file", TlsRole::PeerCrl),
 ];
-const KUBERNETES_DIRS: [&str; 3] = ["/etc/kubernetes/pki", "/etc/kubernetes/ssl", "/var/lib/kubernetes"];
 const KUBERNETES_FILES: [&str; 7] = [
     "apiserver.crt",
     "apiserver-kubelet-client.crt",
@@ -64,7 +63,7 @@ impl MemberDriver {
 
         let mut user = String::new();
         if let Some(EtcdProcess { pid, .. }) = &process
-            && !self.is_sandbox()
+            && self.has_linux_tools()
         {
             user = host.query(ctx, &["stat", "-c", "%u", "--", &format!("/proc/{pid}")]).await?;
         }
@@ -78,7 +77,7 @@ impl MemberDriver {
             tls.files.clear();
         }
 
-        host.add_kubernetes_files(ctx, &mut tls, if self.is_sandbox() { &[] } else { &KUBERNETES_DIRS }).await?;
+        host.add_kubernetes_files(ctx, &mut tls, self.kubernetes_dirs()).await?;
         host.compare_times(ctx, &mut tls, process.as_ref()).await?;
         Ok(tls)
     }
