@@ -30,6 +30,7 @@ pub mod reading;
 pub mod report;
 pub mod result_level;
 pub mod screen;
+pub mod severity;
 pub mod stream;
 #[doc(hidden)]
 pub mod test_errors;

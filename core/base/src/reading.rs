@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::severity::Severity;
 use crate::units::UtcTimestamp;
 
 /// The findings and metrics of one run on one cluster.
@@ -29,7 +30,7 @@ pub struct SkippedRun {
 /// An error or a warning.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ReadingFinding {
-    pub is_error: bool,
+    pub severity: Severity,
     pub code: String,
     pub member: Option<String>,
     pub message: String,

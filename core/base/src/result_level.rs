@@ -4,7 +4,7 @@
 use crate::args::{Column, ColumnRole, Kind};
 use crate::value::{Record, Value};
 
-/// Severity of a value.
+/// What a value says about health. It is read from any verdict, not only from findings; `info` has no level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResultLevel {
     /// There is no problem.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, SendState};
 use etcdsh_base::event::StepOutcome;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
+use etcdsh_base::severity::Severity;
 use etcdsh_base::units::{ElapsedTime, quote_argument};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_base::{codes, record};
-use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::diagnosis::describe_wrong_cluster;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::state::MemberState;
@@ -38,7 +38,7 @@ record! {
         /// Severity, which decides the exit code: warning if only learners are unhealthy, otherwise error; null if the
         /// cluster is healthy.
         #[role(Verdict)]
-        severity: Option<ReleaseSeverity>,
+        severity: Option<Severity>,
         /// Number of voters.
         voters: i64,
         /// Number of voters that serve linearizable reads, or that take part in the quorum but are not reachable from
@@ -102,9 +102,9 @@ impl QuorumReport {
         let severity = match verdict {
             QuorumVerdict::Healthy => None,
             QuorumVerdict::Degraded if view.alarms.is_empty() && wrong.is_none() && down.iter().all(is_harmless) => {
-                Some(ReleaseSeverity::Warning)
+                Some(Severity::Warning)
             }
-            _ => Some(ReleaseSeverity::Error),
+            _ => Some(Severity::Error),
         };
 
         let voting_waiters = to_i64(waiting.iter().filter(|listed| !listed.member.is_learner).count());

@@ -1,21 +1,9 @@
 //! Facts about etcd's releases, as tables with pure functions: supported settings, known bugs, and the requirements for
 //! upgrading to a minor version. Each row names its source.
 
-use etcdsh_base::choice;
 use etcdsh_base::codes::ErrorCode;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::version::Version;
-
-choice! {
-    /// Severity of a finding.
-    pub enum ReleaseSeverity {
-        /// The upgrade must not start.
-        Error = "error",
-        /// The upgrade can start, but can fail.
-        Warning = "warning",
-        /// Information, or something to do.
-        Info = "info",
-    }
-}
 
 const fn release(major: u32, minor: u32, patch: u32) -> Version {
     Version::new(major, minor, patch)
@@ -97,7 +85,7 @@ pub struct StepAdvice {
     pub to: Version,
     /// Stable code.
     pub code: ErrorCode,
-    pub severity: ReleaseSeverity,
+    pub severity: Severity,
     pub message: &'static str,
     pub remedy: &'static str,
     /// URL of the source.
@@ -110,7 +98,7 @@ pub static STEP_ADVICE: &[StepAdvice] = &[
     StepAdvice {
         to: release(3, 5, 0),
         code: ErrorCode::AUTH_STATUS_PANIC,
-        severity: ReleaseSeverity::Info,
+        severity: Severity::Info,
         message: "while some members run 3.5, `etcdctl auth status` makes 3.4 members panic; afterwards those \
                   members can only start with 3.5",
         remedy: "do not run `etcdctl auth status` before all members run 3.5",
@@ -134,7 +122,7 @@ pub struct ReleaseBug {
     /// Remedy for a member that runs an affected release.
     pub remedy: &'static str,
     /// Severity for an upgrade from or to an affected release. A warning has a rare trigger.
-    pub severity: ReleaseSeverity,
+    pub severity: Severity,
     /// True if it matters only with authentication enabled.
     pub needs_auth: bool,
     /// The access control that clients can bypass with it.
@@ -169,7 +157,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 3)],
         description: "a member that is killed under load can lose writes that the other members have",
         remedy: "compare the data of all members with `hash` before you continue",
-        severity: ReleaseSeverity::Error,
+        severity: Severity::Error,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/13908",
@@ -180,7 +168,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 6)],
         description: "a crash during a defragmentation can leave a member with different data",
         remedy: "do not defragment the member, and compare the data of all members with `hash`",
-        severity: ReleaseSeverity::Error,
+        severity: Severity::Error,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/14733",
@@ -191,7 +179,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 4, 38), release(3, 5, 23), release(3, 6, 5)],
         description: "defragmenting a member while it catches up from a snapshot can corrupt its data",
         remedy: "do not defragment a member that is catching up",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/issues/20650",
@@ -202,7 +190,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 31), release(3, 6, 12)],
         description: "updating the peer URLs of a learner promotes it to a voter",
         remedy: "do not update a learner; remove it and add it again",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/21736",
@@ -213,7 +201,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 4, 42), release(3, 5, 28), release(3, 6, 9)],
         description: "with authentication enabled, users without permissions can call the maintenance and membership APIs (CVE-2026-33413)",
         remedy: "restrict access to the client port to trusted hosts",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: true,
         bypasses: Some(AccessControl::Permissions),
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md",
@@ -224,7 +212,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 4)],
         description: "with authentication enabled, a member can panic on startup",
         remedy: "upgrade the member to 3.5.4 or later",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: true,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/13946",
@@ -235,7 +223,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 6, 4)],
         description: "a member can fail to start if its WAL contains the promotion of a learner, for example after an upgrade from 3.5",
         remedy: "upgrade the member to 3.6.4 or later",
-        severity: ReleaseSeverity::Error,
+        severity: Severity::Error,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/20387",
@@ -246,7 +234,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 6, 3)],
         description: "a member does not start if v2 API authentication was ever used, even if no v2 user remains",
         remedy: "upgrade the member to 3.6.3 or later",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/20370",
@@ -257,7 +245,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 4, 32), release(3, 5, 14)],
         description: "the revision can decrease after a crash during a compaction",
         remedy: "compare the data of all members with `hash` after a crash",
-        severity: ReleaseSeverity::Error,
+        severity: Severity::Error,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/17865",
@@ -269,7 +257,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         description: "with authentication enabled, the permissions on a member that caught up from a snapshot can \
                       differ from those on the other members",
         remedy: "restart a member after it has caught up from a snapshot",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: true,
         bypasses: Some(AccessControl::Permissions),
         source: "https://github.com/etcd-io/etcd/pull/14648",
@@ -280,7 +268,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 4, 31), release(3, 5, 13)],
         description: "a member that is no longer the leader can revoke leases that clients keep alive",
         remedy: "check that clients still hold their leases after a leader election",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/17425",
@@ -291,7 +279,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 4, 36), release(3, 5, 18)],
         description: "watchers can miss events around a compaction",
         remedy: "make clients re-read their keys after a compaction",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/19249",
@@ -302,7 +290,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 4, 38), release(3, 5, 23), release(3, 6, 5)],
         description: "a client can be told that its lease was renewed although the lease no longer exists",
         remedy: "make clients check that their leased keys still exist",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/pull/20615",
@@ -313,7 +301,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
         description: "with authentication enabled, a watch on one key can expose all keys that sort after it",
         remedy: "give watch permissions only to trusted users",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: true,
         bypasses: Some(AccessControl::Permissions),
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-xg4h-6gfc-h4m8",
@@ -324,7 +312,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 33), release(3, 6, 14), release(3, 7, 1)],
         description: "unfinished TLS handshakes can exhaust the resources of a member",
         remedy: "restrict access to the client port to trusted hosts",
-        severity: ReleaseSeverity::Info,
+        severity: Severity::Info,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-6vch-q96h-7gc3",
@@ -335,7 +323,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 35), release(3, 6, 15), release(3, 7, 2)],
         description: "a member that has just received a snapshot may not start after a power failure",
         remedy: "replace a member whose log says \"failed to find database snapshot file\"",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/issues/22340",
@@ -346,7 +334,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 7, 3)],
         description: "a member sends raft messages in reverse order",
         remedy: "upgrade the member to 3.7.3 or later",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/compare/v3.7.2...v3.7.3",
@@ -357,7 +345,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 17)],
         description: "a transaction that fails on a member can stay partially applied there",
         remedy: "compare the data of all members with `hash` after a crash",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.5.md",
@@ -368,7 +356,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 28), release(3, 6, 9)],
         description: "a linearizable read can return outdated data",
         remedy: "make writes that depend on a read conditional on its revision",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md",
@@ -379,7 +367,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 4, 44), release(3, 5, 30), release(3, 6, 11)],
         description: "with authentication enabled, a put in a transaction can read a value or attach a lease without permission (CVE-2026-44283)",
         remedy: "give write permissions only to trusted users",
-        severity: ReleaseSeverity::Warning,
+        severity: Severity::Warning,
         needs_auth: true,
         bypasses: Some(AccessControl::Permissions),
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-x35m-3gp4-4fh5",
@@ -390,7 +378,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 5, 32), release(3, 6, 13)],
         description: "with --listen-client-http-urls, gRPC clients with a revoked certificate are accepted",
         remedy: "restrict access to the client port to trusted hosts",
-        severity: ReleaseSeverity::Info,
+        severity: Severity::Info,
         needs_auth: false,
         bypasses: Some(AccessControl::RevocationList),
         source: "https://github.com/etcd-io/etcd/security/advisories/GHSA-3wh4-j44w-pg92",
@@ -401,7 +389,7 @@ pub static RELEASE_BUGS: &[ReleaseBug] = &[
         fixed: &[release(3, 7, 0)],
         description: "a transaction that reads a future revision makes the members' data diverge",
         remedy: "run `doctor` to detect members with different data",
-        severity: ReleaseSeverity::Info,
+        severity: Severity::Info,
         needs_auth: false,
         bypasses: None,
         source: "https://github.com/etcd-io/etcd/issues/18667",

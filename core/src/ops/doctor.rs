@@ -1,13 +1,15 @@
 //! The operation `doctor`. It gathers facts about all members at once, and evaluates them with pure functions.
 
+use std::cmp::Reverse;
+
 use etcdsh_backup::status::read_backup_facts;
 use etcdsh_backup::{BackupLocation, recorded};
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
+use etcdsh_base::severity::Severity;
 use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::CertificateFacts;
-use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::diagnosis::checks::upgrade::list_upgrade_obstacles;
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
 use etcdsh_observe::diagnosis::facts::{self, BackupFacts, ClusterFacts};
@@ -82,7 +84,7 @@ impl Operation for DoctorOperation {
         // A certificate cannot be ignored if it prevents all other checks.
         let is_ignored = |code| ignore.contains(&code) && (facts.is_some() || reading.is_unreachable);
         findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
-        findings.sort_by_key(|found| (found.severity, found.code));
+        findings.sort_by_key(|found| (Reverse(found.severity), found.code));
 
         let screen = explain_findings(&escape_word(&reading.cluster), facts.as_ref(), &findings, all);
         ctx.show(add_profile_step(ctx, facts.as_ref(), screen));
@@ -201,12 +203,12 @@ fn explain_silence(cluster: &Cluster, error: &Error) -> ClusterFinding {
 
 /// Converts an error or a warning to the format for monitoring systems.
 fn convert_finding(found: &ClusterFinding) -> Option<ReadingFinding> {
-    if found.severity == ReleaseSeverity::Info {
+    if found.severity == Severity::Info {
         return None;
     }
 
     Some(ReadingFinding {
-        is_error: found.severity == ReleaseSeverity::Error,
+        severity: found.severity,
         code: found.code.to_string(),
         member: found.member.clone(),
         message: found.message.clone(),
@@ -368,7 +370,7 @@ pub(super) async fn examine_tls_files(ctx: &CallContext<'_>) -> Option<Vec<Clust
 
     let facts = Box::pin(gather_tls_files(ctx)).await.ok()?;
     let findings = checks::check_tls(&facts);
-    let has_error = findings.iter().any(|found| found.severity == ReleaseSeverity::Error);
+    let has_error = findings.iter().any(|found| found.severity == Severity::Error);
     if has_error { Some(findings) } else { None }
 }
 
@@ -377,13 +379,13 @@ fn explain_expired_file(error: &Error) -> ClusterFinding {
     let message = format!("cannot query any member: {}", error.to_single_line());
     if error.argument_name() == Some("cacert") {
         return ClusterFinding::new(
-            ReleaseSeverity::Error,
+            Severity::Error,
             FindingCode::AUTHORITY_EXPIRING,
             message,
             error.help().unwrap_or_default(),
         );
     }
-    ClusterFinding::new(ReleaseSeverity::Error, FindingCode::CLIENT_CERT_EXPIRING, message, checks::RENEW_WITHOUT_HOSTS)
+    ClusterFinding::new(Severity::Error, FindingCode::CLIENT_CERT_EXPIRING, message, checks::RENEW_WITHOUT_HOSTS)
 }
 
 /// Returns whether the endpoints are those of the members, and not a load balancer in front of them.

@@ -1,17 +1,23 @@
 //! The operations on a downgrade by one minor version: `downgrade status`, `validate`, `enable` and `cancel`.
 
+use std::cmp::Reverse;
+
 use etcdsh_base::codes;
+use etcdsh_base::severity::Severity;
 use etcdsh_change::actions::downgrade::{DowngradeProgress, derive_progress, refuse_unsupported_downgrade};
 use etcdsh_change::actions::{CancelDowngrade, EnableDowngrade};
-use etcdsh_host::releases::{FIRST_WITH_DOWNGRADE, ReleaseSeverity};
-use etcdsh_observe::diagnosis::checks::upgrade::{VersionFinding, check_members, check_settings, format_minor_version};
+use etcdsh_host::releases::FIRST_WITH_DOWNGRADE;
+use etcdsh_observe::diagnosis::checks::upgrade::{
+    VersionFindingRow, check_members, check_settings, format_minor_version,
+};
 use etcdsh_observe::diagnosis::facts::gather_ports_and_hosts;
 use etcdsh_observe::diagnosis::facts::inspection::inspect_cluster;
+use etcdsh_observe::diagnosis::finding::Finding;
 use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::refusal::StepRefusal;
 
 use super::prelude::*;
-use super::verdicts::{ShownFinding, list_problems};
+use super::verdicts::list_problems;
 
 pub(crate) struct DowngradeStatus;
 
@@ -59,7 +65,7 @@ record! {
         remedy: Option<String>,
         /// Problems that the server does not check, such as unsupported settings; the most severe first.
         #[role(Verdict)]
-        findings: Vec<VersionFinding>,
+        findings: Vec<VersionFindingRow>,
     }
 }
 
@@ -111,7 +117,7 @@ impl Operation for DowngradeValidate {
         let mut findings = check_older_settings(ctx, &view, to).await?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
         findings.extend(check_members(&gather_ports_and_hosts(ctx, &view).await?));
-        findings.sort_by_key(|finding| finding.severity);
+        findings.sort_by_key(|finding| Reverse(finding.severity));
 
         Ok(DowngradeValidation {
             accepted: true,
@@ -119,7 +125,7 @@ impl Operation for DowngradeValidate {
             to: format_minor_version(to),
             reason: None,
             remedy: None,
-            findings,
+            findings: findings.into_iter().map(VersionFindingRow::from).collect(),
         })
     }
 
@@ -127,7 +133,7 @@ impl Operation for DowngradeValidate {
         let verb = if report.accepted { "accepts" } else { "refuses" };
         let screen = ResultScreen::new(format!("{cluster} {verb} a downgrade to {}.", report.to));
         let screen = screen.with_lines(report.reason.clone()).with_next(report.remedy.clone());
-        Some(screen.with_problems(list_problems(report.findings.iter().map(ShownFinding::from))))
+        Some(screen.with_problems(list_problems(report.findings.iter().map(VersionFindingRow::to_finding))))
     }
 }
 
@@ -198,7 +204,7 @@ impl ClusterChange for DowngradeEnable {
         }
 
         let findings = check_older_settings(ctx, view, to).await?;
-        let is_checked = |severity: ReleaseSeverity| severity != ReleaseSeverity::Info;
+        let is_checked = |severity: Severity| severity != Severity::Info;
         for finding in findings.iter().filter(|finding| is_checked(finding.severity)) {
             let member = finding.member.as_deref().unwrap_or_default();
             ctx.send_event(&OperationEvent::Warning {
@@ -246,7 +252,7 @@ impl ClusterChange for DowngradeCancel {
 
 /// Checks the settings of the members against an older version. etcd does not check them, and a member with unsupported
 /// settings does not start.
-async fn check_older_settings(ctx: &CallContext<'_>, view: &ClusterView, to: Version) -> Result<Vec<VersionFinding>> {
+async fn check_older_settings(ctx: &CallContext<'_>, view: &ClusterView, to: Version) -> Result<Vec<Finding>> {
     let inspection = inspect_cluster(ctx, view, to).await?;
     let mut findings = Vec::new();
     check_settings(view, to, &inspection, &mut findings);

@@ -11,17 +11,18 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::event::StepOutcome;
 use etcdsh_base::reading::{ClusterReading, ReadingGauge, SkippedRun};
+use etcdsh_base::severity::Severity;
 use etcdsh_change::engine::lock::{LocalLock, MaintenanceLock};
 use etcdsh_client::profile::{Profile, ProfileError};
-use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::call::spec::MultiCluster;
 use etcdsh_observe::diagnosis::FindingCode;
+use etcdsh_observe::diagnosis::finding::Finding;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::replaced_cluster::check_not_replaced;
 use etcdsh_observe::snapshot::choose_compression;
 use etcdsh_observe::unreachable_cluster::find_other_members;
 
-use super::verdicts::{ShownFinding, list_problems};
+use super::verdicts::list_problems;
 use crate::ops::defrag::rule::Rule;
 use crate::ops::doctor::{check_sample, describe_backup_result, describe_backup_time};
 use crate::ops::prelude::*;
@@ -239,12 +240,9 @@ impl Operation for MaintainOperation {
         }
 
         let steps = report.steps.iter().map(|step| ScreenItem::new(&[&step.step, step.outcome.word()], &step.detail));
-        let news = report.news.iter().map(|problem| ShownFinding {
-            severity: problem.severity,
-            code: &problem.code,
-            member: problem.member.as_deref(),
-            message: &problem.message,
-            remedy: &problem.remedy,
+        let news = report.news.iter().map(|problem| Finding {
+            member: problem.member.clone(),
+            ..Finding::new(problem.severity, problem.code.as_str(), &problem.message, &problem.remedy)
         });
 
         let screen = ResultScreen::from_summary(&report.summary).with_problems(list_problems(news));
@@ -335,8 +333,8 @@ fn finish_run(ctx: &CallContext<'_>, name: &str, run: MaintenanceRun<'_>, file: 
     }
     ctx.send_event(&OperationEvent::Reading(build_reading(name, rules, &state, reading)));
 
-    let verdict = match state.problems.iter().map(|problem| problem.severity).min() {
-        Some(ReleaseSeverity::Error) => MaintainVerdict::Error,
+    let verdict = match state.problems.iter().map(|problem| problem.severity).max() {
+        Some(Severity::Error) => MaintainVerdict::Error,
         Some(_) => MaintainVerdict::Warning,
         None => MaintainVerdict::Done,
     };

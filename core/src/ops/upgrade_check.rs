@@ -1,13 +1,13 @@
 //! The operation `cluster upgrade-check`.
 
 use etcdsh_host::releases::NEWEST_KNOWN_VERSION;
-use etcdsh_observe::diagnosis::checks::upgrade::{UpgradeReport, check_upgrade};
+use etcdsh_observe::diagnosis::checks::upgrade::{UpgradeReport, VersionFindingRow, check_upgrade};
 use etcdsh_observe::diagnosis::facts::gather_ports_and_hosts;
 use etcdsh_observe::diagnosis::facts::inspection::{ClusterInspection, inspect_cluster};
 use etcdsh_observe::members::compare_statuses;
 
 use super::prelude::*;
-use super::verdicts::{ShownFinding, list_problems};
+use super::verdicts::list_problems;
 
 args! {
     pub struct Args(
@@ -64,6 +64,6 @@ impl Operation for UpgradeCheck {
         let verb = if report.ok { "can" } else { "cannot" };
         let from = report.from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
         let screen = ResultScreen::new(format!("{cluster} {verb} be upgraded{from} to {}.", report.to));
-        Some(screen.with_problems(list_problems(report.findings.iter().map(ShownFinding::from))))
+        Some(screen.with_problems(list_problems(report.findings.iter().map(VersionFindingRow::to_finding))))
     }
 }

@@ -1,11 +1,10 @@
 //! The screens of checks: the verdict on a cluster, the members and findings that explain it, and the next step.
 
 use etcdsh_base::screen::join_with_and;
+use etcdsh_base::severity::Severity;
 use etcdsh_change::report::QuorumReport;
-use etcdsh_host::releases::ReleaseSeverity;
-use etcdsh_observe::diagnosis::checks::upgrade::VersionFinding;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, MemberFacts};
-use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
+use etcdsh_observe::diagnosis::finding::{ClusterFinding, Finding, build_rows};
 use etcdsh_observe::diagnosis::{
     DoctorRow, FindingCode, assess_with_findings, describe_failure, describe_wrong_cluster, list_causes,
 };
@@ -240,9 +239,9 @@ pub(super) fn explain_findings(
     for found in findings.iter().filter(|found| !explained.contains(found)) {
         let can_wait = is_urgent && CAN_WAIT.contains(&found.code);
         let is_minor = match found.severity {
-            ReleaseSeverity::Error => false,
-            ReleaseSeverity::Warning => lacks_quorum && !ABOUT_OUTAGES.contains(&found.code),
-            ReleaseSeverity::Info => true,
+            Severity::Error => false,
+            Severity::Warning => lacks_quorum && !ABOUT_OUTAGES.contains(&found.code),
+            Severity::Info => true,
         };
         match found.unchecked {
             Some(subject) => unchecked.push(subject),
@@ -269,12 +268,9 @@ pub(super) fn explain_findings(
         };
     }
 
-    screen = screen.with_problems(list_problems(rows.iter().map(|row| ShownFinding {
-        severity: row.severity,
-        code: row.code.word(),
-        member: row.member.as_deref(),
-        message: &row.message,
-        remedy: &row.remedy,
+    screen = screen.with_problems(list_problems(rows.into_iter().map(|row| Finding {
+        member: row.member,
+        ..Finding::new(row.severity, row.code.word(), row.message, row.remedy)
     })));
 
     minor.dedup();
@@ -343,7 +339,7 @@ fn describe_failing_processes(name: &str, findings: &[ClusterFinding]) -> Option
 
 fn count_problems(rows: &[DoctorRow]) -> Option<String> {
     let mut counts = Vec::new();
-    for severity in [ReleaseSeverity::Error, ReleaseSeverity::Warning] {
+    for severity in [Severity::Error, Severity::Warning] {
         let count = rows.iter().filter(|row| row.severity == severity).count();
         if count > 0 {
             counts.push(format_count(count, severity.word()));
@@ -353,26 +349,9 @@ fn count_problems(rows: &[DoctorRow]) -> Option<String> {
     if counts.is_empty() { None } else { Some(join_with_and(&counts)) }
 }
 
-/// A finding of any check.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) struct ShownFinding<'f> {
-    pub(super) severity: ReleaseSeverity,
-    pub(super) code: &'f str,
-    pub(super) member: Option<&'f str>,
-    pub(super) message: &'f str,
-    pub(super) remedy: &'f str,
-}
-
-impl<'f> From<&'f VersionFinding> for ShownFinding<'f> {
-    fn from(found: &'f VersionFinding) -> Self {
-        let VersionFinding { severity, code, member, message, remedy, .. } = found;
-        ShownFinding { severity: *severity, code, member: member.as_deref(), message, remedy }
-    }
-}
-
 /// Lists findings as the problems of a screen. Those that differ only in their member become one.
-pub(super) fn list_problems<'f>(findings: impl Iterator<Item = ShownFinding<'f>>) -> Vec<(ScreenItem, String)> {
-    let mut groups: Vec<(ShownFinding<'_>, Vec<&str>)> = Vec::new();
+pub(super) fn list_problems<'f>(findings: impl Iterator<Item = Finding<&'f str>>) -> Vec<(ScreenItem, String)> {
+    let mut groups: Vec<(Finding<&str>, Vec<String>)> = Vec::new();
     for mut found in findings {
         let member = found.member.take();
         match groups.iter_mut().find(|(known, _)| *known == found) {
@@ -381,10 +360,10 @@ pub(super) fn list_problems<'f>(findings: impl Iterator<Item = ShownFinding<'f>>
         }
     }
 
-    let describe = |(found, members): (ShownFinding<'_>, Vec<&str>)| {
+    let describe = |(found, members): (Finding<&str>, Vec<String>)| {
         let place = if members.is_empty() { String::new() } else { format!(" on {}", members.join(", ")) };
         let text = format!("{}{place}: {}", found.code, found.message);
-        (ScreenItem::new(&[found.severity.word()], text), found.remedy.to_owned())
+        (ScreenItem::new(&[found.severity.word()], text), found.remedy)
     };
     groups.into_iter().map(describe).collect()
 }

@@ -9,6 +9,7 @@ use etcdsh_base::args::{Column, ColumnRole};
 use etcdsh_base::codes;
 use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
 use etcdsh_base::result_level::ResultLevel;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::units::{UtcTimestamp, escape_word};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::call::operation::CatalogueEntry;
@@ -196,15 +197,15 @@ impl ClusterOutcome {
         if self.failure.is_some() {
             return all;
         }
-        for (severity, is_error) in [("error", true), ("warning", false)] {
-            let found = findings.iter().filter(|finding| finding.is_error == is_error);
+        for severity in [Severity::Error, Severity::Warning] {
+            let found = findings.iter().filter(|finding| finding.severity == severity);
             let number = ReadingGauge::new("findings", "Number of findings.", found.clone().count());
-            all.push(number.with_label("severity", severity));
+            all.push(number.with_label("severity", severity.word()));
             all.extend(found.map(|finding| {
                 ReadingGauge::new("finding", "1 for each error and warning.", 1)
                     .with_label("member", finding.member.clone().unwrap_or_default())
                     .with_label("code", &finding.code)
-                    .with_label("severity", severity)
+                    .with_label("severity", severity.word())
             }));
         }
         all
@@ -222,10 +223,10 @@ impl ClusterOutcome {
         }
 
         let mut problems = Vec::new();
-        for ReadingFinding { is_error, code, member, message } in &self.reading.findings {
+        for ReadingFinding { severity, code, member, message } in &self.reading.findings {
             let member = member.as_ref().map(|member| format!(" {member}")).unwrap_or_default();
             let text = format!("{cluster}{member}: {code}: {message}").trim_end_matches([':', ' ']).to_owned();
-            problems.push(if *is_error {
+            problems.push(if *severity == Severity::Error {
                 NagiosProblem { state: NagiosState::Critical, level: Some(ResultLevel::Error), text }
             } else {
                 NagiosProblem { state: NagiosState::Warning, level: Some(ResultLevel::Warning), text }
@@ -245,7 +246,7 @@ fn assess_row(columns: &[Column], row: &Record) -> Option<ReadingFinding> {
 
     let find_text = |names: &[&str]| names.iter().find_map(|name| Some(row.get(name)?.as_text()?.to_owned()));
     Some(ReadingFinding {
-        is_error: worst == ResultLevel::Error,
+        severity: if worst == ResultLevel::Error { Severity::Error } else { Severity::Warning },
         code: find_text(&["code", "verdict"]).unwrap_or_else(|| codes::NOT_OK.to_owned()),
         member: find_text(&["member", "name"]),
         message: find_text(&["message", "error", "reason", "summary"]).unwrap_or_default(),
@@ -308,7 +309,7 @@ mod tests {
 
     fn build_reading(cluster: &str, errors: &[bool]) -> ClusterReading {
         let finding = |is_error: &bool| ReadingFinding {
-            is_error: *is_error,
+            severity: if *is_error { Severity::Error } else { Severity::Warning },
             code: "disk_slow".to_owned(),
             member: Some("a\"} 1\n\\".to_owned()),
             message: "a|b\nc".to_owned(),

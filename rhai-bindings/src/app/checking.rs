@@ -7,6 +7,7 @@ use std::sync::Arc;
 use etcdsh_core::codes;
 use etcdsh_core::frontend::foreign_words::find_advice;
 use etcdsh_core::report::Row;
+use etcdsh_core::severity::Severity;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::{Record, to_value};
 
@@ -41,10 +42,10 @@ etcdsh_core::record! {
 }
 
 impl FindingRow {
-    fn new(finding: ScriptFinding, is_warning: bool) -> Self {
+    fn new(finding: ScriptFinding, severity: Severity) -> Self {
         let ScriptFinding { source, code, problem, help, pos } = finding;
         let [line, position] = [pos.line(), pos.position()].map(|number| i64::try_from(number?).ok());
-        let severity = if is_warning { "warning" } else { "error" }.to_owned();
+        let severity = severity.to_string();
         FindingRow { severity, source, line, position, code: code.to_owned(), message: problem, hint: help }
     }
 }
@@ -88,9 +89,9 @@ impl CommandRunner {
 
             for finding in check::lint_script(&interpreter, &source, &text) {
                 let is_of_shebang = allow.is_empty() && finding.code == codes::NOT_ALLOWED;
-                let is_warning = is_of_shebang || finding.is_warning();
-                let row = FindingRow::new(finding.clone(), is_warning);
-                if !is_warning {
+                let severity = if is_of_shebang { Severity::Warning } else { finding.severity() };
+                let row = FindingRow::new(finding.clone(), severity);
+                if severity == Severity::Error {
                     worst = worst.max(if finding.code == codes::SYNTAX { EXIT_USAGE } else { EXIT_FAILURE });
                 }
 

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use etcdsh_core::codes::ErrorCode;
+use etcdsh_core::severity::Severity;
 use etcdsh_core::text_file::read_text;
 use rhai::{Engine, EvalAltResult, OptimizationLevel, Position};
 
@@ -42,9 +43,9 @@ pub struct ScriptFinding {
 }
 
 impl ScriptFinding {
-    /// Reports whether the script may be right nevertheless.
-    pub fn is_warning(&self) -> bool {
-        traps::WARNING_CODES.contains(&self.code)
+    /// Returns a warning if the script may be right nevertheless, and otherwise an error.
+    pub fn severity(&self) -> Severity {
+        if traps::WARNING_CODES.contains(&self.code) { Severity::Warning } else { Severity::Error }
     }
 }
 
@@ -76,8 +77,8 @@ pub fn lint_script(interpreter: &Interpreter, source: &str, text: &str) -> Vec<S
 
     // A warning on a line with an error is usually a consequence of it.
     let place = |finding: &ScriptFinding| (finding.source.clone(), finding.pos.line());
-    let failed: Vec<_> = findings.iter().filter(|finding| !finding.is_warning()).map(place).collect();
-    findings.retain(|finding| !finding.is_warning() || !failed.contains(&place(finding)));
+    let failed: Vec<_> = findings.iter().filter(|finding| finding.severity() == Severity::Error).map(place).collect();
+    findings.retain(|finding| finding.severity() == Severity::Error || !failed.contains(&place(finding)));
     findings
 }
 

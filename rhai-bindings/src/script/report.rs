@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use etcdsh_core::catalogue::{find_entry, suggest_operation};
 use etcdsh_core::error::{Error, find_similar_name};
 use etcdsh_core::output::display::ColourRole;
+use etcdsh_core::severity::Severity;
 use etcdsh_core::units::escape_text;
 use itertools::Itertools;
 use nu_ansi_term::Style;
@@ -190,7 +191,7 @@ impl Interpreter {
 
     /// Describes a mistake found by `check`.
     pub fn describe_finding(&self, finding: ScriptFinding) -> FailureReport {
-        let is_warning = finding.is_warning();
+        let is_warning = finding.severity() == Severity::Warning;
         let mut notes = vec![("code", finding.code.to_owned())];
         if let Some(help) = finding.help {
             notes.push(("help", help));

@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::HostProcessState;
-use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_host::tls_files::{TlsFiles, TlsRole};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::FindingCode;
@@ -112,7 +112,7 @@ impl CaOutage {
         let findings = check_tls(facts);
         let is_client_rejected = findings
             .iter()
-            .any(|finding| finding.code == FindingCode::CERT_REJECTED && finding.severity == ReleaseSeverity::Error);
+            .any(|finding| finding.code == FindingCode::CERT_REJECTED && finding.severity == Severity::Error);
         let is_client_valid =
             facts.own_certificates.first().is_some_and(|own| own.is_valid_at(facts.now)) && !is_client_rejected;
 

@@ -18,8 +18,8 @@ pub use certificates::{RENEW_WITHOUT_HOSTS, check_endpoints, list_used_cas};
 pub use lost_data::list_lost_backups;
 pub use network::{REACH_ALL, diagnose_no_response};
 
+use etcdsh_base::severity::Severity::{Info, Warning};
 use etcdsh_client::profile::HostOrigin;
-use etcdsh_host::releases::ReleaseSeverity::{Info, Warning};
 use itertools::Itertools;
 
 use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};

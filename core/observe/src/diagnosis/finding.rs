@@ -1,13 +1,15 @@
-//! Findings: their codes, their rows in `doctor` with one row for each cause, and the conditions of their remedies.
+//! The findings of all checks. For `doctor`: their codes, one row for each cause, and the conditions of remedies.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use etcdsh_base::args::{Kind, Typed};
+use etcdsh_base::codes::ErrorCode;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::record;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_client::rpc::AlarmKind;
-use etcdsh_host::releases::ReleaseSeverity;
 
 use super::checks::SUBJECTS;
 use crate::refusal::RefusalCode;
@@ -97,7 +99,7 @@ record! {
     pub struct DoctorRow {
         /// Severity: error, warning or info.
         #[role(Verdict)]
-        severity: ReleaseSeverity,
+        severity: Severity,
         /// Affected member; null if the finding concerns the whole cluster.
         member: Option<String>,
         /// Description of the problem.
@@ -117,18 +119,24 @@ record! {
     }
 }
 
-/// A finding before it is shown.
+/// A finding of `doctor`, whose codes are a fixed set with ranks.
+pub type ClusterFinding = Finding<FindingCode>;
+
+/// What a check of a cluster, a version or a file has found. Each operation converts it to its own columns.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ClusterFinding {
-    pub severity: ReleaseSeverity,
-    pub code: FindingCode,
+pub struct Finding<Code = &'static str> {
+    pub severity: Severity,
+    pub code: Code,
     /// The member; none if the finding concerns the whole cluster.
     pub member: Option<String>,
+    /// The position in a file; empty if there is none.
+    pub position: String,
     /// A sentence about the member or the cluster. It omits the member's name, so that equal findings can be merged.
     pub message: String,
+    /// What to do; empty if there is nothing.
     pub remedy: String,
-    pub(crate) evidence: Record,
-    pub(crate) source: Option<&'static str>,
+    pub evidence: Record,
+    pub source: Option<&'static str>,
     /// The ID of the member, or of the removed member whose alarm this is.
     pub member_id: Option<MemberId>,
     /// The refusal code, and the plans that are refused because they would turn this problem into an outage.
@@ -150,20 +158,26 @@ pub enum RefusedPlans {
     NewLinks,
 }
 
-impl ClusterFinding {
-    pub fn new(
-        severity: ReleaseSeverity,
-        code: FindingCode,
-        message: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
+/// Creates a finding with any declared code.
+pub fn new_finding(
+    severity: Severity,
+    code: ErrorCode,
+    message: impl Into<String>,
+    remedy: impl Into<String>,
+) -> Finding {
+    Finding::new(severity, code.word, message, remedy)
+}
+
+impl<Code> Finding<Code> {
+    pub fn new(severity: Severity, code: Code, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         let message = message.into();
         let remedy = remedy.into();
         let evidence = Record::new();
-        ClusterFinding {
+        Finding {
             severity,
             code,
             member: None,
+            position: String::new(),
             message,
             remedy,
             evidence,
@@ -181,7 +195,7 @@ impl ClusterFinding {
     }
 
     pub(crate) fn refuse_plans(self, code: RefusalCode, plans: RefusedPlans) -> Self {
-        ClusterFinding { refusal: Some((code, plans)), ..self }
+        Finding { refusal: Some((code, plans)), ..self }
     }
 
     pub(crate) fn with_evidence(mut self, name: &'static str, value: impl Into<Value>) -> Self {
@@ -189,6 +203,12 @@ impl ClusterFinding {
         self
     }
 
+    pub(crate) fn with_source(self, source: &'static str) -> Self {
+        Finding { source: Some(source), ..self }
+    }
+}
+
+impl ClusterFinding {
     fn into_row(self) -> DoctorRow {
         DoctorRow {
             severity: self.severity,
@@ -224,7 +244,7 @@ pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRo
         }
     }
 
-    merged.sort_by(|a, b| (a.severity, a.code, &a.member).cmp(&(b.severity, b.code, &b.member)));
+    merged.sort_by(|a, b| (Reverse(a.severity), a.code, &a.member).cmp(&(Reverse(b.severity), b.code, &b.member)));
     shorten_repeated_recovery(&mut merged);
     merged.into_iter().map(ClusterFinding::into_row).collect()
 }
@@ -334,7 +354,7 @@ mod tests {
     fn recovery_and_version_are_described_once() {
         let build = |code, member: Option<&str>, remedy: &str| ClusterFinding {
             member: member.map(str::to_owned),
-            ..ClusterFinding::new(ReleaseSeverity::Error, code, "x", remedy)
+            ..ClusterFinding::new(Severity::Error, code, "x", remedy)
         };
         let findings = vec![
             build(FindingCode::NO_QUORUM, None, "run `cluster recover`"),
@@ -352,8 +372,8 @@ mod tests {
             member: Some(member.to_owned()),
             ..ClusterFinding::new(severity, FindingCode::TRAFFIC_UNENCRYPTED, message, "use TLS")
         };
-        let warning = ReleaseSeverity::Warning;
-        let error = ReleaseSeverity::Error;
+        let warning = Severity::Warning;
+        let error = Severity::Error;
         let rows = |findings: Vec<ClusterFinding>| {
             let rows = build_rows(findings, 2).into_iter().map(|row| (row.severity, row.member, row.message));
             rows.collect::<Vec<_>>()

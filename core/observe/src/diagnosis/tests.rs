@@ -3,12 +3,13 @@
 mod evidence;
 mod harmless;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use etcdsh_base::id::{MemberId, Revision};
+use etcdsh_base::severity::Severity::{self, Error, Info, Warning};
 use etcdsh_base::units::UtcTimestamp;
 use etcdsh_client::rpc::{Alarm, AlarmKind, PresentedCertificates, StatusResponse};
-use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
 use etcdsh_host::{DiskFacts, ExitTimes, MachineFacts, ProcessEnding, ProcessExit, SupervisorReport};
 use rstest::rstest;
 
@@ -32,9 +33,9 @@ fn set_spans(facts: &mut ClusterFacts, ages: &[(i64, i64)]) {
     *restorable = Some(super::facts::RecoveryWindow { spans, was_stopped: false, listed: now() });
 }
 
-fn codes(facts: &ClusterFacts) -> Vec<(ReleaseSeverity, FindingCode)> {
+fn codes(facts: &ClusterFacts) -> Vec<(Severity, FindingCode)> {
     let mut codes: Vec<_> = run_checks(facts).into_iter().map(|finding| (finding.severity, finding.code)).collect();
-    codes.sort();
+    codes.sort_by_key(|(severity, code)| (Reverse(*severity), *code));
     codes.dedup();
     codes
 }
@@ -275,7 +276,7 @@ fn add_earlier_run(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
     change_member(f, 1, |m| m.member.client_urls = vec!["http://0.0.0.0:2379".to_owned()]);
 })]
 #[case::not_checked(Info, FindingCode::NOT_CHECKED, |f: &mut ClusterFacts| f.backups = BackupFacts::NoLocation)]
-fn fault_is_found(#[case] severity: ReleaseSeverity, #[case] code: FindingCode, #[case] fault: Fault) {
+fn fault_is_found(#[case] severity: Severity, #[case] code: FindingCode, #[case] fault: Fault) {
     let mut facts = healthy();
     fault(&mut facts);
     let found = codes(&facts);
@@ -294,7 +295,7 @@ fn few_writes_show_a_slow_disk_or_nothing(
     #[case] fast: f64,
     #[case] up_to_512: f64,
     #[case] all: f64,
-    #[case] severity: ReleaseSeverity,
+    #[case] severity: Severity,
     #[case] code: FindingCode,
 ) {
     let mut facts = healthy();
@@ -380,7 +381,7 @@ fn samples_of_10ea7a7_are_read() {
 fn rare_bugs_warn_only_if_they_bypass_permissions(
     #[case] version: &str,
     #[case] has_auth: bool,
-    #[case] severity: ReleaseSeverity,
+    #[case] severity: Severity,
 ) {
     let mut facts = ClusterFacts::from_view(&build_view(build_voters(3)));
     facts.is_auth_enabled = Some(has_auth);

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use etcdsh_base::codes;
 use etcdsh_base::error::{CallInterrupted, Error, Result};
 use etcdsh_base::id::MemberId;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::version::Version;
 use etcdsh_host::DiskCopy;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::bolt::BoltFile;
-use etcdsh_storage::format::check::{CorruptionSeverity, check_file};
+use etcdsh_storage::format::check::check_file;
 use etcdsh_storage::format::mvcc::for_each_row;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::v2::V2Store;
@@ -49,7 +50,7 @@ pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<
         Err(error) => return Ok(Err(error.to_single_line().replace(&*path.to_string_lossy(), "member/snap/db"))),
         Ok(checked) => checked,
     };
-    if let Some(found) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) {
+    if let Some(found) = checked.findings.iter().find(|finding| finding.severity == Severity::Error) {
         return Ok(Err(found.problem.error_kind().to_string()));
     }
 

@@ -8,10 +8,10 @@ use etcdsh_base::args::{Args, complete_args};
 use etcdsh_base::codes::{self, ErrorCode};
 use etcdsh_base::event::StepOutcome::{self, Done, Failed, Skipped};
 use etcdsh_base::reading::ClusterReading;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::units::{format_minutes, quote_argument};
 use etcdsh_change::ChangeOperation;
 use etcdsh_client::rpc::AlarmKind;
-use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, ValidBackup};
 use etcdsh_observe::diagnosis::finding::ClusterFinding;
@@ -24,7 +24,7 @@ use crate::ops::defrag::DefragOperation;
 use crate::ops::doctor::{ClusterExamination, examine_cluster};
 use crate::ops::prelude::*;
 use crate::ops::snapshot::drill::SnapshotDrill;
-use crate::ops::snapshot::verify::{SnapshotVerify, VerifySeverity};
+use crate::ops::snapshot::verify::SnapshotVerify;
 
 /// Errors that defragmentation either fixes or does not affect.
 const HARMLESS_FOR_DEFRAG: [FindingCode; 6] = [
@@ -140,7 +140,7 @@ impl<'r> MaintenanceRun<'r> {
         {
             record_attempt(self.ctx.caller_dirs(), location, Some(error));
         }
-        self.fail_part(ReleaseSeverity::Error, ErrorCode::BACKUP_FAILED, "no backup was saved", error)
+        self.fail_part(Severity::Error, ErrorCode::BACKUP_FAILED, "no backup was saved", error)
     }
 
     /// Reports a backup that was skipped because of a lock, unless the location has a recent backup. The holder of the
@@ -153,7 +153,7 @@ impl<'r> MaintenanceRun<'r> {
         }
 
         self.found.add_problem(
-            ReleaseSeverity::Error,
+            Severity::Error,
             ErrorCode::BACKUP_FAILED,
             format!("no backup was saved, and the backup location has no recent one: {}", error.to_single_line()),
             "look for a stalled `backup run` or `backup follow` that uses this backup location, and stop it",
@@ -172,7 +172,7 @@ impl<'r> MaintenanceRun<'r> {
         self.steps.push(MaintainStep::new(step, outcome, detail, start));
     }
 
-    fn fail_part(&mut self, severity: ReleaseSeverity, code: ErrorCode, effect: &str, error: &Error) -> PartOutcome {
+    fn fail_part(&mut self, severity: Severity, code: ErrorCode, effect: &str, error: &Error) -> PartOutcome {
         let cause = error.to_single_line();
         let remedy = error.help().unwrap_or_else(|| "run `maintain` manually to see the cause".to_owned());
         self.found.add_problem(severity, code, format!("{effect}: {cause}"), remedy);
@@ -214,7 +214,7 @@ impl<'r> MaintenanceRun<'r> {
             let remedy = "set `backups` in the profile, or pass `--backups`";
             let cause = "no backup location is configured";
             self.found.add_problem(
-                ReleaseSeverity::Error,
+                Severity::Error,
                 ErrorCode::BACKUP_FAILED,
                 format!("no backup was saved: {cause}"),
                 remedy,
@@ -247,10 +247,7 @@ impl<'r> MaintenanceRun<'r> {
                 return ((Skipped, detail), None);
             }
             Err(error) => {
-                return (
-                    self.fail_part(ReleaseSeverity::Error, ErrorCode::BACKUP_FAILED, "the backup failed", &error),
-                    None,
-                );
+                return (self.fail_part(Severity::Error, ErrorCode::BACKUP_FAILED, "the backup failed", &error), None);
             }
         };
 
@@ -267,7 +264,7 @@ impl<'r> MaintenanceRun<'r> {
         if report.verdict != BackupVerdict::Done || is_alone {
             let message = self.notes.borrow().get(earlier_notes..).unwrap_or_default().join("; ");
             self.found.add_problem(
-                ReleaseSeverity::Warning,
+                Severity::Warning,
                 ErrorCode::BACKUP_WARNING,
                 message,
                 "check the backups with `backup list`",
@@ -300,7 +297,7 @@ impl<'r> MaintenanceRun<'r> {
             Ok(exam) => exam,
             Err(error) => {
                 return self.fail_part(
-                    ReleaseSeverity::Error,
+                    Severity::Error,
                     ErrorCode::DOCTOR_FAILED,
                     "the cluster was not checked",
                     &error,
@@ -312,11 +309,10 @@ impl<'r> MaintenanceRun<'r> {
         let is_ignored = |code| facts.is_some() && self.rules.ignore.contains(&code);
         // The run reports the failure of its own backup.
         let is_resolved = |code| code == FindingCode::LAST_BACKUP_FAILED || is_backup_planned && is_about_backups(code);
-        findings.retain(|found| {
-            found.severity != ReleaseSeverity::Info && !is_ignored(found.code) && !is_resolved(found.code)
-        });
+        findings
+            .retain(|found| found.severity != Severity::Info && !is_ignored(found.code) && !is_resolved(found.code));
 
-        let errors = findings.iter().filter(|found| found.severity == ReleaseSeverity::Error).count();
+        let errors = findings.iter().filter(|found| found.severity == Severity::Error).count();
         let detail = format!("errors: {errors}, warnings: {}", findings.len() - errors);
         self.found.checked.push(codes::DOCTOR_FAILED);
         self.found.add_findings(findings, facts.as_ref());
@@ -339,7 +335,7 @@ impl<'r> MaintenanceRun<'r> {
         };
 
         let blocks_defrag = |found: &&ClusterFinding| {
-            found.severity == ReleaseSeverity::Error
+            found.severity == Severity::Error
                 && !HARMLESS_FOR_DEFRAG.contains(&found.code)
                 && !is_about_backups(found.code)
         };
@@ -366,7 +362,7 @@ impl<'r> MaintenanceRun<'r> {
                     "in the profile's maintain table, set defrag_allow instead of `--allow`, and quota instead of \
                      `--quota`",
                 );
-                self.fail_part(ReleaseSeverity::Warning, ErrorCode::DEFRAG_FAILED, "the defragmentation failed", &error)
+                self.fail_part(Severity::Warning, ErrorCode::DEFRAG_FAILED, "the defragmentation failed", &error)
             }
         }
     }
@@ -417,19 +413,16 @@ impl<'r> MaintenanceRun<'r> {
                     quote_argument(&saved.path)
                 );
                 self.found.add_problem(
-                    ReleaseSeverity::Error,
+                    Severity::Error,
                     ErrorCode::DRILL_FAILED,
                     format!("{}: {corruption}", saved.path),
                     remedy,
                 );
                 (Failed, corruption)
             }
-            Err(error) => self.fail_part(
-                ReleaseSeverity::Error,
-                ErrorCode::DRILL_FAILED,
-                "the backup could not be verified",
-                &error,
-            ),
+            Err(error) => {
+                self.fail_part(Severity::Error, ErrorCode::DRILL_FAILED, "the backup could not be verified", &error)
+            }
         };
         (method, outcome)
     }
@@ -452,7 +445,7 @@ impl<'r> MaintenanceRun<'r> {
             Err(error) if error.code() == codes::ETCD_NOT_FOUND && self.rules.etcd.is_none() => {
                 let report = self.call_operation::<SnapshotVerify>(None, file).await;
                 let result = report.map(|report| {
-                    match report.findings.into_iter().find(|finding| finding.severity == VerifySeverity::Error) {
+                    match report.findings.into_iter().find(|finding| finding.severity.0 == Severity::Error) {
                         Some(corruption) => Err(corruption.message),
                         None => Ok(format!("`snapshot verify` found no corruption; the drill was skipped: {error}")),
                     }

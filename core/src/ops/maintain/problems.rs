@@ -1,6 +1,7 @@
 //! The persistent state of `maintain`: the open problems of a cluster, so that each is reported once as new and once as
 //! ended.
 
+use std::cmp::Reverse;
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -10,7 +11,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes::{self, ErrorCode};
 use etcdsh_base::file::{FileWriteError, NewFile, to_hex};
 use etcdsh_base::reading::ReadingFinding;
-use etcdsh_host::releases::ReleaseSeverity;
+use etcdsh_base::severity::Severity;
 use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;
 use etcdsh_observe::diagnosis::finding::ClusterFinding;
@@ -57,7 +58,7 @@ record! {
         state: ProblemState,
         /// The severity: error or warning, or info once the problem is resolved.
         #[role(Verdict)]
-        severity: ReleaseSeverity,
+        severity: Severity,
         /// The affected member; null if the problem concerns the whole cluster.
         member: Option<String>,
         /// The description of the problem.
@@ -76,7 +77,7 @@ record! {
 }
 
 impl ProblemRow {
-    fn new(severity: ReleaseSeverity, code: &str, message: String, remedy: String) -> Self {
+    fn new(severity: Severity, code: &str, message: String, remedy: String) -> Self {
         ProblemRow {
             state: ProblemState::New,
             severity,
@@ -103,7 +104,7 @@ impl ProblemRow {
 
     pub(super) fn to_finding(&self) -> ReadingFinding {
         let ProblemRow { code, member, message, .. } = self.clone();
-        ReadingFinding { is_error: self.severity == ReleaseSeverity::Error, code, member, message }
+        ReadingFinding { severity: self.severity, code, member, message }
     }
 }
 
@@ -122,7 +123,7 @@ pub(super) struct FoundProblems {
 impl FoundProblems {
     pub(super) fn add_problem(
         &mut self,
-        severity: ReleaseSeverity,
+        severity: Severity,
         code: ErrorCode,
         message: String,
         remedy: impl Into<String>,
@@ -131,7 +132,7 @@ impl FoundProblems {
     }
 
     pub(super) fn add_findings(&mut self, mut findings: Vec<ClusterFinding>, facts: Option<&ClusterFacts>) {
-        findings.sort_by_key(|found| (found.severity, found.code));
+        findings.sort_by_key(|found| (Reverse(found.severity), found.code));
         self.problems.extend(findings.into_iter().map(|found| ProblemRow {
             member: found.member,
             ..ProblemRow::new(found.severity, found.code.word(), found.message, found.remedy)
@@ -197,7 +198,7 @@ impl MaintenanceState {
         let earlier = std::mem::take(&mut self.problems);
         for problem in &found.problems {
             let (state, since) = match earlier.iter().find(|known| known.is_same(problem)) {
-                Some(known) if problem.severity < known.severity => (ProblemState::Worse, known.since),
+                Some(known) if problem.severity > known.severity => (ProblemState::Worse, known.since),
                 Some(known) => (ProblemState::Open, known.since),
                 None => (ProblemState::New, now),
             };
@@ -216,7 +217,7 @@ impl MaintenanceState {
                 let message = format!("resolved{span}: {}", known.message);
                 ended.push(ProblemRow {
                     state: ProblemState::Ended,
-                    severity: ReleaseSeverity::Info,
+                    severity: Severity::Info,
                     message,
                     remedy: "no action is needed".to_owned(),
                     ..known
@@ -226,7 +227,7 @@ impl MaintenanceState {
             }
         }
 
-        self.problems.sort_by_key(|problem| problem.severity);
+        self.problems.sort_by_key(|problem| Reverse(problem.severity));
         self.form = STATE_FORMAT;
         self.last_run = Some(now);
         self.problems.iter().filter(|problem| problem.state != ProblemState::Open).cloned().chain(ended).collect()
@@ -239,7 +240,7 @@ impl MaintenanceState {
             error.to_single_line()
         );
         let remedy = "set XDG_STATE_HOME to a persistent directory with free space".to_owned();
-        self.problems.push(ProblemRow::new(ReleaseSeverity::Warning, codes::STATE_NOT_SAVED, message, remedy));
+        self.problems.push(ProblemRow::new(Severity::Warning, codes::STATE_NOT_SAVED, message, remedy));
         self.problems.last().cloned()
     }
 }
@@ -322,16 +323,12 @@ impl StateFile {
 
 #[cfg(test)]
 mod tests {
-    use ReleaseSeverity::{Error as Severe, Warning};
+    use Severity::{Error as Severe, Warning};
 
     use super::*;
 
     /// Returns the news of a run that finds these problems of infra1.
-    fn run_once(
-        state: &mut MaintenanceState,
-        problems: &[(ReleaseSeverity, &str)],
-        unreachable: Option<&[&str]>,
-    ) -> String {
+    fn run_once(state: &mut MaintenanceState, problems: &[(Severity, &str)], unreachable: Option<&[&str]>) -> String {
         let unreachable_members = unreachable.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         let mut found = FoundProblems { unreachable_members, ..FoundProblems::default() };
         for (severity, code) in problems {

@@ -1,8 +1,8 @@
 //! The faults in the members' TLS files, which a recovery names but does not repair.
 
+use etcdsh_base::severity::Severity;
 use etcdsh_change::actions::recover_cluster::RecoveryStep;
 use etcdsh_change::refusals::refuse_futile_starts;
-use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::diagnosis::checks::check_tls;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;
@@ -62,7 +62,7 @@ pub(super) fn describe_faults(findings: Vec<ClusterFinding>, members: usize) -> 
 /// Says what the files on the hosts show about a failed handshake.
 pub(super) async fn explain_handshake(ctx: &CallContext<'_>, error: Error) -> Error {
     let mut findings = examine_tls_files(ctx).await.unwrap_or_default();
-    findings.retain(|found| found.severity == ReleaseSeverity::Error);
+    findings.retain(|found| found.severity == Severity::Error);
     for line in describe_faults(findings, 0) {
         ctx.warn(line);
     }

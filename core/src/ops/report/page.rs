@@ -1,9 +1,9 @@
 //! The HTML of a report. The templates escape all markup in the texts that they get.
 
 use etcdsh_base::result_level::ResultLevel;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, escape_text, escape_word, format_minutes};
 use etcdsh_client::rpc::CertificateFacts;
-use etcdsh_host::releases::ReleaseSeverity;
 use etcdsh_observe::call::operation::Operation;
 use etcdsh_observe::diagnosis::DoctorRow;
 use etcdsh_observe::diagnosis::checks::list_used_cas;
@@ -102,7 +102,7 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
 /// Returns the class and the words for the state of the cluster.
 pub(super) fn describe_state(findings: &Fact<Vec<DoctorRow>>) -> (&'static str, String) {
     let Ok(findings) = findings else { return ("bad", "the cluster could not be checked".to_owned()) };
-    let [errors, warnings] = [ReleaseSeverity::Error, ReleaseSeverity::Warning].map(|severity| {
+    let [errors, warnings] = [Severity::Error, Severity::Warning].map(|severity| {
         let count = findings.iter().filter(|finding| finding.severity == severity).count();
         (count > 0).then(|| format!("{count} {severity}{}", if count == 1 { "" } else { "s" }))
     });

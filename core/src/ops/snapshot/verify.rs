@@ -9,7 +9,9 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use etcdsh_base::codes::{self, ErrorCode};
+use etcdsh_base::codes;
+use etcdsh_base::severity::{AscendingSeverity, Severity};
+use etcdsh_observe::diagnosis::finding::Finding;
 use etcdsh_observe::file_source::{find_snapshots, suggest_file};
 use etcdsh_storage::format::check::{self, FileCheckReport, check_file};
 use etcdsh_storage::format::leases::read_leases;
@@ -53,24 +55,12 @@ choice! {
     }
 }
 
-choice! {
-    /// The severity of a finding.
-    pub enum VerifySeverity {
-        /// Information only.
-        Info = "info",
-        /// Read this before you use the file.
-        Warning = "warning",
-        /// Data is missing or corrupt, or from another cluster.
-        Error = "error",
-    }
-}
-
 record! {
     /// A finding about a file.
-    pub struct SnapshotFinding {
+    pub struct SnapshotFindingRow {
         /// The severity: info, warning or error.
         #[role(Verdict)]
-        severity: VerifySeverity,
+        severity: AscendingSeverity,
         /// A stable code.
         code: String,
         /// The position in the file; empty for the whole file.
@@ -81,6 +71,20 @@ record! {
         /// The recommended action.
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         remedy: Option<String>,
+    }
+}
+
+impl From<Finding> for SnapshotFindingRow {
+    fn from(finding: Finding) -> Self {
+        let Finding { severity, code, position, message, remedy, .. } = finding;
+        let remedy = if remedy.is_empty() { None } else { Some(remedy) };
+        SnapshotFindingRow {
+            severity: AscendingSeverity(severity),
+            code: code.to_owned(),
+            r#where: position,
+            message,
+            remedy,
+        }
     }
 }
 
@@ -118,7 +122,7 @@ record! {
         /// The names of the members in the file, or their IDs if they have no names.
         members: Vec<String>,
         /// The findings, most severe first.
-        findings: Vec<SnapshotFinding>,
+        findings: Vec<SnapshotFindingRow>,
     }
 }
 
@@ -164,7 +168,7 @@ impl Operation for SnapshotVerify {
         })
         .await?;
 
-        let is_corrupt = findings.iter().any(|finding| finding.severity == VerifySeverity::Error);
+        let is_corrupt = findings.iter().any(|finding| finding.severity == Severity::Error);
         let own = VerifiedFile { span: &checked.span, records: &checked.records };
         if let Some(other) = &against {
             if is_corrupt {
@@ -204,7 +208,7 @@ impl Operation for SnapshotVerify {
             if !finding.r#where.is_empty() {
                 text += &format!(" ({})", finding.r#where);
             }
-            let item = ScreenItem::new(&[finding.severity.word()], text);
+            let item = ScreenItem::new(&[finding.severity.0.word()], text);
             problems.push((item, finding.remedy.clone().unwrap_or_default()));
         }
 
@@ -218,20 +222,20 @@ fn check_store(
     image: &BoltFile,
     directory: Option<&Path>,
     wal_dir: Option<&Path>,
-) -> Result<(FileCheckReport, Vec<SnapshotFinding>), StorageError> {
+) -> Result<(FileCheckReport, Vec<Finding>), StorageError> {
     let mut checked = check_file(image)?;
     let record_findings = check_records(&checked);
     let mut findings = convert_findings(std::mem::take(&mut checked.findings), &checked);
     findings.extend(record_findings);
 
-    let is_valid = findings.iter().all(|finding| finding.severity != VerifySeverity::Error);
+    let is_valid = findings.iter().all(|finding| finding.severity != Severity::Error);
     if is_valid && checked.stats.leased > 0 {
         findings.extend(find_missing_leases(read_leases(image, |_| true)?.orphaned_keys));
     }
 
     if let Some(directory) = directory {
-        for finding in findings.iter_mut().filter(|finding| finding.severity == VerifySeverity::Error) {
-            finding.remedy = Some(file_source::suggest_repair(directory));
+        for finding in findings.iter_mut().filter(|finding| finding.severity == Severity::Error) {
+            finding.remedy = file_source::suggest_repair(directory);
         }
         suggest_snapshot(&mut findings, directory);
         findings.extend(check_wal_and_snap(directory, wal_dir, &checked.records)?);
@@ -242,11 +246,11 @@ fn check_store(
 }
 
 /// Suggests the newest snapshot in a directory that has no etcd database.
-fn suggest_snapshot(findings: &mut [SnapshotFinding], directory: &std::path::Path) {
+fn suggest_snapshot(findings: &mut [Finding], directory: &std::path::Path) {
     if let Some(finding) = findings.iter_mut().find(|finding| finding.code == codes::STORE_MISSING)
         && let Some(snapshot) = find_snapshots(directory).next()
     {
-        finding.remedy = Some(suggest_file(&snapshot));
+        finding.remedy = suggest_file(&snapshot);
     }
 }
 
@@ -256,16 +260,15 @@ fn wal_without_data_dir() -> BadArgument {
     BadArgument::invalid("wal_dir", "needs a data directory, not a file", help)
 }
 
-fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: Vec<SnapshotFinding>) -> VerifyReport {
+fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: Vec<Finding>) -> VerifyReport {
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let others = [codes::OTHER_CLUSTER, codes::OTHER_HISTORY];
-    let is_corrupt =
-        |finding: &SnapshotFinding| finding.severity == VerifySeverity::Error && !others.contains(&&*finding.code);
+    let is_corrupt = |finding: &Finding| finding.severity == Severity::Error && !others.contains(&finding.code);
     let verdict = match findings.first().map(|finding| finding.severity) {
-        Some(VerifySeverity::Error) if findings.iter().any(is_corrupt) => SnapshotVerdict::Damaged,
-        Some(VerifySeverity::Error) => SnapshotVerdict::Other,
-        Some(VerifySeverity::Warning) => SnapshotVerdict::Usable,
-        Some(VerifySeverity::Info) | None => SnapshotVerdict::Sound,
+        Some(Severity::Error) if findings.iter().any(is_corrupt) => SnapshotVerdict::Damaged,
+        Some(Severity::Error) => SnapshotVerdict::Other,
+        Some(Severity::Warning) => SnapshotVerdict::Usable,
+        Some(Severity::Info) | None => SnapshotVerdict::Sound,
     };
 
     let has_failed_comparison = findings.iter().any(is_failed_comparison);
@@ -284,46 +287,32 @@ fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: 
         sha256: Some(stats.sha256),
         version: escape_word(records.applied.detect_storage_version()),
         members: records.members.iter().map(Member::display_name).collect(),
-        findings,
+        findings: findings.into_iter().map(SnapshotFindingRow::from).collect(),
     }
 }
 
 /// Converts the findings of pages and rows. Frequent ones are only counted after the first few.
-fn convert_findings(file_findings: Vec<check::FileFinding>, checked: &FileCheckReport) -> Vec<SnapshotFinding> {
-    let convert_severity = |severity| match severity {
-        check::CorruptionSeverity::Warning => VerifySeverity::Warning,
-        check::CorruptionSeverity::Error => VerifySeverity::Error,
-    };
+fn convert_findings(file_findings: Vec<check::FileFinding>, checked: &FileCheckReport) -> Vec<Finding> {
     let findings = file_findings
         .into_iter()
-        .map(|check::FileFinding { severity, problem }| finding_from_problem(convert_severity(severity), &problem));
-    let more = checked.unlisted.iter().map(|((severity, code), count)| SnapshotFinding {
-        severity: convert_severity(*severity),
-        code: (*code).to_owned(),
-        r#where: String::new(),
-        message: format!("{count} more findings of this kind"),
-        remedy: None,
+        .map(|check::FileFinding { severity, problem }| finding_from_problem(severity, &problem));
+    let more = checked.unlisted.iter().map(|((severity, code), count)| {
+        Finding::new(*severity, *code, format!("{count} more findings of this kind"), "")
     });
     findings.chain(more).collect()
 }
 
-fn finding_from_problem(severity: VerifySeverity, problem: &StorageError) -> SnapshotFinding {
+fn finding_from_problem(severity: Severity, problem: &StorageError) -> Finding {
     let cause = std::error::Error::source(problem).map(|cause| format!(": {cause}")).unwrap_or_default();
+    let message = format!("{}{cause}", problem.error_kind());
     let remedy = match problem.help() {
-        None if severity == VerifySeverity::Error => Some(SALVAGE_HELP.to_owned()),
-        help => help,
+        Some(help) => help,
+        None if severity == Severity::Error => SALVAGE_HELP.to_owned(),
+        None => String::new(),
     };
-    SnapshotFinding {
-        severity,
-        code: problem.code().to_owned(),
-        r#where: problem.file_location().describe_position(),
-        message: format!("{}{cause}", problem.error_kind()),
-        remedy,
-    }
-}
 
-/// Creates a finding about the whole file.
-fn new_finding(severity: VerifySeverity, code: ErrorCode, message: String, remedy: &str) -> SnapshotFinding {
-    let remedy = if remedy.is_empty() { None } else { Some(remedy.to_owned()) };
-    SnapshotFinding { severity, code: code.word.to_owned(), r#where: String::new(), message, remedy }
+    Finding {
+        position: problem.file_location().describe_position(),
+        ..Finding::new(severity, problem.code(), message, remedy)
+    }
 }

@@ -17,26 +17,19 @@ use super::trailer;
 use super::view::{KeyQuery, KeyView};
 use crate::error::ErrorInfo;
 use crate::file::{SavedFileInfo, to_hex};
+use crate::severity::Severity;
 
 /// Number of findings of one kind that are reported. A badly corrupt file has millions of the same kind.
 const MAX_FINDINGS_PER_KIND: u64 = 16;
 
-/// Severity of a finding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CorruptionSeverity {
-    /// The data is complete, as far as the file shows.
-    Warning,
-    /// Data is missing or wrong.
-    Error,
-}
-
 /// Key by which findings are counted: severity and code.
-pub type FindingKind = (CorruptionSeverity, &'static str);
+pub type FindingKind = (Severity, &'static str);
 
 /// Something that is wrong with a file.
 #[derive(Debug)]
 pub struct FileFinding {
-    pub severity: CorruptionSeverity,
+    /// An error if data is missing or wrong, and otherwise a warning.
+    pub severity: Severity,
     /// The error and its location.
     pub problem: StorageError,
 }
@@ -64,7 +57,7 @@ pub struct FileCheckReport {
 impl FileCheckReport {
     /// Returns whether no data is missing or wrong.
     pub fn is_valid(&self) -> bool {
-        self.findings.iter().all(|finding| finding.severity == CorruptionSeverity::Warning)
+        self.findings.iter().all(|finding| finding.severity == Severity::Warning)
     }
 
     /// Returns a warning if revisions are missing from a valid snapshot, which means that its member lacks them too.
@@ -168,7 +161,7 @@ impl FileChecker {
     }
 
     fn add_finding(&mut self, problem: StorageError) {
-        let severity = if problem.is_harmless() { CorruptionSeverity::Warning } else { CorruptionSeverity::Error };
+        let severity = if problem.is_harmless() { Severity::Warning } else { Severity::Error };
         let count = self.counts.entry((severity, problem.code())).or_default();
         *count += 1;
         if *count <= MAX_FINDINGS_PER_KIND {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::bolt::BoltFile;
 use super::changes::is_extracted;
-use super::check::{CorruptionSeverity, FileCheckReport, check_file};
+use super::check::{FileCheckReport, check_file};
 use super::leases::read_leases;
 use super::read_ahead::ReadControl;
 use super::schema::ClusterRecords;
@@ -25,6 +25,7 @@ use super::storage_error::{FileLocation, Result, StorageError, StorageFileError}
 use super::wal::{WalScan, is_write};
 use crate::codes;
 use crate::error::ErrorInfo;
+use crate::severity::Severity;
 use last_put::LastPut;
 
 pub use identity::{ClusterIdentity, apply_member_change};
@@ -172,7 +173,7 @@ impl DiskSurvey {
 
         let mut problems = Vec::new();
         for finding in &checked.findings {
-            if finding.severity == CorruptionSeverity::Error
+            if finding.severity == Severity::Error
                 || [codes::META_DAMAGED, codes::FREELIST_DAMAGED].contains(&finding.problem.code())
             {
                 problems.push(finding.problem.to_string());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::bolt::fixture::{self, FixtureRows, PAGE};
 use super::bolt::{BoltBucket, BoltError, BoltFile, BucketRoot, MetaPageError, PageSet, TreeWalk};
-use super::check::{CorruptionSeverity, FileCheckReport, check_file};
+use super::check::{FileCheckReport, check_file};
 use super::mvcc::{RowError, StoredKeyValue, for_each_row};
 use super::read_ahead::ReadControl;
 use super::schema::RecordError;
@@ -18,6 +18,7 @@ use super::trailer::SnapshotHashError;
 use crate::error::ErrorInfo;
 use crate::fixtures::{NumberGenerator, TempDatabase, write_temp_database};
 use crate::fixtures::{row_key, row_value};
+use crate::severity::Severity;
 
 /// Returns the rows of 60 keys. Every third key was put again, and every fifth was deleted.
 fn key_rows() -> FixtureRows {
@@ -237,10 +238,7 @@ fn findings_of_one_kind_are_limited() {
     let mut buckets = sample_buckets();
     buckets[1].1.iter_mut().for_each(|row| row.1 = b"\xff".to_vec());
     let checked = check_bytes(&fixture::database_file(&buckets)).unwrap();
-    assert_eq!(
-        (checked.findings.len(), checked.unlisted),
-        (16 + 1, [((CorruptionSeverity::Error, "row_damaged"), 76)].into())
-    );
+    assert_eq!((checked.findings.len(), checked.unlisted), (16 + 1, [((Severity::Error, "row_damaged"), 76)].into()));
 }
 
 #[test]
@@ -248,7 +246,7 @@ fn one_valid_meta_page_is_enough() {
     let mut file = fixture::database_file(&sample_buckets());
     file[PAGE + 30] ^= 1;
     let checked = check_bytes(&fixture::with_hash(file)).unwrap();
-    assert_eq!(checked.findings[0].severity, CorruptionSeverity::Warning);
+    assert_eq!(checked.findings[0].severity, Severity::Warning);
     assert_eq!(list_findings(&checked), "Warning meta_damaged (None, Some(1), None, None)\n");
     let cause = checked.findings[0].problem.error_kind();
     assert!(matches!(cause, StorageErrorKind::Bolt(BoltError::OneMeta(MetaPageError::Checksum))), "{cause:?}");

@@ -1,8 +1,8 @@
 //! Backup checks: their age, the last attempt, copies, encryption and the change log.
 
+use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp, format_minutes, quote_argument};
 use etcdsh_base::value::Value;
-use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
 
 use crate::diagnosis::facts::{BackupFacts, BackupStatus, ClusterFacts, RecoveryWindow, ValidBackup};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};

@@ -1,9 +1,9 @@
 //! Checks of the dates and names of certificates, as ports present them and as files have them.
 
 use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::severity::Severity::{self, Error, Warning};
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp, escape_word, format_minutes, quote_argument};
 use etcdsh_client::rpc::{CertificateFacts, PresentedCertificates};
-use etcdsh_host::releases::ReleaseSeverity::{self, Error, Warning};
 use etcdsh_host::tls_files::TlsRole;
 
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts};
@@ -96,7 +96,7 @@ pub fn check_endpoints(presented: &[(Endpoint, PresentedCertificates)]) -> Vec<C
 
 /// Returns the severity of a certificate's expiry, and a description. Short-lived certificates are renewed shortly
 /// before they expire.
-fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<(ReleaseSeverity, String)> {
+fn assess_validity(certificate: &CertificateFacts, now: UtcTimestamp) -> Option<(Severity, String)> {
     let from = certificate.not_before.0;
     let until = certificate.not_after.0;
     let lifetime = until.saturating_sub(from);

@@ -1,6 +1,6 @@
 //! Load: late heartbeats, waiting entries, failing requests, and the limits of a member's process.
 
-use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
+use etcdsh_base::severity::Severity::{Error, Info, Warning};
 
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};

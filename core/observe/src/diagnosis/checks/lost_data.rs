@@ -1,8 +1,8 @@
 //! Checks that the cluster has not lost data that a backup, or an earlier run on this host, has seen.
 
 use etcdsh_base::id::Revision;
+use etcdsh_base::severity::Severity::{self, Error, Warning};
 use etcdsh_base::units::{format_minutes, quote_argument};
-use etcdsh_host::releases::ReleaseSeverity::{self, Error, Warning};
 use itertools::Itertools;
 
 use super::backups::format_command;
@@ -135,7 +135,7 @@ fn list_states(states: &[ValidBackup]) -> String {
 fn describe_abandoned(
     ends: &[ValidBackup],
     BackupCommands { backup_run, accept }: &BackupCommands,
-    severity: ReleaseSeverity,
+    severity: Severity,
 ) -> ClusterFinding {
     let plan = |end: &ValidBackup| format!("`snapshot restore plan {}`", quote_argument(&end.path));
     let earlier = list_states(ends);
@@ -162,7 +162,7 @@ fn describe_incomplete(
     ends: &[ValidBackup],
     complete: &[ValidBackup],
     BackupCommands { backup_run, accept }: &BackupCommands,
-    severity: ReleaseSeverity,
+    severity: Severity,
 ) -> ClusterFinding {
     let earlier = list_states(ends);
     let message = format!(

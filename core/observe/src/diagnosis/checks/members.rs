@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{escape_text, escape_word};
 use etcdsh_host::HostError;
-use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
 
 use crate::diagnosis::describe_wrong_cluster;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, has_refused_certificate};

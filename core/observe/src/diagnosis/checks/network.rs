@@ -3,10 +3,10 @@
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::id::MemberId;
+use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{ElapsedTime, escape_word};
 use etcdsh_client::profile::{HostOrigin, Profile};
 use etcdsh_host::discovery::NAME_A_CLUSTER;
-use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
 use itertools::Itertools;
 
 use crate::diagnosis::facts::forwarding::explain_one_way_link;

@@ -1,6 +1,6 @@
 //! The pods and the claims of a StatefulSet that are outside its cluster. Their remedies come from the planner.
 
-use etcdsh_host::releases::ReleaseSeverity::{Error, Warning};
+use etcdsh_base::severity::Severity::{Error, Warning};
 
 use crate::diagnosis::facts::ClusterFacts;
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};

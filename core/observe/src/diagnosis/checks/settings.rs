@@ -1,12 +1,13 @@
 //! The members' settings, the protection of their ports, and their versions.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::severity::Severity::{self, Error, Info, Warning};
 use etcdsh_base::units::{ByteSize, escape_word};
 use etcdsh_base::value::Value;
 use etcdsh_base::version::Version;
-use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
 use etcdsh_host::releases::{AccessControl, FIRST_WITH_STORAGE_VERSION, RELEASE_BUGS, ReleaseBug, find_end_of_support};
 
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
@@ -50,7 +51,7 @@ fn check_settings(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 }
 
 /// Settings that all members should share, with their default, which may depend on the version.
-const SHARED_SETTINGS: [(&str, &str, ReleaseSeverity); 6] = [
+const SHARED_SETTINGS: [(&str, &str, Severity); 6] = [
     ("heartbeat-interval", "100", Warning),
     ("election-timeout", "1000", Warning),
     ("auto-compaction-mode", "periodic", Info),
@@ -83,7 +84,7 @@ fn check_differences(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 fn describe_difference(
     name: &str,
     values: impl Iterator<Item = (String, String)>,
-    severity: ReleaseSeverity,
+    severity: Severity,
 ) -> Option<ClusterFinding> {
     let mut by_value: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (value, member) in values {
@@ -213,7 +214,7 @@ fn check_versions(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 /// Returns the severity of a bug in a running member; none if it is not worth naming. Nearly every release has a bug
 /// with a rare trigger, so a warning about those would hide the others.
-fn rate_bug(facts: &ClusterFacts, known: &MemberFacts, bug: &ReleaseBug) -> Option<ReleaseSeverity> {
+fn rate_bug(facts: &ClusterFacts, known: &MemberFacts, bug: &ReleaseBug) -> Option<Severity> {
     if bug.needs_auth && facts.is_auth_enabled == Some(false) {
         return None;
     }
@@ -231,8 +232,8 @@ fn rate_bug(facts: &ClusterFacts, known: &MemberFacts, bug: &ReleaseBug) -> Opti
 }
 
 /// Describes the known bugs of a release in one finding, because one upgrade fixes them all.
-fn describe_bugs(version: Version, relevant: &[(ReleaseSeverity, &'static ReleaseBug)]) -> Option<ClusterFinding> {
-    let (severity, most_severe) = *relevant.iter().min_by_key(|(severity, _)| *severity)?;
+fn describe_bugs(version: Version, relevant: &[(Severity, &'static ReleaseBug)]) -> Option<ClusterFinding> {
+    let (severity, most_severe) = *relevant.iter().min_by_key(|(severity, _)| Reverse(*severity))?;
     let more = match relevant.len() - 1 {
         0 => String::new(),
         1 => "; this release has one more known bug".to_owned(),
@@ -252,7 +253,7 @@ fn describe_bugs(version: Version, relevant: &[(ReleaseSeverity, &'static Releas
     let codes: Vec<Value> = relevant.iter().map(|(_, bug)| bug.code.word.into()).collect();
     let finding = ClusterFinding::new(severity, FindingCode::VERSION_FAULTY, message, remedy);
     let finding = finding.with_evidence("faults", Value::List(codes));
-    Some(ClusterFinding { source: Some(most_severe.source), ..finding })
+    Some(finding.with_source(most_severe.source))
 }
 
 fn check_support(version: Version) -> Option<ClusterFinding> {
@@ -263,7 +264,7 @@ fn check_support(version: Version) -> Option<ClusterFinding> {
     );
     let remedy = format!("plan the upgrade with `cluster upgrade-check {}.{}`", version.major, version.minor + 1);
     let finding = ClusterFinding::new(Warning, FindingCode::VERSION_UNSUPPORTED, message, remedy);
-    Some(ClusterFinding { source: Some(end.source), ..finding })
+    Some(finding.with_source(end.source))
 }
 
 fn check_mixed_versions(facts: &ClusterFacts) -> Option<ClusterFinding> {

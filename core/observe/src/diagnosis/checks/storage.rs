@@ -1,11 +1,13 @@
 //! Storage checks: data differences between members, alarms, the quota, the history and the disks.
 
+use std::cmp::Reverse;
+
 use etcdsh_base::id::MemberId;
+use etcdsh_base::severity::Severity::{self, Error, Info, Warning};
 use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, quote_argument};
 use etcdsh_base::value::Value;
 use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::DiskFacts;
-use etcdsh_host::releases::ReleaseSeverity::{self, Error, Info, Warning};
 use itertools::Itertools;
 
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
@@ -353,8 +355,8 @@ fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 /// Thresholds in seconds for the severities error, warning and info. They are bucket bounds, because the histogram has
 /// no finer resolution.
-const FSYNC_LIMITS: [(ReleaseSeverity, f64); 3] = [(Error, 0.512), (Warning, 0.128), (Info, 0.016)];
-const COMMIT_LIMITS: [(ReleaseSeverity, f64); 3] = [(Error, 1.024), (Warning, 0.256), (Info, 0.032)];
+const FSYNC_LIMITS: [(Severity, f64); 3] = [(Error, 0.512), (Warning, 0.128), (Info, 0.016)];
+const COMMIT_LIMITS: [(Severity, f64); 3] = [(Error, 1.024), (Warning, 0.256), (Info, 0.032)];
 
 /// Number of writes between the two samples that is enough to detect a disk on which 1 in 7 writes is slow.
 const MIN_WRITES_IN_WINDOW: f64 = 20.0;
@@ -421,7 +423,7 @@ impl ObservedWrites {
 }
 
 /// Writes of which too many were slow: the severity, the threshold in seconds, and whether they went to the WAL.
-type SlowWrites = (ReleaseSeverity, f64, ObservedWrites, bool);
+type SlowWrites = (Severity, f64, ObservedWrites, bool);
 
 fn assess_writes(writes: ObservedWrites, is_fsync: bool) -> Option<SlowWrites> {
     let all = writes.durations.count();
@@ -433,7 +435,7 @@ fn assess_writes(writes: ObservedWrites, is_fsync: bool) -> Option<SlowWrites> {
         is_stalling || (slow >= MIN_SLOW_WRITES && slow >= all * 0.05)
     })?;
 
-    let severity = if writes.is_weak { severity.max(Warning) } else { severity };
+    let severity = if writes.is_weak { severity.min(Warning) } else { severity };
     Some((severity, threshold, writes, is_fsync))
 }
 
@@ -444,7 +446,7 @@ fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWri
         let past = if is_enough { None } else { observe_past(facts, known, is_fsync) };
         window.into_iter().chain(past).filter_map(move |writes| assess_writes(writes, is_fsync))
     });
-    found.min_by_key(|(severity, ..)| *severity)
+    found.min_by_key(|(severity, ..)| Reverse(*severity))
 }
 
 fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {

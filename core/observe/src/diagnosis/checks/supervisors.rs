@@ -1,8 +1,8 @@
 //! Checks of the programs that start etcd: restart loops, a missing kubelet, and the start at boot.
 
+use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_host::SupervisorReport;
-use etcdsh_host::releases::ReleaseSeverity::{Error, Info, Warning};
 
 use super::describe_problems;
 use crate::diagnosis::facts::ClusterFacts;

@@ -1,10 +1,10 @@
 //! Checks of the TLS files on the members' hosts, other than their dates and names.
 
 use etcdsh_base::codes;
+use etcdsh_base::severity::Severity::{Error, Warning};
 use etcdsh_base::units::{escape_word, format_minutes};
 use etcdsh_base::version::Version;
 use etcdsh_client::signing::find_trust_anchor;
-use etcdsh_host::releases::ReleaseSeverity::{Error, Warning};
 use etcdsh_host::tls_files::{HostTlsFile, TlsFiles, TlsRole};
 
 use super::certificates::suggest_renewal;

@@ -3,11 +3,13 @@
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
+
 use etcdsh_base::codes::ErrorCode;
+use etcdsh_base::severity::Severity::{self, Error, Warning};
 use etcdsh_base::version::{Version, VersionSpec};
 use etcdsh_base::{codes, record};
 use etcdsh_host::StartSetting;
-use etcdsh_host::releases::ReleaseSeverity::{self, Error, Warning};
 use etcdsh_host::releases::{
     self, FIRST_WITHOUT_V2_API, FIRST_WITHOUT_V2_ENTRIES, NEWEST_KNOWN_VERSION, RELEASE_BUGS, SettingEffect,
     SettingOrigin, UnsupportedSetting, find_unsupported, removed_settings,
@@ -19,7 +21,7 @@ use super::tls_files::check_crl_format;
 use crate::diagnosis::FindingCode as Code;
 use crate::diagnosis::facts::ClusterFacts;
 use crate::diagnosis::facts::inspection::{ClusterInspection, V2Leftovers};
-use crate::diagnosis::finding::{ClusterFinding, RefusedPlans};
+use crate::diagnosis::finding::{ClusterFinding, Finding, RefusedPlans, new_finding};
 use crate::refusal::{RefusalCode, StepRefusal, refusal};
 use crate::view::{ClusterView, MemberView};
 
@@ -35,7 +37,7 @@ record! {
         to: String,
         /// Findings, the most severe first.
         #[role(Verdict)]
-        findings: Vec<VersionFinding>,
+        findings: Vec<VersionFindingRow>,
         /// Member and message of the first error; null if there is none.
         #[role(Detail)]
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
@@ -57,14 +59,14 @@ pub fn check_upgrade(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluster
         check_revocation_lists(facts, to, &mut findings);
     }
 
-    findings.sort_by_key(|finding| finding.severity);
-    let first_error = findings.first().filter(|finding| finding.severity == ReleaseSeverity::Error);
+    findings.sort_by_key(|finding| Reverse(finding.severity));
+    let first_error = findings.first().filter(|finding| finding.severity == Severity::Error);
     UpgradeReport {
-        reason: first_error.map(VersionFinding::describe),
-        ok: from.is_some() && findings.iter().all(|finding| finding.severity != ReleaseSeverity::Error),
+        reason: first_error.map(describe_finding),
+        ok: from.is_some() && findings.iter().all(|finding| finding.severity != Severity::Error),
         from: from.map(|version| version.to_string()),
         to: to.to_string(),
-        findings,
+        findings: findings.into_iter().map(VersionFindingRow::from).collect(),
     }
 }
 
@@ -75,9 +77,9 @@ pub fn refuse_version(facts: &ClusterFacts, to: VersionSpec, inspection: &Cluste
     let minor = to.cluster_version();
     let mut findings = Vec::new();
     let Some(from) = view.oldest_version() else { return Vec::new() };
-    let to_refusals = |code, findings: Vec<VersionFinding>| {
+    let to_refusals = |code, findings: Vec<Finding>| {
         let errors = findings.into_iter().filter(|found| found.severity == Error);
-        errors.map(|found| refusal(code, found.describe(), found.remedy)).collect()
+        errors.map(|found| refusal(code, describe_finding(&found), found.remedy)).collect()
     };
 
     // The cluster keeps its version until the last member is upgraded. After that, only a downgrade lowers it.
@@ -116,8 +118,8 @@ fn refuse_older_version(from: Version, to: VersionSpec) -> StepRefusal {
 }
 
 /// Checks the distance between the versions. Returns true if the target is a newer minor version.
-fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: &mut Vec<VersionFinding>) -> bool {
-    use ReleaseSeverity::{Error, Info, Warning};
+fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: &mut Vec<Finding>) -> bool {
+    use Severity::{Error, Info, Warning};
     let list_versions = || view.members.iter().filter_map(MemberView::etcd_version);
     let newest = list_versions().max().unwrap_or(from);
     let policy = "https://etcd.io/docs/latest/upgrades/upgrading-etcd/";
@@ -125,7 +127,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
     if newest.first_of_minor() > to.cluster_version() {
         let message = format!("the target version {to} is older than {newest}, which a member already runs");
         let remedy = format!("check a downgrade with `downgrade validate {to}`");
-        findings.push(VersionFinding::new(Error, ErrorCode::OLDER_VERSION, message, remedy));
+        findings.push(new_finding(Error, ErrorCode::OLDER_VERSION, message, remedy));
         return false;
     }
 
@@ -133,7 +135,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         let next = format!("{}.{}", from.major, from.minor + 1);
         let message = format!("the target version {to} is more than one minor version newer than {from}");
         findings.push(
-            VersionFinding::new(Error, ErrorCode::SKIPS_MINOR, message, format!("upgrade all members to {next} first"))
+            new_finding(Error, ErrorCode::SKIPS_MINOR, message, format!("upgrade all members to {next} first"))
                 .with_source(policy),
         );
         return false;
@@ -141,7 +143,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
 
     if to.cluster_version() > NEWEST_KNOWN_VERSION {
         let message = format!("this version of etcdsh does not know the upgrade rules for {to}");
-        findings.push(VersionFinding::new(
+        findings.push(new_finding(
             Warning,
             ErrorCode::UNKNOWN_VERSION,
             message,
@@ -160,21 +162,16 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         .collect();
     if upgraded.len() == view.members.len() {
         let message = format!("all members already run {to}");
-        findings.push(VersionFinding::new(Info, ErrorCode::ALREADY_THERE, message, "there is nothing to upgrade"));
+        findings.push(new_finding(Info, ErrorCode::ALREADY_THERE, message, "there is nothing to upgrade"));
     } else if !upgraded.is_empty() {
         let message =
             format!("the upgrade is in progress: {} of {} members run {to}", upgraded.len(), view.members.len());
-        findings.push(VersionFinding::new(
-            Info,
-            ErrorCode::UNDER_WAY,
-            message,
-            "upgrade the other members, one at a time",
-        ));
+        findings.push(new_finding(Info, ErrorCode::UNDER_WAY, message, "upgrade the other members, one at a time"));
     }
 
     if to.exact && newest > to.version {
         let message = format!("the target release {to} is older than {newest}, which a member already runs");
-        findings.push(VersionFinding::new(
+        findings.push(new_finding(
             Warning,
             ErrorCode::OLDER_RELEASE,
             message,
@@ -186,13 +183,8 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
 }
 
 /// Checks the rules for an upgrade to a minor version.
-fn check_minor_upgrade(
-    view: &ClusterView,
-    to: Version,
-    inspection: &ClusterInspection,
-    findings: &mut Vec<VersionFinding>,
-) {
-    use ReleaseSeverity::{Error, Info};
+fn check_minor_upgrade(view: &ClusterView, to: Version, inspection: &ClusterInspection, findings: &mut Vec<Finding>) {
+    use Severity::{Error, Info};
     for required in releases::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
         for member in &view.members {
             let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
@@ -202,7 +194,7 @@ fn check_minor_upgrade(
             );
             let remedy = format!("upgrade the member to {} or a later patch release first", required.minimum);
             findings.push(
-                VersionFinding::new(Error, ErrorCode::PATCH_TOO_OLD, message, remedy)
+                new_finding(Error, ErrorCode::PATCH_TOO_OLD, message, remedy)
                     .for_member(member)
                     .with_source(required.source),
             );
@@ -210,7 +202,7 @@ fn check_minor_upgrade(
     }
 
     for advice in releases::STEP_ADVICE.iter().filter(|advice| advice.to == to) {
-        let finding = VersionFinding::new(advice.severity, advice.code, advice.message, advice.remedy);
+        let finding = new_finding(advice.severity, advice.code, advice.message, advice.remedy);
         findings.push(finding.with_source(advice.source));
     }
 
@@ -223,20 +215,19 @@ fn check_minor_upgrade(
         "members can be rolled back to the old version until the last one is upgraded; after that, a \
                  rollback requires {rollback}"
     );
-    findings.push(VersionFinding::new(Info, ErrorCode::WAY_BACK, message, "save a snapshot first"));
+    findings.push(new_finding(Info, ErrorCode::WAY_BACK, message, "save a snapshot first"));
 }
 
 /// Checks that authentication is off for an upgrade to 3.5. Members of 3.4 and 3.5 cannot read each other's raft
 /// entries about users. Changes of users during the upgrade would make the members differ permanently.
-fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding> {
+fn check_auth(auth: &std::result::Result<bool, String>) -> Option<Finding> {
     let (severity, message) = match auth {
         Ok(false) => return None,
-        Ok(true) => (
-            ReleaseSeverity::Error,
-            "authentication is enabled, which prevents a rolling upgrade from 3.4 to 3.5".to_owned(),
-        ),
+        Ok(true) => {
+            (Severity::Error, "authentication is enabled, which prevents a rolling upgrade from 3.4 to 3.5".to_owned())
+        }
         Err(why) => (
-            ReleaseSeverity::Warning,
+            Severity::Warning,
             format!(
                 "cannot check whether authentication is enabled, which would prevent a rolling upgrade from 3.4 \
                      to 3.5: {why}"
@@ -247,13 +238,13 @@ fn check_auth(auth: &std::result::Result<bool, String>) -> Option<VersionFinding
     let remedy = "stop all members and start them with 3.5; or disable authentication until all members run 3.5, and do not change \
                   users or roles meanwhile";
     Some(
-        VersionFinding::new(severity, ErrorCode::AUTH_ENABLED, message, remedy)
+        new_finding(severity, ErrorCode::AUTH_ENABLED, message, remedy)
             .with_source("https://etcd.io/docs/v3.5/upgrades/upgrade_3_5/"),
     )
 }
 
 /// Reports the revocation lists that a member reads now, but not with the target version.
-fn check_revocation_lists(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
+fn check_revocation_lists(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<Finding>) {
     for (member, known) in facts.each_member() {
         let find_error = |version| check_crl_format(known, version).filter(|found| found.severity == Error);
         if find_error(member.etcd_version()).is_none() {
@@ -263,11 +254,11 @@ fn check_revocation_lists(facts: &ClusterFacts, to: VersionSpec, findings: &mut 
 }
 
 /// Reports known bugs of the running releases and of the target release.
-fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<VersionFinding>) {
+fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<Finding>) {
     let view = &facts.view;
     for bug in RELEASE_BUGS.iter().filter(|bug| !bug.needs_auth || facts.is_auth_enabled != Some(false)) {
         // Minor bugs do not matter for the decision to upgrade.
-        let is_relevant = bug.severity != ReleaseSeverity::Info;
+        let is_relevant = bug.severity != Severity::Info;
         if is_relevant {
             for member in &view.members {
                 let Some(version) = member.etcd_version().filter(|version| bug.affects_release(*version)) else {
@@ -275,8 +266,8 @@ fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<Ve
                 };
                 let message = format!("the member runs {version}, in which {}", bug.description);
                 // A bug in the running release must not block the upgrade away from that release.
-                let severity = bug.severity.max(ReleaseSeverity::Warning);
-                let finding = VersionFinding::new(severity, bug.code, message, bug.remedy);
+                let severity = bug.severity.min(Severity::Warning);
+                let finding = new_finding(severity, bug.code, message, bug.remedy);
                 findings.push(finding.for_member(member).with_source(bug.source));
             }
         }
@@ -287,17 +278,17 @@ fn check_known_bugs(facts: &ClusterFacts, to: VersionSpec, findings: &mut Vec<Ve
             let message = format!("in etcd {to}, {}", bug.description);
             let fixed = bug.fixed.iter().map(ToString::to_string).join(", ");
             let remedy = format!("choose a release with the fix: {fixed} or later");
-            findings.push(VersionFinding::new(bug.severity, bug.code, message, remedy).with_source(bug.source));
+            findings.push(new_finding(bug.severity, bug.code, message, remedy).with_source(bug.source));
         }
     }
 }
 
 record! {
     /// A finding about an upgrade or downgrade.
-    pub struct VersionFinding {
+    pub struct VersionFindingRow {
         /// Severity: error, warning or info.
         #[role(Verdict)]
-        severity: ReleaseSeverity,
+        severity: Severity,
         /// Stable code of the finding.
         code: String,
         /// Affected member; null if it concerns all members.
@@ -313,32 +304,38 @@ record! {
     }
 }
 
-impl VersionFinding {
-    fn new(severity: ReleaseSeverity, code: ErrorCode, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let code = code.word.to_owned();
-        let message = message.into();
-        let remedy = remedy.into();
-        VersionFinding { severity, code, member: None, message, remedy, source: None }
-    }
-
-    fn describe(&self) -> String {
-        match &self.member {
-            Some(member) => format!("{member}: {}", self.message),
-            None => self.message.clone(),
+impl From<Finding> for VersionFindingRow {
+    fn from(finding: Finding) -> Self {
+        let Finding { severity, code, member, message, remedy, source, .. } = finding;
+        VersionFindingRow {
+            severity,
+            code: code.to_owned(),
+            member,
+            message,
+            remedy,
+            source: source.map(str::to_owned),
         }
     }
+}
 
-    fn for_member(self, member: &MemberView) -> Self {
-        VersionFinding { member: Some(member.member.display_name()), ..self }
+impl VersionFindingRow {
+    pub fn to_finding(&self) -> Finding<&str> {
+        Finding {
+            member: self.member.clone(),
+            ..Finding::new(self.severity, self.code.as_str(), &self.message, &self.remedy)
+        }
     }
+}
 
-    fn with_source(self, source: &str) -> Self {
-        VersionFinding { source: Some(source.to_owned()), ..self }
+fn describe_finding(finding: &Finding) -> String {
+    match &finding.member {
+        Some(member) => format!("{member}: {}", finding.message),
+        None => finding.message.clone(),
     }
 }
 
 /// Returns the findings about individual members and the connections to them.
-pub fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
+pub fn check_members(facts: &ClusterFacts) -> Vec<Finding> {
     let classify = |found: ClusterFinding| {
         let blocks_restart =
             found.refusal.is_some_and(|(_, plans)| plans == RefusedPlans::OwnStart || facts.members.len() > 1);
@@ -352,17 +349,17 @@ pub fn check_members(facts: &ClusterFacts) -> Vec<VersionFinding> {
             Code::MEMBER_LAGGING | Code::HOST_UNREADABLE => (Warning, found.code),
             _ => return None,
         };
-        Some(VersionFinding { severity, code: code.to_string(), ..convert_finding(found) })
+        Some(Finding { severity, code: code.word(), ..convert_finding(found) })
     };
     run_checks(facts).into_iter().filter_map(classify).collect()
 }
 
 /// Adds the findings about quorum, alarms, downgrades and storage versions.
-fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
+fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<Finding>) {
     if facts.view.voters().count() == 1 {
         let message = "the cluster is unavailable while its only voter restarts";
         let remedy = "plan for the downtime, or add members before the upgrade";
-        findings.push(VersionFinding::new(Warning, ErrorCode::NO_TOLERANCE, message, remedy));
+        findings.push(new_finding(Warning, ErrorCode::NO_TOLERANCE, message, remedy));
     }
 
     let mut all = run_checks(facts);
@@ -370,45 +367,31 @@ fn check_cluster(facts: &ClusterFacts, findings: &mut Vec<VersionFinding>) {
     for (code, found) in all.into_iter().map(|found| (found.code, convert_finding(found))) {
         match code {
             Code::NO_QUORUM | Code::NO_TOLERANCE | Code::ALARM_RAISED => findings.push(found),
-            Code::ORPHAN_ALARM => findings.push(VersionFinding { code: Code::ALARM_RAISED.to_string(), ..found }),
+            Code::ORPHAN_ALARM => findings.push(Finding { code: codes::ALARM_RAISED, ..found }),
             Code::DOWNGRADE_IN_PROGRESS => {
                 let members = facts.view.members.iter();
                 let affected = members
                     .filter(|member| member.known_status().is_some_and(|status| status.downgrade_target.is_some()));
-                findings.extend(
-                    affected.map(|member| VersionFinding { severity: Error, ..found.clone() }.for_member(member)),
-                );
+                findings.extend(affected.map(|member| Finding { severity: Error, ..found.clone() }.for_member(member)));
             }
             Code::UPGRADE_UNFINISHED => {
                 let message = format!("the last upgrade is not finished: {}", found.message);
-                let behind = VersionFinding::new(Warning, ErrorCode::STORAGE_VERSION_BEHIND, message, found.remedy);
-                findings.push(VersionFinding { member: found.member, ..behind });
+                let behind = new_finding(Warning, ErrorCode::STORAGE_VERSION_BEHIND, message, found.remedy);
+                findings.push(Finding { member: found.member, ..behind });
             }
             _ => {}
         }
     }
 }
 
-fn convert_finding(found: ClusterFinding) -> VersionFinding {
+fn convert_finding(found: ClusterFinding) -> Finding {
     let member = found.member.or_else(|| found.member_id.map(|id| id.to_string()));
-    VersionFinding {
-        severity: found.severity,
-        code: found.code.to_string(),
-        member,
-        message: found.message,
-        remedy: found.remedy,
-        source: None,
-    }
+    Finding { member, ..Finding::new(found.severity, found.code.word(), found.message, found.remedy) }
 }
 
 /// Reports settings that the target version does not support. If the settings of a member are unknown, all removed
 /// settings are listed.
-pub fn check_settings(
-    view: &ClusterView,
-    to: Version,
-    inspection: &ClusterInspection,
-    findings: &mut Vec<VersionFinding>,
-) {
+pub fn check_settings(view: &ClusterView, to: Version, inspection: &ClusterInspection, findings: &mut Vec<Finding>) {
     let mut unread = Vec::new();
     for member in &view.members {
         let Some(from) = member.etcd_version() else { continue };
@@ -430,15 +413,13 @@ pub fn check_settings(
         let message = format!(
             "etcd {line} does not start with any of {names}; these members could not be fully checked: {unread}"
         );
-        findings.push(
-            VersionFinding::new(ReleaseSeverity::Info, ErrorCode::FLAGS_REMOVED, message, row.remedy)
-                .with_source(row.source),
-        );
+        findings
+            .push(new_finding(Severity::Info, ErrorCode::FLAGS_REMOVED, message, row.remedy).with_source(row.source));
     }
 }
 
 /// Returns the findings for the settings of a member, grouped by table row and effect.
-fn check_member_settings(settings: &[StartSetting], from: Version, to: Version) -> Vec<VersionFinding> {
+fn check_member_settings(settings: &[StartSetting], from: Version, to: Version) -> Vec<Finding> {
     let mut unsupported: Vec<(UnsupportedSetting, Vec<String>)> = Vec::new();
     for setting in settings {
         let find = |version| find_unsupported(version, setting.origin, &setting.name, &setting.value);
@@ -465,16 +446,16 @@ fn build_setting_finding(
     UnsupportedSetting { effect, row, .. }: UnsupportedSetting,
     names: &str,
     to: Version,
-) -> VersionFinding {
+) -> Finding {
     let to = format_minor_version(to);
     let finding = match effect {
         SettingEffect::Refused => {
             let message = format!("the member uses {names}, which prevents etcd {to} from starting");
-            VersionFinding::new(ReleaseSeverity::Error, ErrorCode::UNSUPPORTED_FLAG, message, row.remedy)
+            new_finding(Severity::Error, ErrorCode::UNSUPPORTED_FLAG, message, row.remedy)
         }
         SettingEffect::Ignored => {
             let message = format!("the member uses {names}, which has no effect in etcd {to}");
-            VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::IGNORED_SETTING, message, row.remedy)
+            new_finding(Severity::Warning, ErrorCode::IGNORED_SETTING, message, row.remedy)
         }
     };
     finding.with_source(row.source)
@@ -497,12 +478,7 @@ pub fn format_minor_version(version: Version) -> String {
 }
 
 /// Checks the leftovers of the v2 API against the target version.
-fn check_leftovers(
-    view: &ClusterView,
-    to: Version,
-    inspection: &ClusterInspection,
-    findings: &mut Vec<VersionFinding>,
-) {
+fn check_leftovers(view: &ClusterView, to: Version, inspection: &ClusterInspection, findings: &mut Vec<Finding>) {
     let mut unread = Vec::new();
     for member in &view.members {
         match inspection.find(member).and_then(|inspected| inspected.leftovers.as_ref()) {
@@ -527,7 +503,7 @@ fn check_leftovers(
         let remedy = "on each member's host, run `snapshot verify DATA_DIR`, or \
                       `etcdutl check v2store --data-dir DATA_DIR` from etcd 3.5.32 or later; or write `hosts` with \
                       `profile init`";
-        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::CHECK_V2STORE, message, remedy).with_source(V2_STORE)
+        new_finding(Severity::Warning, ErrorCode::CHECK_V2STORE, message, remedy).with_source(V2_STORE)
     } else {
         let message = format!(
             "etcd 3.7 panics on WAL entries written by 3.5, unless 3.6 has written a Raft snapshot after them; \
@@ -536,8 +512,7 @@ fn check_leftovers(
         let remedy = "when all members run 3.6, restart each member once more with 3.6, and check that member/snap \
                       has a .snap file newer than the first start with 3.6; clusters created with 3.6 have no such \
                       entries";
-        VersionFinding::new(ReleaseSeverity::Warning, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
-            .with_source(V2_ENTRIES)
+        new_finding(Severity::Warning, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy).with_source(V2_ENTRIES)
     };
     findings.push(finding);
 }
@@ -549,7 +524,7 @@ const V2_ENTRIES: &str = "https://github.com/etcd-io/etcd/blob/v3.6.14/server/et
 
 /// Reports v2 keys, users and roles. 3.6 does not start with them in the v2 store, and panics on v2 requests in the
 /// WAL.
-fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
+fn find_user_data(left: V2Leftovers) -> Option<Finding> {
     let (message, remedy) = match left {
         V2Leftovers { requests: 1.., .. } => (
             format!(
@@ -570,11 +545,11 @@ fn find_user_data(left: V2Leftovers) -> Option<VersionFinding> {
         ),
         _ => return None,
     };
-    Some(VersionFinding::new(ReleaseSeverity::Error, ErrorCode::V2_DATA, message, remedy).with_source(V2_STORE))
+    Some(new_finding(Severity::Error, ErrorCode::V2_DATA, message, remedy).with_source(V2_STORE))
 }
 
 /// Reports entries that etcd itself wrote in the v2 format, on which 3.7 panics.
-fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
+fn find_etcd_entries(left: V2Leftovers) -> Option<Finding> {
     if left.entries == 0 {
         return None;
     }
@@ -585,10 +560,7 @@ fn find_etcd_entries(left: V2Leftovers) -> Option<VersionFinding> {
     );
     let remedy = "when all members run 3.6, restart the member once more with 3.6, which writes a Raft snapshot, and check \
          again";
-    Some(
-        VersionFinding::new(ReleaseSeverity::Error, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy)
-            .with_source(V2_ENTRIES),
-    )
+    Some(new_finding(Severity::Error, ErrorCode::OLD_ENTRIES_IN_WAL, message, remedy).with_source(V2_ENTRIES))
 }
 
 /// Lists the requirements for an upgrade to the next minor version that the cluster does not meet.

@@ -7,6 +7,7 @@ use etcdsh_base::args::{self, Args as _, Param};
 use etcdsh_base::codes;
 use etcdsh_base::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
 use etcdsh_base::member::find_local_only;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::value::to_value;
 use etcdsh_change::ChangeReport;
 use etcdsh_change::actions::restore_cluster::{
@@ -16,7 +17,7 @@ use etcdsh_host::{DataOwner, HostView, MemberDriver};
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::local_history::runs::RunRecord;
 use etcdsh_observe::view::same_urls;
-use etcdsh_storage::format::check::{CorruptionSeverity, FileCheckReport, check_file};
+use etcdsh_storage::format::check::{FileCheckReport, check_file};
 use etcdsh_storage::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use futures_util::future::join_all;
 
@@ -370,7 +371,7 @@ fn check_corruption(ctx: &CallContext<'_>, args: &Args, checked: &FileCheckRepor
         ctx.warn(warning);
     }
 
-    let Some(first) = checked.findings.iter().find(|finding| finding.severity == CorruptionSeverity::Error) else {
+    let Some(first) = checked.findings.iter().find(|finding| finding.severity == Severity::Error) else {
         return Ok(());
     };
     if !args.skip_hash_check {

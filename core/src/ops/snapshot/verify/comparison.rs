@@ -2,12 +2,13 @@
 
 use etcdsh_base::codes::{self, ErrorCode};
 use etcdsh_base::error::CallInterrupted;
+use etcdsh_base::severity::Severity;
+use etcdsh_observe::diagnosis::finding::{Finding, new_finding};
 use etcdsh_observe::hash::{HASH_TIMEOUT, MemberHasher, NeededMember, compare_members};
 use etcdsh_storage::format::hashkv::compute_hashkv;
 use etcdsh_storage::format::mvcc::StoreRevisionRange;
 use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
 
-use super::{SnapshotFinding, VerifySeverity, new_finding};
 use crate::ops::prelude::*;
 
 /// The range of revisions in a store.
@@ -56,7 +57,7 @@ pub(super) async fn compare_with_file(
     file: &Path,
     own: VerifiedFile<'_>,
     other: &Path,
-) -> Result<SnapshotFinding> {
+) -> Result<Finding> {
     let (span, records) = file_source::read_file(ctx, "against", other, |image| {
         let (stats, records) = read_snapshot_stats(image)?;
         Ok((stats.revision_range(&records), records))
@@ -84,11 +85,7 @@ pub(super) async fn compare_with_file(
 }
 
 /// Compares a file with the cluster.
-pub(super) async fn compare_with_cluster(
-    ctx: &CallContext<'_>,
-    file: &Path,
-    own: VerifiedFile<'_>,
-) -> Result<SnapshotFinding> {
+pub(super) async fn compare_with_cluster(ctx: &CallContext<'_>, file: &Path, own: VerifiedFile<'_>) -> Result<Finding> {
     let view = observe_cluster(ctx.require_cluster()?, ObserveDepth::Status).await?;
     let is_unrelated = own.has_no_common_member(view.members.iter().map(|member| member.member.id));
     let found = compare_with_view(ctx, file, own, &view, is_unrelated).await?;
@@ -101,7 +98,7 @@ async fn compare_with_view(
     own: VerifiedFile<'_>,
     view: &ClusterView,
     is_unrelated: bool,
-) -> Result<SnapshotFinding> {
+) -> Result<Finding> {
     let newest = view.common_revision().map_or(0, |revision| revision.0);
     let ours = StoreRevisions::from(own.span);
     let revision = ours.newest.min(newest);
@@ -149,21 +146,21 @@ async fn compare_with_view(
 ///
 /// # Errors
 /// The user pressed Ctrl-C, or the file itself cannot be read any more.
-pub(super) fn explain_failure(compared: Result<SnapshotFinding>) -> Result<SnapshotFinding> {
+pub(super) fn explain_failure(compared: Result<Finding>) -> Result<Finding> {
     let Err(error) = compared else { return compared };
     if error.code() == CallInterrupted::CODE || error.argument_name() == Some("file") {
         return Err(error);
     }
-    Ok(SnapshotFinding { remedy: error.help(), ..report_not_comparable(CLUSTER, &error.to_single_line()) })
+    Ok(Finding { remedy: error.help().unwrap_or_default(), ..report_not_comparable(CLUSTER, &error.to_single_line()) })
 }
 
 /// Returns true if a requested comparison failed for a reason that may be temporary.
-pub(super) fn is_failed_comparison(finding: &SnapshotFinding) -> bool {
-    finding.code == codes::NOT_COMPARABLE && finding.severity == VerifySeverity::Warning
+pub(super) fn is_failed_comparison(finding: &Finding) -> bool {
+    finding.code == codes::NOT_COMPARABLE && finding.severity == Severity::Warning
 }
 
 /// Replaces the finding of an impossible comparison if the members show that the clusters differ.
-pub(super) fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> SnapshotFinding {
+pub(super) fn mark_other_cluster(found: Finding, is_unrelated: bool) -> Finding {
     if !is_unrelated || found.code != codes::NOT_COMPARABLE {
         return found;
     }
@@ -174,7 +171,7 @@ pub(super) fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> 
         found.message
     );
     new_finding(
-        VerifySeverity::Error,
+        Severity::Error,
         ErrorCode::OTHER_CLUSTER,
         message,
         "this file seems to be from a different cluster; restore it only if it is from the cluster that you want to recover",
@@ -182,65 +179,55 @@ pub(super) fn mark_other_cluster(found: SnapshotFinding, is_unrelated: bool) -> 
 }
 
 /// Reports that a corrupt file was not compared.
-pub(super) fn report_not_compared(name: &str) -> SnapshotFinding {
+pub(super) fn report_not_compared(name: &str) -> Finding {
     let message = format!("the file was not compared with {name}, because the file is corrupt");
-    new_finding(VerifySeverity::Info, ErrorCode::NOT_COMPARED, message, "")
+    new_finding(Severity::Info, ErrorCode::NOT_COMPARED, message, "")
 }
 
 /// Reports different data at the same revision.
-pub(super) fn report_different(name: &str, revision: i64, is_unrelated: bool) -> SnapshotFinding {
+pub(super) fn report_different(name: &str, revision: i64, is_unrelated: bool) -> Finding {
     let (code, reason) = if is_unrelated {
         (ErrorCode::OTHER_CLUSTER, "the two sides have no members in common, so they are different clusters")
     } else {
         (ErrorCode::OTHER_HISTORY, "the two sides are different clusters, or their histories have diverged")
     };
     let remedy = "do not restore this file over the other cluster. To see the differences, run `snapshot diff`";
-    new_finding(
-        VerifySeverity::Error,
-        code,
-        format!("the data differs from {name} at revision {revision}: {reason}"),
-        remedy,
-    )
+    new_finding(Severity::Error, code, format!("the data differs from {name} at revision {revision}: {reason}"), remedy)
 }
 
 /// Reports the same history, and which side is newer.
-pub(super) fn report_same_history(
-    name: &str,
-    ours: StoreRevisions,
-    theirs: StoreRevisions,
-    revision: i64,
-) -> SnapshotFinding {
+pub(super) fn report_same_history(name: &str, ours: StoreRevisions, theirs: StoreRevisions, revision: i64) -> Finding {
     let behind = theirs.newest - ours.newest;
     let ahead = ours.newest - theirs.newest;
     let history = format!("the history is the same as in {name} up to revision {revision}");
 
     if behind > 0 {
         let message = format!("{history}, and the file is {behind} revisions behind");
-        new_finding(VerifySeverity::Info, ErrorCode::BEHIND, message, "")
+        new_finding(Severity::Info, ErrorCode::BEHIND, message, "")
     } else if ahead > 0 {
         let message = format!("{history}, and the file is {ahead} revisions ahead");
         new_finding(
-            VerifySeverity::Warning,
+            Severity::Warning,
             ErrorCode::AHEAD,
             message,
             "this file has writes that are missing from the file or cluster that it was compared with; find out why before you rely on that one",
         )
     } else {
         let message = format!("{history}, which is the newest revision of both");
-        new_finding(VerifySeverity::Info, ErrorCode::SAME_HISTORY, message, "")
+        new_finding(Severity::Info, ErrorCode::SAME_HISTORY, message, "")
     }
 }
 
-pub(super) fn report_compacted(name: &str, revision: i64, compacted: Option<i64>) -> SnapshotFinding {
+pub(super) fn report_compacted(name: &str, revision: i64, compacted: Option<i64>) -> Finding {
     let to = compacted.map_or_else(String::new, |compacted| format!(" to revision {compacted}"));
     let message =
         format!("cannot compare with {name}: the newest common revision is {revision}, and one side is compacted{to}");
-    new_finding(VerifySeverity::Info, ErrorCode::NOT_COMPARABLE, message, "use a newer snapshot for the comparison")
+    new_finding(Severity::Info, ErrorCode::NOT_COMPARABLE, message, "use a newer snapshot for the comparison")
 }
 
-pub(super) fn report_not_comparable(name: &str, reason: &str) -> SnapshotFinding {
+pub(super) fn report_not_comparable(name: &str, reason: &str) -> Finding {
     new_finding(
-        VerifySeverity::Warning,
+        Severity::Warning,
         ErrorCode::NOT_COMPARABLE,
         format!("cannot compare with {name}: {reason}"),
         "check the members with `health`",

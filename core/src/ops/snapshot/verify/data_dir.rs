@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use etcdsh_base::codes::{self, ErrorCode};
+use etcdsh_base::severity::Severity;
+use etcdsh_observe::diagnosis::finding::{Finding, new_finding};
 use etcdsh_storage::format::repair::apply_member_change;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::storage_error::{FileLocation, StorageError, StorageErrorKind};
@@ -10,7 +12,7 @@ use etcdsh_storage::format::v2::{V2Store, is_v2_store_used};
 use etcdsh_storage::format::wal::{self, WalSummary};
 use itertools::Itertools;
 
-use super::{SnapshotFinding, VerifySeverity, finding_from_problem, new_finding};
+use super::finding_from_problem;
 use crate::ops::prelude::*;
 
 /// The first version that does not use `.snap` files.
@@ -31,7 +33,7 @@ pub(super) fn check_wal_and_snap(
     directory: &Path,
     wal_dir: Option<&Path>,
     records: &ClusterRecords,
-) -> Result<Vec<SnapshotFinding>, StorageError> {
+) -> Result<Vec<Finding>, StorageError> {
     let nested = directory.join("member");
     let member = if nested.is_dir() { nested } else { directory.to_owned() };
     let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
@@ -43,7 +45,7 @@ pub(super) fn check_wal_and_snap(
             let message = format!("there is no WAL in {}", wal_dir.display());
             let remedy = "pass the WAL directory with `--wal-dir`. Without its WAL a member cannot start, and its \
                           database may lack the latest writes";
-            found.push(new_finding(VerifySeverity::Warning, ErrorCode::LOG_MISSING, message, remedy));
+            found.push(new_finding(Severity::Warning, ErrorCode::LOG_MISSING, message, remedy));
             return Ok(found);
         }
         Err(problem) => return Err(problem),
@@ -51,12 +53,9 @@ pub(super) fn check_wal_and_snap(
 
     if let Some(problem) = &summary.read_error {
         found.push(match problem.error_kind() {
-            StorageErrorKind::Wal(wal::WalError::Torn) => finding_from_problem(VerifySeverity::Info, problem),
-            StorageErrorKind::Wal(wal::WalError::Truncated) => finding_from_problem(VerifySeverity::Warning, problem),
-            _ => SnapshotFinding {
-                remedy: Some(DOES_NOT_START.to_owned()),
-                ..finding_from_problem(VerifySeverity::Error, problem)
-            },
+            StorageErrorKind::Wal(wal::WalError::Torn) => finding_from_problem(Severity::Info, problem),
+            StorageErrorKind::Wal(wal::WalError::Truncated) => finding_from_problem(Severity::Warning, problem),
+            _ => Finding { remedy: DOES_NOT_START.to_owned(), ..finding_from_problem(Severity::Error, problem) },
         });
     }
 
@@ -73,12 +72,12 @@ pub(super) fn check_wal_and_snap(
 }
 
 /// Reads the newest readable `.snap` file, and reports corrupt ones.
-fn read_newest_snap(directory: &Path) -> (Option<SnapFile>, Vec<SnapshotFinding>) {
+fn read_newest_snap(directory: &Path) -> (Option<SnapFile>, Vec<Finding>) {
     let (snap, corrupt) = SnapFile::find_newest(directory);
-    let finding = |(file, problem): (PathBuf, StorageError)| SnapshotFinding {
-        r#where: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        remedy: Some("etcd uses the previous .snap file, and needs all WAL entries since that file".to_owned()),
-        ..finding_from_problem(VerifySeverity::Warning, &problem)
+    let finding = |(file, problem): (PathBuf, StorageError)| Finding {
+        position: file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        remedy: "etcd uses the previous .snap file, and needs all WAL entries since that file".to_owned(),
+        ..finding_from_problem(Severity::Warning, &problem)
     };
     (snap, corrupt.into_iter().map(finding).collect())
 }
@@ -89,14 +88,14 @@ fn is_torn(problem: &StorageError) -> bool {
 }
 
 /// Reports WAL entries that the database may lack. An unreadable WAL is reported elsewhere.
-pub(super) fn find_unapplied_entries(wal_dir: &Path, records: &ClusterRecords) -> Option<SnapshotFinding> {
+pub(super) fn find_unapplied_entries(wal_dir: &Path, records: &ClusterRecords) -> Option<Finding> {
     let count = wal::count_unapplied_writes(wal_dir, records.applied.consistent_index.unwrap_or(0)).ok()?;
     if count == 0 {
         return None;
     }
 
     Some(new_finding(
-        VerifySeverity::Warning,
+        Severity::Warning,
         ErrorCode::LOG_AHEAD,
         file_source::describe_unapplied(count),
         file_source::UNAPPLIED_HELP,
@@ -109,7 +108,7 @@ pub(super) fn check_positions(
     log: &WalSummary,
     snap: Option<&SnapFile>,
     directory: &Path,
-) -> Vec<SnapshotFinding> {
+) -> Vec<Finding> {
     let mut found = Vec::new();
     let applied = records.applied.consistent_index.unwrap_or(0);
     let last = log.last.max(log.valid_snapshot().map(|snapshot| snapshot.index)).unwrap_or(0);
@@ -118,7 +117,7 @@ pub(super) fn check_positions(
     let is_whole = log.read_error.as_ref().is_none_or(is_torn);
     if applied > last && is_whole {
         let message = format!("the database has applied entry {applied}, but the WAL ends with entry {last}");
-        found.push(new_finding(VerifySeverity::Error, ErrorCode::LOG_BEHIND, message, FILES_DIFFER));
+        found.push(new_finding(Severity::Error, ErrorCode::LOG_BEHIND, message, FILES_DIFFER));
     }
 
     if let Some(snap) = snap
@@ -127,7 +126,7 @@ pub(super) fn check_positions(
     {
         let message =
             format!("the .snap file is at entry {}, but the database has only applied entry {applied}", snap.index);
-        found.push(new_finding(VerifySeverity::Error, ErrorCode::DATABASE_BEHIND, message, DOES_NOT_START));
+        found.push(new_finding(Severity::Error, ErrorCode::DATABASE_BEHIND, message, DOES_NOT_START));
     }
 
     if is_whole
@@ -135,7 +134,7 @@ pub(super) fn check_positions(
         && term > log.hard_state.term
     {
         let message = format!("the database has raft term {term}, but the WAL has term {}", log.hard_state.term);
-        found.push(new_finding(VerifySeverity::Error, ErrorCode::LOG_BEHIND, message, FILES_DIFFER));
+        found.push(new_finding(Severity::Error, ErrorCode::LOG_BEHIND, message, FILES_DIFFER));
     }
     found
 }
@@ -145,7 +144,7 @@ fn check_same_cluster(
     records: &ClusterRecords,
     log: &WalSummary,
     wal_dir: &Path,
-) -> Result<Option<SnapshotFinding>, StorageError> {
+) -> Result<Option<Finding>, StorageError> {
     let is_known = |id: MemberId| records.members.iter().any(|member| member.id == id) || records.removed.contains(&id);
     // A restore by etcd 3.4 leaves the old members in the database until the new ones have run.
     let has_run = log.last > log.valid_snapshot().map(|snapshot| snapshot.index);
@@ -167,11 +166,11 @@ fn check_same_cluster(
     );
     let remedy = "the database and the WAL do not match, for example because only member/snap/db was copied: use the \
                   whole data directory of a restore, or replace the member with `member replace`";
-    Ok(Some(new_finding(VerifySeverity::Error, ErrorCode::LOG_FOREIGN, message, remedy)))
+    Ok(Some(new_finding(Severity::Error, ErrorCode::LOG_FOREIGN, message, remedy)))
 }
 
 /// Checks that the WAL has the entry at which an etcd with `.snap` files starts to read.
-pub(super) fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Option<SnapshotFinding> {
+pub(super) fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Option<Finding> {
     let needed = snap.map_or(0, |snap| snap.index);
     let first = log.segments.first()?.index;
     if first <= needed {
@@ -181,7 +180,7 @@ pub(super) fn check_first_entry(log: &WalSummary, snap: Option<&SnapFile>) -> Op
     let reason = if snap.is_some() { "the newest .snap file ends at that entry" } else { "there is no .snap file" };
     let message =
         format!("the WAL starts with entry {first}, but etcd needs all entries starting at {needed}: {reason}");
-    Some(new_finding(VerifySeverity::Error, ErrorCode::LOG_INCOMPLETE, message, DOES_NOT_START))
+    Some(new_finding(Severity::Error, ErrorCode::LOG_INCOMPLETE, message, DOES_NOT_START))
 }
 
 /// Compares the members of the database with those of the v2 store, which etcd up to 3.5 uses. Also looks for v2 data,
@@ -191,13 +190,13 @@ pub(super) fn check_v2_store(
     log: &WalSummary,
     snap: Option<&SnapFile>,
     wal_dir: &Path,
-) -> Result<Vec<SnapshotFinding>, StorageError> {
+) -> Result<Vec<Finding>, StorageError> {
     let mut found = Vec::new();
     let parse =
         |snap: &SnapFile| V2Store::parse(&snap.store).map_err(|flaw| StorageError::new(FileLocation::default(), flaw));
     let store = match snap.map(parse).transpose() {
         Ok(store) => store,
-        Err(problem) => return Ok(vec![finding_from_problem(VerifySeverity::Warning, &problem)]),
+        Err(problem) => return Ok(vec![finding_from_problem(Severity::Warning, &problem)]),
     };
 
     let after = snap.map_or(0, |snap| snap.index);
@@ -205,7 +204,7 @@ pub(super) fn check_v2_store(
         let message = "the v2 store or the WAL has keys or users of the v2 API".to_owned();
         let remedy = "etcd 3.6 does not start with v2 data: remove the v2 data before an upgrade, or restore from a \
                       snapshot, which contains none";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::OLD_STORE_USED, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::OLD_STORE_USED, message, remedy));
     }
 
     // Without a .snap file, the WAL has all member changes if it starts with the first entry.
@@ -239,7 +238,7 @@ pub(super) fn check_v2_store(
         let remedy = "etcd up to 3.5 reads the members from the raft configuration, and 3.6 reads them from the \
                       database, so an upgrade would bring back removed members. Replace this member with \
                       `member replace` before an upgrade, or restore from a snapshot";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::MEMBERS_DIFFER, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::MEMBERS_DIFFER, message, remedy));
     }
     Ok(found)
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use etcdsh_base::codes::ErrorCode;
+use etcdsh_base::severity::Severity;
 use etcdsh_client::rpc::AlarmKind;
+use etcdsh_observe::diagnosis::finding::{Finding, new_finding};
 use etcdsh_storage::format::check::FileCheckReport;
 use itertools::Itertools;
 
-use super::{SnapshotFinding, VerifySeverity, new_finding};
 use crate::ops::prelude::*;
 
 /// The buckets that etcd creates when it starts.
@@ -17,7 +18,7 @@ const ETCD_BUCKETS: [&str; 10] =
 const NEWEST_SUPPORTED: Version = Version::new(3, 7, 0);
 
 /// Checks the records of a file.
-pub(super) fn check_records(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
+pub(super) fn check_records(checked: &FileCheckReport) -> Vec<Finding> {
     // Without the root page, the buckets are unknown.
     if checked.buckets.is_empty() && !checked.is_valid() {
         return Vec::new();
@@ -35,13 +36,13 @@ pub(super) fn check_records(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
     parts.concat()
 }
 
-fn check_buckets(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
+fn check_buckets(checked: &FileCheckReport) -> Vec<Finding> {
     let has = |name: &str| checked.buckets.iter().any(|(found, _)| found == name.as_bytes());
     let mut found = Vec::new();
     let missing: Vec<_> = ETCD_BUCKETS.into_iter().filter(|name| *name != "key" && !has(name)).collect();
     if !missing.is_empty() {
         let message = format!("the buckets {} are missing; etcd creates them when it starts", missing.join(", "));
-        found.push(new_finding(VerifySeverity::Info, ErrorCode::BUCKET_MISSING, message, ""));
+        found.push(new_finding(Severity::Info, ErrorCode::BUCKET_MISSING, message, ""));
     }
 
     for (name, _) in &checked.buckets {
@@ -51,25 +52,25 @@ fn check_buckets(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
         let message =
             format!("the bucket {} does not belong to etcd", etcdsh_storage::format::storage_error::escape_name(name));
         let remedy = "find out which program changed the file, and use another backup if it was not etcd";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::FOREIGN_DATA, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::FOREIGN_DATA, message, remedy));
     }
 
     if checked.records.applied.consistent_index.is_none() {
         let message = "the database has no applied index".to_owned();
         let remedy = "restore the file with `snapshot restore`, which writes a new applied index";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::APPLIED_INDEX_MISSING, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::APPLIED_INDEX_MISSING, message, remedy));
     }
     found
 }
 
-fn check_compactions(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
+fn check_compactions(checked: &FileCheckReport) -> Vec<Finding> {
     let span = &checked.span;
     let mut found = Vec::new();
     if let Some(scheduled) = span.scheduled
         && Some(scheduled) > span.finished
     {
         let message = format!("a compaction to revision {scheduled} had not finished; etcd resumes it when it starts");
-        found.push(new_finding(VerifySeverity::Info, ErrorCode::COMPACTION_UNFINISHED, message, ""));
+        found.push(new_finding(Severity::Info, ErrorCode::COMPACTION_UNFINISHED, message, ""));
     }
 
     let newest = span.last.map_or(0, |rev| rev.main);
@@ -79,12 +80,12 @@ fn check_compactions(checked: &FileCheckReport) -> Vec<SnapshotFinding> {
         let message = format!("the newest stored revision is {newest}, but the compacted revision is {compacted}");
         let remedy = "no action is needed: this is normal if the last writes were deletions. A revision bump must \
                       start from the compacted revision, as it does in `snapshot restore`";
-        found.push(new_finding(VerifySeverity::Info, ErrorCode::NEWEST_CHANGE_COMPACTED, message, remedy));
+        found.push(new_finding(Severity::Info, ErrorCode::NEWEST_CHANGE_COMPACTED, message, remedy));
     }
     found
 }
 
-fn check_alarms(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+fn check_alarms(records: &ClusterRecords) -> Vec<Finding> {
     let mut found = Vec::new();
     for alarm in &records.alarms {
         let member = match records.members.iter().find(|member| member.id == alarm.member_id) {
@@ -101,18 +102,18 @@ fn check_alarms(records: &ClusterRecords) -> Vec<SnapshotFinding> {
             }
             _ => "restore with `snapshot restore --scrub-alarms`, or run `alarm disarm` afterwards",
         };
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::ALARM_RAISED, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::ALARM_RAISED, message, remedy));
     }
     found
 }
 
-fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+fn check_users(records: &ClusterRecords) -> Vec<Finding> {
     let mut found = Vec::new();
     let root = records.users.iter().find(|user| user.name == "root");
     if records.auth_enabled == Some(true) && !root.is_some_and(|root| root.roles.iter().any(|role| role == "root")) {
         let message = "authentication is enabled, but there is no root user with the root role to manage it".to_owned();
         let remedy = "use another backup, or log in as a user with the permissions that you need";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::ROOT_MISSING, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::ROOT_MISSING, message, remedy));
     }
 
     let is_known_role = |role: &&String| *role == "root" || records.roles.iter().any(|known| known.name == **role);
@@ -123,18 +124,18 @@ fn check_users(records: &ClusterRecords) -> Vec<SnapshotFinding> {
             let message =
                 format!("user {} has roles that do not exist: {}", escape_word(&user.name), missing.join(", "));
             let remedy = "after a restore, grant existing roles to the user";
-            found.push(new_finding(VerifySeverity::Warning, ErrorCode::ROLE_MISSING, message, remedy));
+            found.push(new_finding(Severity::Warning, ErrorCode::ROLE_MISSING, message, remedy));
         }
     }
     found
 }
 
-fn check_members(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+fn check_members(records: &ClusterRecords) -> Vec<Finding> {
     let mut found = Vec::new();
     if records.members.is_empty() {
         let message = "the database lists no members".to_owned();
         found.push(new_finding(
-            VerifySeverity::Info,
+            Severity::Info,
             ErrorCode::MEMBERS_MISSING,
             message,
             "no action is needed: `snapshot restore` always creates new members",
@@ -149,19 +150,19 @@ fn check_members(records: &ClusterRecords) -> Vec<SnapshotFinding> {
         );
         let remedy = "upgrade all members to the newest 3.5 release, which corrects the stored roles, before you \
                       upgrade to 3.6. `snapshot restore` is not affected";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::PROMOTION_MISSING, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::PROMOTION_MISSING, message, remedy));
     }
 
     let removed: BTreeSet<&MemberId> = records.removed.iter().collect();
     for member in records.members.iter().filter(|member| removed.contains(&member.id)) {
         let message = format!("{} is listed both as a current and as a removed member", member.display_name());
         let remedy = "do not start a member with this data. `snapshot restore` is not affected: it creates new members";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::MEMBER_REMOVED, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::MEMBER_REMOVED, message, remedy));
     }
     found
 }
 
-fn check_versions(records: &ClusterRecords) -> Vec<SnapshotFinding> {
+fn check_versions(records: &ClusterRecords) -> Vec<Finding> {
     let mut found = Vec::new();
     let is_unsupported = |text: &&String| {
         Version::parse(text)
@@ -177,7 +178,7 @@ fn check_versions(records: &ClusterRecords) -> Vec<SnapshotFinding> {
             NEWEST_SUPPORTED.minor
         );
         let remedy = "upgrade etcdsh: this version may miss problems";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::VERSION_UNKNOWN, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::VERSION_UNKNOWN, message, remedy));
     }
 
     if let Some(downgrade) = &records.downgrade
@@ -185,18 +186,18 @@ fn check_versions(records: &ClusterRecords) -> Vec<SnapshotFinding> {
     {
         let message = format!("a downgrade to {} was in progress", escape_word(&downgrade.target_version));
         let remedy = "a restored cluster continues the downgrade; to stop it, run `downgrade cancel`";
-        found.push(new_finding(VerifySeverity::Warning, ErrorCode::DOWNGRADE_UNDER_WAY, message, remedy));
+        found.push(new_finding(Severity::Warning, ErrorCode::DOWNGRADE_UNDER_WAY, message, remedy));
     }
     found
 }
 
 /// Reports keys with missing leases.
-pub(super) fn find_missing_leases(count: u64) -> Option<SnapshotFinding> {
+pub(super) fn find_missing_leases(count: u64) -> Option<Finding> {
     if count == 0 {
         return None;
     }
 
     let message = format!("{count} keys have a lease that does not exist, so they would never expire");
     let remedy = "etcd itself does not create such data. List the keys with `keys --db FILE`, and delete expired ones after a restore";
-    Some(new_finding(VerifySeverity::Warning, ErrorCode::LEASE_MISSING, message, remedy))
+    Some(new_finding(Severity::Warning, ErrorCode::LEASE_MISSING, message, remedy))
 }

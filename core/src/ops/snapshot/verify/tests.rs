@@ -5,6 +5,7 @@ mod data_dirs;
 use std::path::Path;
 
 use etcdsh_base::id::MemberId;
+use etcdsh_observe::diagnosis::finding::new_finding;
 use etcdsh_storage::fixtures::{row_key, row_value, write_temp_database};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::bolt::fixture::{self, FixtureRows};
@@ -26,9 +27,10 @@ fn checked(buckets: &[(&str, FixtureRows)]) -> FileCheckReport {
 }
 
 /// Formats findings without their messages and remedies, and marks those without a remedy.
-fn format_findings(findings: &[SnapshotFinding]) -> String {
-    let line = |finding: &SnapshotFinding| {
-        let SnapshotFinding { severity, code, r#where, remedy, .. } = finding;
+fn format_findings(findings: &[Finding]) -> String {
+    let line = |finding: &Finding| {
+        let SnapshotFindingRow { severity: AscendingSeverity(severity), code, r#where, remedy, .. } =
+            SnapshotFindingRow::from(finding.clone());
         let position = if r#where.is_empty() { String::new() } else { format!(" ({where})") };
         let remedy = if remedy.is_some() { "" } else { ", no remedy" };
         format!("{severity} {code}{position}{remedy}\n")
@@ -38,7 +40,7 @@ fn format_findings(findings: &[SnapshotFinding]) -> String {
 
 /// Checks that each message has the expected names and numbers.
 #[track_caller]
-fn assert_mentions(findings: &[SnapshotFinding], expected: &[&str]) {
+fn assert_mentions(findings: &[Finding], expected: &[&str]) {
     assert_eq!(findings.len(), expected.len());
     for (finding, expected) in findings.iter().zip(expected) {
         let words: Vec<_> = finding.message.split(|c: char| !c.is_alphanumeric() && c != '.').collect();
@@ -97,7 +99,7 @@ fn contradicting_records_are_findings() {
         .map(|finding| finding.remedy.clone())
         .collect();
     let commands = ["`space recover`", "`alarm disarm`"];
-    assert!(remedies.iter().flatten().zip(commands).all(|(remedy, command)| remedy.contains(command)), "{remedies:?}");
+    assert!(remedies.iter().zip(commands).all(|(remedy, command)| remedy.contains(command)), "{remedies:?}");
     insta::assert_snapshot!(format_findings(&find_missing_leases(3).into_iter().collect::<Vec<_>>()), @"
     warning lease_missing
     ");
@@ -146,14 +148,14 @@ fn lost_root_page_causes_no_findings_about_buckets() {
 
 #[test]
 fn most_severe_finding_decides_the_verdict() {
-    let report = |findings: Vec<SnapshotFinding>| {
+    let report = |findings: Vec<Finding>| {
         let report = build_report(Path::new("/b.db"), checked(&odd()), findings);
         (report.ok, report.verdict, report.revision, report.compact_revision, report.members.concat())
     };
-    let build_finding = |severity| new_finding(severity, etcdsh_base::codes::ErrorCode::BEHIND, "x".to_owned(), "");
-    let info = build_finding(VerifySeverity::Info);
-    let warning = build_finding(VerifySeverity::Warning);
-    let error = build_finding(VerifySeverity::Error);
+    let build_finding = |severity| new_finding(severity, etcdsh_base::codes::ErrorCode::BEHIND, "x", "");
+    let info = build_finding(Severity::Info);
+    let warning = build_finding(Severity::Warning);
+    let error = build_finding(Severity::Error);
     let verdicts =
         [vec![], vec![info.clone()], vec![info.clone(), warning.clone()], vec![info, error, warning]].map(|all| {
             let (ok, verdict, ..) = report(all);
@@ -175,8 +177,8 @@ fn most_severe_finding_decides_the_verdict() {
         (false, SnapshotVerdict::Usable, true)
     );
     let unlike = report_different("the cluster", 7, true);
-    let warning = build_finding(VerifySeverity::Warning);
-    let verdicts = [vec![unlike.clone(), warning], vec![unlike, build_finding(VerifySeverity::Error)]].map(report);
+    let warning = build_finding(Severity::Warning);
+    let verdicts = [vec![unlike.clone(), warning], vec![unlike, build_finding(Severity::Error)]].map(report);
     let verdicts = verdicts.map(|(ok, verdict, ..)| (ok, verdict));
     assert_eq!(verdicts, [(false, SnapshotVerdict::Other), (false, SnapshotVerdict::Damaged)]);
     let (.., revision, compacted, members) = report(vec![]);
@@ -188,8 +190,8 @@ fn corruption_has_a_position() {
     let mut buckets = odd();
     buckets[4].1[0].1 = b"\xff".to_vec();
     let mut corrupt = checked(&buckets);
-    corrupt.unlisted.insert((check::CorruptionSeverity::Error, "row_damaged"), 3);
-    corrupt.unlisted.insert((check::CorruptionSeverity::Warning, "freelist_damaged"), 2);
+    corrupt.unlisted.insert((Severity::Error, "row_damaged"), 3);
+    corrupt.unlisted.insert((Severity::Warning, "freelist_damaged"), 2);
     let findings = std::mem::take(&mut corrupt.findings);
     let findings = convert_findings(findings, &corrupt);
     insta::assert_snapshot!(format_findings(&findings), @"

@@ -14,7 +14,7 @@ use super::{ClusterIdentity, NewMemberFiles, write_error};
 use crate::error::{Error, Result};
 use crate::file::{check_free_space, sync_dir};
 use crate::format::bolt::{BoltChanges, BoltFile};
-use crate::format::check::{CorruptionSeverity, check_file};
+use crate::format::check::check_file;
 use crate::format::proto::MessageWriter;
 use crate::format::read_ahead::ReadControl;
 use crate::format::schema::read_alarm;
@@ -26,6 +26,7 @@ use crate::format::wal::{
 use crate::id::{ClusterId, MemberId};
 use crate::member::Member;
 use crate::restore::{FIRST_WAL_NAME, read_rows};
+use crate::severity::Severity;
 
 /// The only member of the temporary cluster.
 const COPY_ID: MemberId = MemberId(1);
@@ -143,8 +144,7 @@ impl ReplayDir {
         patch_file(&image, &changes, &path)?;
 
         let checked = check_file(&open_store(&path, control)?)?;
-        if let Some(found) = checked.findings.into_iter().find(|finding| finding.severity == CorruptionSeverity::Error)
-        {
+        if let Some(found) = checked.findings.into_iter().find(|finding| finding.severity == Severity::Error) {
             return Err(found.problem.into());
         }
 

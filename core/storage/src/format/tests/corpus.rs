@@ -72,8 +72,7 @@ fn check_location<T>(name: &str, result: Result<T>) -> Option<T> {
 fn run_all_readers(name: &str, image: &BoltFile, other: &BoltFile) {
     let checked = check_file(image).unwrap();
     let is_wrong = |finding: &super::super::check::FileFinding| {
-        finding.severity == CorruptionSeverity::Error
-            && !matches!(finding.problem.error_kind(), StorageErrorKind::Trailer(_))
+        finding.severity == Severity::Error && !matches!(finding.problem.error_kind(), StorageErrorKind::Trailer(_))
     };
     let is_valid = !checked.findings.iter().any(is_wrong);
     for finding in checked.findings {

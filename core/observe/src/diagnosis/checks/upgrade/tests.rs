@@ -55,8 +55,8 @@ fn build_uninspected(view: &ClusterView, to: Version) -> ClusterInspection {
 /// Returns the codes of the findings with their members. Errors are marked with an exclamation mark.
 fn list_findings(view: &ClusterView, target: &str, inspection: &ClusterInspection) -> Vec<String> {
     let report = check_upgrade(&ClusterFacts::from_view(view), parse_target(target), inspection);
-    let marked = |finding: &VersionFinding| {
-        let mark = if finding.severity == ReleaseSeverity::Error { "!" } else { "" };
+    let marked = |finding: &VersionFindingRow| {
+        let mark = if finding.severity == Severity::Error { "!" } else { "" };
         let member = finding.member.as_ref().map_or_else(String::new, |member| format!(" {member}"));
         format!("{mark}{}{member}", finding.code)
     };

@@ -56,7 +56,7 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
     assert!(find_unapplied_entries(&wal, &records).is_none());
     records.members.iter_mut().for_each(|member| member.id = MemberId(7));
     let fits = check_wal_and_snap(&directory.path().join("member"), None, &records).unwrap();
-    assert_eq!(fits.iter().map(|finding| finding.code.as_str()).collect::<Vec<_>>(), ["snap_damaged"]);
+    assert_eq!(fits.iter().map(|finding| finding.code).collect::<Vec<_>>(), ["snap_damaged"]);
     // etcd 3.4 saves the applied index of a member change only with the next write of a key.
     let mut old = records.clone();
     (old.applied.consistent_index, old.applied.term) = (None, None);
@@ -73,7 +73,7 @@ fn wal_that_does_not_match_its_database_is_a_finding() {
     assert_mentions(&elsewhere[1..], &["no such wal"]);
     std::fs::write(wal.join(FIRST), b"damaged and more than one frame long").unwrap();
     let corrupt = check_wal_and_snap(directory.path(), None, &records).unwrap();
-    assert_eq!(corrupt[1].severity, VerifySeverity::Error, "{corrupt:?}");
+    assert_eq!(corrupt[1].severity, Severity::Error, "{corrupt:?}");
     // With a missing file, a WAL that ends before the database is no separate finding.
     let (first, second, _) = two_wal_files();
     std::fs::write(wal.join(FIRST), first).unwrap();
