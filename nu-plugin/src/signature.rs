@@ -145,6 +145,11 @@ fn syntax_shape(kind: Kind) -> SyntaxShape {
             let rows = SyntaxShape::List(Box::new(SyntaxShape::Any));
             SyntaxShape::OneOf(vec![names, rows, SyntaxShape::record(), SyntaxShape::String])
         }
+        Kind::List(Kind::Map) => {
+            let records = SyntaxShape::List(Box::new(SyntaxShape::record()));
+            let texts = SyntaxShape::List(Box::new(SyntaxShape::Any));
+            SyntaxShape::OneOf(vec![records, texts, SyntaxShape::String, SyntaxShape::record()])
+        }
         Kind::KeyBytes => SyntaxShape::OneOf(vec![SyntaxShape::Binary, SyntaxShape::String]),
         Kind::Word => SyntaxShape::OneOf(vec![SyntaxShape::Boolean, SyntaxShape::String]),
         Kind::Size => SyntaxShape::Filesize,

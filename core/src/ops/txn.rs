@@ -40,8 +40,8 @@ impl ClusterChange for TxnOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "txn",
         summary: "Compare keys, and write and delete keys, in one transaction.",
-        details: "A comparison that fails is no error: the column `succeeded` tells which branch was applied. On the \
-                  command line, repeat an option for each item.\n\n\
+        details: "A comparison that fails is neither an error nor a warning: the column `succeeded` tells which branch \
+                  was applied. On the command line, repeat an option for each item.\n\n\
                   A comparison has one of the fields value, mod_revision, create_revision and version, and one of the \
                   operators =, !=, < and >, which is op in a record. The numbers of a missing key are 0, and no \
                   comparison of its value holds.\n\n\

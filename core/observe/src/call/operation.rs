@@ -233,7 +233,8 @@ impl CatalogueEntry {
         for name in ["mod_revision", "compare"] {
             if ctx.resume_state().is_none()
                 && self.spec.capability == Capability::Write
-                && given.get(name) == Some(&Value::Null)
+                && let Some(value) = given.get(name)
+                && value.as_list().unwrap_or(std::slice::from_ref(value)).contains(&Value::Null)
             {
                 let help = "pass a mod_revision of 0 if the key must not exist, or omit the option to write without a condition";
                 return Err(BadArgument::invalid(name, "is null", help).into());

@@ -130,4 +130,12 @@ fn each_front_end_has_its_form_of_a_transaction() {
     let pipeline = "etcd txn -P sandbox --compare {key: /c, value: '2'} --put [[key value]; [/d '3']] | to json";
     assert_eq!(home.run_nu(pipeline).parse_json()["succeeded"], true);
     assert_eq!(read_all(&cluster), "/a x,y /b= 1 /c 2 /d 3");
+
+    let pipeline = "etcd txn -P sandbox --compare 'value(/d) = 3' --put [/c=4 {key: /d, value: '5'}] | to json";
+    assert_eq!(home.run_nu(pipeline).parse_json()["succeeded"], true);
+    assert_eq!(read_all(&cluster), "/a x,y /b= 1 /c 4 /d 5");
+
+    let [alone, in_list] = [json!(null), json!([null])]
+        .map(|missing_row| cluster.call("txn", json!({ "compare": missing_row, "put": "/e=1" })).unwrap_err());
+    assert_eq!(in_list.to_single_line(), alone.to_single_line());
 }
