@@ -13,9 +13,8 @@ use tokio::process::Command;
 
 use super::{CommandOutput, HostMachine, LONG_OUTPUT_BYTES, exchange_limited_io, io_error};
 use crate::HostError;
+use crate::process_tree::TERMINATION_GRACE;
 
-/// The time that a program gets to end after SIGTERM.
-const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// What kubectl adds to the error output of a program that has failed, before its exit code.
 const KUBECTL_EXIT: &str = "command terminated with exit code ";
 
@@ -89,7 +88,7 @@ impl UserProgram<'_> {
         if let Some(group) = group
             && kill_process_group(group, Signal::TERM).is_ok()
         {
-            let _ = tokio::time::timeout(GRACE_PERIOD, running).await;
+            let _ = tokio::time::timeout(TERMINATION_GRACE, running).await;
         }
         Err(unfinished.into())
     }
