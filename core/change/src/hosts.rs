@@ -11,6 +11,7 @@ use etcdsh_base::value::Value;
 use etcdsh_client::profile::{HostsConfig, ProcessManager};
 use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::call::script::SimulatedPrograms;
 use etcdsh_observe::hosts::{find_driver, observe_hosts_except};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberRole, MemberView};
@@ -121,7 +122,7 @@ impl ClosureCall {
     /// Calls the closure. Returns nothing if its programs were only simulated: in a test, the sandbox's host driver
     /// then does the task.
     pub(crate) fn call(self, ctx: &CallContext<'_>) -> Result<Option<StepEffect>> {
-        let count_simulated = || ctx.simulated_runs.map(|count| count());
+        let count_simulated = || ctx.simulated_runs.map(SimulatedPrograms::run_count);
         let before = count_simulated();
         let answer = ctx.call_closure(self.0, &self.1)?;
         if count_simulated() != before {

@@ -408,6 +408,10 @@ async fn run_change<C: ClusterChange>(
 
 /// Returns the context of the same call with another profile.
 async fn connect_with<'c>(ctx: &'c CallContext<'_>, profile: Profile) -> Result<CallContext<'c>> {
+    if let Some(prediction) = ctx.prediction {
+        prediction.record_hosts(&profile);
+    }
+
     let mut connected = ctx.with_cluster(Cluster::new(profile)?.into());
     connected.resume_state.clone_from(&ctx.resume_state);
 

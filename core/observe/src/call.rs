@@ -4,4 +4,5 @@ pub mod confirmation;
 pub mod context;
 pub mod data_source;
 pub mod operation;
+pub mod script;
 pub mod spec;

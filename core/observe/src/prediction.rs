@@ -15,17 +15,7 @@ use crate::view::{ClusterView, HostAccess, MemberView};
 /// Applies a step to a view. The crate that knows the steps is above this one.
 pub type EffectFn = Box<dyn Fn(&mut ClusterView) + Send>;
 
-/// What the changes of one script would have done to each cluster.
-#[derive(Default)]
-pub struct ScriptPrediction(Mutex<HashMap<ClusterId, ClusterPrediction>>);
-
-/// The part of a call in the dry run of its script.
-#[derive(Clone, Copy)]
-pub struct PredictionUse<'p> {
-    pub script: &'p ScriptPrediction,
-    /// True if the real run of the script would make this change, and false if it only reads or previews.
-    pub is_step: bool,
-}
+type ClusterPredictions = Mutex<HashMap<ClusterId, ClusterPrediction>>;
 
 pub struct ClusterPrediction {
     /// The last observation, without the effects.
@@ -57,21 +47,26 @@ impl ClusterPrediction {
     }
 }
 
+/// Returns the predictions of the script, if the call is part of its dry run.
+fn find_clusters<'c>(ctx: &'c CallContext<'_>) -> Option<&'c ClusterPredictions> {
+    ctx.prediction?.script.clusters.get_or_init(|| Box::<ClusterPredictions>::default()).downcast_ref()
+}
+
 /// Returns the prediction for the cluster of a call, once the script has observed that cluster.
 pub fn find_prediction<'c>(ctx: &'c CallContext<'_>) -> Option<MappedMutexGuard<'c, ClusterPrediction>> {
-    let script = ctx.prediction?.script;
+    let clusters = find_clusters(ctx)?;
     let id = match ctx.replay() {
         Some(replay) => replay.lock().facts.view.cluster_id,
         None => ctx.cluster.as_ref()?.cluster_id()?,
     };
 
-    MutexGuard::try_map(script.0.lock(), |clusters| clusters.get_mut(&id)).ok()
+    MutexGuard::try_map(clusters.lock(), |clusters| clusters.get_mut(&id)).ok()
 }
 
 pub(crate) fn predict_members(ctx: &CallContext<'_>, real: ClusterView) -> ClusterView {
-    let Some(usage) = ctx.prediction else { return real };
+    let Some(clusters) = find_clusters(ctx) else { return real };
 
-    let mut clusters = usage.script.0.lock();
+    let mut clusters = clusters.lock();
     let prediction = clusters.entry(real.cluster_id).or_insert_with(|| ClusterPrediction {
         real: real.clone(),
         effects: Vec::new(),

@@ -30,8 +30,8 @@ use etcdsh_observe::call::confirmation::{AskFn, PendingConfirmation, YES};
 use etcdsh_observe::call::context::{CallContext, ClosureFn, EditorFn, InputFn, NotRecorded, SecretFn, refuse_secret};
 use etcdsh_observe::call::data_source::DataSource;
 use etcdsh_observe::call::operation::CatalogueEntry;
+use etcdsh_observe::call::script::{PredictionUse, SimulatedPrograms};
 use etcdsh_observe::call::spec::{Capability, HostReading, OperationEffect, OperationSpec, OperationTarget};
-use etcdsh_observe::prediction::PredictionUse;
 use etcdsh_observe::replaced_cluster::warn_if_replaced;
 use etcdsh_observe::replay::Replay;
 use etcdsh_observe::unreachable_cluster::{advise_start, find_other_members, is_no_response};
@@ -106,6 +106,22 @@ pub fn refuse_multiple_clusters(spec: &OperationSpec) -> Error {
         names.join(", ")
     );
     BadArgument::invalid("profiles", problem, help).into()
+}
+
+/// Refuses a call of a test that would set up this host. An operation that exists to run a program simulates it.
+fn check_simulated(entry: &CatalogueEntry, dirs: &CallerDirs, args: &Record) -> Result<()> {
+    let has_real_effects = match entry.spec.capability {
+        Capability::Exec => false,
+        Capability::Files => true,
+        _ => entry.required_capability(dirs, args) == Capability::Exec,
+    };
+    if !has_real_effects {
+        return Ok(());
+    }
+
+    let name = entry.spec.name;
+    Err(NotRecorded(format!("`{name}` would make changes on this host, which is not allowed in a test or a replay"))
+        .into())
 }
 
 async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) -> Result<OperationOutput> {
@@ -250,7 +266,7 @@ pub struct OperationCall<'a> {
     /// Present if the call sees the cluster as the earlier changes of a script's dry run would have left it.
     pub prediction: Option<PredictionUse<'a>>,
     /// Present if the closures have no real effects, so that they can be called on a recording.
-    pub simulated_runs: Option<etcdsh_observe::call::context::SimulatedRunsFn<'a>>,
+    pub simulated_runs: Option<&'a dyn SimulatedPrograms>,
     /// Stops the closure that is running, if the caller can do that.
     pub stop_closure: Option<etcdsh_observe::call::context::StopFn>,
 }
@@ -334,6 +350,15 @@ impl OperationRunner {
     /// # Errors
     /// The operation failed.
     pub fn run_call(&self, mut call: OperationCall<'_>) -> Result<OperationOutput> {
+        if call.simulated_runs.is_some() {
+            check_simulated(call.entry, call.dirs, &call.args)?;
+        }
+        if let Some(DataSource::Cluster(profile)) = &mut call.source
+            && let Some(prediction) = call.prediction
+        {
+            prediction.predict_profile(profile);
+        }
+
         if let Some(profile) = self.find_local_etcd(&call)? {
             call.source = Some(DataSource::Cluster(profile));
         }
@@ -508,5 +533,21 @@ impl OperationRunner {
     pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         // The caller may be a closure that an outer call runs; see `CallContext::call_closure`.
         self.runtime.block_on(work)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn simulation_maintains_its_sandbox_but_installs_no_timer() {
+        let entry = crate::catalogue::find_entry("maintain").unwrap();
+        let dirs = CallerDirs::from_env("/".into(), |_| None);
+        let mut args = Record::new();
+        check_simulated(entry, &dirs, &args).unwrap();
+
+        args.insert("install", true);
+        assert_eq!(check_simulated(entry, &dirs, &args).unwrap_err().code(), codes::NOT_RECORDED);
     }
 }

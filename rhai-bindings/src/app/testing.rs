@@ -177,6 +177,7 @@ impl CommandRunner {
         let mut setup = self.session_setup(Record::new(), setting.capabilities.clone());
         setup.dirs.state = directory.path().join("state");
         setup.dirs.config = directory.path().join("config");
+        setup.dirs.system_config = directory.path().join("system.toml");
         setup.env = Box::new(|_| None);
         setup.script_path = Some(test.source.clone());
         setup.print = collect_lines(printed);

@@ -18,7 +18,7 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::frontend::fail_on::VerdictDemand;
 use etcdsh_core::member::MemberRef;
-use etcdsh_core::observe::prediction::PredictionUse;
+use etcdsh_core::observe::call::script::{PredictionUse, SimulatedPrograms};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout};
 use etcdsh_core::report::OperationOutput;
@@ -137,7 +137,6 @@ fn run_operation(
         simulation.start_added(session)?;
     }
 
-    let count_runs = || simulation.map_or(0, |simulation| simulation.run_count());
     let editor = |path: &Path| -> Result<()> {
         check_allowed(session, Capability::Exec, "an editor")?;
         open_editor(&session.setup.dirs, path)
@@ -151,7 +150,7 @@ fn run_operation(
         &demand,
         OperationCall {
             source: source.clone(),
-            simulated_runs: simulation.is_some().then_some(&count_runs),
+            simulated_runs: simulation.map(|simulation| &**simulation as &dyn SimulatedPrograms),
             stop_closure,
             closures: &closures,
             secrets: &|what| read_secret(&session.interrupt, what),

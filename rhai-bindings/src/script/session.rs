@@ -12,7 +12,7 @@ use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::ErrorInfo;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationRunner;
-use etcdsh_core::observe::prediction::ScriptPrediction;
+use etcdsh_core::observe::call::script::ScriptPrediction;
 use etcdsh_core::profile::{self, SettingLayers};
 use etcdsh_core::spec::Capability;
 use etcdsh_core::units::{UtcTimestamp, escape_text};

@@ -9,14 +9,16 @@ use std::time::Duration;
 use etcdsh_core::Replay;
 use etcdsh_core::args::{Args, BadArgument};
 use etcdsh_core::backup::recorded::set_backup_age;
-use etcdsh_core::catalogue::find_entry;
+use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::change::replay_faults;
 use etcdsh_core::codes;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{Error, ErrorInfo, Result};
 use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::observe::call::script::{AssumedOutput, SimulatedPrograms};
 use etcdsh_core::rpc::AlarmKind;
+use etcdsh_core::spec::{Capability, OperationSpec};
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_text};
 use etcdsh_core::value::{Record, Value};
 use parking_lot::Mutex;
@@ -91,8 +93,21 @@ enum SimulationError {
     NoAnswer(&'static str),
 }
 
-/// The functions that can be given an answer.
-const ASSUMABLE_FUNCTIONS: [&str; 7] = ["run", "webhook", "env", "read_file", "file_exists", "ask", "confirm"];
+/// The functions whose whole result can be assumed.
+const INPUT_FUNCTIONS: [&str; 5] = ["env", "read_file", "file_exists", "ask", "confirm"];
+
+/// Lists the functions of whose result single fields can be assumed. They include each operation that runs a program.
+fn list_effect_functions() -> Vec<String> {
+    let mut names = vec!["run".to_owned(), "webhook".to_owned()];
+    let operations = CATALOGUE.iter().filter(|entry| entry.spec.capability == Capability::Exec);
+    names.extend(operations.map(|entry| entry.spec.to_identifier()));
+    names
+}
+
+fn format_program(args: &Record) -> String {
+    let words = args.get("words").and_then(Value::as_list).unwrap_or_default();
+    shell_words::join(words.iter().filter_map(Value::as_text))
+}
 
 impl Simulation {
     pub fn new(cluster: SimulatedCluster, is_test: bool, notify: PrintFn) -> Arc<Self> {
@@ -106,10 +121,6 @@ impl Simulation {
             others: Mutex::default(),
             added: Mutex::default(),
         })
-    }
-
-    pub fn run_count(&self) -> usize {
-        self.runs.load(Ordering::Relaxed)
     }
 
     /// Returns the names of the clusters that a test has added.
@@ -227,11 +238,9 @@ impl Simulation {
         let read_text = |name: &str| args.get(name).and_then(Value::as_text).unwrap_or_default();
         let (effect, result): (_, Vec<(_, Value)>) = match function {
             "run" => {
-                let words = args.get("words").and_then(Value::as_list).unwrap_or_default();
-                let line = shell_words::join(words.iter().filter_map(Value::as_text));
                 let result =
                     [("success", true.into()), ("status", 0.into()), ("stdout", "".into()), ("stderr", "".into())];
-                (format!("run {line}"), result.into())
+                (format!("run {}", format_program(args)), result.into())
             }
             "webhook" => {
                 let url = WebhookUrl::parse(read_text("url")).map(|url| url.to_string()).unwrap_or_default();
@@ -240,13 +249,47 @@ impl Simulation {
             _ => (format!("write {}", read_text("path")), Vec::new()),
         };
 
+        self.add_effect(function, args, &effect);
+        if result.is_empty() { Value::Null } else { Value::Record(result.into_iter().collect()) }
+    }
+
+    fn add_effect(&self, function: &str, args: &Record, description: &str) {
         // This message is not output of the script, so a write error does not stop the script.
-        let _ = (self.notify)(&escape_text(&format!("simulated: would {effect}")));
+        let _ = (self.notify)(&escape_text(&format!("simulated: would {description}")));
         let mut effect = args.clone();
         effect.insert("function", function);
         self.effects.lock().push(effect);
+    }
 
-        if result.is_empty() { Value::Null } else { Value::Record(result.into_iter().collect()) }
+    fn take_answer(&self, function: &str) -> Option<Value> {
+        let mut answers = self.answers.lock();
+        let position = answers.iter().position(|(name, _)| name == function)?;
+        Some(answers.remove(position).1)
+    }
+}
+
+impl SimulatedPrograms for Simulation {
+    fn run_count(&self) -> usize {
+        self.runs.load(Ordering::Relaxed)
+    }
+
+    fn simulate_program(&self, operation: &OperationSpec, args: &Record) -> AssumedOutput {
+        let function = operation.to_identifier();
+        self.add_effect(&function, args, &format!("run {} with {function}", format_program(args)));
+
+        let answer = self.take_answer(&function);
+        let field = |name: &str| answer.as_ref()?.as_record()?.get(name);
+        let status = match (field("status"), field("success")) {
+            (Some(Value::Int(status)), _) => *status,
+            (_, Some(Value::Bool(false))) => 1,
+            _ => 0,
+        };
+        if status == 0 {
+            self.runs.fetch_add(1, Ordering::Relaxed);
+        }
+
+        let read_text = |name: &str| field(name).and_then(Value::as_text).unwrap_or_default().to_owned();
+        AssumedOutput { status, stdout: read_text("stdout"), stderr: read_text("stderr") }
     }
 }
 
@@ -262,12 +305,7 @@ impl ScriptIo for Simulation {
     }
 
     fn intercept_call(&self, function: &'static str, args: &Record) -> Option<Result<Value>> {
-        let assumed = {
-            let mut answers = self.answers.lock();
-            answers.iter().position(|(name, _)| name == function).map(|at| answers.remove(at).1)
-        };
-
-        match (function, assumed) {
+        match (function, self.take_answer(function)) {
             ("env" | "read_file" | "file_exists" | "ask" | "confirm", Some(answer)) => Some(Ok(answer)),
             ("env", None) => None,
             ("read_file", None) => self.find_written(args.get("path")).map(|text| Ok(text.into())),
@@ -343,14 +381,14 @@ const FUNCTIONS: &[SimulationFunction] = &[
     (
         "assume_answer",
         &["function: string", "answer: any"],
-        "Sets the result of the next call of `run`, `webhook`, `env`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
-         `run` and `webhook`, pass a map with the fields that differ from a successful result.",
+        "Sets the result of the next call of `run`, `member_exec`, `webhook`, `env`, `read_file`, `file_exists`, `ask` or `confirm` in a test or replay. For \
+         the first three, pass a map with the fields that differ from a successful result.",
         assume_answer,
     ),
     (
         "effects",
         &[],
-        "Returns the calls of `run`, `webhook` and `write_file` that a test or replay has simulated, as maps with `function` and the arguments.",
+        "Returns the calls of `run`, `member_exec`, `webhook` and `write_file` that a test or replay has simulated, as maps with `function` and the arguments.",
         |call| Ok(Value::List(call.simulation.effects.lock().iter().cloned().map(Value::Record).collect())),
     ),
 ];
@@ -360,13 +398,15 @@ const ASSUME_CLUSTER: &str = "Adds a cluster for `connect(name)`: another sandbo
 
 fn assume_answer(call: &SimulatedCall<'_>) -> Result<Value> {
     let function = call.read_text("function")?;
-    if !ASSUMABLE_FUNCTIONS.contains(&function) {
-        let help = format!("use one of {}", ASSUMABLE_FUNCTIONS.join(", "));
+    let effect_functions = list_effect_functions();
+    let has_effect = effect_functions.iter().any(|name| name == function);
+    if !has_effect && !INPUT_FUNCTIONS.contains(&function) {
+        let help = format!("use one of {}, {}", effect_functions.join(", "), INPUT_FUNCTIONS.join(", "));
         return Err(BadArgument::invalid("function", "is not supported by assume_answer", help).into());
     }
 
     let answer = call.args.get("answer").cloned().unwrap_or(Value::Null);
-    if ["run", "webhook"].contains(&function) && answer.as_record().is_none() {
+    if has_effect && answer.as_record().is_none() {
         let help = "pass the fields of the result: #{ stdout: \"…\" }";
         return Err(BadArgument::invalid("answer", "is not a map", help).into());
     }

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::call::confirmation::PendingConfirmation;
 use crate::call::data_source::DbFile;
-use crate::prediction::PredictionUse;
+use crate::call::script::{PredictionUse, SimulatedPrograms};
 use crate::replay::Replay;
 
 /// Token that Ctrl-C cancels; each call has its own.
@@ -118,9 +118,6 @@ pub enum ClosureStop {
     Kill,
 }
 
-/// Returns the number of programs that a test or a replay has only pretended to run.
-pub type SimulatedRunsFn<'a> = &'a dyn Fn() -> usize;
-
 /// Reads the standard input of the caller, up to a number of bytes.
 pub type InputFn<'a> = &'a dyn Fn(usize) -> std::io::Result<Vec<u8>>;
 /// Asks the user for a secret. The argument describes the secret.
@@ -167,7 +164,7 @@ pub struct CallContext<'a> {
     /// Present if the call sees the cluster as the earlier changes of a script's dry run would have left it.
     pub prediction: Option<PredictionUse<'a>>,
     /// Present if the closures have no real effects, so that they can be called on a recording.
-    pub simulated_runs: Option<SimulatedRunsFn<'a>>,
+    pub simulated_runs: Option<&'a dyn SimulatedPrograms>,
     pub stop_closure: Option<StopFn>,
     /// Held by a change that shares the lock of another run, so that the others wait.
     pub turn: Arc<OnceLock<etcdsh_base::file::LockedFile>>,

@@ -1,7 +1,5 @@
 //! The operation `member exec`.
 
-use std::sync::OnceLock;
-
 use etcdsh_base::args::{Kind, Typed};
 use etcdsh_base::units::escape_text;
 use etcdsh_base::value::to_value;
@@ -9,6 +7,7 @@ use etcdsh_change::ChangeOptions;
 use etcdsh_change::actions::RunProgram;
 use etcdsh_change::engine::run_on_hosts;
 use etcdsh_change::member_hosts::find_host_name;
+use etcdsh_observe::call::script::AssumedOutput;
 use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
 use itertools::Itertools;
 
@@ -87,6 +86,23 @@ record! {
     }
 }
 
+impl ExecReport {
+    fn new(member: String, status: i64, stdout: String, stderr: String) -> Self {
+        let success = status == 0;
+        ExecReport {
+            member,
+            status,
+            success,
+            stdout,
+            stderr,
+            summary: String::new(),
+            changed: true,
+            ok: true,
+            change_id: None,
+        }
+    }
+}
+
 pub(crate) struct MemberExec;
 
 impl Operation for MemberExec {
@@ -95,7 +111,8 @@ impl Operation for MemberExec {
         summary: "Run a program on the host of a member.",
         details: "The program runs with the ssh, sudo or kubectl of the profile, without a terminal or input. No shell \
                   interprets its words. The member may be stopped, and the cluster needs no quorum. The command fails \
-                  if the program does.\n\n\
+                  if the program does. The output is read as text; on the command line, -o raw prints only that, for a \
+                  pipe or a variable.\n\n\
                   Nothing checks what the program does, so stop a member with `member stop` instead. The journal has \
                   the words and the exit code, but not the output.",
         search: &["ssh", "shell", "execute"],
@@ -126,28 +143,24 @@ impl Operation for MemberExec {
         let (name, view) = find_target(ctx, &args.member).await?;
         let place = format!("{} of {}", escape_word(&name), ctx.name_source());
 
-        let output = Arc::new(OnceLock::new());
-        let action = RunProgram { name: name.clone(), words, time_limit: args.wait, output: Arc::clone(&output) };
-        let plan = ChangePlan::new(Self::SPEC.name, &view).with_step(action, command.clone());
-        let options = ChangeOptions { dry_run: args.dry_run, allow: Vec::new(), wait: ElapsedTime(0), yes: false };
-        let run = run_on_hosts(ctx, plan, &view, &options, None).await?;
+        let mut report = match ctx.simulated_runs {
+            Some(programs) if !args.dry_run => {
+                let mut call = Record::new();
+                call.insert("member", name.as_str());
+                call.insert("words", Value::List(words.into_iter().map(Value::Text).collect()));
 
-        let output = output.get().cloned().unwrap_or_default();
-        let summary = if args.dry_run {
+                let AssumedOutput { status, stdout, stderr } = programs.simulate_program(&Self::SPEC, &call);
+                ExecReport::new(name, status, stdout, stderr)
+            }
+            _ => {
+                let action = RunProgram { name, words, time_limit: args.wait, output: Arc::default() };
+                run_program(ctx, &view, action, &command, args.dry_run).await?
+            }
+        };
+        report.summary = if args.dry_run {
             format!("Dry run: {place} would run: {command}")
         } else {
-            format!("Exit code {} on {place}: {command}", output.code)
-        };
-        let report = ExecReport {
-            member: name,
-            status: output.code.into(),
-            success: output.code == 0,
-            stdout: output.stdout_text(),
-            stderr: output.stderr,
-            summary,
-            changed: run.changed,
-            ok: true,
-            change_id: run.change_id,
+            format!("Exit code {} on {place}: {command}", report.status)
         };
 
         if !report.success && !args.no_check {
@@ -160,6 +173,31 @@ impl Operation for MemberExec {
         let output = report.stdout.lines().chain(report.stderr.lines()).join("\n");
         Some(ResultScreen::new(&report.summary).with_part(ScreenPart::Verbatim(output)))
     }
+}
+
+async fn run_program(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    action: RunProgram,
+    command: &str,
+    dry_run: bool,
+) -> Result<ExecReport> {
+    let member = action.name.clone();
+    let output = Arc::clone(&action.output);
+    let plan = ChangePlan::new(MemberExec::SPEC.name, view).with_step(action, command.to_owned());
+    let options = ChangeOptions { dry_run, allow: Vec::new(), wait: ElapsedTime(0), yes: false };
+    let run = run_on_hosts(ctx, plan, view, &options, None).await?;
+
+    let output = output.get().cloned().unwrap_or_default();
+    let stdout = output.stdout_text();
+    if stdout.contains(char::REPLACEMENT_CHARACTER) {
+        ctx.warn(
+            "the output is not text, so some bytes were replaced; to copy such data, encode it with base64".to_owned(),
+        );
+    }
+
+    let report = ExecReport::new(member, output.code.into(), stdout, output.stderr);
+    Ok(ExecReport { changed: run.changed, change_id: run.change_id, ..report })
 }
 
 /// Returns the name of the member, and the cluster as far as the journal needs it.

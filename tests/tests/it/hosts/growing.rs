@@ -113,6 +113,12 @@ fn cluster_grows_from_localhost_to_five_and_shrinks_to_three() {
     let add_flag = "sed -i '/^ExecStart/s/$/ --initial-cluster-state=new/' /etc/systemd/system/etcd.service";
     machines.run_shell(5, &format!("{add_flag}; systemctl disable --now etcd"));
 
+    let script = r#"options(#{ dry_run: true });
+        etcd.member_add("infra2", #{ start: true, ssh: "root@10.99.0.2" });
+        etcd.member_exec("infra2", ["true"]).changed"#;
+    let dry_run = ProgramOutput::run(machines.command(find_program("etcdsh")).args(["eval", script]));
+    assert_eq!(dry_run.parse_json(), false);
+
     check_no_write_lost(machines, &[1, 2, 3, 5], &[3, 4, 5], || {
         carry_out(machines, &format_join(2));
         carry_out(machines, "member add infra3 --start --ssh ops@10.99.0.3");

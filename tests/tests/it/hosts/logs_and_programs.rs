@@ -78,6 +78,10 @@ fn stopped_member_is_reached_over_ssh(#[case] kind: HostKind) {
     command.args(["member", "exec", "infra2", "--profile", "prod", "-o", "raw", "--"]).args(WORDS);
     assert_eq!(ProgramOutput::run(&mut command).stdout, PRINTED);
 
+    let mut command = fleet.cluster.command(find_program("etcdsh"));
+    let binary = ProgramOutput::run(command.args(["member", "exec", "infra2", "-P", "prod", "--", "printf", r"\377"]));
+    assert!(binary.stderr.contains("base64"), "{binary:?}");
+
     let words = json!(WORDS);
     assert_eq!(fleet.run_rhai(&format!("etcd.member_exec(\"infra2\", {words})"))["stdout"], PRINTED);
     assert_eq!(fleet.run_nu(&format!("etcd member exec -P prod infra2 {words}"))["stdout"], PRINTED);

@@ -137,6 +137,48 @@ fn each_test_gets_a_new_sandbox() {
     assert!(!home.caller_dirs().state.exists());
 }
 
+const PROGRAMS_ON_HOSTS: &str = r#"
+    assert(etcd.member_exec("infra1", ["touch", "TRACE"]).success);
+    etcd.member_exec("infra1", ["true"], #{ dry_run: true });
+    assert_eq(effects(), [#{ "function": "member_exec", member: "infra1", words: ["touch", "TRACE"] }]);
+
+    assume_answer("member_exec", #{ status: 3, stdout: "inactive" });
+    let result = etcd.member_exec("infra1", ["true"], #{ no_check: true });
+    assert_eq([result.success, result.stdout], [false, "inactive"]);
+    assume_answer("member_exec", #{ success: false });
+    assert_throws("command_failed", || etcd.member_exec("infra1", ["true"]));
+
+    assert_throws("not_recorded", || etcd.profile_init(#{ ssh: ["new.invalid"] }));
+    let new_host = #{ start: true, ssh: "new.invalid", peer_urls: ["https://127.0.0.1:1"] };"#;
+
+#[test]
+fn tests_reach_no_host_and_no_profile() {
+    let etcd = etcdsh_tests::find_etcd("3.6").program("etcd").display().to_string();
+    let home = TestHome::new();
+    let trace = home.path().join("trace").display().to_string();
+    home.write_file("prod.json", &read_sample());
+    home.write_file("ssh", &format!("#!/bin/sh\ntouch {trace}"));
+    std::fs::set_permissions(home.path().join("ssh"), PermissionsExt::from_mode(0o700)).unwrap();
+
+    let on_sandbox = r#"assert_throws("invalid_argument", || etcd.member_add("infra4", new_host));"#;
+    let on_recording = r#"
+        etcd.rolling_restart(#{ reboot: true });
+        etcd.member_add("infra4", new_host);
+        etcd.member_remove("infra2", #{ retire: true });"#;
+    for (options, steps) in
+        [(vec!["--sandbox", "--etcd", &etcd], on_sandbox), (vec!["--replay", "prod.json"], on_recording)]
+    {
+        let programs = PROGRAMS_ON_HOSTS.replace("TRACE", &trace);
+        home.write_file("a_test.rhai", &format!("fn test_hosts() {{ {programs} {steps} }}"));
+
+        let mut command = home.command(find_program("etcdsh"));
+        command.current_dir(home.path()).env("PATH", format!("{}:/usr/bin:/bin", home.path().display()));
+        let output = ProgramOutput::run(command.arg("test").args(options));
+        assert!(output.stdout.contains("1 passed; 0 failed"), "{output:?}");
+        assert!(!home.path().join("trace").exists());
+    }
+}
+
 /// A recording of form 1: three members of a sandbox, with one backup. It must stay readable.
 fn read_sample() -> String {
     std::fs::read_to_string(work_tree_root().join("tests/replay/three.json")).unwrap()

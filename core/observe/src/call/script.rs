@@ -1,0 +1,60 @@
+//! What a script lends to its calls: the state of its dry run, and the programs of a test.
+
+use std::any::Any;
+use std::collections::HashMap;
+use std::sync::OnceLock;
+
+use etcdsh_base::value::Record;
+use etcdsh_client::profile::{HostsConfig, Profile};
+use parking_lot::Mutex;
+
+use crate::call::spec::OperationSpec;
+
+/// What the changes of one script would have done.
+#[derive(Default)]
+pub struct ScriptPrediction {
+    /// The effects on each cluster. Their type belongs to `prediction`, because a call knows nothing of views.
+    pub(crate) clusters: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// The hosts of each profile to which a change would have added one.
+    hosts: Mutex<HashMap<String, Option<HostsConfig>>>,
+}
+
+/// The part of a call in the dry run of its script.
+#[derive(Clone, Copy)]
+pub struct PredictionUse<'p> {
+    pub script: &'p ScriptPrediction,
+    /// True if the real run of the script would make this change, and false if it only reads or previews.
+    pub is_step: bool,
+}
+
+impl PredictionUse<'_> {
+    /// Keeps the hosts of a profile for the later calls, if the real run would store them.
+    pub fn record_hosts(self, profile: &Profile) {
+        if self.is_step {
+            self.script.hosts.lock().insert(profile.display_name(), profile.hosts.clone());
+        }
+    }
+
+    /// Gives a profile the hosts that the earlier steps would have added.
+    pub fn predict_profile(self, profile: &mut Profile) {
+        if let Some(hosts) = self.script.hosts.lock().get(&profile.display_name()) {
+            profile.hosts.clone_from(hosts);
+        }
+    }
+}
+
+/// Stands in for the user's programs in a test or a replay.
+pub trait SimulatedPrograms {
+    /// Returns the number of programs that have succeeded.
+    fn run_count(&self) -> usize;
+
+    /// Records the program of an operation, which is in the argument `words`, and returns its assumed output.
+    fn simulate_program(&self, operation: &OperationSpec, args: &Record) -> AssumedOutput;
+}
+
+/// What a simulated program returns.
+pub struct AssumedOutput {
+    pub status: i64,
+    pub stdout: String,
+    pub stderr: String,
+}
