@@ -3,6 +3,7 @@
 //!
 //! [`Action`]: crate::actions::Action
 
+mod hook_cluster;
 pub mod journal;
 pub mod left_stopped;
 pub mod lock;

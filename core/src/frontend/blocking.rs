@@ -21,7 +21,7 @@ use etcdsh_base::report::OperationOutput;
 use etcdsh_base::stream::panic_error;
 use etcdsh_base::units::UtcTimestamp;
 use etcdsh_base::value::{Record, Value, parse_elapsed};
-use etcdsh_change::engine::shared_lock::take_turn;
+use etcdsh_change::engine::shared_lock::{check_default_cluster, take_turn};
 use etcdsh_change::report::interrupted_after_end;
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::Cluster;
@@ -352,6 +352,11 @@ impl OperationRunner {
     pub fn run_call(&self, mut call: OperationCall<'_>) -> Result<OperationOutput> {
         if call.simulated_runs.is_some() {
             check_simulated(call.entry, call.dirs, &call.args)?;
+        }
+        if let Some(DataSource::Cluster(profile)) = &call.source
+            && call.entry.spec.target.needs_source(&call.args)
+        {
+            check_default_cluster(profile, call.dirs)?;
         }
         if let Some(DataSource::Cluster(profile)) = &mut call.source
             && let Some(prediction) = call.prediction

@@ -105,7 +105,8 @@ declare_codes! {
         remedy: "Choose another name, or pass `--force` to replace its endpoints, TLS files and hosts.",
     }
     PROFILE_REQUIRED = "profile_required" {
-        meaning: "A command that can change a cluster does not use a discovered etcd without a profile.",
+        meaning: "A command that can change a cluster does not use a discovered etcd without a profile. Inside a \
+                  hook or `change lock`, no command uses a default cluster that differs from that of the run.",
         remedy: "Write a profile with `profile init`, or name the cluster with `--profile` or `--endpoints`.",
     }
     PROGRAM_NOT_FOUND = "program_not_found" {

@@ -11,15 +11,18 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::{FileWriteError, LockedFile};
 use etcdsh_base::id::ClusterId;
 use etcdsh_base::wait::{WaitStatus, poll_until};
+use etcdsh_client::profile::Profile;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::view::ClusterView;
 use serde::{Deserialize, Serialize};
 
 use super::find_lock_obstacle;
+use super::hook_cluster::HookCluster;
 use super::lock::{ChangeLock, LocalLock, LockRequest, is_lock_lost};
 
 /// The environment variable with the scopes around a program.
@@ -40,6 +43,8 @@ struct LockScope {
     /// The run that the key names; none if etcd could not hold the lock.
     holder: Option<String>,
     file: PathBuf,
+    /// Present around a hook, and around the command of `change lock`.
+    cluster: Option<HookCluster>,
 }
 
 /// Lists the environment variables for the commands and programs of the running closure.
@@ -58,11 +63,18 @@ pub fn list_closure_variables() -> Vec<(&'static str, String)> {
     variables
 }
 
+fn run_in_scopes<T>(scopes: Vec<LockScope>, closure: impl FnOnce() -> T) -> T {
+    let outer = THREAD_SCOPES.replace(scopes);
+    let result = closure();
+    THREAD_SCOPES.set(outer);
+    result
+}
+
 /// Lists the scopes around a call, outermost first.
-fn list_scopes(ctx: &CallContext<'_>) -> Vec<LockScope> {
+fn list_scopes(dirs: &CallerDirs) -> Vec<LockScope> {
     let mut scopes = THREAD_SCOPES.with_borrow(Vec::clone);
     if scopes.is_empty()
-        && let Some(text) = ctx.caller_dirs().variables.read(LOCK_VARIABLE)
+        && let Some(text) = dirs.variables.read(LOCK_VARIABLE)
     {
         scopes = serde_json::from_str(&text).unwrap_or_default();
     }
@@ -72,14 +84,26 @@ fn list_scopes(ctx: &CallContext<'_>) -> Vec<LockScope> {
     scopes
 }
 
+/// Checks that a call inside a hook or `change lock` either names its cluster, or gets that of the run by default.
+pub fn check_default_cluster(profile: &Profile, dirs: &CallerDirs) -> Result<()> {
+    if ["profile", "endpoints", "discovery_srv"].iter().any(|flag| profile.find_flag(flag).is_some()) {
+        return Ok(());
+    }
+
+    match list_scopes(dirs).into_iter().rev().find_map(|scope| scope.cluster) {
+        Some(outer) => outer.check_same(profile),
+        None => Ok(()),
+    }
+}
+
 /// Returns whether a call is inside the run with this ID.
 pub(super) fn is_inside_run(ctx: &CallContext<'_>, run: &str) -> bool {
-    list_scopes(ctx).iter().any(|scope| scope.holder.as_deref() == Some(run))
+    list_scopes(ctx.caller_dirs()).iter().any(|scope| scope.holder.as_deref() == Some(run))
 }
 
 /// Excludes other restores on this host, unless the run around the call does that already.
 pub fn lock_for_restore(ctx: &CallContext<'_>) -> Result<Option<LocalLock>> {
-    if list_scopes(ctx).iter().any(|scope| scope.holder.is_none()) {
+    if list_scopes(ctx.caller_dirs()).iter().any(|scope| scope.holder.is_none()) {
         return Ok(None);
     }
     LocalLock::for_restore(&ctx.caller_dirs().state).map(Some)
@@ -90,7 +114,7 @@ pub async fn take_turn(ctx: &CallContext<'_>) -> Result<()> {
     if ctx.turn.get().is_some() {
         return Ok(());
     }
-    let Some(scope) = list_scopes(ctx).pop() else { return Ok(()) };
+    let Some(scope) = list_scopes(ctx.caller_dirs()).pop() else { return Ok(()) };
     let opened = OpenOptions::new().append(true).open(&scope.file);
     let file = opened.map_err(|source| FileWriteError::from_io("open", &scope.file, source))?;
 
@@ -124,7 +148,7 @@ impl RunLock {
     pub async fn join(ctx: &CallContext<'_>, cluster_id: ClusterId) -> Result<Self> {
         take_turn(ctx).await?;
 
-        let scopes = list_scopes(ctx);
+        let scopes = list_scopes(ctx.caller_dirs());
         let outer = scopes.iter().rfind(|scope| scope.cluster_id == cluster_id);
         let is_shared = outer.is_some();
         let holder = outer.and_then(|scope| scope.holder.clone());
@@ -166,24 +190,27 @@ impl RunLock {
         created.map_err(|source| FileWriteError::from_io("create", &file, source))?;
 
         self.own_file = Some(file.clone());
-        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder: self.holder.clone(), file });
+        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder: self.holder.clone(), file, cluster: None });
         Ok(())
     }
 
     /// Runs a closure of the caller inside the scope.
     pub fn share<T>(&self, closure: impl FnOnce() -> T) -> T {
-        let outer = THREAD_SCOPES.replace(self.scopes.clone());
-        let result = closure();
-        THREAD_SCOPES.set(outer);
-        result
+        run_in_scopes(self.scopes.clone(), closure)
     }
 
-    /// Also passes on the `--profile` of the call, so that the closure's commands do not go to the default cluster.
+    /// Also passes on the cluster and the `--profile` of the call, so that the closure's commands go to no other one.
     pub fn share_with_profile<T>(&self, ctx: &CallContext<'_>, closure: impl FnOnce() -> T) -> T {
-        let profile = ctx.require_settings().ok().and_then(|settings| settings.find_flag("profile"));
+        let settings = ctx.require_settings().ok();
+        let profile = settings.and_then(|settings| settings.find_flag("profile"));
+
+        let mut scopes = self.scopes.clone();
+        if let Some(own) = scopes.last_mut() {
+            own.cluster = settings.map(HookCluster::new);
+        }
 
         let outer = THREAD_PROFILE.replace(profile.map(str::to_owned));
-        let result = self.share(closure);
+        let result = run_in_scopes(scopes, closure);
         THREAD_PROFILE.set(outer);
         result
     }

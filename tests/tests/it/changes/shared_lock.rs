@@ -71,3 +71,36 @@ fn lost_lock_allows_only_the_start_of_a_stopped_member() {
     assert!(output.stdout == "lock_lost\ntrue\n" && output.stderr.contains("lock_lost"), "{output:?}");
     wait_until_healthy(&cluster, 3);
 }
+
+#[test]
+fn commands_inside_never_fall_back_to_another_cluster() {
+    let default = TestCluster::start("3.6", without_tls(1));
+    let locked = TestCluster::start("3.6", without_tls(1));
+    let url = locked.profile().endpoints[0].to_string();
+    let etcdsh = find_program("etcdsh").display().to_string();
+
+    for inner in ["put /a 1", "member exec infra1 true"] {
+        let output = run_shell(&default, &format!("$E change lock -e {url} a -- $E {inner} --events"));
+        assert!(!output.status.success() && output.stderr.contains("profile_required"), "{output:?}");
+    }
+
+    let script = format!(
+        r#"connect(#{{ endpoints: ["{url}"] }}).change_lock("a", || {{
+            assert_throws("profile_required", || etcd.put("/a", "1"));
+            run(["{etcdsh}", "put", "/a", "1"]).success
+        }}).result"#
+    );
+    assert_eq!(run_shell(&default, &format!("$E eval '{script}'")).parse_json(), false);
+
+    let closure = "{ try { etcd put /a 1 } catch {|error| $error.debug =~ profile_required } }";
+    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; (etcd change lock -e {url} a {closure}).result");
+    assert_eq!(default.run_nu(&script).parse_json(), true);
+    assert_eq!(default.run_etcdctl(&["get", "/a"]), "");
+
+    // A command may name any cluster, and its default may be that of the run.
+    let own_url = default.profile().endpoints[0].to_string();
+    let script =
+        format!("$E change lock -e {url} a -- $E put /a 1 -P sandbox; $E change lock -e {own_url} a -- $E get /a");
+    let output = run_shell(&default, &script);
+    assert!(output.status.success(), "{output:?}");
+}
