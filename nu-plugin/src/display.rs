@@ -12,7 +12,7 @@ use etcdsh_core::codes;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::output::display::ScreenEvents;
+use etcdsh_core::output::display::{ScreenEvents, list_log_events};
 use etcdsh_core::output::multi_cluster::overview::build_overview;
 use etcdsh_core::report::{OperationOutput, ReportShape};
 use etcdsh_core::screen::ResultScreen;
@@ -83,7 +83,9 @@ impl ResultDisplay {
         if let Some(screen) = screen
             && self.is_logged
         {
-            output.log_event(&OperationEvent::Summary { message: screen.answer.clone() });
+            for event in list_log_events(&self.entry.spec, screen) {
+                output.log_event(&event);
+            }
         }
     }
 

@@ -358,7 +358,7 @@ impl<'r> Executor<'r> {
                 continue;
             }
 
-            for &(step, number) in group {
+            for &(step, number) in group.iter().filter(|(step, _)| !self.is_skipped(&step.action)) {
                 self.ctx.send_event(&OperationEvent::Step {
                     number,
                     of: numbered.len(),

@@ -41,7 +41,7 @@ impl Operation for MetricsOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "metrics",
         summary: "Read the Prometheus metrics of the members.",
-        details: "The metrics are read where `doctor` reads them: at the address in `metrics` of the profile, at the \
+        details: "The metrics are read where `doctor` reads them: at the metrics URL in the profile, at the \
                   client port, or at the metrics port that the member's host names. No quorum is needed.\n\n\
                   A member whose metrics cannot be read causes a warning, and has one row without a value.",
         search: &["prometheus", "counter", "gauge", "histogram"],

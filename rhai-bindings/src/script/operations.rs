@@ -20,7 +20,7 @@ use etcdsh_core::frontend::fail_on::VerdictDemand;
 use etcdsh_core::member::MemberRef;
 use etcdsh_core::observe::call::script::{PredictionUse, SimulatedPrograms};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout};
+use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout, list_log_events};
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::spec::Capability;
 use etcdsh_core::value::{Record, Value};
@@ -216,7 +216,9 @@ fn run_with_screen(
         && let OperationOutput::Value(value) = &output
     {
         if is_reported {
-            (session.setup.events)(&OperationEvent::Summary { message: screen.answer.clone() });
+            for event in list_log_events(&entry.spec, &screen) {
+                (session.setup.events)(&event);
+            }
         }
         session.last_screen.keep(screen, value.clone(), entry.shape.columns());
     }

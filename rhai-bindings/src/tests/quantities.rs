@@ -75,6 +75,7 @@ fn comparison_without_a_meaning_is_an_error(#[case] left: &str, #[case] right: &
 )]
 #[case(r#"etcd.test_echo("a", #{ wait: max(age / 2, 0), size: row.size }).wait"#, "43200000000000")]
 #[case(r#"etcd.test_echo("a", #{ wait: row.span }).wait"#, "1500000000")]
+#[case(r#""+Inf".to_float() > 8.192"#, "true")]
 #[case(r#"[" 42\n".to_int(), "1.5".to_float(), parse_size("2kB"), 2.5.to_int()]"#, "[42, 1.5, 2000, 2]")]
 #[case("[format_size(row.size), format_duration(age), format_duration(0 - age)]", r#"["2.0 kB", "1 d", "-1 d"]"#)]
 fn calculations_have_their_result(#[case] script: &str, #[case] expected: &str) {

@@ -135,7 +135,7 @@ declare_codes! {
     }
     METRICS_UNREADABLE = "metrics_unreadable" {
         meaning: "The member's metrics cannot be read, so the checks that need them were skipped.",
-        remedy: "Compare `metrics` in the profile with the member's --listen-metrics-urls.",
+        remedy: "Compare the metrics URL in the profile with the member's --listen-metrics-urls.",
     }
     NO_TOLERANCE = "no_tolerance" {
         meaning: "The failure or the restart of one more voter would stop all writes.",

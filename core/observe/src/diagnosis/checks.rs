@@ -120,7 +120,7 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         _ => None,
     });
     if let Some(missing) = without_metrics {
-        let remedy = "with `hosts`, etcdsh reads the port of --listen-metrics-urls; otherwise set the metrics URLs under `metrics` in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
+        let remedy = "with `hosts`, etcdsh reads the port of --listen-metrics-urls; otherwise set the metrics URLs in the profile, for example [profiles.prod.metrics] infra1 = \"http://10.0.0.1:2381\"";
         add("metrics", format!("disk, peer connections and load were not checked for {missing}"), remedy);
     }
 
@@ -195,7 +195,7 @@ fn check_configured(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             && runs
         {
             let message = format!("cannot read the member's metrics: {why}");
-            let remedy = "compare `metrics` in the profile with the member's --listen-metrics-urls";
+            let remedy = "compare the metrics URL in the profile with the member's --listen-metrics-urls";
             found.push(
                 ClusterFinding::new(Warning, FindingCode::METRICS_UNREADABLE, message, remedy).for_member(member),
             );

@@ -42,6 +42,10 @@ fn failed_hook_leaves_its_member_stopped_until_the_run_is_resumed() {
     for (name, process) in list_process_ids(&cluster) {
         assert_eq!(process != processes[&name], name == follower, "{report:#}");
     }
+
+    let skipped = run_shell(&cluster, "$E rolling-restart --before 'echo skip' --while-stopped false");
+    assert!(skipped.status.success() && skipped.stderr.contains("step 1 of"), "{skipped:?}");
+    assert!(!skipped.stderr.contains("step 2 of"), "{skipped:?}");
 }
 
 #[test]

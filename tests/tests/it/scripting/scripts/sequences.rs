@@ -85,4 +85,7 @@ fn scripts_log_changes_and_fail_on_a_verdict() {
     let script =
         "[infra1] | each {|name| etcd can restart $name -P sandbox --fail-on never } | columns | first | to json";
     assert_eq!(cluster.run_nu(script).parse_json(), json!("allowed"));
+
+    let output = cluster.run_nu("etcd member remove infra3 --retire -P sandbox | ignore");
+    assert!(output.stderr.contains("Endpoints for clients"), "{output:?}");
 }
