@@ -40,6 +40,14 @@ impl ApprovedPlan {
     /// # Errors
     /// The refusals that were not allowed.
     pub fn check_step_again(&self, step: &PlanStep, view: &ClusterView) -> Result<(), PlanRefused> {
+        // The learner may have started while the run waited for the lock. No code overrides this.
+        if self.plan.removes_only_unstarted
+            && let ChangeAction::RemoveMember(removal) = &step.action
+            && view.get(removal.id).is_some_and(|listed| listed.member.has_started() || !listed.member.is_learner)
+        {
+            return Err(PlanRefused::stale_plan(self.plan.operation));
+        }
+
         let left = remove_allowed(check_step(&step.action, view, self.plan.steps.len() == 1), &self.allow);
         if left.is_empty() { Ok(()) } else { Err(PlanRefused { operation: self.plan.operation, refusals: left }) }
     }

@@ -178,6 +178,9 @@ pub struct ChangePlan {
     /// Set if the checks of the whole plan are repeated after each restart.
     #[serde(skip)]
     pub repeats_checks: bool,
+    /// Set if the caller has not asked for a removal, so that nothing but a learner that has never started may go.
+    #[serde(skip)]
+    pub removes_only_unstarted: bool,
     /// The value that the plan writes to a key.
     #[serde(skip)]
     pub new_value: Option<NewValue>,
@@ -218,6 +221,7 @@ impl ChangePlan {
             by_closure: false,
             refusals: Vec::new(),
             repeats_checks: false,
+            removes_only_unstarted: false,
             new_value: None,
             difference: None,
         }

@@ -11,7 +11,7 @@ pub(crate) mod replace;
 mod retire;
 pub(crate) mod start;
 pub(crate) mod stop;
-mod target;
+pub(crate) mod target;
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::parse_peer_urls;

@@ -19,6 +19,8 @@ use etcdsh_observe::view::{ClusterView, HostAccess, HostObservation, MemberView}
 
 use super::views::{args, data_of, host, readded_member, step_words, url, view, with_second_member};
 use crate::ops::member::replace::{Args, MemberReplace};
+use crate::ops::member::start::MemberStart;
+use crate::ops::member::target::MemberStepArgs;
 use crate::ops::rolling_restart::{self, RollingRestart};
 
 fn plan_words(view: &ClusterView, args: Args) -> String {
@@ -155,6 +157,37 @@ fn only_a_learner_that_the_plan_adds_gets_a_join_wal() {
         assert_eq!(step_words(&plan), format!("save_snapshot {steps}start_member promote_member {FINISH}"));
         approve_plan(plan, &view, &[]).unwrap();
     }
+}
+
+#[test]
+fn start_with_a_join_wal_removes_only_the_unstarted_learner_of_its_host() {
+    let build_view = |member: MemberView| {
+        let empty = host(2, HostProcessState::Stopped, DataOwner::None);
+        with_second_member(Some(member), HostObservation { joins_by_wal: true, ..empty })
+    };
+    let plan_start =
+        |view: &ClusterView| MemberStart::plan(view, MemberStepArgs { member: MemberRef("infra2".to_owned()) });
+
+    let mut learner = readded_member(7, TestMemberState::Unstarted, true);
+    let view = build_view(learner.clone());
+    let plan = plan_start(&view).unwrap();
+    let removal = plan.steps[0].clone();
+    assert_eq!((removal.action.word(), removal.action.target_member()), ("remove_member", Some(MemberId(7))));
+
+    let approved = approve_plan(plan, &view, &[RefusalCode::StalePlan]).unwrap();
+    approved.check_step_again(&removal, &view).unwrap();
+
+    for (state, is_learner) in
+        [(TestMemberState::Down, true), (TestMemberState::Down, false), (TestMemberState::Unstarted, false)]
+    {
+        let changed = build_view(readded_member(7, state, is_learner));
+        let refused = approved.check_step_again(&removal, &changed).unwrap_err();
+        assert_eq!(Error::from(refused).code(), "stale_plan");
+        assert!(!plan_start(&changed).is_ok_and(|plan| step_words(&plan).contains("remove_member")));
+    }
+
+    learner.member.peer_urls = vec![url(4)];
+    assert_eq!(plan_start(&build_view(learner)).unwrap_err().code(), "member_not_found");
 }
 
 /// The case of etcd issues 10254, 20269 and 21178: a member that has joined and lost its data never starts again under

@@ -212,6 +212,7 @@ fn plan_join(
             }
             let reason = "only a learner that the same run has added may get a join WAL";
             plan = plan.with_step(RemoveMember { id: member.id }, reason);
+            plan.removes_only_unstarted = true;
         }
 
         let add = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true };
