@@ -19,6 +19,7 @@ use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::profile::Profile;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::view::ClusterView;
+use etcdsh_observe::{ObserveDepth, observe_members};
 use serde::{Deserialize, Serialize};
 
 use super::find_lock_obstacle;
@@ -128,6 +129,18 @@ pub async fn take_turn(ctx: &CallContext<'_>) -> Result<()> {
 
     ctx.turn.get_or_init(|| LockedFile(file));
     Ok(())
+}
+
+/// Fails if the lock around a call is lost, for a change that does not observe the cluster itself.
+pub async fn check_outer_lock(ctx: &CallContext<'_>) -> Result<()> {
+    if list_scopes(ctx.caller_dirs()).is_empty() {
+        return Ok(());
+    }
+    take_turn(ctx).await?;
+
+    // The work on a host must go on while all members are stopped.
+    let Ok(view) = ctx.run_cancellable(observe_members(ctx, ObserveDepth::Reads)).await else { return Ok(()) };
+    RunLock::join(ctx, view.cluster_id).await?.check_held(ctx, &view).await
 }
 
 /// What a run holds of the change lock: its own, a share of that of the run around it, or nothing.

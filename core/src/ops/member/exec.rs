@@ -6,6 +6,7 @@ use etcdsh_base::value::to_value;
 use etcdsh_change::ChangeOptions;
 use etcdsh_change::actions::RunProgram;
 use etcdsh_change::engine::run_on_hosts;
+use etcdsh_change::engine::shared_lock::check_outer_lock;
 use etcdsh_change::member_hosts::find_host_name;
 use etcdsh_observe::call::script::AssumedOutput;
 use etcdsh_observe::state::gather::UNKNOWN_CLUSTER;
@@ -182,6 +183,10 @@ async fn run_program(
     command: &str,
     dry_run: bool,
 ) -> Result<ExecReport> {
+    if !dry_run {
+        Box::pin(check_outer_lock(ctx)).await?;
+    }
+
     let member = action.name.clone();
     let output = Arc::clone(&action.output);
     let plan = ChangePlan::new(MemberExec::SPEC.name, view).with_step(action, command.to_owned());

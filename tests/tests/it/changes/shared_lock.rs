@@ -62,8 +62,10 @@ fn lost_lock_allows_only_the_start_of_a_stopped_member() {
 
     let script = r#"etcd.change_lock("a", || {
         etcd.member_stop("infra2");
+        etcd.member_exec("infra2", ["true"]);
         etcd.lease_revoke(etcd.get("etcdsh/change").lease, #{ allow: ["lease_in_use"] });
         try { etcd.put("/a", "1"); } catch (error) { print(error.code); }
+        assert_throws("lock_lost", || etcd.member_exec("infra2", ["true"]));
         print(etcd.member_start("infra2").changed);
         etcd.member_stop("infra3");
     })"#;
