@@ -389,7 +389,7 @@ impl ChangeStopped {
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
         let is_full = self.source.code() == RefusalCode::SpaceNotFree.word();
         let is_resumable = !is_full && !matches!(&*self.operation, "import" | "txn" | "member exec");
-        if !is_resumable || (self.of <= 1 && help.is_some()) {
+        if !is_resumable || (self.of <= 1 && !self.by_closure && help.is_some()) {
             return help;
         }
         let Some(run) = self.run_id() else { return help };

@@ -274,7 +274,9 @@ pub(crate) fn plan_member_steps(
         steps.push(PlanStep { action: MoveLeader { to: next.member.id, from: Some(member.member.id) }.into(), reason });
     }
 
-    let why = if starts {
+    let why = if starts && matches!(action, ChangeAction::Maintenance(_)) {
+        "the member is stopped already"
+    } else if starts {
         "the member is stopped, so it only needs to be started"
     } else if member.member.is_learner {
         "the member is a learner and does not count towards quorum"

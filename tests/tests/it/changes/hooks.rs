@@ -46,6 +46,9 @@ fn failed_hook_leaves_its_member_stopped_until_the_run_is_resumed() {
     let skipped = run_shell(&cluster, "$E rolling-restart --before 'echo skip' --while-stopped false");
     assert!(skipped.status.success() && skipped.stderr.contains("step 1 of"), "{skipped:?}");
     assert!(!skipped.stderr.contains("step 2 of"), "{skipped:?}");
+
+    let only_step = run_shell(&cluster, &format!("$E rolling-restart -m {follower} --while-stopped false"));
+    assert!(only_step.stderr.contains("change resume"), "{only_step:?}");
 }
 
 #[test]
