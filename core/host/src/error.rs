@@ -19,7 +19,7 @@ pub enum HostError {
     #[error("on {place}, `{command}` failed with exit code {code}: {output}")]
     #[help(
         if command.starts_with("sudo ") && is_sudo_refusal(output),
-        "allow this command without a password in the sudoers file on that host; docs/guides/hosts.md lists the rules"
+        suggest_sudo_rule()
     )]
     #[help(
         if !command.starts_with("sudo ") && is_permission_error(output),
@@ -27,6 +27,9 @@ pub enum HostError {
     )]
     #[help("fix the cause of the failure on that host")]
     CommandFailed { place: String, command: String, code: i32, output: String },
+    #[error("on {place}, `{command}` failed with exit code {code}: the sudo rules do not permit this command")]
+    #[help(suggest_sudo_rule())]
+    SudoRuleMissing { place: String, command: String, code: i32 },
     #[error("on {place}, `{command}` did not finish within {timeout}")]
     #[info(retryable)]
     #[help("check the load on that host, then try again")]
@@ -221,11 +224,13 @@ fn is_permission_error(output: &str) -> bool {
         .any(|word| output.contains(word))
 }
 
-/// The output that stands for a refusal by `sudo -l`, which prints nothing.
-pub(crate) const SUDO_RULE_MISSING: &str = "the sudo rules do not permit this command";
+fn suggest_sudo_rule() -> String {
+    "allow this command without a password in the sudoers file on that host; docs/guides/hosts.md lists the rules"
+        .to_owned()
+}
 
 fn is_sudo_refusal(output: &str) -> bool {
-    ["password is required", "not allowed to", "sudoers", SUDO_RULE_MISSING].iter().any(|words| output.contains(words))
+    ["password is required", "not allowed to", "sudoers"].iter().any(|words| output.contains(words))
 }
 
 fn format_reason(output: &str) -> String {

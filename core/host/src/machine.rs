@@ -375,8 +375,10 @@ impl HostMachine {
 
         let user = HostMachine { sudo: false, ..self.clone() };
         let done = user.run_query(ctx, &[&["sudo", "-n", "-l", "--"], words].concat()).await?;
-        let stderr = crate::error::SUDO_RULE_MISSING.to_owned();
-        self.require_success(words, CommandOutput { stderr, ..done })?;
+        if done.code != 0 {
+            let command = [self.sudo_prefix(), words].concat().join(" ");
+            return Err(HostError::SudoRuleMissing { place: self.machine_name(), command, code: done.code }.into());
+        }
         Ok(())
     }
 

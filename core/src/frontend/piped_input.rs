@@ -208,7 +208,9 @@ impl PipedCall {
             return Ok(());
         }
 
-        let name = self.file_argument().ok_or_else(|| self.refuse_input("bytes"))?;
+        let name = self
+            .file_argument()
+            .ok_or_else(|| self.refuse_input("bytes", self.given_target().or(self.given_source())))?;
         let copy = self.streams.copy_input(dirs, &mut bytes)?;
         let record = if name == "db" { &mut self.settings } else { &mut self.args };
         record.insert(name, copy);
@@ -303,7 +305,7 @@ impl PipedCall {
     fn check_same_items(&self, items: impl Iterator<Item = Result<Value>>) -> Result<()> {
         let named = self.list_named_items();
         if named.is_empty() {
-            return Err(self.refuse_input("list"));
+            return Err(self.refuse_input("list", self.given_target()));
         }
 
         // The items themselves count as a column without a name.
@@ -337,7 +339,7 @@ impl PipedCall {
             Some(columns) => columns.values().any(|column| named.contains(column)),
             None => named.contains(&BTreeSet::new()),
         };
-        if is_same { Ok(()) } else { Err(self.refuse_input("list")) }
+        if is_same { Ok(()) } else { Err(self.refuse_input("list", self.given_target())) }
     }
 
     /// Returns the items of each argument that a list may repeat, and those of all positional ones together. If the
@@ -362,14 +364,9 @@ impl PipedCall {
         named
     }
 
-    fn refuse_input(&self, what: &'static str) -> Error {
+    fn refuse_input(&self, what: &'static str, conflicting: Option<&'static str>) -> Error {
         let operation = self.entry.spec.name;
         let accepted = self.entry.spec.input.map(PipedInput::describe);
-
-        let mut conflicting = self.given_target();
-        if conflicting.is_none() && what == "bytes" {
-            conflicting = self.given_source();
-        }
 
         match conflicting {
             Some(argument) => InputRefused::Conflict { operation, what, argument }.into(),

@@ -66,9 +66,11 @@ enum QuantityError {
     #[help("write a size as \"2GB\", a duration as \"90s\", \"5min\", \"24h\" or \"7d\", and a time as \"2026-12-20\"")]
     NoQuantity(String),
     #[error("cannot compare or combine a {expected} with {text:?}, which is a {found}")]
-    #[help(if *expected == "time", "subtract two times to get a duration: now() - time > \"24h\"")]
     #[help("write a size as \"2GB\", and a duration as \"90s\"")]
     OtherQuantity { expected: &'static str, text: String, found: &'static str },
+#[error("cannot compare or combine a time with {0:?}, which is a duration")]
+#[help("subtract two times to get a duration: now() - time > \"24h\"")]
+DurationForTime(String),
     #[error("{0:?} is ambiguous: the unit can mean minutes or megabytes")]
     #[help("use min for minutes, or MB for megabytes")]
     Ambiguous(String),
@@ -187,7 +189,7 @@ fn order_texts(left: &str, right: &str) -> Result<Ordering, QuantityError> {
     match (read_time(left), read_time(right), left, right) {
         (Some(left), Some(right), ..) => Ok(left.cmp(&right)),
         (Some(_), None, _, text) | (None, Some(_), text, _) if read_duration(text).is_some() => {
-            Err(QuantityError::OtherQuantity { expected: "time", text: quote(text), found: "duration" })
+            Err(QuantityError::DurationForTime(quote(text)))
         }
         _ => Ok(left.cmp(right)),
     }

@@ -47,7 +47,35 @@ const PAUSE_FACTOR: u32 = 10;
 /// it.
 const MAX_SEGMENTS_SIZE: u64 = 256 << 20;
 
-const ACCESS_CHANGED: &str = "users or roles have changed";
+/// Why a base snapshot is saved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BaseReason {
+    FirstBase,
+    MissingFile,
+    CorruptLog,
+    UnknownState,
+    RecipientsChanged,
+    ClusterChanged,
+    AccessChanged,
+    Age,
+    LargeSegments,
+}
+
+impl std::fmt::Display for BaseReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::FirstBase => "the change log begins with it",
+            Self::MissingFile => "a segment or base snapshot is missing",
+            Self::CorruptLog => "the last one cannot be continued",
+            Self::UnknownState => "the last one has no record of the members, the users and the recipients",
+            Self::RecipientsChanged => "the recipients have changed",
+            Self::ClusterChanged => "the members, the alarms or the etcd version have changed",
+            Self::AccessChanged => "users or roles have changed",
+            Self::Age => "the last one is older than `--base-every`",
+            Self::LargeSegments => "the segments have become larger than the last one",
+        })
+    }
+}
 
 pub(super) struct Housekeeper<'k> {
     ctx: &'k CallContext<'k>,
@@ -211,21 +239,21 @@ impl<'k> Housekeeper<'k> {
     }
 
     /// Returns the reason why a base snapshot needs a successor.
-    fn find_outdated(&self, base: &BaseSnapshot) -> Option<&'static str> {
+    fn find_outdated(&self, base: &BaseSnapshot) -> Option<BaseReason> {
         let settings = self.shared.settings();
         let state = self.state.as_ref().map(|(_, state)| state);
         if state.is_some() && base.state.cluster.is_empty() {
-            Some("the last one has no record of the members, the users and the recipients")
+            Some(BaseReason::UnknownState)
         } else if base.state.recipients != settings.hash_recipients() {
-            Some("the recipients have changed")
+            Some(BaseReason::RecipientsChanged)
         } else if read_clock().0 - base.time.0 >= settings.base_every.0 {
-            Some("the last one is older than `--base-every`")
+            Some(BaseReason::Age)
         } else if state.is_some_and(|state| state.cluster != base.state.cluster) {
-            Some("the members, the alarms or the etcd version have changed")
+            Some(BaseReason::ClusterChanged)
         } else if state.is_some_and(|state| state.access != base.state.access)
             && Instant::now() >= self.next_access_base
         {
-            Some(ACCESS_CHANGED)
+            Some(BaseReason::AccessChanged)
         } else {
             None
         }
@@ -238,7 +266,7 @@ impl<'k> Housekeeper<'k> {
         };
         let Some((log, writer)) = log.filter(|(log, _)| log.manifest.find_chain(id.chain).is_some()) else {
             self.shared.lock_state().lacks_base = true;
-            return self.save_base(spool, id, "the change log begins with it").await;
+            return self.save_base(spool, id, BaseReason::FirstBase).await;
         };
         self.shared.lock_state().lacks_base = false;
 
@@ -333,7 +361,7 @@ impl<'k> Housekeeper<'k> {
         let route = log.find_chain_route(chain, PastLimit::End);
         let Some(route) = route.filter(|route| route.revision >= chain.revision) else {
             self.last_pass = None;
-            let problem = "a segment or base snapshot is missing";
+            let problem = BaseReason::MissingFile;
             self.warn_once(format!("the change log has a gap, and a new base snapshot follows: {problem}"));
             return self.save_base(spool, id, problem).await;
         };
@@ -344,7 +372,7 @@ impl<'k> Housekeeper<'k> {
         let is_large = size > MAX_SEGMENTS_SIZE.max(route.base.size);
         let mut outdated = self.find_outdated(&route.base);
         if outdated.is_none() && is_large {
-            outdated = Some("the segments have become larger than the last one");
+            outdated = Some(BaseReason::LargeSegments);
         }
 
         let can_save = self.shared.lock_state().is_recording() && Instant::now() >= self.next_base;
@@ -369,7 +397,7 @@ impl<'k> Housekeeper<'k> {
         route: &RecoveryRoute,
         id: ChainId,
         is_last: bool,
-    ) -> Result<Option<&'static str>> {
+    ) -> Result<Option<BaseReason>> {
         let pending = self.shared.lock_state().unchecked;
         let is_covered = pending.is_some_and(|check| route.revision >= check.needed);
         let is_pending_due = is_covered && Instant::now() >= self.next_check;
@@ -420,7 +448,7 @@ impl<'k> Housekeeper<'k> {
                     route.base.file,
                     error.to_single_line()
                 ));
-                return Ok(Some("the last one cannot be continued"));
+                return Ok(Some(BaseReason::CorruptLog));
             }
         };
 
@@ -452,7 +480,7 @@ impl<'k> Housekeeper<'k> {
     }
 
     /// Saves a snapshot of the cluster, and adds it to a chain.
-    async fn save_base(&mut self, spool: &SegmentSpool, id: ChainId, reason: &str) -> Result<()> {
+    async fn save_base(&mut self, spool: &SegmentSpool, id: ChainId, reason: BaseReason) -> Result<()> {
         if Instant::now() < self.next_base || !self.shared.lock_state().is_recording() {
             return Ok(());
         }
@@ -462,7 +490,7 @@ impl<'k> Housekeeper<'k> {
         self.shared.lock_state().is_saving_base = false;
         let Some((backup, base)) = saved? else { return Ok(()) };
 
-        if reason == ACCESS_CHANGED {
+        if reason == BaseReason::AccessChanged {
             self.next_access_base = Instant::now() + ACCESS_BASE_INTERVAL;
         }
         self.last_pass = Some((id, base, Instant::now()));

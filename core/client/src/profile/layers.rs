@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use unicode_normalization::UnicodeNormalization;
 
 use super::backups::{self, CLUSTER_SETTINGS, INHERITED_SETTINGS, STORES};
-use super::summary::{FLAG_SOURCE, SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
+use super::summary::{SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
 use super::{
     ConnectionSettings, DefaultLimit, DnsDiscovery, EffectiveSetting, Profile, SecretText, TimeLimits, TlsSettings,
     UserCredentials, hosts,
@@ -153,7 +153,7 @@ pub(super) fn resolve_with_files(
         sources.add_new(&merged, |name| layer.name_source(name));
     }
     apply_password_variable(&mut merged, (layers.env)(PASSWORD));
-    sources.add_new(&merged, |_| (format!("the variable {PASSWORD}"), SettingOrigin::Caller));
+    sources.add_new(&merged, |_| (format!("the variable {PASSWORD}"), SettingOrigin::Environment));
 
     let settings = sources.list_settings(&merged);
     let mut profile = build_profile(merged, name, switches)?;
@@ -239,10 +239,11 @@ pub(super) enum SettingLayer<'a> {
 impl SettingLayer<'_> {
     fn name_source(self, setting: &str) -> SettingSource {
         let origin = match self {
-            SettingLayer::Flags | SettingLayer::Environment | SettingLayer::Shell => SettingOrigin::Caller,
+            SettingLayer::Flags => SettingOrigin::Flag,
+            SettingLayer::Environment | SettingLayer::Shell => SettingOrigin::Environment,
             SettingLayer::File(_) | SettingLayer::Profile(_) => SettingOrigin::Stored,
         };
-        (self.describe_source(Some(setting)).unwrap_or_else(|| FLAG_SOURCE.to_owned()), origin)
+        (self.describe_source(Some(setting)).unwrap_or_else(|| "a flag".to_owned()), origin)
     }
 
     /// Describes the source of a setting; `None` for a flag.

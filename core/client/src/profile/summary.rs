@@ -91,20 +91,23 @@ pub struct EffectiveSetting {
     pub origin: SettingOrigin,
 }
 
-/// The source of a setting that is a flag.
-pub(super) const FLAG_SOURCE: &str = "a flag";
-
 impl EffectiveSetting {
     pub fn is_flag(&self) -> bool {
-        self.source == FLAG_SOURCE
+        self.origin == SettingOrigin::Flag
+    }
+
+    /// Returns true if no other process sees this setting.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.origin, SettingOrigin::Flag | SettingOrigin::Environment)
     }
 }
 
 /// The kind of source of a setting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SettingOrigin {
-    /// A flag, a variable or the configuration of Nushell, none of which another process sees.
-    Caller,
+    Flag,
+    /// A variable, or the configuration of Nushell.
+    Environment,
     /// A configuration file or a profile.
     Stored,
     #[default]

@@ -13,7 +13,7 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::error::{PROFILE_SOURCE, RpcError, RpcFailure};
+use super::error::{ClusterIdSource, RpcError, RpcFailure};
 use super::node::{Node, read_member};
 use super::{Cluster, HEDGE_DELAY};
 use crate::endpoint::Endpoint;
@@ -87,17 +87,17 @@ impl ClusterIdentity {
 
     /// Checks the cluster ID of a response.
     pub(super) fn check_cluster_id(&self, endpoint: &Endpoint, found: ClusterId) -> Result<(), RpcError> {
-        let mismatch = |known: String, expected| Err(RpcError::cluster_mismatch(endpoint, found, known, expected));
+        let mismatch = |known, expected| Err(RpcError::cluster_mismatch(endpoint, found, known, expected));
         if let Some(pinned) = self.pinned
             && pinned != found
         {
-            return mismatch(PROFILE_SOURCE.to_owned(), pinned);
+            return mismatch(ClusterIdSource::Profile, pinned);
         }
 
         let mut current = self.lock_current();
         match &mut *current {
             Some(known) if known.id == found => known.answered = Instant::now(),
-            Some(known) => return mismatch(known.endpoint.to_string(), known.id),
+            Some(known) => return mismatch(ClusterIdSource::Endpoint(known.endpoint.clone()), known.id),
             None => *current = Some(KnownCluster::new(found, endpoint)),
         }
         Ok(())
@@ -105,7 +105,12 @@ impl ClusterIdentity {
 }
 
 impl RpcError {
-    pub(super) fn cluster_mismatch(endpoint: &Endpoint, found: ClusterId, known: String, expected: ClusterId) -> Self {
+    pub(super) fn cluster_mismatch(
+        endpoint: &Endpoint,
+        found: ClusterId,
+        known: ClusterIdSource,
+        expected: ClusterId,
+    ) -> Self {
         RpcError::new(endpoint, SendState::Maybe, RpcFailure::ClusterMismatch { found, known, expected })
     }
 }
@@ -238,9 +243,13 @@ impl Cluster {
             && self.find_successor(known.id, known.revision) != Some(meant)
             && unresponsive.any(|endpoint| !selected.has_address(endpoint))
         {
-            return Err(
-                RpcError::cluster_mismatch(&selected.endpoint, meant, known.endpoint.to_string(), known.id).into()
-            );
+            return Err(RpcError::cluster_mismatch(
+                &selected.endpoint,
+                meant,
+                ClusterIdSource::Endpoint(known.endpoint.clone()),
+                known.id,
+            )
+            .into());
         }
 
         identity.switch_to(meant, &selected.endpoint);
@@ -294,7 +303,13 @@ fn choose_cluster(servers: &[ServerIdentity]) -> Option<ClusterId> {
 fn mismatch_error(servers: &[ServerIdentity]) -> crate::Error {
     let Some(first) = servers.first() else { return crate::Error::internal("no server reported its cluster ID") };
     let other = servers.iter().find(|server| server.cluster_id != first.cluster_id).unwrap_or(first);
-    RpcError::cluster_mismatch(&other.endpoint, other.cluster_id, first.endpoint.to_string(), first.cluster_id).into()
+    RpcError::cluster_mismatch(
+        &other.endpoint,
+        other.cluster_id,
+        ClusterIdSource::Endpoint(first.endpoint.clone()),
+        first.cluster_id,
+    )
+    .into()
 }
 
 impl ServerIdentity {

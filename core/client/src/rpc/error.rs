@@ -112,7 +112,7 @@ pub(super) enum RpcFailure {
     #[error("the cluster ID is {found}, but {known} has the cluster ID {expected}")]
     #[info(code = "cluster_mismatch")]
     #[help(
-        if known == PROFILE_SOURCE,
+        if matches!(known, ClusterIdSource::Profile),
         "a restored or recreated cluster has a new ID: if this is the right cluster, update or remove cluster_id in \
          the profile"
     )]
@@ -120,11 +120,24 @@ pub(super) enum RpcFailure {
         "pass endpoints of one cluster only, or select one with `--cluster-id`. If members run as clusters of their own, \
          `cluster recover` replaces them; without `hosts` in the profile, stop them first"
     )]
-    ClusterMismatch { found: ClusterId, known: String, expected: ClusterId },
+    ClusterMismatch { found: ClusterId, known: ClusterIdSource, expected: ClusterId },
 }
 
-/// Source of an expected cluster ID that comes from the settings.
-pub(super) const PROFILE_SOURCE: &str = "the profile";
+/// Source of an expected cluster ID.
+#[derive(Debug, Clone)]
+pub(super) enum ClusterIdSource {
+    Profile,
+    Endpoint(Endpoint),
+}
+
+impl fmt::Display for ClusterIdSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Profile => f.write_str("the profile"),
+            Self::Endpoint(endpoint) => write!(f, "{endpoint}"),
+        }
+    }
+}
 
 /// Rounds a timeout up to 10 ms. It is the remaining time of a call, so further digits have no meaning.
 fn round_timeout(timeout: Duration) -> Duration {

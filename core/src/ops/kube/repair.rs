@@ -6,7 +6,7 @@ use etcdsh_change::observe_keys::{select_keys, suggest_for_encrypted};
 use etcdsh_observe::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
 use etcdsh_storage::kube::kind_names::name_of_resource;
 use etcdsh_storage::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};
-use etcdsh_storage::kube::stored_value::{describe_storage_format, is_corrupt};
+use etcdsh_storage::kube::stored_value::{StoredValue, describe_storage_format, is_corrupt};
 
 use super::ScopeRequest;
 use crate::ops::prelude::*;
@@ -59,7 +59,8 @@ impl ClusterChange for KubeRepair {
             // The interrupted run has repaired it.
             Some(current) if ctx.resume_state().is_none() => {
                 let format = describe_storage_format(&current.value);
-                return Err(ObjectReadable { keys, format }.into());
+                let is_encrypted = matches!(StoredValue::parse(&current.value), StoredValue::Encrypted { .. });
+                return Err(ObjectReadable { keys, format, is_encrypted }.into());
             }
             _ => view.inputs.keys = Some(ObservedKeys { count: 0, ..observed }),
         }
@@ -152,7 +153,7 @@ async fn has_valid_lease(ctx: &CallContext<'_>, item: &KeyValue) -> Result<bool>
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} is not corrupt: it is stored as {format}", keys.label())]
 #[info(code = "object_readable", argument = "key", sent = SendState::Never)]
-#[help(if format.starts_with("encrypted"), suggest_for_encrypted(keys, None))]
+#[help(if *is_encrypted, suggest_for_encrypted(keys, None))]
 #[help(
     "change or delete the object through the API server; if the API server cannot read the object, its log shows \
         why"
@@ -160,6 +161,7 @@ async fn has_valid_lease(ctx: &CallContext<'_>, item: &KeyValue) -> Result<bool>
 struct ObjectReadable {
     keys: KeySelection,
     format: String,
+    is_encrypted: bool,
 }
 
 #[cfg(test)]

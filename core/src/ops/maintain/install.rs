@@ -7,7 +7,7 @@ use etcdsh_base::args::Args as _;
 use etcdsh_base::caller_dirs::{CallerDirs, is_bucket_url};
 use etcdsh_base::event::StepOutcome::{Done, Skipped};
 use etcdsh_base::file::{FileWriteError, NewFile, StagingDir};
-use etcdsh_client::profile::{ConnectionSettings, Profile, SettingOrigin};
+use etcdsh_client::profile::{ConnectionSettings, Profile};
 use itertools::Itertools;
 use tokio::process::Command;
 
@@ -190,7 +190,7 @@ fn list_setting_flags(profile: &Profile) -> Result<Vec<String>> {
 
     let mut flags = Vec::new();
     for setting in &profile.settings {
-        let is_transient = setting.origin == SettingOrigin::Caller;
+        let is_transient = setting.is_transient();
         let needs_flag = if setting.name == "profile" { profile.name.is_some() } else { is_transient };
         if !needs_flag {
             continue;

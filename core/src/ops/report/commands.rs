@@ -2,7 +2,7 @@
 //! import the catalogue, so the tests compare the lists in this file with it.
 
 use etcdsh_base::units::quote_argument;
-use etcdsh_client::profile::{Profile, SettingOrigin};
+use etcdsh_client::profile::Profile;
 
 /// The first words of the commands that findings and remedies quote.
 const FIRST_WORDS: &str = "alarm backup cert change cluster compact defrag doctor downgrade hash health history keys leader \
@@ -22,7 +22,7 @@ pub(super) fn format_cluster_options(profile: &Profile) -> String {
     }
 
     for setting in &profile.settings {
-        if setting.origin == SettingOrigin::Caller && SHOWN_SETTINGS.contains(&setting.name.as_str()) {
+        if setting.is_transient() && SHOWN_SETTINGS.contains(&setting.name.as_str()) {
             let value =
                 if setting.name == "endpoints" { setting.value.replace(", ", ",") } else { setting.value.clone() };
             options += &format!(" --{} {}", setting.name.replace('_', "-"), quote_argument(&value));

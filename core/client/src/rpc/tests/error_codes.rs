@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::error::{RpcError, RpcFailure};
+use super::super::error::{ClusterIdSource, RpcError, RpcFailure};
 use super::super::tls::{TlsFailure, TrustSource};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, SendState};
@@ -45,7 +45,7 @@ fn failed_calls_have_codes_and_help() {
         RpcFailure::InvalidResponse("no header".to_owned()),
         RpcFailure::ClusterMismatch {
             found: ClusterId(0xb),
-            known: "https://10.0.0.2:2379".to_owned(),
+            known: ClusterIdSource::Endpoint(Endpoint::parse("https://10.0.0.2:2379", true).unwrap()),
             expected: ClusterId(0xa),
         },
     ];
