@@ -27,6 +27,7 @@ pub(crate) mod restore_keys;
 pub mod revoke_lease;
 pub(crate) mod run_program;
 pub mod save_snapshot;
+mod server_rejection;
 pub(crate) mod start_at_boot;
 pub mod start_member;
 pub(crate) mod start_without_quorum;
@@ -48,6 +49,7 @@ use self::host_maintenance::HostMaintenance;
 use self::recover_cluster::RecoveryStep;
 use self::restart_hook::RestartHook;
 use self::restore_cluster::RestoreStep;
+pub use self::server_rejection::ServerRejection;
 pub use self::start_without_quorum::StartWithoutQuorum;
 pub use self::stop_without_quorum::StopWithoutQuorum;
 #[cfg(test)]
@@ -280,8 +282,8 @@ pub trait Action {
     /// Adds the refusals that apply although there is nothing to do.
     fn refuse_when_done(&self, _view: &ClusterView, _refusals: &mut Vec<StepRefusal>) {}
 
-    /// Predicts whether the server accepts it and applies it in time. The error is the response, in etcd's words.
-    fn check_accepted(&self, _view: &ClusterView) -> Result<(), String> {
+    /// Predicts whether the server accepts it and applies it in time.
+    fn check_accepted(&self, _view: &ClusterView) -> Result<(), ServerRejection> {
         Ok(())
     }
 
@@ -492,11 +494,8 @@ impl MemberSelector {
 // `server/etcdserver/api/membership/cluster.go`. They apply with `--strict-reconfig-check`, which is on by default. A
 // member is "started" once it has published its name.
 
-const NOT_ENOUGH_STARTED: &str = "etcdserver: re-configuration failed due to not enough started members";
-const UNHEALTHY_CLUSTER: &str = "etcdserver: unhealthy cluster";
-
-fn require_member(view: &ClusterView, id: MemberId) -> Result<&MemberView, String> {
-    view.get(id).ok_or_else(|| "etcdserver: member not found".to_owned())
+fn require_member(view: &ClusterView, id: MemberId) -> Result<&MemberView, ServerRejection> {
+    view.get(id).ok_or(ServerRejection::MemberNotFound)
 }
 
 fn has_started(member: &&MemberView) -> bool {
@@ -510,6 +509,6 @@ fn is_connected(member: &&MemberView) -> bool {
 }
 
 /// An accepted change is proposed, and times out without a quorum.
-fn check_proposal(view: &ClusterView) -> Result<(), String> {
-    if view.working_voters() < view.quorum_size() { Err("etcdserver: request timed out".to_owned()) } else { Ok(()) }
+fn check_proposal(view: &ClusterView) -> Result<(), ServerRejection> {
+    if view.working_voters() < view.quorum_size() { Err(ServerRejection::Timeout) } else { Ok(()) }
 }

@@ -15,7 +15,7 @@ use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence}
 use itertools::Itertools;
 
 use crate::actions::add_member::{depends_on_settings, suggest_fewer_learners};
-use crate::actions::{ActionTraits, ChangeAction, MemberDowntime, find_reason_to_skip, predict_after};
+use crate::actions::{ActionTraits, ChangeAction, MemberDowntime, ServerRejection, find_reason_to_skip, predict_after};
 use crate::{ChangePlan, PlanStep};
 
 /// A plan that may be executed. Only `approve_plan` creates it.
@@ -173,9 +173,9 @@ fn check_step(action: &ChangeAction, view: &ClusterView, is_alone: bool) -> Vec<
 
     // Our own refusals explain more than the server's response, so they come first.
     if let Err(answer) = action.check_accepted(view)
-        && !(is_alone && depends_on_settings(&answer, view))
+        && !(is_alone && depends_on_settings(answer, view))
     {
-        refusals.push(refuse_as_server(action, view, &answer));
+        refusals.push(refuse_as_server(action, view, answer));
     }
     refusals
 }
@@ -211,18 +211,16 @@ pub(crate) fn refuse_not_reached(view: &ClusterView) -> StepRefusal {
 }
 
 /// Builds the refusal for the predicted response of a server.
-pub(crate) fn refuse_as_server(action: &ChangeAction, view: &ClusterView, answer: &str) -> StepRefusal {
-    let remedy = if answer.contains("unhealthy cluster") {
-        suggest_healthy_voters(view, action.target_member())
-    } else if answer.contains("not supported for learner") {
-        "promote the learner first, or omit it".to_owned()
-    } else if answer.contains("too many learner") {
-        format!(
-            "{}; if every member runs with a higher --max-learners (since 3.6), pass `--allow server_would_refuse`",
+pub(crate) fn refuse_as_server(action: &ChangeAction, view: &ClusterView, answer: ServerRejection) -> StepRefusal {
+    let remedy = match answer {
+        ServerRejection::UnhealthyCluster => suggest_healthy_voters(view, action.target_member()),
+        ServerRejection::NotSupportedForLearner => "promote the learner first, or omit it".to_owned(),
+        ServerRejection::TooManyLearners => format!(
+            "{}; if every member runs with a higher --max-learners (since 3.6), pass \
+             `--allow server_would_refuse`",
             suggest_fewer_learners(view)
-        )
-    } else {
-        "check `health` and `member list`".to_owned()
+        ),
+        _ => "check `health` and `member list`".to_owned(),
     };
     refusal(RefusalCode::ServerWouldRefuse, format!("etcd would reject the request: {answer}"), remedy)
 }

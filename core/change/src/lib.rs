@@ -210,6 +210,9 @@ impl PlanStep {
 }
 
 impl ChangePlan {
+    /// The reason of a step that is the command itself. Screens omit it.
+    pub const REQUESTED: &str = "requested";
+
     /// Creates an empty plan for the observed cluster.
     pub fn new(operation: &'static str, view: &ClusterView) -> Self {
         ChangePlan {

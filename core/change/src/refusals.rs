@@ -257,11 +257,7 @@ fn refuse_further_learner(facts: &ClusterFacts, plan: &ChangePlan) -> Option<Ste
 
     let limit = facts.members.iter().filter_map(|known| known.setting(&["max-learners"])?.parse().ok()).min();
     let is_full = view.learners().count() >= limit.unwrap_or(MAX_LEARNERS);
-    if is_full && depends_on_settings(&answer, view) {
-        Some(refuse_as_server(&only.action, view, &answer))
-    } else {
-        None
-    }
+    if is_full && depends_on_settings(answer, view) { Some(refuse_as_server(&only.action, view, answer)) } else { None }
 }
 
 /// Connects to the new peer URLs of a member. A missing response is only a warning, because a member may be updated

@@ -9,6 +9,7 @@ use etcdsh_base::value::Value;
 use etcdsh_observe::refusal::StepRefusal;
 use itertools::Itertools;
 
+use crate::ChangePlan;
 use crate::actions::host_maintenance::HostMaintenance;
 use crate::actions::restart_hook::SKIPS_MEMBER;
 use crate::actions::restart_member::NOT_RESTARTED;
@@ -295,7 +296,7 @@ impl ChangeReport {
 
     /// Lists the planned steps. A reason is given once, and not at all beside a refusal.
     fn list_planned(&self) -> Vec<ScreenItem> {
-        let mut given = vec!["requested"];
+        let mut given = vec![ChangePlan::REQUESTED];
         let mut items = Vec::new();
         for step in &self.plan {
             let mut text = describe_step(&step.step, &step.target);

@@ -145,7 +145,7 @@ impl ClusterChange for AlarmDisarm {
             view.alarms.iter().filter(|alarm| alarm.kind == wanted && only.is_none_or(|id| id == alarm.member_id));
         for alarm in raised {
             let action = DisarmAlarm { id: alarm.member_id, kind: alarm.kind };
-            plan = plan.with_step(action, "requested");
+            plan = plan.with_step(action, ChangePlan::REQUESTED);
         }
 
         if kind == DisarmKind::NoSpace && !plan.steps.is_empty() {

@@ -227,7 +227,7 @@ impl ClusterChange for DowngradeEnable {
         let version = format!("{}.{}", line.major, line.minor);
         Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("version", version.clone())
-            .with_step(EnableDowngrade { version }, "requested"))
+            .with_step(EnableDowngrade { version }, ChangePlan::REQUESTED))
     }
 }
 
@@ -246,7 +246,7 @@ impl ClusterChange for DowngradeCancel {
     type Args = NoArgs;
 
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
-        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(CancelDowngrade, "requested"))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(CancelDowngrade, ChangePlan::REQUESTED))
     }
 }
 

@@ -33,7 +33,7 @@ impl ClusterChange for LeaderMove {
 
     fn plan(view: &ClusterView, Args { member }: Args) -> Result<ChangePlan> {
         let (new_leader, reason) = match &member {
-            Some(member) => (view.select_member(member)?, "requested".to_owned()),
+            Some(member) => (view.select_member(member)?, ChangePlan::REQUESTED.to_owned()),
             None => {
                 let Some(best) = view.choose_transferee() else {
                     let problem = "is missing, and there is no healthy follower to choose";

@@ -202,7 +202,7 @@ impl ClusterChange for LeaseRenew {
     }
 
     fn plan(view: &ClusterView, args: RenewArgs) -> Result<ChangePlan> {
-        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(RenewLease { id: args.lease }, "requested"))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(RenewLease { id: args.lease }, ChangePlan::REQUESTED))
     }
 }
 

@@ -309,7 +309,7 @@ impl ClusterChange for MemberPromote {
 
         Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("member", target.member.id.to_string())
-            .with_step(PromoteMember { who: target.member.id.into() }, "requested"))
+            .with_step(PromoteMember { who: target.member.id.into() }, ChangePlan::REQUESTED))
     }
 }
 
@@ -406,7 +406,7 @@ impl MemberRemove {
             plan = plan.with_step(MoveLeader { to: next.member.id, from: Some(id) }, reason);
         }
 
-        plan = plan.with_step(RemoveMember { id }, "requested");
+        plan = plan.with_step(RemoveMember { id }, ChangePlan::REQUESTED);
         plan.steps.extend(plan_disarming(view, Some(id)));
         Ok(plan)
     }
@@ -448,7 +448,7 @@ impl ClusterChange for MemberUpdate {
         let action = UpdatePeerUrls { id, peer_urls: parse_peer_urls(&given)? };
         Ok(ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("member", id.to_string())
-            .with_step(action, "requested"))
+            .with_step(action, ChangePlan::REQUESTED))
     }
 }
 

@@ -144,7 +144,7 @@ impl ClusterChange for RoleAdd {
         }
 
         let action = AccessChange::AddRole { role };
-        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested"))
+        Ok(ChangePlan::new(Self::SPEC.name, view).with_step(action, ChangePlan::REQUESTED))
     }
 }
 

@@ -167,7 +167,7 @@ impl ClusterChange for RollingRestart {
             }
             plan.steps.extend(plan_member_steps(view, member, args.choose_action(restart.clone()), ""));
             if args.after.is_some() {
-                plan = plan.with_step(RestartHook::RunAfter(restart), "requested");
+                plan = plan.with_step(RestartHook::RunAfter(restart), ChangePlan::REQUESTED);
             }
         }
         Ok(plan)

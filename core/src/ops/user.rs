@@ -264,7 +264,7 @@ impl ClusterChange for UserDelete {
         access.check_user(&name)?;
 
         let action = AccessChange::DeleteUser { user: name };
-        let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, "requested");
+        let plan = ChangePlan::new(Self::SPEC.name, view).with_step(action, ChangePlan::REQUESTED);
         Ok(plan.with_access_refusals(access))
     }
 }

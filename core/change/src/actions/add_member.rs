@@ -16,10 +16,7 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::start_member::build_start_config;
-use crate::actions::{
-    Action, ActionTraits, NOT_ENOUGH_STARTED, UNHEALTHY_CLUSTER, check_proposal, has_started, is_connected,
-    predict_after,
-};
+use crate::actions::{Action, ActionTraits, ServerRejection, check_proposal, has_started, is_connected, predict_after};
 use crate::engine::{Executor, RunningStep, StepEffect};
 use crate::guard::check_no_version_change;
 use crate::report::ChangeReport;
@@ -29,7 +26,6 @@ use crate::report::ChangeReport;
 const ADD_NEEDS_ONLY_A_QUORUM: &[Version] = &[Version::new(3, 5, 30), Version::new(3, 6, 11)];
 /// The number of learners that a server accepts by default; see `--max-learners`.
 pub(crate) const MAX_LEARNERS: usize = 1;
-const TOO_MANY_LEARNERS: &str = "etcdserver: too many learner members in cluster";
 /// The first version with `--max-learners`.
 const HAS_MAX_LEARNERS: Version = Version::new(3, 6, 0);
 
@@ -97,23 +93,23 @@ impl Action for AddMember {
         }
     }
 
-    fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
+    fn check_accepted(&self, view: &ClusterView) -> Result<(), ServerRejection> {
         let voters = view.voters().count();
         let needed = quorum_of(voters + 1);
         // A cluster of one can always grow, since there is no other voter.
         if !self.learner && voters > 1 && view.voters().filter(has_started).count() < needed {
-            return Err(NOT_ENOUGH_STARTED.to_owned());
+            return Err(ServerRejection::NotEnoughStarted);
         }
 
         let connected = view.voters().filter(is_connected).count();
         let by_quorum = view.oldest_version().is_none_or(|version| version.has_backport(ADD_NEEDS_ONLY_A_QUORUM));
         let enough = if by_quorum { voters == 1 || connected >= needed } else { connected == voters };
         if !enough {
-            return Err(UNHEALTHY_CLUSTER.to_owned());
+            return Err(ServerRejection::UnhealthyCluster);
         }
 
         if self.learner && view.learners().count() >= MAX_LEARNERS {
-            return Err(TOO_MANY_LEARNERS.to_owned());
+            return Err(ServerRejection::TooManyLearners);
         }
         check_urls_free(view.members.iter(), &self.peer_urls)?;
         check_proposal(view)
@@ -275,9 +271,9 @@ pub(super) fn check_local_urls(
 pub(super) fn check_urls_free<'a>(
     mut others: impl Iterator<Item = &'a MemberView>,
     urls: &[String],
-) -> Result<(), String> {
+) -> Result<(), ServerRejection> {
     if others.any(|other| other.member.peer_urls.iter().any(|url| urls.contains(url))) {
-        Err("etcdserver: Peer URLs already exists".to_owned())
+        Err(ServerRejection::PeerUrlsExist)
     } else {
         Ok(())
     }
@@ -285,8 +281,9 @@ pub(super) fn check_urls_free<'a>(
 
 /// Returns whether a rejection depends on a setting that servers do not report. Then only a request shows the real
 /// response.
-pub(crate) fn depends_on_settings(answer: &str, view: &ClusterView) -> bool {
-    answer == TOO_MANY_LEARNERS && view.oldest_version().is_some_and(|version| version >= HAS_MAX_LEARNERS)
+pub(crate) fn depends_on_settings(answer: ServerRejection, view: &ClusterView) -> bool {
+    answer == ServerRejection::TooManyLearners
+        && view.oldest_version().is_some_and(|version| version >= HAS_MAX_LEARNERS)
 }
 
 /// Suggests how to make room for another learner.

@@ -89,10 +89,11 @@ pub fn refuse_full_database(view: &ClusterView, quota: Option<i64>) -> Option<St
 
 /// Refuses to continue while members do not report their database size or quota.
 pub fn refuse_unknown_space(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
-    let unresponsive = view.join_names(|listed| listed.member.has_started() && listed.known_status().is_none());
+    let is_unresponsive = |listed: &MemberView| listed.member.has_started() && listed.known_status().is_none();
+    let unresponsive = view.join_names(is_unresponsive);
     let unlimited = view.join_names(|listed| listed.member.has_started() && listed.size_and_quota(quota).is_none());
     let (cause, remedy) = if !unresponsive.is_empty() {
-        let is_not_reached = unresponsive == view.list_not_reached().join(", ");
+        let is_not_reached = view.members.iter().all(|listed| is_unresponsive(listed) == view.is_not_reached(listed));
         let remedy =
             if is_not_reached { REACH_ALL } else { "bring the members back online first; `health` shows the cause" };
         (format!("no response from {unresponsive}"), remedy)

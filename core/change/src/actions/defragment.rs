@@ -18,7 +18,7 @@ use etcdsh_observe::refusal::{MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal}
 use etcdsh_observe::view::{ClusterView, MemberView};
 use serde::{Deserialize, Serialize};
 
-use crate::actions::{Action, ActionTraits, MemberDowntime, find_reason_to_skip};
+use crate::actions::{Action, ActionTraits, MemberDowntime, ServerRejection, find_reason_to_skip};
 use crate::engine::{Executor, RunningStep, StepEffect, assess_serving};
 use crate::guard::{PlanRefused, check_no_version_change, check_others_available};
 use crate::hosts::to_refusal;
@@ -114,9 +114,9 @@ impl Action for DefragmentMember {
         }
     }
 
-    fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
+    fn check_accepted(&self, view: &ClusterView) -> Result<(), ServerRejection> {
         let is_learner = view.get(self.id).is_some_and(|listed| listed.member.is_learner);
-        if is_learner { Err("etcdserver: rpc not supported for learner".to_owned()) } else { Ok(()) }
+        if is_learner { Err(ServerRejection::NotSupportedForLearner) } else { Ok(()) }
     }
 
     async fn check_ready(&self, run: &Executor<'_>, view: &ClusterView) -> Result<()> {

@@ -9,7 +9,7 @@ use etcdsh_observe::view::ClusterView;
 use serde::{Deserialize, Serialize};
 
 use crate::ChangePlan;
-use crate::actions::{Action, ActionTraits, ChangeAction};
+use crate::actions::{Action, ActionTraits, ChangeAction, ServerRejection};
 use crate::engine::{RunningStep, StepEffect};
 use crate::resume::find_completion;
 
@@ -79,12 +79,12 @@ impl Action for MoveLeader {
         }
     }
 
-    fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
+    fn check_accepted(&self, view: &ClusterView) -> Result<(), ServerRejection> {
         let target =
-            view.get(self.to).filter(|listed| !listed.member.is_learner).ok_or("etcdserver: bad leader transferee")?;
-        view.leader().ok_or("etcdserver: no leader")?;
+            view.get(self.to).filter(|listed| !listed.member.is_learner).ok_or(ServerRejection::BadTransferee)?;
+        view.leader().ok_or(ServerRejection::NoLeader)?;
         // The server does not check whether the member responds; the leader waits for it to take over.
-        target.known_status().ok_or("etcdserver: request timed out, leader transfer took too long")?;
+        target.known_status().ok_or(ServerRejection::TransferTimeout)?;
         Ok(())
     }
 

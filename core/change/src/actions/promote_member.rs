@@ -10,7 +10,7 @@ use etcdsh_observe::refusal::{MAX_LAG, RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, MemberView, quorum_of};
 use serde::{Deserialize, Serialize};
 
-use crate::actions::{Action, ActionTraits, MemberSelector, NOT_ENOUGH_STARTED, check_proposal, has_started};
+use crate::actions::{Action, ActionTraits, MemberSelector, ServerRejection, check_proposal, has_started};
 use crate::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect};
 use crate::guard::check_no_version_change;
 
@@ -76,10 +76,10 @@ impl Action for PromoteMember {
 
     /// The leader uses its own record of the learner's log. It keeps the record of a learner that has died, so it may
     /// promote that one. Only the leader sees this record, so a rejection is predicted here.
-    fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
-        let target = self.who.find_member(view).ok_or("etcdserver: member not found")?;
+    fn check_accepted(&self, view: &ClusterView) -> Result<(), ServerRejection> {
+        let target = self.who.find_member(view).ok_or(ServerRejection::MemberNotFound)?;
         if !target.member.is_learner {
-            return Err("etcdserver: can only promote a learner member".to_owned());
+            return Err(ServerRejection::NotLearner);
         }
 
         let leader = view.leader().and_then(MemberView::known_status).map(|status| status.raft_index);
@@ -90,11 +90,11 @@ impl Action for PromoteMember {
             _ => false,
         };
         if !is_in_sync {
-            return Err("etcdserver: can only promote a learner member which is in sync with leader".to_owned());
+            return Err(ServerRejection::LearnerNotReady);
         }
 
         if view.voters().filter(has_started).count() + 1 < quorum_of(view.voters().count() + 1) {
-            return Err(NOT_ENOUGH_STARTED.to_owned());
+            return Err(ServerRejection::NotEnoughStarted);
         }
         check_proposal(view)
     }

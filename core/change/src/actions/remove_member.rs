@@ -8,8 +8,7 @@ use etcdsh_observe::view::{ClusterView, quorum_of};
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{
-    Action, ActionTraits, MemberDowntime, NOT_ENOUGH_STARTED, UNHEALTHY_CLUSTER, check_proposal, has_started,
-    is_connected, require_member,
+    Action, ActionTraits, MemberDowntime, ServerRejection, check_proposal, has_started, is_connected, require_member,
 };
 use crate::engine::{RunningStep, StepEffect};
 use crate::guard::{check_no_version_change, check_quorum_not_corrupt};
@@ -56,18 +55,18 @@ impl Action for RemoveMember {
         check_quorum_not_corrupt(view, self.id, refusals);
     }
 
-    fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
+    fn check_accepted(&self, view: &ClusterView) -> Result<(), ServerRejection> {
         let target = require_member(view, self.id)?;
         if !target.member.is_learner {
             let rest = || view.voters().filter(|voter| voter.member.id != self.id);
             let needed = quorum_of(rest().count());
             if rest().filter(has_started).count() < needed {
-                return Err(NOT_ENOUGH_STARTED.to_owned());
+                return Err(ServerRejection::NotEnoughStarted);
             }
 
             // A voter that is down is not part of the working quorum, so its removal cannot break it.
             if is_connected(&target) && rest().filter(is_connected).count() < needed {
-                return Err(UNHEALTHY_CLUSTER.to_owned());
+                return Err(ServerRejection::UnhealthyCluster);
             }
         }
 

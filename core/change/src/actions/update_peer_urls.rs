@@ -10,7 +10,7 @@ use etcdsh_observe::view::{ClusterView, MemberFailure, same_urls};
 use serde::{Deserialize, Serialize};
 
 use crate::actions::add_member::{check_local_urls, check_peer_url_scheme, check_peer_urls_free, check_urls_free};
-use crate::actions::{Action, ActionTraits, check_proposal, predict_after, require_member};
+use crate::actions::{Action, ActionTraits, ServerRejection, check_proposal, predict_after, require_member};
 use crate::engine::{RunningStep, StepEffect};
 use crate::guard::check_no_version_change;
 
@@ -78,7 +78,7 @@ impl Action for UpdatePeerUrls {
         }
     }
 
-    fn check_accepted(&self, view: &ClusterView) -> Result<(), String> {
+    fn check_accepted(&self, view: &ClusterView) -> Result<(), ServerRejection> {
         require_member(view, self.id)?;
         check_urls_free(view.members.iter().filter(|listed| listed.member.id != self.id), &self.peer_urls)?;
         check_proposal(view)

@@ -66,7 +66,7 @@ impl ClusterChange for MemberArchive {
 
         plan.refusals.extend(view.inputs.last_copy.clone());
         let archive = ArchiveData { id: target.data_owner(), name: target.name, other_cluster: None };
-        Ok(plan.with_step(archive, "requested"))
+        Ok(plan.with_step(archive, ChangePlan::REQUESTED))
     }
 }
 

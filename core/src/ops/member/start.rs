@@ -116,7 +116,7 @@ impl ClusterChange for MemberRestart {
         if !is_stopped {
             plan.steps.extend(target.plan_transfer(view));
         }
-        Ok(plan.with_step(RestartMember::new(id, target.name), "requested"))
+        Ok(plan.with_step(RestartMember::new(id, target.name), ChangePlan::REQUESTED))
     }
 }
 
@@ -179,7 +179,7 @@ fn plan_start(operation: &'static str, view: &ClusterView, target: &StepTarget<'
 
     plan.refusals.clone_from(&view.inputs.unsafe_start);
     let start = StartMember { name: target.name.clone(), peer_urls };
-    Ok(plan.with_step(StartWithoutQuorum::StartMember(start), "requested"))
+    Ok(plan.with_step(StartWithoutQuorum::StartMember(start), ChangePlan::REQUESTED))
 }
 
 /// Plans the first start of a member.

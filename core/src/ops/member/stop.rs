@@ -75,10 +75,10 @@ impl ClusterChange for MemberStop {
         let id = target.listed.map(|listed| listed.member.id).or(target.data_owner()).unwrap_or(MemberId(0));
         let stop = StopMember { id, name: target.name.clone() };
         if !view.accepts_writes() {
-            return Ok(plan.with_step(StopWithoutQuorum::StopMember(stop), "requested"));
+            return Ok(plan.with_step(StopWithoutQuorum::StopMember(stop), ChangePlan::REQUESTED));
         }
 
         plan.steps.extend(target.plan_transfer(view));
-        Ok(plan.with_step(stop, "requested"))
+        Ok(plan.with_step(stop, ChangePlan::REQUESTED))
     }
 }

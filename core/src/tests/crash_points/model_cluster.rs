@@ -81,7 +81,11 @@ impl ModelCluster {
     pub(super) fn apply(&mut self, action: &ChangeAction) {
         if let Err(answer) = action.check_accepted(&self.state) {
             // `--max-learners` can allow more of them.
-            assert!(answer.contains("too many learner"), "etcd rejects {action:?}: {answer}");
+            assert_eq!(
+                answer,
+                etcdsh_change::actions::ServerRejection::TooManyLearners,
+                "etcd rejects {action:?}: {answer}"
+            );
         }
         assert_harmless(action, &self.state);
         simulate_step(&mut self.state, action);

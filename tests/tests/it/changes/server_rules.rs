@@ -22,7 +22,7 @@ fn check_prediction(cluster: &TestCluster, action: &ChangeAction) -> bool {
     let start = Instant::now();
     loop {
         let view = cluster.observe().unwrap();
-        let predicted = action.check_accepted(&view);
+        let predicted = action.check_accepted(&view).map_err(|rejection| rejection.to_string());
         let answered = send_action(cluster, action, &view);
         match (&predicted, &answered) {
             (Ok(()), Ok(_)) => return true,
