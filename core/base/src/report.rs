@@ -129,6 +129,8 @@ fn to_output<T: Serialize>(report: &T) -> Result<OperationOutput> {
 /// A column with messages from etcdsh, which may mention commands, has the attribute
 /// `serde(serialize_with = "serialize_message")`. The attribute `role` sets its [`ColumnRole`].
 ///
+/// A block `internal { … }` after the struct adds fields that are no columns: facts that users read in a message.
+///
 /// ```
 /// etcdsh_base::record! {
 ///     /// One animal.
@@ -149,10 +151,14 @@ macro_rules! record {
                 $(#[doc = $doc:literal])* $(#[role($role:ident)])? $(#[serde($($serde:tt)*)])? $field:ident : $type:ty
             ),* $(,)?
         }
+        $( internal { $( $(#[doc = $internal_doc:literal])* $internal:ident : $internal_type:ty ),* $(,)? } )?
     ) => {
         $(#[$meta])*
         #[derive(Debug, Clone, serde::Serialize)]
-        pub struct $name { $( $(#[doc = $doc])* $(#[serde($($serde)*)])? pub $field: $type ),* }
+        pub struct $name {
+            $( $(#[doc = $doc])* $(#[serde($($serde)*)])? pub $field: $type, )*
+            $($( $(#[doc = $internal_doc])* #[serde(skip)] pub $internal: $internal_type, )*)?
+        }
 
         impl $crate::report::Row for $name {
             const COLUMNS: &'static [$crate::report::Column] = &[

@@ -55,6 +55,19 @@ pub struct DiskFacts {
     pub available: i64,
 }
 
+/// What the log of an unhealthy member shows.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OutageKind {
+    /// Its last start failed for a cause outside its data.
+    FailedStart,
+    /// Its data directory or its database was lost, or is outdated.
+    LostData,
+    RejectedCertificate,
+    /// No known cause, but only this error: the last one in the log, or that of reading the log.
+    Unexplained(String),
+}
+
 impl MemberDriver {
     /// Returns the settings that the member was started with.
     pub async fn start_settings(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartSetting>> {
@@ -103,20 +116,29 @@ impl MemberDriver {
 
     /// Explains why the member is unhealthy. If it responds, its last logged error may be long resolved, and is
     /// omitted.
-    pub async fn explain_outage(&self, ctx: &CallerContext<'_>, is_responding: bool) -> Result<Option<String>> {
+    pub async fn explain_outage(
+        &self,
+        ctx: &CallerContext<'_>,
+        is_responding: bool,
+    ) -> Result<Option<(OutageKind, String)>> {
         let log = self.read_log(ctx).await?;
         if !is_responding
             && let Some((cause, quote)) = find_exit_cause(&log)
             && let Some(obstacle) = cause.obstacle()
         {
-            return Ok(Some(format!("{}; {}", obstacle.describe(&quote), obstacle.repair)));
+            let explanation = format!("{}; {}", obstacle.describe(&quote), obstacle.repair);
+            return Ok(Some((OutageKind::FailedStart, explanation)));
         }
 
         let known = find_exit_reason(&end_of_log(&log, SHOWN_LOG_LINES));
         if known.is_some() || is_responding {
             return Ok(known);
         }
-        Ok(find_last_error(&log).map(|error| format!("last error in the member's log: {}", quote_log_line(&error))))
+
+        let Some(error) = find_last_error(&log) else { return Ok(None) };
+        let quote = quote_log_line(&error);
+        let explanation = format!("last error in the member's log: {quote}");
+        Ok(Some((OutageKind::Unexplained(quote), explanation)))
     }
 
     /// Copies the files that the member reads at its start besides the database: the newest `.snap` file to `snap`, and
@@ -247,18 +269,19 @@ fn find_kilobytes(text: &str, name: &str) -> Option<i64> {
 }
 
 /// Explains why the member is unhealthy, if the log shows one of these reasons.
-pub(crate) fn find_exit_reason(lines: &[String]) -> Option<String> {
+pub(crate) fn find_exit_reason(lines: &[String]) -> Option<(OutageKind, String)> {
     if let Some(quote) = lines.iter().rev().find(|line| is_rejected_certificate(line)) {
-        return Some(format!(
+        let explanation = format!(
             "peer certificates are rejected ({}); give each member a certificate for its own addresses, signed by a CA that all members \
              trust",
             escape_text(quote)
-        ));
+        );
+        return Some((OutageKind::RejectedCertificate, explanation));
     }
 
     let (quote, meaning) = lines.iter().rev().find_map(|line| find_cause(line))?;
     // The log is untrusted and may contain control characters.
-    Some(format!("{meaning} ({})", escape_text(quote)))
+    Some((OutageKind::LostData, format!("{meaning} ({})", escape_text(quote))))
 }
 
 /// Returns whether a log line is about a rejected peer certificate. A rejected client certificate does not keep a
@@ -327,7 +350,9 @@ mod tests {
             "failed to get cluster response: remote error: tls: expired certificate",
             "prober detected unhealthy status: tls: failed to verify certificate: x509: certificate is valid for 10.0.0.1, not 10.0.0.2",
         ] {
-            assert!(reason(line).unwrap().contains(line), "{line}");
+            let (kind, explanation) = reason(line).unwrap();
+            assert_eq!(kind, OutageKind::RejectedCertificate);
+            assert!(explanation.contains(line), "{line}");
         }
         assert_eq!(reason("rejected connection on client endpoint: remote error: tls: bad certificate"), None);
     }
@@ -342,6 +367,9 @@ mod tests {
         ];
         let reasons: Vec<_> =
             logs.iter().map(|line| find_exit_reason(&["before".to_owned(), (*line).to_owned()])).collect();
+        assert!(reasons.iter().flatten().all(|(kind, _)| *kind == OutageKind::LostData));
+
+        let reasons: Vec<_> = reasons.into_iter().map(|found| found.map(|(_, reason)| reason)).collect();
         insta::assert_debug_snapshot!(reasons, @r#"
         [
             Some(

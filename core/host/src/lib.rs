@@ -52,7 +52,7 @@ pub use disk_copy::{CopiedPart, DiskCopy};
 pub use driver::{DiskAccess, EtcdRunner, HostDriver, MemberLocation, ProcessControl, SafetyGuards};
 pub use error::HostError;
 pub use etcdsh_client::profile::JoinMethod;
-pub use inspect::{DiskFacts, MachineFacts};
+pub use inspect::{DiskFacts, MachineFacts, OutageKind};
 pub use machine::{CommandOutput, UserProgram};
 pub use metrics_port::MetricsRoute;
 pub use port_probe::PortReach;
@@ -532,7 +532,7 @@ async fn wait_until_stable(
     lines.retain(|line| !line.contains("recognized and used environment variable"));
     let reason = match obstacle {
         Some(obstacle) => Some(format!("{}: {}", obstacle.problem, obstacle.repair)),
-        None => inspect::find_exit_reason(&lines).or(supervisor.problem),
+        None => inspect::find_exit_reason(&lines).map(|(_, reason)| reason).or(supervisor.problem),
     };
 
     let error = Error::from(HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines });

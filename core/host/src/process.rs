@@ -73,11 +73,8 @@ pub struct StartObstacle {
 }
 
 impl StartObstacle {
-    /// The beginning of each description.
-    pub const FAILED: &str = "its last start failed";
-
     pub fn describe(&self, quote: &str) -> String {
-        format!("{}: {} ({quote})", Self::FAILED, self.problem)
+        format!("its last start failed: {} ({quote})", self.problem)
     }
 }
 

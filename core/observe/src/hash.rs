@@ -58,6 +58,10 @@ record! {
         /// Member ID in hex; null for a file.
         member_id: Option<MemberId>,
     }
+    internal {
+        /// True if the member has applied every committed entry, and still lacks the hashed revision.
+        lacks_revision: bool,
+    }
 }
 
 record! {
@@ -390,16 +394,6 @@ fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashResult]) -> Vec<Hash
     view.voters().filter_map(|voter| Some(HashedVoter { voter, hash: *find_hash(voter.member.id)? })).collect()
 }
 
-/// The beginning of the error in the row of a voter that has lost writes.
-const LACKS_REVISION: &str = "the member does not have revision";
-
-impl HashRow {
-    /// Returns true if the member has applied every committed entry, and still lacks the hashed revision.
-    pub(crate) fn lacks_revision(&self) -> bool {
-        self.error.as_ref().is_some_and(|error| error.starts_with(LACKS_REVISION))
-    }
-}
-
 /// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision,
 /// so that a majority of such voters is found too.
 fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashResult]) -> HashReport {
@@ -448,8 +442,15 @@ fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashRe
     let compared = |id| others().count() > 1 && others().any(|one| one.voter.member.id == id);
     let rows = view.members.iter().map(|member| match newest(member) {
         Some(newest) => {
-            let error = Some(format!("{LACKS_REVISION} {}; its newest revision is {newest}", point.revision));
-            HashRow { hash: None, hash_revision: None, error, ..build_hash_row(member, answers, false) }
+            let hashed = point.revision;
+            let error = Some(format!("the member does not have revision {hashed}; its newest revision is {newest}"));
+            HashRow {
+                hash: None,
+                hash_revision: None,
+                error,
+                lacks_revision: true,
+                ..build_hash_row(member, answers, false)
+            }
         }
         None => build_hash_row(member, answers, compared(member.member.id)),
     });
@@ -594,5 +595,6 @@ fn build_hash_row(member: &MemberView, answers: &[HashResult], comparable: bool)
         compact_revision: hash.and_then(|hash| hash.compact_revision),
         comparable,
         error: without_hash.map(|why| crate::view::shorten_failure(member, &why)),
+        lacks_revision: false,
     }
 }

@@ -1,6 +1,8 @@
 //! A recording of a cluster, and its replay. A call on a replay has neither connections nor settings, so it can reach
 //! nothing. The functions that observe ask `CallContext::replay` first; all others fail with `not_recorded`.
 
+mod older;
+
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -76,13 +78,15 @@ impl Recording {
             return Err(RecordingError::Newer { path: path.to_owned(), form }.into());
         }
 
-        let recording: Recording = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
+        let mut recording: Recording = serde_json::from_str(&text).map_err(|error| refuse(&error))?;
         let listed = recording.facts.view.members.iter().map(|member| member.member.id);
         if recording.facts.members.is_empty() || !listed.eq(recording.facts.members.iter().map(|known| known.id)) {
             return Err(
                 refuse(&"the recording is inconsistent: its member list does not match its member details").into()
             );
         }
+
+        older::add_missing_facts(&mut recording.facts);
         Ok(recording)
     }
 

@@ -26,6 +26,6 @@ pub mod states;
 mod supervisor_state;
 
 pub use advice::ClusterAdvice;
-pub use advice::{MemberAdvice, RECOVER_ADVICE, SetFault, SetFaultKind};
+pub use advice::{MemberAdvice, RECOVER_ADVICE, ReasonBasis, SetFault, SetFaultKind};
 pub use compare::{compare_files, compare_with_member};
 pub use states::MemberState;

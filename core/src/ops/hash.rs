@@ -117,6 +117,7 @@ async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Option<Revision
         hash_revision: Some(Revision(hash.revision)),
         compact_revision: hash.compacted.map(Revision),
         comparable: false,
+        lacks_revision: false,
         error: None,
     };
     if is_partial {

@@ -11,7 +11,7 @@ use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::diagnosis::checks::run_checks;
 use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
 use etcdsh_observe::diagnosis::facts::{
-    ClusterFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
+    ClusterFacts, MemberFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
 };
 use etcdsh_observe::diagnosis::finding::ClusterFinding;
 use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
@@ -290,7 +290,7 @@ impl HealthOperation {
 
         let mut rows: Vec<_> = facts
             .each_member()
-            .map(|(member, known)| build_health_row(&view, member, &findings, known.outage.clone()))
+            .map(|(member, known)| build_health_row(&view, member, &findings, Some(known)))
             .collect();
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
         if !view.has_quorum() {
@@ -406,7 +406,7 @@ fn build_health_row(
     view: &ClusterView,
     member: &MemberView,
     findings: &[ClusterFinding],
-    outage: Option<String>,
+    known: Option<&MemberFacts>,
 ) -> HealthRow {
     HealthRow {
         state: view.member_state(member),
@@ -420,7 +420,7 @@ fn build_health_row(
         linearizable: matches!(member.linearizable, Some(Ok(()))),
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
-        error: describe_health_error(view, member, findings, outage),
+        error: describe_health_error(view, member, findings, known),
     }
 }
 
@@ -429,11 +429,12 @@ fn describe_health_error(
     view: &ClusterView,
     member: &MemberView,
     findings: &[ClusterFinding],
-    mut outage: Option<String>,
+    known: Option<&MemberFacts>,
 ) -> Option<String> {
     let problem = describe_problem(view, member, findings).map(|why| shorten_failure(member, &why));
     let mut reason = None;
     let mut remedy = None;
+    let mut diagnosed = None;
 
     if let Some(found) = view.find_diagnosis(member)
         && !found.state.is_serving()
@@ -454,9 +455,7 @@ fn describe_health_error(
         } else if found.is_unverified() || found.state.is_blocked() {
             reason = Some(found.reason.clone());
         }
-        if outage.as_ref().is_some_and(|outage| found.covers_log(outage)) {
-            outage = None;
-        }
+        diagnosed = Some(found);
     }
 
     // Slow hosts leave no time for a diagnosis.
@@ -465,6 +464,7 @@ fn describe_health_error(
         remedy = Some(view.suggest_recovery(None));
     }
 
+    let outage = known.and_then(|known| known.outage_beyond(diagnosed)).cloned();
     [problem, reason, outage, remedy].into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
 }
 

@@ -152,9 +152,7 @@ fn describe_member(
         }
     }
 
-    if let Some(outage) = &known.outage
-        && !diagnosed.is_some_and(|found| found.covers_log(outage))
-    {
+    if let Some(outage) = known.outage_beyond(diagnosed) {
         parts.push(outage.clone());
     }
     if parts.is_empty()

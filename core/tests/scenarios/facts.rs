@@ -7,7 +7,7 @@ use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::{DataOwner, ExitCause, HostProcessState, HostView};
 use etcdsh_observe::fixtures::{TestMemberState, build_member};
 use etcdsh_observe::platform::{Platform, RancherProduct};
-use etcdsh_observe::state::data_copy::{DataCopy, DatabaseFacts, NO_WAL_FILES};
+use etcdsh_observe::state::data_copy::{DataCopy, DatabaseFacts};
 use etcdsh_observe::state::evidence::{MemberEvidence, ProcessFact};
 use etcdsh_observe::state::facts::{ClusterSetup, DataProbes, HostFacts, ProfileFacts, RecoveryFacts};
 use etcdsh_observe::state::lineage::{ClusterLineage, Successor};
@@ -159,7 +159,7 @@ impl FactBuilder<'_, '_> {
     ) -> DataCopy {
         let log = match wal {
             Some(wal) => build_log(wal, owner),
-            None => RaftLog { problem: Some(NO_WAL_FILES.to_owned()), ..RaftLog::default() },
+            None => RaftLog::missing(),
         };
         let log_alone = DataCopy::new(Err(DAMAGE.to_owned()), log.clone());
         if line.has("corrupt") {
@@ -232,6 +232,7 @@ fn build_log(line: &ScenarioLine<'_>, owner: Option<WalMetadata>) -> RaftLog {
         entries,
         changes: line.get_list("changes", parse_change),
         is_truncated: line.has("truncated"),
+        is_missing: false,
         v2_write: line.get_value("v2_write"),
         problem: line.has("corrupt").then(|| DAMAGE.to_owned()),
     }

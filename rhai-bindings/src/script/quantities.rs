@@ -68,9 +68,9 @@ enum QuantityError {
     #[error("cannot compare or combine a {expected} with {text:?}, which is a {found}")]
     #[help("write a size as \"2GB\", and a duration as \"90s\"")]
     OtherQuantity { expected: &'static str, text: String, found: &'static str },
-#[error("cannot compare or combine a time with {0:?}, which is a duration")]
-#[help("subtract two times to get a duration: now() - time > \"24h\"")]
-DurationForTime(String),
+    #[error("cannot compare or combine a time with {0:?}, which is a duration")]
+    #[help("subtract two times to get a duration: now() - time > \"24h\"")]
+    DurationForTime(String),
     #[error("{0:?} is ambiguous: the unit can mean minutes or megabytes")]
     #[help("use min for minutes, or MB for megabytes")]
     Ambiguous(String),

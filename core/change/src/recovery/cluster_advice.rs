@@ -58,11 +58,13 @@ pub fn advise_on_cluster(
         let Some(view) = &member.view else { continue };
         let mut state = member.state;
         let mut reason = member.reason.clone();
+        let mut basis = member.basis;
 
         if let Some(wrong) = &wrong
             && (member.is_serving || !evidence.view.accepts_writes())
         {
             (state, reason) = wrong.clone();
+            basis = None;
             let finding = if member.is_serving { "responds, but" } else { "does not serve, and" };
             warning.get_or_insert(format!("{} {finding} {reason}; run `cluster recover --dry-run`", member.name));
         }
@@ -72,6 +74,7 @@ pub fn advise_on_cluster(
             was_serving: view.is_serving(),
             state,
             reason,
+            basis,
             remedy: advise(member),
             has_supervisor_problem: member.details.supervisor.describe_problem().is_some(),
         });

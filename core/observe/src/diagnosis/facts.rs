@@ -22,7 +22,7 @@ use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_client::profile::{DefaultLimit, HostOrigin, Profile};
 use etcdsh_client::rpc::{CertificateFacts, Cluster, NO_QUOTA, Node, PresentedCertificates, ReadConsistency};
 use etcdsh_host::tls_files::TlsFiles;
-use etcdsh_host::{MachineFacts, MemberDriver, StartSetting, SupervisorReport, parse_command_line};
+use etcdsh_host::{MachineFacts, MemberDriver, OutageKind, StartSetting, SupervisorReport, parse_command_line};
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
@@ -33,6 +33,7 @@ use crate::call::context::CallContext;
 use crate::hosts::{describe_late_host, observe_hosts_within};
 use crate::prediction::is_only_predicted;
 use crate::revision_samples::{find_last_sample, list_terms};
+use crate::state::MemberAdvice;
 use crate::unreachable_cluster::{NO_RESPONSE_CODES, observe_with_hosts};
 use crate::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
 use crate::{ObserveDepth, observe_cluster};
@@ -277,6 +278,8 @@ pub struct MemberFacts {
     pub machine: Option<Fact<MachineFacts>>,
     /// The reason in its log why it is unhealthy.
     pub outage: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage_kind: Option<OutageKind>,
     /// The path of its manifest, if that is parked.
     pub parked_manifest: Option<String>,
     /// None if its host was not asked.
@@ -288,6 +291,14 @@ pub struct MemberFacts {
 }
 
 impl MemberFacts {
+    /// Returns the reason in its log why it is unhealthy, unless a diagnosis covers that.
+    pub fn outage_beyond(&self, diagnosed: Option<&MemberAdvice>) -> Option<&String> {
+        match (diagnosed, &self.outage_kind) {
+            (Some(found), Some(kind)) if found.covers_log(kind) => None,
+            _ => self.outage.as_ref(),
+        }
+    }
+
     /// Returns facts about a member of which nothing is known.
     pub fn unknown(id: MemberId, why: &str) -> Self {
         MemberFacts {
@@ -301,6 +312,7 @@ impl MemberFacts {
             clock_offset: None,
             lists: [None, None],
             outage: None,
+            outage_kind: None,
             parked_manifest: None,
             supervisor: None,
             machine: None,
@@ -855,6 +867,7 @@ pub async fn add_process_facts(
         && let Some(recorded) = replay.lock().facts.members.iter().find(|other| other.id == known.id)
     {
         known.outage = recorded.outage.clone();
+        known.outage_kind = recorded.outage_kind.clone();
         known.parked_manifest = recorded.parked_manifest.clone();
     }
 
@@ -876,7 +889,8 @@ pub async fn add_process_facts(
             return Ok(());
         };
         if !has_leader {
-            known.outage = host.explain_outage(ctx, member.known_status().is_some()).await?;
+            (known.outage_kind, known.outage) =
+                host.explain_outage(ctx, member.known_status().is_some()).await?.unzip();
         }
         known.parked_manifest = host.find_parked_manifest(ctx).await.unwrap_or_default();
         Ok::<_, etcdsh_base::Error>(())
@@ -890,6 +904,7 @@ pub async fn add_process_facts(
     };
     if !has_leader && known.outage.is_none() {
         known.outage = Some(format!("cannot read the member's log: {why}"));
+        known.outage_kind = Some(OutageKind::Unexplained(why));
     }
 }
 

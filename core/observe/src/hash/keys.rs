@@ -200,7 +200,7 @@ pub async fn compare_data(
     let is_cached = cached.contains(&true) && report.revision == newest;
     let is_unproven = report.verdict == DataConsistency::NotComparable && (hashes.len() > 1 || hashes.contains(&None));
     let needs_keys = is_cached || is_unproven && fallback == KeyFallback::IfUnproven;
-    if !needs_keys || !are_asked || voters().count() < 2 || rows().any(HashRow::lacks_revision) {
+    if !needs_keys || !are_asked || voters().count() < 2 || rows().any(|row| row.lacks_revision) {
         return Ok(report);
     }
     Ok(Box::pin(decide_by_keys(ctx, cluster, view, report, hasher)).await)

@@ -1,7 +1,7 @@
 //! The states of the members as a part of the observed cluster, with the remedies that the planner has given them.
 
 use etcdsh_base::id::MemberId;
-use etcdsh_host::StartObstacle;
+use etcdsh_host::OutageKind;
 use serde::{Deserialize, Serialize};
 
 use super::MemberState;
@@ -47,42 +47,52 @@ pub struct MemberAdvice {
     pub was_serving: bool,
     pub state: MemberState,
     pub reason: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<ReasonBasis>,
     pub remedy: String,
     /// True if its supervisor reports a problem.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_supervisor_problem: bool,
 }
 
-/// The end of the reason for a state that comes from the summary of a disk.
-pub(super) const NOT_VERIFIED: &str = "its database and its WAL were not verified";
-/// The end of the reason for a member whose disk only a real change may read.
-pub(super) const DISK_SKIPPED: &str = "its disk was not read";
+/// What the reason for a state rests on, in place of the member's verified disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReasonBasis {
+    /// A summary of the disk, which verifies neither the database nor the WAL.
+    DiskSummary,
+    /// The replicas of its StatefulSet, which leave it no pod.
+    ScaledAway,
+}
 
 impl MemberAdvice {
     /// Returns true if the reason says more than the failure of a request.
     pub fn names_cause(&self) -> bool {
-        let cause = if self.state == MemberState::Unknown {
-            self.reason.strip_suffix(DISK_SKIPPED)
-        } else {
-            Some(&*self.reason)
+        let is_explained = match self.state {
+            MemberState::Healthy => false,
+            MemberState::Unknown => self.basis == Some(ReasonBasis::ScaledAway),
+            _ => true,
         };
-        self.has_supervisor_problem || cause.is_some_and(|cause| !cause.is_empty())
+        is_explained || self.has_supervisor_problem
     }
 
     pub fn is_unverified(&self) -> bool {
-        self.reason.contains(NOT_VERIFIED)
+        self.basis == Some(ReasonBasis::DiskSummary)
     }
 
-    /// Returns true if an explanation from the member's log adds nothing to the reason, or is outdated.
-    pub fn covers_log(&self, explanation: &str) -> bool {
-        if explanation.starts_with(StartObstacle::FAILED) {
-            return self.state.is_blocked() || self.state == MemberState::Stopped;
-        }
+    /// Returns true if what the member's log shows adds nothing to the reason, or is outdated.
+    pub(crate) fn covers_log(&self, outage: &OutageKind) -> bool {
+        let is_stopped = self.state == MemberState::Stopped;
+        let is_stale = self.state == MemberState::StaleData;
 
-        // What the log says about the database or the data directory of a member with intact data is over.
-        self.state == MemberState::StaleData
-            || self.state == MemberState::Stopped && explanation.starts_with("the data")
-            || explanation.split_once(": ").is_some_and(|(_, quote)| self.reason.contains(quote))
+        match outage {
+            OutageKind::FailedStart => is_stopped || self.state.is_blocked(),
+            // A stopped member has intact data, so the loss is over.
+            OutageKind::LostData => is_stopped || is_stale,
+            OutageKind::RejectedCertificate => is_stale,
+            // An error is quoted only once.
+            OutageKind::Unexplained(error) => is_stale || self.reason.contains(error),
+        }
     }
 }
 

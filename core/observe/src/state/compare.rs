@@ -332,7 +332,7 @@ fn add_hashes(probes: &mut DataProbes, evidence: &ClusterEvidence, report: &Hash
     }
 
     let is_minority = |row: &HashRow| row.name.as_ref().is_some_and(|name| report.minority.contains(name));
-    let has_lost = |row: &HashRow, other: &HashRow| other.hash.is_some() && row.lacks_revision();
+    let has_lost = |row: &HashRow, other: &HashRow| other.hash.is_some() && row.lacks_revision;
     let mut has_other_revisions = false;
     for (at, &(one, first)) in rows.iter().enumerate() {
         for &(other, second) in rows.iter().skip(at + 1) {

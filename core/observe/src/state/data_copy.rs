@@ -7,9 +7,6 @@ use etcdsh_storage::format::wal::{ConfChangeKind, RaftLog};
 
 use super::lineage::is_revision_raised;
 
-/// The problem of a WAL without files.
-pub const NO_WAL_FILES: &str = "its files are missing";
-
 /// What a valid database says about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseFacts {
@@ -172,7 +169,7 @@ impl DataCopy {
     }
 
     pub fn has_no_wal(&self) -> bool {
-        self.log.problem.as_deref() == Some(NO_WAL_FILES)
+        self.log.is_missing
     }
 
     /// Returns true if no key, user or lease was ever written to it.

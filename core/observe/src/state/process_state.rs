@@ -4,39 +4,61 @@ use etcdsh_host::{DiskSummary, ExitCause};
 use itertools::Itertools;
 
 use super::MemberState;
-use super::advice::{DISK_SKIPPED, NOT_VERIFIED};
+use super::advice::ReasonBasis;
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use crate::refusal::MAX_OTHERS_LAG;
 use crate::view::shorten_failure;
 
-/// Returns the state of a member whose data are not known to be bad.
-pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState, String) {
-    let view = member.view.as_ref();
-    let failure = view.and_then(|view| Some(shorten_failure(view, &view.first_failure()?.message)));
-    let unknown = |reason: String| (MemberState::Unknown, reason);
+/// The end of the reason for a member whose disk only a real change may read.
+const DISK_SKIPPED: &str = "its disk was not read";
 
+/// Returns the state of a member whose data are not known to be bad.
+pub(super) fn judge_process(
+    all: &ClusterEvidence,
+    member: &MemberEvidence,
+) -> (MemberState, String, Option<ReasonBasis>) {
     if member.is_serving {
-        return match view.and_then(|view| all.view.member_lag(view)).filter(|lag| *lag > MAX_OTHERS_LAG) {
-            Some(lag) => (MemberState::Lagging, format!("it is {lag} Raft entries behind")),
-            None => (MemberState::Healthy, String::new()),
+        let lag = member.view.as_ref().and_then(|view| all.view.member_lag(view));
+        return match lag.filter(|lag| *lag > MAX_OTHERS_LAG) {
+            Some(lag) => (MemberState::Lagging, format!("it is {lag} Raft entries behind"), None),
+            None => (MemberState::Healthy, String::new(), None),
         };
     }
 
     if let Some(layout) = all.layout.as_ref().filter(|layout| layout.is_scaled_away(&member.name)) {
-        return unknown(format!("it has no pod, because {}; {DISK_SKIPPED}", layout.describe_replicas()));
+        let reason = format!("it has no pod, because {}; {DISK_SKIPPED}", layout.describe_replicas());
+        return (MemberState::Unknown, reason, Some(ReasonBasis::ScaledAway));
     }
     if all.is_not_reached(member) {
-        return unknown("it is unreachable from this host, but nothing shows that it has failed".to_owned());
+        let reason = "it is unreachable from this host, but nothing shows that it has failed";
+        return (MemberState::Unknown, reason.to_owned(), None);
     }
     if member.access_failure().is_some() {
-        return unknown(format!("it is running, but this host cannot connect to it: {}", failure.unwrap_or_default()));
+        let failure = describe_failed_request(member).unwrap_or_default();
+        return (MemberState::Unknown, format!("it is running, but this host cannot connect to it: {failure}"), None);
     }
 
     if let Some(summary) = &member.details.summary
         && let Some((state, reason)) = judge_summary(all, member, summary)
     {
-        return (state, format!("{reason}; {NOT_VERIFIED}"));
+        let reason = format!("{reason}; its database and its WAL were not verified");
+        return (state, reason, Some(ReasonBasis::DiskSummary));
     }
+
+    let (state, reason) = judge_host(all, member);
+    (state, reason, None)
+}
+
+fn describe_failed_request(member: &MemberEvidence) -> Option<String> {
+    let view = member.view.as_ref()?;
+    Some(shorten_failure(view, &view.first_failure()?.message))
+}
+
+/// Returns the state of a member that does not serve, by as much as was read of its host.
+fn judge_host(all: &ClusterEvidence, member: &MemberEvidence) -> (MemberState, String) {
+    let view = member.view.as_ref();
+    let unknown = |reason: String| (MemberState::Unknown, reason);
+
     let responds = view.is_some_and(|view| view.known_status().is_some()) || member.peer_port == Some(Ok(()));
     if member.details.is_disk_skipped {
         return judge_without_disk(member, responds);
@@ -73,7 +95,7 @@ pub(super) fn judge_process(all: &ClusterEvidence, member: &MemberEvidence) -> (
     if member.process == ProcessFact::Unknown || member.disk.is_err() {
         return unknown(format!(
             "{}, and the profile has no host for it",
-            failure.as_deref().unwrap_or("it does not respond")
+            describe_failed_request(member).as_deref().unwrap_or("it does not respond")
         ));
     }
 

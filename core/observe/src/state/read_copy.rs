@@ -19,7 +19,7 @@ use etcdsh_storage::format::v2::V2Store;
 use etcdsh_storage::format::wal::{RaftLog, find_applied_lease_change, list_puts, may_put, read_store_requests};
 use futures_util::future::join;
 
-use super::data_copy::{DataCopy, DatabaseFacts, NO_WAL_FILES};
+use super::data_copy::{DataCopy, DatabaseFacts};
 use crate::call::context::CallContext;
 use crate::file_source::read_file;
 
@@ -29,7 +29,7 @@ const COMPARED_WRITES: usize = 100;
 
 pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
     let Some(directory) = directory else {
-        return Ok(RaftLog { problem: Some(NO_WAL_FILES.to_owned()), ..RaftLog::default() });
+        return Ok(RaftLog::missing());
     };
     Ok(tokio::task::spawn_blocking(move || RaftLog::read(&directory)).await.map_err(Error::internal)??)
 }

@@ -2,6 +2,7 @@
 
 use etcdsh_base::id::{MemberId, Revision};
 
+use super::advice::ReasonBasis;
 use super::coverage::{Coverage, DiscardPurpose};
 use super::data_copy::DataCopy;
 use super::data_state::judge_data;
@@ -82,6 +83,7 @@ pub struct DiagnosedMember<'e> {
     pub state: MemberState,
     /// The evidence for the state, as a sentence without the member's name.
     pub reason: String,
+    pub basis: Option<ReasonBasis>,
     /// Its position in the evidence.
     pub at: usize,
     /// Its data, if they count: they are of this cluster, and the operator has not chosen others.
@@ -112,11 +114,16 @@ impl<'e> DiagnosedMember<'e> {
         self.copy.map(|copy| copy.later_log.as_deref().unwrap_or(copy))
     }
 
+    fn set_state(&mut self, state: MemberState, reason: String) {
+        self.state = state;
+        self.reason = reason;
+        self.basis = None;
+    }
+
     /// Changes the state, unless the member already needs new data for another reason.
     fn condemn(&mut self, state: MemberState, reason: String) {
         if !self.state.needs_new_data() {
-            self.state = state;
-            self.reason = reason;
+            self.set_state(state, reason);
         }
     }
 }
@@ -164,6 +171,7 @@ impl<'e> ClusterDiagnosis<'e> {
             && evidence.members.iter().all(|member| member.copy().is_none_or(|copy| copy.log.owner.is_none()));
         let diagnose = |(at, member): (usize, &'e MemberEvidence)| {
             let is_lost = lost.contains(&member.name);
+            let mut basis = None;
             let (state, reason) = if is_lost {
                 let held = member.copy().map(|copy| format!(", so its data ({}) is not used", copy.describe()));
                 (MemberState::Unknown, format!("it was declared lost{}", held.unwrap_or_default()))
@@ -175,12 +183,14 @@ impl<'e> ClusterDiagnosis<'e> {
             } else if let Some(found) = judge_data(evidence, member, source == Some(&member.name)) {
                 found
             } else {
-                add_supervisor(member, judge_process(evidence, member))
+                let (state, reason, found_basis) = judge_process(evidence, member);
+                basis = found_basis;
+                add_supervisor(member, (state, reason))
             };
 
             let counts = !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !is_lost;
             let copy = if counts { member.copy() } else { None };
-            DiagnosedMember { evidence: member, state, reason, at, copy }
+            DiagnosedMember { evidence: member, state, reason, basis, at, copy }
         };
         let members = evidence.members.iter().enumerate().map(diagnose).collect();
         let mut diagnosis =
@@ -264,8 +274,7 @@ impl<'e> ClusterDiagnosis<'e> {
                     self.given_up.push(member.at);
                 }
             } else if evidence.is_same(source, member.at) == Some(false) {
-                member.state = MemberState::Diverged;
-                member.reason = format!("its data differs from that of {name}");
+                member.set_state(MemberState::Diverged, format!("its data differs from that of {name}"));
                 // Its later writes are kept only if they can be applied to the chosen data.
                 member.copy = member.copy.filter(|copy| copy.continues(own));
             } else if member.state.is_blocked() && !own.may_replace(copy, DiscardPurpose::Start) {
@@ -322,8 +331,10 @@ impl<'e> ClusterDiagnosis<'e> {
                     .collect()
             };
             if let Some(majority) = others().map(agree_with).find(|group| group.len() >= quorum) {
-                member.state = MemberState::Diverged;
-                member.reason = format!("its data differs from that of {}", majority.join(" and "));
+                member.set_state(
+                    MemberState::Diverged,
+                    format!("its data differs from that of {}", majority.join(" and ")),
+                );
             }
         }
     }

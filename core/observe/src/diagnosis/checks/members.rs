@@ -169,7 +169,7 @@ fn check_health(
     let severity = if member.member.is_learner { Warning } else { Error };
     let diagnosed =
         facts.view.find_diagnosis(member).filter(|found| found.state != MemberState::Unknown || found.names_cause());
-    let outage = known.outage.as_ref().filter(|outage| !diagnosed.is_some_and(|found| found.covers_log(outage)));
+    let outage = known.outage_beyond(diagnosed);
 
     if let Some(found) = diagnosed.filter(|found| found.state.needs_new_data() && !later.is_serving()) {
         let quote = outage.map(|outage| format!("; {outage}")).unwrap_or_default();

@@ -27,11 +27,18 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
         let Some(tls) = known.tls_files() else { continue };
 
         let mut own = Vec::new();
+        let mut not_loaded = Vec::new();
         for file in tls.files.iter().filter(|file| !matches!(file.role, TlsRole::Client | TlsRole::Kubernetes)) {
             // A restart would not cure a wrong file.
-            own.extend(
-                check_fault(file).or_else(|| check_ca(facts, file)).or_else(|| check_loaded(facts, member, file)),
-            );
+            if let Some(finding) = check_fault(file).or_else(|| check_ca(facts, file)) {
+                own.push(finding);
+            } else if let Some(finding) = check_loaded(facts, member, file) {
+                // Of a CA file that both ports share, the finding for the client port can say more.
+                if file.role == TlsRole::ClientCa || !not_loaded.contains(&&file.link) {
+                    own.push(finding);
+                }
+                not_loaded.push(&file.link);
+            }
         }
 
         // A member that rejects this client does not tell its version.
@@ -44,9 +51,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 
         for finding in own.into_iter().map(|finding| finding.for_member(member)) {
             // One file often serves both ports.
-            if !found
-                .iter()
-                .any(|earlier| earlier.member_id == finding.member_id && earlier.message.starts_with(&finding.message))
+            if !found.iter().any(|earlier| earlier.member_id == finding.member_id && earlier.message == finding.message)
             {
                 found.push(finding);
             }

@@ -43,6 +43,8 @@ pub struct RaftLog {
     pub problem: Option<String>,
     /// True if its last file has lost its end, so that later entries may have existed.
     pub is_truncated: bool,
+    /// True if the member has no WAL files.
+    pub is_missing: bool,
 }
 
 /// Returns true if an entry decides what the store contains. An alarm or a compaction makes later requests fail.
@@ -57,6 +59,11 @@ pub(in crate::format) fn is_write(entry: &WalEntry<'_>) -> bool {
 }
 
 impl RaftLog {
+    /// Returns the log of a member without WAL files.
+    pub fn missing() -> Self {
+        RaftLog { problem: Some("its files are missing".to_owned()), is_missing: true, ..RaftLog::default() }
+    }
+
     /// Reads the WAL in a directory.
     ///
     /// # Errors
