@@ -286,6 +286,10 @@ record! {
         #[role(Detail)]
         revision: Option<Revision>,
     }
+    internal {
+        /// True if the summary has the settings with which the user starts a new member.
+        shows_start_settings: bool,
+    }
 }
 
 impl ChangeReport {
@@ -309,6 +313,7 @@ impl ChangeReport {
             journal: journal.map(|path| path.to_string_lossy().into_owned()),
             member_id: None,
             start: None,
+            shows_start_settings: false,
             diff: None,
             lease_id: plan.actions().find_map(|action| match action {
                 crate::ChangeAction::GrantLease(grant) => Some(grant.id),

@@ -282,7 +282,7 @@ impl ChangeReport {
     /// Joins the lines of the summary, which scripts log as one. The start settings of a member keep their lines.
     #[must_use]
     pub fn join_summary(self) -> Self {
-        if self.summary.contains("\nETCD_") {
+        if self.shows_start_settings {
             return self;
         }
         ChangeReport { summary: self.summary.replace(".\n", "\n").replace('\n', ". "), ..self }

@@ -135,11 +135,14 @@ impl Action for AddMember {
     fn finish(&self, run: &Executor<'_>, after: &ClusterView, report: &mut ChangeReport) {
         let start = run.added.get().and_then(|id| build_start_config(&self.name, id, after));
         report.start = start.map(|start| Value::Record(start.to_record()));
+
+        let is_started = run.plan().has_step(|traits| traits.starts_process);
+        report.shows_start_settings = report.ok && report.start.is_some() && !is_started;
     }
 
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
         let settings = report.start.as_ref()?.as_record()?;
-        if run.plan().has_step(|traits| traits.starts_process) {
+        if !report.shows_start_settings {
             return None;
         }
 
