@@ -81,8 +81,8 @@ fn commands_inside_never_fall_back_to_another_cluster() {
     let url = locked.profile().endpoints[0].to_string();
     let etcdsh = find_program("etcdsh").display().to_string();
 
-    for inner in ["put /a 1", "member exec infra1 true"] {
-        let output = run_shell(&default, &format!("$E change lock -e {url} a -- $E {inner} --events"));
+    for inner in ["put /a 1", "member exec infra1 -- true"] {
+        let output = run_shell(&default, &format!("$E change lock --endpoints {url} a -- $E {inner}"));
         assert!(!output.status.success() && output.stderr.contains("profile_required"), "{output:?}");
     }
 
@@ -95,14 +95,15 @@ fn commands_inside_never_fall_back_to_another_cluster() {
     assert_eq!(run_shell(&default, &format!("$E eval '{script}'")).parse_json(), false);
 
     let closure = "{ try { etcd put /a 1 } catch {|error| $error.debug =~ profile_required } }";
-    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; (etcd change lock -e {url} a {closure}).result");
+    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; (etcd change lock --endpoints {url} a {closure}).result");
     assert_eq!(default.run_nu(&script).parse_json(), true);
     assert_eq!(default.run_etcdctl(&["get", "/a"]), "");
 
     // A command may name any cluster, and its default may be that of the run.
     let own_url = default.profile().endpoints[0].to_string();
-    let script =
-        format!("$E change lock -e {url} a -- $E put /a 1 -P sandbox; $E change lock -e {own_url} a -- $E get /a");
+    let script = format!(
+        "$E change lock --endpoints {url} a -- $E put /a 1 -P sandbox; $E change lock --endpoints {own_url} a -- $E get /a"
+    );
     let output = run_shell(&default, &script);
     assert!(output.status.success(), "{output:?}");
 }
