@@ -59,9 +59,12 @@ impl ClusterChange for MemberArchive {
         // The guard for this can be overridden, for the data of another cluster.
         if let Some(listed) = target.listed
             && target.data_owner() == Some(listed.member.id)
-            && view.process_state(&target.name) == Some(HostProcessState::Stopped)
         {
-            return Err(MemberNotRemoved { member: listed.member.command_name() }.into());
+            let member = listed.member.command_name();
+            if view.process_state(&target.name) == Some(HostProcessState::Running) {
+                return Err(MemberStillRuns { member }.into());
+            }
+            return Err(MemberNotRemoved { member }.into());
         }
 
         plan.refusals.extend(view.inputs.last_copy.clone());
@@ -75,5 +78,13 @@ impl ClusterChange for MemberArchive {
 #[info(code = "data_in_use", member)]
 #[help("run `member remove {member}` first, or use `member replace {member}`")]
 struct MemberNotRemoved {
+    member: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{member} is a running member of the cluster, and is using its data")]
+#[info(code = "process_runs", member)]
+#[help("run `member stop {member}` and `member remove {member}` first, or use `member replace {member}`")]
+struct MemberStillRuns {
     member: String,
 }

@@ -35,6 +35,8 @@ fn leader_is_stopped_started_and_replaced(#[case] kind: HostKind) {
     let refuse = |operation, member: &str| fleet.call(operation, json!({ "member": member })).unwrap_err().code();
 
     assert_eq!(refuse("member archive", &name), "process_runs");
+    let overridden = json!({ "member": name, "allow": ["process_runs", "data_in_use"] });
+    assert_eq!(fleet.call("member archive", overridden).unwrap_err().code(), "process_runs");
     let stopped = run_twice(&fleet, "member stop", &row);
     assert_eq!(get_column(&stopped["steps"], "step"), ["move_leader", "stop_member"]);
     assert_eq!(fleet.process_id(&name), None);
