@@ -24,7 +24,7 @@ fn change_host(name, line, options) {
     // member_exec takes no input, nor the other options of `run`.
     if has_host(name) && options.keys().all(|option| option == "dry_run") {
         let result = etcd.member_exec(name, ["sh", "-c", line], #{ dry_run: options.get("dry_run") });
-        print(result.stdout + result.stderr + result.summary);
+        print(if result.changed { result.stdout + result.stderr } else { result.summary });
         return;
     }
 

@@ -171,7 +171,7 @@ fn run_operation(
                 simulation.note_result(source, &value);
             }
             if is_held_back {
-                show_held_back(session, &function, &value);
+                show_held_back(session, entry, &value);
             }
             to_dynamic(value)
         }
@@ -190,8 +190,8 @@ fn run_with_screen(
         call.args.insert(YES, true);
     }
 
-    let is_reported =
-        session.audience().reports_changes && entry.has_param(YES) && !entry.is_switched_on(&call.args, DRY_RUN);
+    let is_change = entry.has_param(YES) || entry.spec.capability == Capability::Exec;
+    let is_reported = session.audience().reports_changes && is_change && !entry.is_switched_on(&call.args, DRY_RUN);
     let kept = ScreenEvents::default();
     let events = |event: &OperationEvent| {
         if !kept.keep(event) || !session.audience().sees_results {
@@ -226,7 +226,16 @@ fn run_with_screen(
 }
 
 /// Says what a call would have done. The script has not asked for its dry run, so it may not look at the report.
-fn show_held_back(session: &ScriptSession, function: &str, report: &Value) {
+fn show_held_back(session: &ScriptSession, entry: &CatalogueEntry, report: &Value) {
+    // The report of a program has no plan, and its summary has the words.
+    if entry.spec.capability == Capability::Exec
+        && let Some(summary) = report.as_record().and_then(|report| report.get("summary")?.as_text())
+    {
+        session.debug(summary);
+        return;
+    }
+
+    let function = entry.spec.to_identifier();
     let list = |name: &str, columns: &[&str]| -> Vec<String> {
         let rows = report.as_record().and_then(|report| report.get(name)?.as_list()).unwrap_or_default().iter();
         let cells = |row: &Value| columns.iter().filter_map(|column| row.as_record()?.get(column)?.as_text()).join(" ");

@@ -56,6 +56,9 @@ fn dry_run_plans_each_step_on_the_result_of_the_earlier_ones() {
         assert!(!output.stderr.contains("refused") && !output.stderr.contains("not checked"), "{output:?}");
     }
 
+    let output = run_rhai(&cluster, r#"etcd.member_exec("infra2", ["df", "-h"]);"#, &["--dry-run"]);
+    assert!(output.stderr.contains("infra2") && output.stderr.contains("df -h"), "{output:?}");
+
     let output = run_rhai(&cluster, TWO_STOPS, &["--dry-run"]);
     assert_eq!(output.stdout, "true\ntrue\n", "{output:?}");
 
