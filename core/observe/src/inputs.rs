@@ -29,7 +29,7 @@ pub struct PlanInputs {
     pub comparison: Option<DataComparison>,
     /// Set if the data that the plan archives have writes that the quorum lacks.
     pub last_copy: Option<crate::refusal::StepRefusal>,
-    /// Why the member of the plan must not be started with its data or its certificates.
+    /// Why the member of the plan must not be started or stopped, as the hosts show.
     pub unsafe_start: Vec<crate::refusal::StepRefusal>,
     /// Set if that member still serves, although its manifest is parked.
     pub is_manifest_parked: bool,

@@ -188,7 +188,7 @@ declare_codes! {
     SHUTDOWN_SCHEDULED = "shutdown_scheduled" {
         meaning: "The host of a member has a shutdown scheduled, or is not back from it.",
         remedy: "Wait until the host is back, or cancel the shutdown there with `shutdown -c`.",
-        allow: Offered(&[RESTARTS]),
+        allow: Offered(&[RESTARTS, &["member stop"]]),
     }
     SUPERVISOR_DOWN = "supervisor_down" {
         meaning: "The kubelet is not running, so nothing would start etcd again.",
