@@ -13,7 +13,7 @@ use etcdsh_client::profile::{HostsConfig, MemberHost, Profile, StoredProfile, ch
 use etcdsh_host::discovery::{EtcdStarter, NodeEtcds, list_routable};
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::HostAccess;
-use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 
 use super::platform_steps::check_platform;
 use super::replace::{plan_learner, wait_for_member_ids};
@@ -157,6 +157,7 @@ pub(super) async fn examine_host(
     }
     args.peer_urls = choose_peer_urls(ctx, &host, &args.peer_urls).await?;
     wait_for_member_ids(ctx, view, std::slice::from_ref(&args.name)).await?;
+    view.inputs.unsafe_start = Vec::from_iter(refuse_older_etcd(ctx, view, &host).await);
 
     // While the first member has the default peer URL, nothing tells it from another etcd with defaults. The plan says
     // what to do.
@@ -167,6 +168,19 @@ pub(super) async fn examine_host(
         view.inputs.last_copy = refuse_used_host(ctx, view, &host).await?;
     }
     Ok(())
+}
+
+/// etcd exits at once if it joins a cluster of a later minor version.
+async fn refuse_older_etcd(ctx: &CallContext<'_>, view: &ClusterView, host: &MemberDriver) -> Option<StepRefusal> {
+    let installed = Version::parse(&host.etcd_version(ctx).await.ok()??)?;
+    let oldest = view.oldest_version()?;
+    if installed >= oldest.first_of_minor() {
+        return None;
+    }
+
+    let name = escape_word(host.member_name());
+    let message = format!("the host of {name} has etcd {installed}, which cannot join members that run {oldest}");
+    Some(refusal(RefusalCode::VersionSkew, message, format!("install etcd {oldest} there, and run the command again")))
 }
 
 /// Finds the member if an earlier run has added it.
@@ -199,6 +213,7 @@ pub(super) fn plan_join(view: &ClusterView, name: String, peer_urls: Vec<String>
 
     let urls = peer_urls.iter().cloned().map(Value::Text).collect();
     let mut plan = ChangePlan::new(MemberAdd::SPEC.name, view).with_resume_argument("peer_urls", Value::List(urls));
+    plan.refusals.clone_from(&view.inputs.unsafe_start);
     plan.refusals.extend(view.inputs.last_copy.clone());
     if is_occupied(view, &name, new) {
         plan = plan.with_step(VacateHost { name: name.clone() }, "an etcd that has data ignores the settings to join");

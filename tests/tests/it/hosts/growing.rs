@@ -222,3 +222,20 @@ fn kubeadm_gets_its_own_steps() {
         assert!(output.stderr.contains("managed_by_platform") && output.stderr.contains(step), "{output:?}");
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn machine_with_an_older_etcd_is_refused() {
+    let machines = &PackagedMachines::boot("3.6", 2);
+    prepare_first_member(machines);
+
+    let older = etcdsh_tests::find_etcd("3.5").program("etcd");
+    let copy = "ssh root@10.99.0.2 'mkdir /etc/older && cat >/etc/older/etcd && chmod 755 /etc/older/etcd' <\"$0\"";
+    let copied = ProgramOutput::run(machines.command("/bin/sh").args(["-c", copy]).arg(older));
+    assert!(copied.status.success(), "{copied:?}");
+    let select = "sed -i 's|^ExecStart=[^ ]*|ExecStart=/etc/older/etcd|' /etc/systemd/system/etcd.service";
+    machines.run_shell(2, &format!("systemctl stop etcd; {select}; systemctl daemon-reload"));
+
+    expect_failure(machines, &format_join(2), "version_skew");
+    assert_eq!(machines.read_result("member list").as_array().unwrap().len(), 1);
+}
