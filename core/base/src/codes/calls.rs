@@ -128,6 +128,7 @@ declare_codes! {
     }
     WAIT_TIMEOUT = "wait_timeout" {
         meaning: "The state that the command was waiting for was not reached in time, but may still be reached.",
-        remedy: "Check the members with `health`. If they are only slow, allow more time, in a change with `--wait`.",
+        remedy: "Check the last state, which the message names. If it only takes longer, allow more time, in a change \
+            with `--wait`.",
     }
 }

@@ -96,8 +96,8 @@ declare_codes! {
     }
     QUORUM_AT_RISK = "quorum_at_risk" {
         meaning: "The step would leave fewer healthy voters than a quorum requires.",
-        remedy: "Make the other voters healthy first, or add voters. Only a cluster of one member has to accept an \
-            outage for a restart.",
+        remedy: "Make the other voters healthy first, or add voters. Only a cluster of one or two members has to \
+            accept an outage for a restart.",
         allow: Discouraged(&[MEMBERSHIP, DOWNTIME, &["member stop"]]),
     }
     REFUSED = "refused" {
@@ -126,7 +126,8 @@ declare_codes! {
     }
     RUN_UNREADABLE = "run_unreadable" {
         meaning: "The first line of the run's journal is corrupt.",
-        remedy: "Run the original command again, which skips the steps that are already done.",
+        remedy: "Run the original command again. It skips what the cluster shows to be done, and repeats other steps, \
+            such as restarts.",
     }
     SERVER_WOULD_REFUSE = "server_would_refuse" {
         meaning: "The rules of etcd itself would reject the request.",

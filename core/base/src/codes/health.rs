@@ -184,8 +184,7 @@ declare_codes! {
         remedy: "Give all members the same value, and run `rolling-restart`.",
     }
     SETTINGS_UNFIT = "settings_unfit" {
-        meaning: "The quota or the request size exceeds etcd's recommendation, or the election timeout is too short \
-            for the network.",
+        meaning: "The quota or the request size exceeds etcd's recommendation.",
         remedy: "Correct the setting that the message names on all members, and store large data outside etcd.",
     }
     TRAFFIC_UNENCRYPTED = "traffic_unencrypted" {

@@ -23,7 +23,8 @@ declare_codes! {
     DATA_IN_USE = "data_in_use" {
         meaning: "The data directory or the process on the host belongs to a current member or another cluster, or \
             cannot be identified.",
-        remedy: "Check the host and the directories in the profile. Override this only if nobody needs those data.",
+        remedy: "Check the host and the directories in the profile. If the member should go, remove it first with \
+            `member remove`. Override this only if nobody needs those data.",
         allow: Offered(&[ROLLING_RESTARTS, REPLACEMENTS, &["member stop", "member archive", "member add", "member remove"]]),
     }
     DATA_MISSING = "data_missing" {
@@ -158,7 +159,7 @@ declare_codes! {
         meaning: "The host does not show whether the member's process is running.",
         remedy: "Make the host reachable. Override this only if the process is certain to be stopped, as on a host \
             that is gone for good.",
-        allow: Offered(&[&["member replace", "member remove"]]),
+        allow: Offered(&[&["member replace", "member remove", "member stop"]]),
     }
     RESTART_LOOP = "restart_loop" {
         meaning: "The member's supervisor starts etcd again and again.",

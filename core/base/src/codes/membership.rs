@@ -22,7 +22,8 @@ declare_codes! {
     }
     LAST_VOTER = "last_voter" {
         meaning: "The member is the only voter, or the last running one that has the cluster's data.",
-        remedy: "Keep it running, and add or start other members first.",
+        remedy: "Keep it running, and add or start other members first. With the override, no client is served any \
+            more.",
         allow: Offered(&[REMOVALS, &["member stop"]]),
     }
     LEARNER_LAGGING = "learner_lagging" {
