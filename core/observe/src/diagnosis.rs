@@ -87,6 +87,11 @@ pub fn describe_problem(view: &ClusterView, member: &MemberView, findings: &[Clu
     Some(if parts.is_empty() { "the member has no leader".to_owned() } else { parts.join("; ") })
 }
 
+/// Returns whether [`describe_problem`] includes a remedy.
+pub fn has_known_remedy(view: &ClusterView, member: &MemberView, findings: &[ClusterFinding]) -> bool {
+    describe_wrong_cluster(view, member).is_some() || !list_causes(member, findings).is_empty()
+}
+
 /// Lists the findings that explain why a member is not healthy.
 pub fn list_causes<'f>(member: &MemberView, findings: &'f [ClusterFinding]) -> Vec<&'f ClusterFinding> {
     const CAUSES: [FindingCode; 5] = [

@@ -59,8 +59,9 @@ pub fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
     }
 
     let has_hosts = ctx.cluster.as_ref().is_some_and(|cluster| cluster.profile().can_control_hosts());
-    let has_advice = error.help().is_some_and(|help| help.contains("`health`"));
-    if has_hosts && !has_advice && is_no_response(&error) {
+    // After a timeout, the members may well be running.
+    let may_be_stopped = is_no_response(&error) && error.code() != codes::TIMEOUT;
+    if has_hosts && may_be_stopped {
         error.with_help("`health` shows the state of each member, and `cluster recover` brings them back")
     } else {
         error

@@ -14,7 +14,7 @@ use etcdsh_observe::diagnosis::facts::{
     ClusterFacts, MemberFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
 };
 use etcdsh_observe::diagnosis::finding::ClusterFinding;
-use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem};
+use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem, has_known_remedy};
 use etcdsh_observe::members::{compare_statuses, parse_alarm};
 use etcdsh_observe::observe_servers;
 use etcdsh_observe::prediction::assume_started;
@@ -442,7 +442,7 @@ fn describe_health_error(
     {
         let is_conclusive = found.state != MemberState::Unknown || found.names_cause();
         // A finding has its own remedy, and the manual steps are too long for a cell.
-        let has_own_remedy = problem.as_ref().is_some_and(|problem| problem.contains('`'));
+        let has_own_remedy = problem.is_some() && has_known_remedy(view, member, findings);
         // Beside a quorum, a stopped member needs no explanation, and its row fits on one line.
         let is_plain_stop = found.state == MemberState::Stopped
             && view.has_quorum()
