@@ -10,7 +10,8 @@ use crate::catalog::{BackupCatalog, BackupHistory};
 use crate::history_map::HistoryMap;
 use crate::identity::{ClusterOrigin, EventReader, HistoryFinder, HistoryId, LiveCluster};
 use crate::metadata::BackupMetadata;
-use crate::target::{BackupTargetError, CheckedSnapshot, create_work_file};
+use crate::target::{BackupTargetError, CheckedSnapshot};
+use crate::work_file::create_work_file;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcceptanceMarker {

@@ -49,7 +49,8 @@ impl BackupFile {
             (Some(own), Some(other)) => own.origin.is_same(&other.origin),
             _ => true,
         };
-        self.metadata.cluster_id == other.metadata.cluster_id && (has_origin || self.history_id() == other.history_id())
+        let may_be_same = has_origin || self.history_id() == other.history_id();
+        self.metadata.cluster_id == other.metadata.cluster_id && may_be_same
     }
 
     /// Returns true if both have the same snapshot. A renamed backup never expires, so its copy needs its name too.
@@ -119,7 +120,8 @@ impl BackupHistory<'_> {
         let start = Some(new.first_time());
         let last = self.last_time();
         let day_later = last.map(|last| UtcTimestamp(last.0.saturating_add(24 * HOUR)));
-        self.last_write() < start && (last < start || day_later < new.last_time())
+        let is_silent = last < start || day_later < new.last_time();
+        self.last_write() < start && is_silent
     }
 
     /// Lists the candidates for the newest state: one, unless the revision went back between backups that were not
@@ -162,7 +164,8 @@ struct HistoryRestore {
 pub(crate) fn list_recorded_sources(
     dirs: &CallerDirs,
     histories: &[&BackupHistory<'_>],
-    (cluster_id, origin): (ClusterId, &ClusterOrigin),
+    cluster_id: ClusterId,
+    origin: &ClusterOrigin,
     revision: Revision,
 ) -> Vec<HistoryId> {
     let mut sources = Vec::new();
@@ -223,7 +226,7 @@ impl BackupCatalog {
                 .all(|other| other.cluster_id != new.cluster_id || other.first_time() >= new.first_time());
             if is_first_with_id && let Some(lowest) = new.backups.iter().map(|backup| backup.metadata.revision).min() {
                 let all: Vec<_> = histories.iter().collect();
-                sources.extend(list_recorded_sources(dirs, &all, (new.cluster_id, &new.origin()), lowest));
+                sources.extend(list_recorded_sources(dirs, &all, new.cluster_id, &new.origin(), lowest));
             }
             if sources.is_empty() {
                 continue;
@@ -245,14 +248,15 @@ impl BackupCatalog {
     /// their URLs. Otherwise it may be a clone, and they may still run.
     pub(crate) fn list_replaced_by(&self, dirs: &CallerDirs, id: HistoryId) -> BTreeMap<HistoryId, bool> {
         let restores = self.list_restores(dirs);
-        let mut found = BTreeMap::new();
-        let mut left = vec![(id, true)];
-        while let Some((next, is_in_place)) = left.pop() {
+        let mut found: BTreeMap<HistoryId, bool> = BTreeMap::new();
+        let mut unvisited = vec![(id, true)];
+        while let Some((next, is_in_place)) = unvisited.pop() {
             for restore in restores.iter().filter(|restore| restore.new == next && restore.old != id) {
                 let is_in_place = is_in_place && restore.is_in_place;
-                if found.get(&restore.old) < Some(&is_in_place) {
+                // A history is visited again only if it now turns out to be replaced in place.
+                if found.get(&restore.old).is_none_or(|was_in_place| is_in_place && !was_in_place) {
                     found.insert(restore.old, is_in_place);
-                    left.push((restore.old, is_in_place));
+                    unvisited.push((restore.old, is_in_place));
                 }
             }
         }
@@ -323,7 +327,8 @@ impl BackupCatalog {
             settings.is_some_and(|profile| history.origin().has_endpoint(&profile.endpoints))
         };
         let is_replaced = |history: &&BackupHistory<'_>| {
-            restores.iter().any(|restore| restore.old == history.id && (restore.is_in_place || !is_named(history)))
+            let mut of_history = restores.iter().filter(|restore| restore.old == history.id);
+            of_history.any(|restore| restore.is_in_place || !is_named(history))
         };
         let mut routes: Vec<_> = histories
             .iter()
@@ -331,6 +336,7 @@ impl BackupCatalog {
             .flat_map(BackupHistory::list_newest_routes)
             .collect();
 
+        // A history that was given up counts only if there is no other.
         let given_up = self.list_given_up();
         if routes.iter().any(|route| !given_up.contains(&route.history_id)) {
             routes.retain(|route| !given_up.contains(&route.history_id));
@@ -345,6 +351,12 @@ impl BackupCatalog {
         if let Some(message) = self.describe_move(route.history_id) {
             ctx.warn(message);
         }
+        self.warn_of_possible_clone(ctx, &route);
+        Ok(Some(route))
+    }
+
+    /// Names the last state of each cluster at other URLs from which the cluster of a route was restored.
+    fn warn_of_possible_clone(&self, ctx: &CallContext<'_>, route: &RecoveryRoute) {
         for (history, is_in_place) in self.list_replaced_by(ctx.caller_dirs(), route.history_id) {
             if is_in_place {
                 continue;
@@ -358,7 +370,6 @@ impl BackupCatalog {
                 quote_argument(&source.to_name().to_string_lossy())
             ));
         }
-        Ok(Some(route))
     }
 
     /// Finds the newest state of the history that a backup belongs to.

@@ -97,6 +97,7 @@ pub(crate) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
 /// On deletion, the metadata is removed before the second name.
 fn find_orphaned_metadata(metadata: &Path) -> Option<InvalidBackup> {
     let ends: &[&str] = if BackupFileName::from_path(metadata)?.is_tagged { &SNAPSHOT_ENDS } else { &["db"] };
+    // A rename in either direction may happen between two checks, so the first name is checked again.
     let exists =
         |path: PathBuf| !is_gone(&unfinished_path(&path)) || !is_gone(&path) || !is_gone(&unfinished_path(&path));
     let has_snapshot = ends.iter().map(|end| metadata.with_extension(end)).any(exists);

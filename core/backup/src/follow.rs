@@ -182,8 +182,10 @@ async fn send_until_replaced(shared: &FollowShared, spool: &SegmentSpool) {
     loop {
         let (writer, is_progressing) = {
             let state = shared.lock_state();
-            (state.writer.clone(), state.is_recording() && (!state.lacks_base || state.is_saving_base))
+            let can_be_restored_soon = !state.lacks_base || state.is_saving_base;
+            (state.writer.clone(), state.is_recording() && can_be_restored_soon)
         };
+        // A writer that makes no progress sends no heartbeat, so that a standby can take over.
         let mode = if is_progressing { SendMode::Heartbeat } else { SendMode::Segments };
         let sent = match &writer {
             Some(writer) => writer.send_spool(spool, &shared.settings().recipients, mode).await,
@@ -406,10 +408,11 @@ impl FollowRun<'_> {
         let ctx = self.ctx;
         let shared = self.shared;
 
-        let stop = CancelToken::new();
+        let stop_watching = CancelToken::new();
         let stop_sending = CancelToken::new();
-        let _stop_all = (stop.clone().drop_guard(), stop_sending.clone().drop_guard());
-        let mut watching = tokio::spawn(watch::record_changes(Arc::clone(shared), Arc::clone(spool), stop.clone()));
+        let _stop_all = (stop_watching.clone().drop_guard(), stop_sending.clone().drop_guard());
+        let mut watching =
+            tokio::spawn(watch::record_changes(Arc::clone(shared), Arc::clone(spool), stop_watching.clone()));
         let mut sending = tokio::spawn({
             let shared = Arc::clone(shared);
             let spool = Arc::clone(spool);
@@ -430,7 +433,7 @@ impl FollowRun<'_> {
             ended = &mut sending => ended.map(|_| SessionEnd::Replaced).map_err(Error::internal),
         };
 
-        stop.cancel();
+        stop_watching.cancel();
         watching.await.map_err(Error::internal)?;
         stop_sending.cancel();
         if !sending.is_finished() {

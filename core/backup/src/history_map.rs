@@ -14,9 +14,15 @@ use crate::log::manifest::LogChain;
 use crate::log::recent::TipMatch;
 use crate::metadata::{BackupFile, BackupMetadata};
 
-/// For each history of a source, its ID in the target, and the histories there that it was restored from.
+/// What each history of a source is in the target.
 #[derive(Default)]
-pub struct HistoryMap(BTreeMap<HistoryId, (HistoryId, Vec<HistoryId>)>);
+pub struct HistoryMap(BTreeMap<HistoryId, TargetHistory>);
+
+struct TargetHistory {
+    id: HistoryId,
+    /// The histories of the target that it was restored from.
+    restored_from: Vec<HistoryId>,
+}
 
 /// A backup that was just saved.
 #[derive(Clone, Copy)]
@@ -53,7 +59,7 @@ impl HistoryMap {
             for (at, target) in targets.iter().enumerate().filter(|(_, target)| target.cluster_id == source.cluster_id)
             {
                 let is_match = if is_compared {
-                    is_one_history(ctx, (source, target), new).await
+                    is_one_history(ctx, source, target, new).await
                 } else {
                     source.has_common_past(target)
                 };
@@ -78,26 +84,28 @@ impl HistoryMap {
             let mut restored_from = Vec::new();
             if is_compared && let Some(backup) = source.backups.first() {
                 let ended: Vec<_> = targets.iter().filter(|target| target.has_ended_before(source)).collect();
-                let cluster = (source.cluster_id, &source.origin());
-                let state = backup.metadata.to_point();
-                restored_from = find_restore_sources(ctx, &ended, cluster, (find_content(backup, new), state)).await;
+                let origin = source.origin();
+                let content = find_content(backup, new);
+                let (time, revision) = backup.metadata.to_point();
+                restored_from =
+                    find_restore_sources(ctx, &ended, source.cluster_id, &origin, content, time, revision).await;
             }
-            map.0.insert(source.id, (id, restored_from));
+            map.0.insert(source.id, TargetHistory { id, restored_from });
         }
         map
     }
 
     fn join(&mut self, source: &BackupHistory<'_>, target: &BackupHistory<'_>) {
-        self.0.insert(source.id, (target.id, target.list_restore_sources()));
+        self.0.insert(source.id, TargetHistory { id: target.id, restored_from: target.list_restore_sources() });
     }
 
     pub fn get(&self, id: HistoryId) -> HistoryId {
-        self.0.get(&id).map_or(id, |(id, _)| *id)
+        self.0.get(&id).map_or(id, |target| target.id)
     }
 
     /// Returns true if a history of the target has another ID in the source.
     pub(crate) fn is_renamed(&self, id: HistoryId) -> bool {
-        self.0.iter().any(|(source, (target, _))| *target == id && *source != id)
+        self.0.iter().any(|(source, target)| target.id == id && *source != id)
     }
 
     /// Gives a backup of the source the history that it has in the target.
@@ -111,7 +119,7 @@ impl HistoryMap {
         }
 
         let Some(lineage) = &mut metadata.lineage else { return };
-        let known = self.0.get(&lineage.history_id).into_iter().flat_map(|(_, sources)| sources).copied();
+        let known = self.0.get(&lineage.history_id).into_iter().flat_map(|target| &target.restored_from).copied();
         let sources: BTreeSet<_> = lineage.restored_from.iter().map(|id| self.get(*id)).chain(known).collect();
         lineage.history_id = self.get(lineage.history_id);
         lineage.restored_from = sources.into_iter().collect();
@@ -207,7 +215,8 @@ fn find_content<'b>(backup: &'b BackupFile, new: Option<NewBackup<'b>>) -> &'b P
 /// back.
 async fn is_one_history(
     ctx: &CallContext<'_>,
-    (source, target): (&BackupHistory<'_>, &BackupHistory<'_>),
+    source: &BackupHistory<'_>,
+    target: &BackupHistory<'_>,
     new: Option<NewBackup<'_>>,
 ) -> bool {
     if let Some(own) = source.log
@@ -219,16 +228,20 @@ async fn is_one_history(
 
     let has_gone_back = source.is_ahead_of(target) || target.is_ahead_of(source);
     if let Some(NewBackup { backup, content, live }) = new {
-        let found = match_history(ctx, target, live, (content, backup.metadata.revision)).await;
-        // The cluster itself tells more than the clocks of two hosts.
-        let is_continued = found == TipMatch::Verified || found == TipMatch::Unknown && !has_gone_back;
+        let is_continued = match match_history(ctx, target, live, content, backup.metadata.revision).await {
+            // The cluster itself tells more than the clocks of two hosts.
+            TipMatch::Verified => true,
+            TipMatch::Unknown => !has_gone_back,
+            TipMatch::Differs => false,
+        };
         return is_continued && !target.is_bumped_to(backup.metadata.to_point());
     }
 
-    if has_gone_back {
-        return false;
-    }
+    !has_gone_back && do_backups_agree(ctx, source, target).await
+}
 
+/// Decides without a running cluster whether two histories are one, by the newest backup of each.
+async fn do_backups_agree(ctx: &CallContext<'_>, source: &BackupHistory<'_>, target: &BackupHistory<'_>) -> bool {
     let is_shared = source.has_common_past(target);
     let mut both = [source, target];
     both.sort_by_key(|history| history.backups.first().map(|backup| backup.metadata.time));
@@ -239,9 +252,13 @@ async fn is_one_history(
         return true;
     }
 
+    // A comparison of snapshots says nothing about the events that a change log has after the last one.
     let has_unchecked_end = earlier.list_longer_chains(later).any(|chain| chain.revision > old.metadata.revision)
         && earlier.last_time() < Some(later.first_time());
-    if !is_shared && has_unchecked_end || earlier.is_bumped_to(newest.metadata.to_point()) {
+    if !is_shared && has_unchecked_end {
+        return false;
+    }
+    if earlier.is_bumped_to(newest.metadata.to_point()) {
         return false;
     }
 
@@ -253,6 +270,8 @@ async fn is_one_history(
         };
         if is_contradicted || later.has_skipped(earlier) { Some(HistoryMatch::Differs) } else { None }
     });
-    is_shared && comparison != Some(HistoryMatch::Differs)
-        || is_same_history(comparison, &later.origin(), &earlier.origin())
+    if is_shared && comparison != Some(HistoryMatch::Differs) {
+        return true;
+    }
+    is_same_history(comparison, &later.origin(), &earlier.origin())
 }

@@ -324,10 +324,10 @@ pub(crate) async fn compare_with_backup(
     };
     let found = read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await?;
 
-    let is_open = !matches!(found, HistoryMatch::Differs | HistoryMatch::SameRows);
+    let is_undecided = !matches!(found, HistoryMatch::Differs | HistoryMatch::SameRows);
     // etcd hashes a store without keys by other rules.
     let can_hash = old.is_plain_file() && old.metadata.total_keys > 0;
-    let differs = is_open && can_hash && ctx.run_cancellable(has_other_keys(ctx, snapshot, old)).await?;
+    let differs = is_undecided && can_hash && ctx.run_cancellable(has_other_keys(ctx, snapshot, old)).await?;
     Ok(Some(if differs { HistoryMatch::Differs } else { found }))
 }
 
@@ -363,11 +363,14 @@ impl HistoryFinder<'_> {
         &self,
         ctx: &CallContext<'_>,
         snapshot: &Path,
-        (time, revision): (UtcTimestamp, Revision),
+        time: UtcTimestamp,
+        revision: Revision,
     ) -> BackupLineage {
         let cluster_id = self.live.cluster_id();
         let origin = self.live.origin().clone();
         let histories = self.catalog.list_histories();
+
+        // The likeliest history is tried first: the recorded one, then those at the same URLs, the newest first.
         let mut same_id: Vec<_> = histories.iter().filter(|history| history.cluster_id == cluster_id).collect();
         same_id.sort_by_key(|history| {
             let is_elsewhere = !origin.is_same(&history.origin());
@@ -387,7 +390,7 @@ impl HistoryFinder<'_> {
         }
 
         let all: Vec<_> = histories.iter().collect();
-        let restored_from = find_restore_sources(ctx, &all, (cluster_id, &origin), (snapshot, (time, revision))).await;
+        let restored_from = find_restore_sources(ctx, &all, cluster_id, &origin, snapshot, time, revision).await;
 
         // Two jobs that meet a new history at the same time choose the same ID.
         let known: Vec<_> =
@@ -414,7 +417,7 @@ impl HistoryFinder<'_> {
             // The watch may not have noticed a restore yet.
             return !matches!(match_log(self.live, log, MAX_RECENT_REVISIONS).await, Ok((TipMatch::Differs, _)));
         }
-        match_history(ctx, history, self.live, (snapshot, revision)).await != TipMatch::Differs
+        match_history(ctx, history, self.live, snapshot, revision).await != TipMatch::Differs
     }
 }
 
@@ -424,7 +427,8 @@ pub(crate) async fn match_history(
     ctx: &CallContext<'_>,
     history: &BackupHistory<'_>,
     live: &dyn LiveHistory,
-    (snapshot, revision): (&Path, Revision),
+    snapshot: &Path,
+    revision: Revision,
 ) -> TipMatch {
     let tip = match history.log {
         Some(log) => match_log(live, log, MAX_RECENT_REVISIONS).await.map_or(TipMatch::Unknown, |(tip, _)| tip),
@@ -436,7 +440,7 @@ pub(crate) async fn match_history(
 
     // A snapshot from a lagging member has a lower revision than an earlier one, and its cluster does not.
     let highest = history.backups.iter().map(|backup| backup.metadata.revision).max();
-    if highest > Some(revision) && live.read_revision().await.is_ok_and(|live| Some(live) < highest) {
+    if highest > Some(revision) && live.read_revision().await.is_ok_and(|current| Some(current) < highest) {
         return TipMatch::Differs;
     }
 
@@ -471,20 +475,23 @@ pub(crate) fn is_same_history(comparison: Option<HistoryMatch>, own: &ClusterOri
 pub(crate) async fn find_restore_sources(
     ctx: &CallContext<'_>,
     histories: &[&BackupHistory<'_>],
-    (cluster_id, origin): (ClusterId, &ClusterOrigin),
-    (snapshot, (time, revision)): (&Path, (UtcTimestamp, Revision)),
+    cluster_id: ClusterId,
+    origin: &ClusterOrigin,
+    snapshot: &Path,
+    time: UtcTimestamp,
+    revision: Revision,
 ) -> Vec<HistoryId> {
     // The record of a restore applies only to the first history of the restored cluster.
     let mut sources = if histories.iter().all(|history| history.cluster_id != cluster_id) {
-        list_recorded_sources(ctx.caller_dirs(), histories, (cluster_id, origin), revision)
+        list_recorded_sources(ctx.caller_dirs(), histories, cluster_id, origin, revision)
     } else {
         Vec::new()
     };
 
     for history in histories {
-        let is_candidate = history.cluster_id != cluster_id
-            || history.is_bumped_to((time, revision)) && origin.is_same(&history.origin());
-        if is_candidate && !sources.contains(&history.id) && is_restore_of(ctx, history, (snapshot, revision)).await {
+        let is_bumped_in_place = || history.is_bumped_to((time, revision)) && origin.is_same(&history.origin());
+        let is_candidate = history.cluster_id != cluster_id || is_bumped_in_place();
+        if is_candidate && !sources.contains(&history.id) && is_restore_of(ctx, history, snapshot, revision).await {
             sources.push(history.id);
         }
     }
@@ -495,14 +502,15 @@ pub(crate) async fn find_restore_sources(
 async fn is_restore_of(
     ctx: &CallContext<'_>,
     history: &BackupHistory<'_>,
-    (snapshot, revision): (&Path, Revision),
+    snapshot: &Path,
+    revision: Revision,
 ) -> bool {
-    // Unrelated Kubernetes clusters create the same first keys. A revision bump, as restores make it, tells them apart.
-    let older = history
-        .backups
-        .iter()
-        .filter(|old| old.metadata.revision <= revision && (old.metadata.history.is_some() || old.is_plain_file()));
+    let is_comparable = |old: &BackupFile| old.metadata.history.is_some() || old.is_plain_file();
+    let older = history.backups.iter().filter(|old| old.metadata.revision <= revision && is_comparable(old));
+
     for old in older.take(MAX_RESTORE_SOURCES) {
+        // Unrelated Kubernetes clusters create the same first keys. A revision bump, as restores make it, tells them
+        // apart.
         let is_bumped = revision.0 - old.metadata.revision.0 >= MIN_REVISION_BUMP;
         // An application writes the same first keys into an empty cluster, which then looks like a rollback.
         let is_last = history.highest_revision() == Some(old.metadata.revision);

@@ -46,7 +46,8 @@ pub async fn list_last_states(
     replaced.extend(list_recorded_sources(
         ctx.caller_dirs(),
         &Vec::from_iter(&histories),
-        (view.cluster_id, &origin),
+        view.cluster_id,
+        &origin,
         revision,
     ));
     let given_up = catalog.list_given_up();

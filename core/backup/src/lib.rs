@@ -41,5 +41,6 @@ pub mod selection;
 pub mod status;
 pub mod target;
 mod upload;
+mod work_file;
 
 pub use repository::{BackupLocation, BackupRepository};

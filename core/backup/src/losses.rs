@@ -35,11 +35,12 @@ impl BackupCatalog {
     pub(crate) fn list_histories_ahead(
         &self,
         dirs: &CallerDirs,
-        (cluster_id, origin): (ClusterId, &ClusterOrigin),
+        cluster_id: ClusterId,
+        origin: &ClusterOrigin,
         revision: Revision,
     ) -> Vec<HistoryId> {
         let all = self.list_histories();
-        let sources = list_recorded_sources(dirs, &all.iter().collect::<Vec<_>>(), (cluster_id, origin), revision);
+        let sources = list_recorded_sources(dirs, &all.iter().collect::<Vec<_>>(), cluster_id, origin, revision);
 
         let mut ahead = Vec::new();
         for (old, end) in self.list_candidates(dirs) {
@@ -75,11 +76,12 @@ impl BackupCatalog {
                 old.origin().is_same(&origin)
             } else {
                 // A revision bump shows a restore whose source was not found.
-                is_in_place && end.0 > 1 && (revision - end.0 < MIN_REVISION_BUMP || !own.is_restored())
+                let is_restore = revision - end.0 >= MIN_REVISION_BUMP && own.is_restored();
+                let had_writes = end.0 > 1;
+                is_in_place && had_writes && !is_restore
             };
-            let has_ended = old.has_ended_before(&own)
-                || old.first_time() == own.first_time()
-                || is_in_place && old.is_restored() && old.last_time() < own.last_time();
+            let is_lost_restore = is_in_place && old.is_restored() && old.last_time() < own.last_time();
+            let has_ended = old.has_ended_before(&own) || old.first_time() == own.first_time() || is_lost_restore;
             if is_same_cluster && has_ended {
                 earlier.push(old);
             }

@@ -118,6 +118,22 @@ fn announce_time(ctx: &CallContext<'_>, given: &Value, time: UtcTimestamp) {
     }
 }
 
+/// Lists the given arguments that may name a past state, each with its path.
+fn list_path_arguments(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: &Record) -> Vec<(&'static str, PathBuf)> {
+    let mut paths = Vec::new();
+    for &argument in entry.spec.read_at {
+        let path = if argument == "db" {
+            ctx.file.as_ref().map(|file| file.path.clone())
+        } else {
+            args.get(argument).and_then(Value::as_text).map(|path| ctx.caller_dirs().absolute_path(path))
+        };
+        if let Some(path) = path {
+            paths.push((argument, path));
+        }
+    }
+    paths
+}
+
 /// Opens the past states in the arguments, and puts their names there. Returns the file to read, if one takes the place
 /// of the source.
 ///
@@ -145,16 +161,12 @@ pub async fn open_points_in_time(
             announce_time(ctx, given, time);
         }
     };
-    let Some(first) = entry.spec.read_at.first() else {
+    let Some(first_argument) = entry.spec.read_at.first() else {
         announce();
         return Ok(None);
     };
 
-    let find_path = |name: &&'static str| match *name {
-        "db" => Some((*name, ctx.file.as_ref()?.path.clone())),
-        name => Some((name, ctx.caller_dirs().absolute_path(args.get(name)?.as_text()?))),
-    };
-    let paths = entry.spec.read_at.iter().filter_map(find_path).collect::<Vec<_>>();
+    let paths = list_path_arguments(entry, ctx, args);
 
     // The limit applies to one path: the first location, or else the first file.
     let mut limit = read_limit(args)?;
@@ -171,13 +183,14 @@ pub async fn open_points_in_time(
         announce();
     }
 
+    // Without a path, the limit means a past state of the call's cluster.
     if let Some(limit) = limit
         && paths.is_empty()
     {
         let Some(name) = open_from_profile(entry, ctx, limit).await? else { return Ok(None) };
         args.remove(AT);
         args.remove(REVISION);
-        return Ok(put_name(args, first, name));
+        return Ok(put_name(args, first_argument, name));
     }
 
     let mut file = None;
@@ -204,6 +217,7 @@ pub async fn open_points_in_time(
             None => continue,
         };
 
+        // A state that was built has the limit in it. In a later snapshot, the operation must still find the revision.
         let is_snapshot = split_point_in_time(&name).is_none();
         let still_needs_limit = takes_later && is_snapshot;
         if own_limit.is_some() && !still_needs_limit {
@@ -229,8 +243,10 @@ pub async fn open_newest(ctx: &CallContext<'_>, path: &Path) -> Result<PathBuf> 
 }
 
 /// Opens a state of a location or base snapshot, and returns its name. Returns none if the path means itself.
+/// With `takes_later`, the caller can read a revision from the history in a later snapshot.
 async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_later: bool) -> Result<Option<PathBuf>> {
-    if (limit == PastLimit::End || takes_later) && !is_backup_location(ctx, path).await? {
+    let accepts_plain_path = limit == PastLimit::End || takes_later;
+    if accepts_plain_path && !is_backup_location(ctx, path).await? {
         return Ok(None);
     }
     if ctx.find_point_in_time(&name_point_in_time(path, limit)).is_some() {
@@ -241,7 +257,7 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
         let (mut catalog, base) = read_catalog_of(ctx, path).await?;
         if catalog.list_histories().is_empty() {
             refuse_parent_location(ctx, &catalog).await?;
-            if limit == PastLimit::End || takes_later {
+            if accepts_plain_path {
                 return Ok(None);
             }
         }
@@ -250,7 +266,7 @@ async fn open_path(ctx: &CallContext<'_>, path: &Path, limit: PastLimit, takes_l
         let open = async |catalog: &BackupCatalog, route: RecoveryRoute| {
             let is_pinned = limit == PastLimit::End || route.is_snapshot();
             let name = if is_pinned { route.to_name() } else { name_point_in_time(path, limit) };
-            open_route(ctx, catalog, (&route, limit), &name).await?;
+            open_route(ctx, catalog, &route, limit, &name).await?;
             Ok(Some(name))
         };
         read_state(ctx, &mut catalog, &query, open).await
@@ -486,7 +502,7 @@ async fn open_from_profile(entry: &CatalogueEntry, ctx: &CallContext<'_>, limit:
             // With other histories beside it, only the name of the base snapshot means this one.
             let is_pinned = route.is_snapshot() || catalog.list_histories().len() > 1;
             let name = if is_pinned { route.to_name() } else { name_point_in_time(location.path(), limit) };
-            open_route(ctx, catalog, (&route, limit), &name).await?;
+            open_route(ctx, catalog, &route, limit, &name).await?;
             Ok(name)
         };
         let query = StateQuery { limit, base: None, history: Some(history), takes_later: false };
@@ -525,7 +541,8 @@ pub async fn read_catalog_of(ctx: &CallContext<'_>, path: &Path) -> Result<(Back
 async fn open_route(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
-    (route, asked): (&RecoveryRoute, PastLimit),
+    route: &RecoveryRoute,
+    asked: PastLimit,
     name: &Path,
 ) -> Result<()> {
     let mut revision = route.revision;

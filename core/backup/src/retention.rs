@@ -72,7 +72,7 @@ pub async fn apply_rules(
     };
     let mut outcome = select_for_deletion(ctx, &catalog, newest, rules, repository.now());
 
-    let (lost, intact) = check_earlier_histories(ctx, &catalog, (newest, snapshot.path()), live).await;
+    let EarlierHistories { lost, intact } = check_earlier_histories(ctx, &catalog, newest, snapshot.path(), live).await;
     if !lost.is_empty() {
         // The warning of a lower revision names one history.
         if !outcome.has_lost || lost.len() > 1 {
@@ -89,11 +89,15 @@ pub async fn apply_rules(
     // A corrupt or incomplete backup replaces no valid one. Older corrupt ones are deleted, because they would fill the
     // disk.
     let is_complete = newest.metadata.verified && !newest.metadata.lacks_revisions;
-    outcome.removed.retain(|backup| can_delete && (is_complete || !backup.metadata.verified));
-    let (expired, has_other_history) =
-        filter_continued(ctx, repository, (newest, snapshot), &intact, std::mem::take(&mut outcome.removed)).await;
+    let is_replaced = |backup: &BackupFile| is_complete || !backup.metadata.verified;
+    let mut candidates = std::mem::take(&mut outcome.removed);
+    candidates.retain(|backup| can_delete && is_replaced(backup));
+
+    let ComparedBackups { continued: expired, has_other_history } =
+        filter_continued(ctx, repository, newest, snapshot, &intact, candidates).await;
     outcome.has_lost |= has_other_history || newest.metadata.lacks_revisions;
 
+    // From here on, `removed` has only what was really deleted, the newest first.
     outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
     if can_delete && repository.location.is_bucket() {
         delete_abandoned(ctx, repository, &catalog, newest.metadata.cluster_id, &mut outcome).await;
@@ -206,15 +210,7 @@ fn select_for_deletion(
     counted.retain(|backup| !backup.metadata.is_base);
     retained.extend(list_retained(rules, &counted, now));
 
-    let mut protected = catalog.list_protected(now);
-    protected.extend(catalog.list_retained_bases(now));
-    for backup in crate::moves::list_last_elsewhere(newest.origin(), kept.iter()) {
-        protected.insert(file_name(&backup.path));
-    }
-    let given_up = catalog.list_given_up();
-    for backup in kept.iter().filter(|backup| backup.metadata.verified && given_up.contains(&backup.history_id())) {
-        protected.insert(file_name(&backup.path));
-    }
+    let protected = list_exempt_names(catalog, &kept, newest, now);
 
     let is_expired = |backup: &&BackupFile| {
         let is_free = has_backup_name(&backup.path)
@@ -224,6 +220,28 @@ fn select_for_deletion(
     };
     let removed = kept.iter().filter(is_expired).cloned().collect();
     RetentionOutcome { removed, kept, invalid, has_lost, locked: 0 }
+}
+
+/// Lists the file names of the backups that no rule deletes: those that `backup follow` keeps, the last ones from
+/// before a move, and those of histories that were given up.
+fn list_exempt_names(
+    catalog: &BackupCatalog,
+    backups: &[BackupFile],
+    newest: &BackupFile,
+    now: UtcTimestamp,
+) -> BTreeSet<String> {
+    let mut names = catalog.list_protected(now);
+    names.extend(catalog.list_retained_bases(now));
+
+    for backup in crate::moves::list_last_elsewhere(newest.origin(), backups.iter()) {
+        names.insert(file_name(&backup.path));
+    }
+
+    let given_up = catalog.list_given_up();
+    for backup in backups.iter().filter(|backup| backup.metadata.verified && given_up.contains(&backup.history_id())) {
+        names.insert(file_name(&backup.path));
+    }
+    names
 }
 
 /// Lists the paths of those of some backups that the rules keep.
@@ -240,6 +258,7 @@ pub(crate) async fn is_clock_right(ctx: &CallContext<'_>, repository: &BackupRep
     let before = UtcTimestamp::now();
     let clock = repository.files.read_clock().await?;
     let after = UtcTimestamp::now();
+    // The request takes time, so every reading between its start and its end is right.
     let difference = Duration::from_nanos(clock.0.abs_diff(clock.0.max(before.0).min(after.0)));
 
     if difference > MAX_CLOCK_DIFFERENCE {
@@ -292,27 +311,34 @@ pub(crate) async fn delete_backups(
     result.map(|()| locked)
 }
 
-/// Lists the earlier histories of the cluster that no restore has replaced: those that it is not shown to continue, and
-/// the others.
+/// The earlier histories of a cluster that no restore has replaced.
+pub(crate) struct EarlierHistories {
+    /// Those that the cluster is not shown to continue.
+    pub(crate) lost: Vec<HistoryId>,
+    intact: Vec<HistoryId>,
+}
+
+/// Compares a cluster with its earlier histories. `content` is the snapshot of its newest backup.
 pub(crate) async fn check_earlier_histories(
     ctx: &CallContext<'_>,
     catalog: &BackupCatalog,
-    (newest, content): (&BackupFile, &Path),
+    newest: &BackupFile,
+    content: &Path,
     live: &dyn LiveHistory,
-) -> (Vec<HistoryId>, Vec<HistoryId>) {
+) -> EarlierHistories {
     let mut lost = Vec::new();
     let mut intact = Vec::new();
     for old in &catalog.list_earlier_histories(ctx.caller_dirs(), newest.history_id()) {
         let revision = newest.metadata.revision;
         // Without evidence it may have lost data: a compaction removes what has once shown the difference.
-        let is_intact = match_history(ctx, old, live, (content, revision)).await == TipMatch::Verified;
+        let is_intact = match_history(ctx, old, live, content, revision).await == TipMatch::Verified;
         if is_intact {
             intact.push(old.id);
         } else {
             lost.push(old.id);
         }
     }
-    (lost, intact)
+    EarlierHistories { lost, intact }
 }
 
 fn describe_lost_histories(catalog: &BackupCatalog, lost: &[HistoryId]) -> String {
@@ -343,17 +369,24 @@ pub fn describe_future_times(count: usize, handling: &str) -> String {
     format!("backups with a time in the future: {count}. A clock was wrong; they are {handling}")
 }
 
+struct ComparedBackups {
+    continued: Vec<BackupFile>,
+    /// True if a backup has another history, which the cluster is not shown to continue.
+    has_other_history: bool,
+}
+
 /// Returns the older backups that the new one continues. Others are kept with a warning: they may be the last copy of
-/// their cluster. The flag is true if one has another history.
+/// their cluster.
 async fn filter_continued(
     ctx: &CallContext<'_>,
     repository: &BackupRepository,
-    (newest, snapshot): (&BackupFile, &CheckedSnapshot),
+    newest: &BackupFile,
+    snapshot: &CheckedSnapshot,
     intact: &[HistoryId],
     older: Vec<BackupFile>,
-) -> (Vec<BackupFile>, bool) {
+) -> ComparedBackups {
     let mut continued = Vec::new();
-    let mut has_other = false;
+    let mut has_other_history = false;
     for old in older {
         let found = if !old.metadata.verified {
             // A backup that was corrupt when it was saved is not worth keeping.
@@ -364,7 +397,7 @@ async fn filter_continued(
             Ok(Some(HistoryMatch::Differs))
         };
         let is_intact = intact.contains(&old.history_id());
-        has_other |= !is_intact && matches!(found, Ok(Some(HistoryMatch::Differs)));
+        has_other_history |= !is_intact && matches!(found, Ok(Some(HistoryMatch::Differs)));
 
         let lacks_urls = old.metadata.lineage.as_ref().is_none_or(|lineage| lineage.origin.urls.is_empty());
         let reason = match found {
@@ -383,7 +416,7 @@ async fn filter_continued(
         };
         ctx.warn(format!("{} is kept until `backup delete` removes it: {reason}", old.path.display()));
     }
-    (continued, has_other)
+    ComparedBackups { continued, has_other_history }
 }
 
 /// Compares the new snapshot with an older backup. A file that can be read cheaply must still have its hash.

@@ -25,26 +25,32 @@ const MATCH_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
 /// The time that a copy may take.
 const COPY_TIME: i64 = HOUR;
 
+/// Returns true if a backup was verified and its age is known. A time in the future comes from a wrong clock.
+fn is_valid_at(backup: &BackupFile, now: UtcTimestamp) -> bool {
+    backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND
+}
+
+fn describe_backup(backup: &BackupFile) -> ValidBackup {
+    let BackupFile { path, metadata } = backup;
+    ValidBackup {
+        path: path.to_string_lossy().into_owned(),
+        time: metadata.timestamp(),
+        revision: metadata.revision,
+        started: metadata.started,
+        lacks_revisions: metadata.lacks_revisions,
+    }
+}
+
 /// Lists the valid backups of a cluster, the newest first.
 pub(crate) fn select_valid_backups<'b>(
     all: impl IntoIterator<Item = &'b BackupFile>,
     cluster: ClusterId,
     now: UtcTimestamp,
 ) -> Vec<ValidBackup> {
-    // A backup with a time in the future comes from a wrong clock, so its age is unknown.
-    let is_valid = |backup: &&BackupFile| {
-        backup.metadata.cluster_id == cluster
-            && backup.metadata.verified
-            && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND
-    };
-    let describe = |BackupFile { path, metadata }: &BackupFile| ValidBackup {
-        path: path.to_string_lossy().into_owned(),
-        time: metadata.timestamp(),
-        revision: metadata.revision,
-        started: metadata.started,
-        lacks_revisions: metadata.lacks_revisions,
-    };
-    all.into_iter().filter(is_valid).map(describe).collect()
+    all.into_iter()
+        .filter(|backup| backup.metadata.cluster_id == cluster && is_valid_at(backup, now))
+        .map(describe_backup)
+        .collect()
 }
 
 /// Reads the backups of a cluster in a location, and their copies in the other locations of the profile.
@@ -65,17 +71,17 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
     let now = UtcTimestamp::now();
     let log = find_own_log(ctx, &catalog, view).await;
     let own = list_own_backups(&catalog, view, log);
-    let is_newest =
-        |backup: &&&BackupFile| backup.metadata.verified && backup.metadata.timestamp().0 <= now.0 + 60 * SECOND;
-    let newest = own.iter().find(is_newest).copied();
+    let newest = own.iter().copied().find(|backup| is_valid_at(backup, now));
     let restorable = find_recovery_window(&catalog, log, view, profile, now);
     let is_recording = restorable.as_ref().is_some_and(RecoveryWindow::is_current);
     let has_recipients = profile.is_some_and(|profile| !profile.encrypt_to.is_empty());
 
-    let (highest, is_log_ahead) = find_fullest(ctx, &catalog, (&own, log), view);
+    // Look for histories with data that the cluster no longer has.
+    let FullestHistory { backup: highest, is_ahead: is_log_ahead } = find_fullest(ctx, &catalog, &own, log, view);
     let fullest = highest.map(BackupFile::history_id);
     let mut abandoned = list_abandoned(ctx, &catalog, newest, view).await;
-    let is_ahead = |backup: &BackupFile| view.newest_revision().is_some_and(|now| backup.metadata.revision > now);
+    let is_ahead =
+        |backup: &BackupFile| view.newest_revision().is_some_and(|current| backup.metadata.revision > current);
     let may_have_lost = !abandoned.is_empty() || highest.is_some_and(is_ahead) || is_log_ahead;
     // The history of the newest backup may have been lost as well.
     if !abandoned.is_empty()
@@ -90,7 +96,7 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
         missing_copies: others
             .iter()
             .zip(copies)
-            .filter_map(|(other, copies)| find_missing_copy((&own, log), other, copies, now))
+            .filter_map(|(other, copies)| find_missing_copy(&own, log, other, copies, now))
             .collect(),
         unencrypted: if has_recipients { list_unencrypted(newest, log, is_recording) } else { Vec::new() },
         needs_recipients: !has_recipients && catalog.check_plaintext(view.cluster_id).is_err(),
@@ -165,25 +171,36 @@ pub async fn has_larger_backup(ctx: &CallContext<'_>, list: &ClusterMembership) 
         }
     };
 
-    let urls = ClusterOrigin::of_view(view).urls.len();
+    let url_count = ClusterOrigin::of_view(view).urls.len();
     let is_larger = |backup: &BackupFile| {
-        view.get(backup.metadata.member_id).is_none() || urls > 0 && backup.origin().urls.len() > urls
+        let is_from_unlisted_member = view.get(backup.metadata.member_id).is_none();
+        let has_more_urls = url_count > 0 && backup.origin().urls.len() > url_count;
+        is_from_unlisted_member || has_more_urls
     };
     list_own_backups(&catalog, view, None).into_iter().any(is_larger)
 }
 
-/// Finds a backup of the history that has reached the highest revision. The flag is true if the end of that history is
-/// ahead of the cluster.
+/// The history that has reached the highest revision.
+struct FullestHistory<'c> {
+    /// One of its backups; none if no history has a valid one.
+    backup: Option<&'c BackupFile>,
+    /// True if it has ended at a higher revision than the cluster has.
+    is_ahead: bool,
+}
+
 fn find_fullest<'c>(
     ctx: &CallContext<'_>,
     catalog: &'c BackupCatalog,
-    (own, log): (&[&'c BackupFile], Option<&ChangeLog>),
+    own: &[&'c BackupFile],
+    log: Option<&ChangeLog>,
     view: &ClusterView,
-) -> (Option<&'c BackupFile>, bool) {
+) -> FullestHistory<'c> {
     let dirs = ctx.caller_dirs();
-    let cluster = (view.cluster_id, &ClusterOrigin::of_view(view));
-    let mut ahead =
-        view.newest_revision().map(|now| catalog.list_histories_ahead(dirs, cluster, now)).unwrap_or_default();
+    let origin = ClusterOrigin::of_view(view);
+    let mut ahead = match view.newest_revision() {
+        Some(current) => catalog.list_histories_ahead(dirs, view.cluster_id, &origin, current),
+        None => Vec::new(),
+    };
     // The end of the cluster's own change log may be newer than the view, and proves no loss.
     ahead.retain(|id| log.is_none_or(|log| log.manifest.history_id != *id));
     let is_ahead = |backup: &&BackupFile| ahead.contains(&backup.history_id());
@@ -206,8 +223,13 @@ fn find_fullest<'c>(
         }
     }
 
-    let Some((end, highest)) = ends.into_iter().max_by_key(|(end, _)| *end) else { return (None, false) };
-    (Some(highest), has_ended(highest) && view.newest_revision().is_some_and(|now| end > now))
+    let Some((end, highest)) = ends.into_iter().max_by_key(|(end, _)| *end) else {
+        return FullestHistory { backup: None, is_ahead: false };
+    };
+    FullestHistory {
+        backup: Some(highest),
+        is_ahead: has_ended(highest) && view.newest_revision().is_some_and(|current| end > current),
+    }
 }
 
 fn describe_route(catalog: &BackupCatalog, route: &RecoveryRoute) -> ValidBackup {
@@ -231,8 +253,8 @@ async fn list_abandoned(
     let (Some(newest), Ok(cluster)) = (newest, ctx.require_cluster()) else { return Vec::new() };
     let live = LiveCluster::new(cluster, view, EventReader::Check);
     let limit = ctx.limits().at_least(MATCH_TIMEOUT);
-    match tokio::time::timeout(limit, check_earlier_histories(ctx, catalog, (newest, &newest.path), &live)).await {
-        Ok((lost, _)) => lost,
+    match tokio::time::timeout(limit, check_earlier_histories(ctx, catalog, newest, &newest.path, &live)).await {
+        Ok(earlier) => earlier.lost,
         Err(_) => {
             ctx.warn(format!(
                 "comparing the cluster with earlier backups timed out after {}",
@@ -286,7 +308,8 @@ fn list_own_backups<'c>(
 
 /// Returns a location with the reason why it lacks a current copy of the backups of `backup run`.
 fn find_missing_copy(
-    (own, log): (&[&BackupFile], Option<&ChangeLog>),
+    own: &[&BackupFile],
+    log: Option<&ChangeLog>,
     location: &BackupLocation,
     copies: Result<BackupCatalog>,
     now: UtcTimestamp,
@@ -301,28 +324,9 @@ fn find_missing_copy(
     };
 
     let copies = &catalog.snapshots;
-    // The history may have another ID there.
-    let shared = copies.backups.iter().find(|copy| {
-        own.iter()
-            .any(|backup| backup.history_id() == newest.history_id() && backup.metadata.time == copy.metadata.time)
-            && copy.metadata.cluster_id == newest.metadata.cluster_id
-    });
-    let history = shared.map_or(newest.history_id(), BackupFile::history_id);
-
-    // A run copies the change log as far as it goes at that time.
-    let has_log = |backup: &BackupFile| {
-        let Some(log) = log else { return true };
-        let time = backup.metadata.timestamp();
-        let wanted = log
-            .summarize(now)
-            .spans
-            .iter()
-            .filter(|(from, _)| *from < time)
-            .map(|(_, to)| time.min(*to).0 - 60 * SECOND)
-            .max();
-        let copied = catalog.find_log(history).and_then(|copy| copy.summarize(now).spans.pop()).map(|(_, to)| to);
-        copied.map(|time| time.0) >= wanted
-    };
+    let history = find_history_of_copies(own, newest, &copies.backups);
+    let copied_log = catalog.find_log(history);
+    let has_log = |backup: &BackupFile| log.is_none_or(|log| is_log_copied(log, copied_log, backup, now));
     let has_copy = |backup: &BackupFile| {
         let is_as_new = |copy: &BackupFile| copy.history_id() == history && copy.metadata.time >= backup.metadata.time;
         copies.backups.iter().any(|copy| copy.metadata.verified && is_as_new(copy)) && has_log(backup)
@@ -342,6 +346,29 @@ fn find_missing_copy(
 
     let missing = if has_log(newest) { newest.path.display().to_string() } else { "the recent change log".to_owned() };
     Some((location.to_string(), format!("it has no copy of {missing}")))
+}
+
+/// Returns the ID that the history of the newest backup has in another location. A backup that both have shows it.
+fn find_history_of_copies(own: &[&BackupFile], newest: &BackupFile, copies: &[BackupFile]) -> HistoryId {
+    let history = newest.history_id();
+    for copy in copies.iter().filter(|copy| copy.metadata.cluster_id == newest.metadata.cluster_id) {
+        if own.iter().any(|backup| backup.history_id() == history && backup.metadata.time == copy.metadata.time) {
+            return copy.history_id();
+        }
+    }
+    history
+}
+
+/// Returns true if the copy of a change log goes as far as the log did at the time of a backup, except for a minute.
+/// The run that saves a backup copies that much.
+fn is_log_copied(log: &ChangeLog, copy: Option<&ChangeLog>, backup: &BackupFile, now: UtcTimestamp) -> bool {
+    let time = backup.metadata.timestamp();
+    let spans = log.summarize(now).spans;
+    let ends = spans.iter().filter(|(from, _)| *from < time).map(|(_, to)| time.min(*to));
+    let Some(wanted_end) = ends.max() else { return true };
+
+    let Some(copy) = copy else { return false };
+    copy.summarize(now).spans.last().is_some_and(|(_, to)| to.0 >= wanted_end.0 - 60 * SECOND)
 }
 
 /// Returns the recovery window of the cluster's change log. It is empty if there should be a log, and none otherwise.

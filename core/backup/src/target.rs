@@ -4,14 +4,11 @@
 //! kill leaves it behind; for an encrypted base snapshot it is in memory, if it fits. The upload follows the file while
 //! it grows, and is completed after the check.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 
 use chrono::{DateTime, Utc};
-use etcdsh_base::caller_dirs::CallerDirs;
-use etcdsh_base::file::{FileWriteError, NewFile, SavedFileInfo, io_error_code, random_suffix};
+use etcdsh_base::file::{NewFile, SavedFileInfo, io_error_code};
 use etcdsh_base::member::MemberRef;
 use etcdsh_base::units::escape_word;
 use etcdsh_observe::file_source::fetch::strip_snapshot_end;
@@ -33,6 +30,7 @@ use crate::metadata::{
     BackupFile, BackupFileName, BackupMetadata, choose_snapshot_end, choose_tagged_name, file_name, metadata_path,
 };
 use crate::upload::{FileSum, GrowingFile, SnapshotEncoding, send_chunks};
+use crate::work_file::{create_work_file, explain_work_file, fits_in_memory};
 
 /// Returns the given keys, or those of the profile.
 ///
@@ -49,91 +47,18 @@ pub(crate) fn parse_recipients(ctx: &CallContext<'_>, keys: &[String]) -> Result
     Recipients::parse(&keys.iter().map(resolve).collect::<Vec<_>>()).map_err(|error| error.for_argument("encrypt_to"))
 }
 
-/// Creates a file that has no name. It is removed with its last handle.
-pub(crate) fn create_unnamed_file_in(directory: &Path) -> io::Result<File> {
-    let path = directory.join(format!(".backup.tmp-{}", random_suffix()));
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    std::fs::remove_file(&path)?;
-    Ok(file)
-}
-
-/// Creates a file without a name in the state directory.
-///
-/// # Errors
-/// The state directory cannot be written.
-pub(crate) fn create_unnamed_file(dirs: &CallerDirs) -> Result<File> {
-    Ok(create_unnamed_file_in(&dirs.state).map_err(|error| FileWriteError::from_io("write to", &dirs.state, error))?)
-}
-
-/// Explains why the state directory is used, if writing to it failed.
-fn explain_work_file(ctx: &CallContext<'_>, source: Error) -> Error {
-    match source.code() {
-        codes::DISK_FULL | codes::FILE_FAILED => {
-            WorkFileFailed { directory: ctx.caller_dirs().state.clone(), source }.into()
-        }
-        _ => source,
-    }
-}
-
-/// Creates the file for a plain snapshot, and opens it. Without /proc it needs a name, and a later call removes it
-/// after a kill.
-pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result<(DatabaseFile, File)> {
-    let state = &ctx.caller_dirs().state;
-    let work = if in_memory {
-        DatabaseFile::create_in_memory(state)?
-    } else {
-        let unnamed = create_unnamed_file(ctx.caller_dirs()).map_err(|error| explain_work_file(ctx, error))?;
-        let handles = Path::new(if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" });
-        let path = handles.join(unnamed.as_raw_fd().to_string());
-        if path.exists() {
-            DatabaseFile::from_copy(state, path, unnamed)
-        } else {
-            DatabaseFile::create_temporary(state, &state.join("unpacked"), false)?
-        }
-    };
-
-    let file = OpenOptions::new().read(true).write(true).open(work.data_path());
-    Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
-}
-
-/// Returns true if a file takes at most a quarter of the memory that the host has available, and of each limit of this
-/// process's control groups. The host may be that of a member.
-fn fits_in_memory(size: i64) -> bool {
-    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-    let memory = read("/proc/meminfo".as_ref());
-    let available = memory
-        .lines()
-        .find_map(|line| line.strip_prefix("MemAvailable:")?.trim().strip_suffix(" kB")?.parse::<i64>().ok());
-
-    let Some(kilobytes) = available else { return false };
-
-    let mut limit = kilobytes.saturating_mul(1024);
-    let groups = read("/proc/self/cgroup".as_ref());
-    let own_groups = groups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
-    for group in own_groups.flat_map(|group| Path::new(group).ancestors()) {
-        let v2_file = format!("/sys/fs/cgroup{}/memory.max", group.display());
-        let v1_file = format!("/sys/fs/cgroup/memory{}/memory.limit_in_bytes", group.display());
-        for file in [v2_file, v1_file] {
-            if let Ok(bytes) = read(file.as_ref()).trim().parse::<i64>() {
-                limit = limit.min(bytes);
-            }
-        }
-    }
-    size <= limit / 4
-}
-
 /// A local file with the metadata that describes it.
 pub struct CheckedSnapshot {
     pub metadata: BackupMetadata,
     path: PathBuf,
     /// The backup whose name its copies take, as far as they can.
-    origin: Option<PathBuf>,
+    backup_path: Option<PathBuf>,
+    /// Keeps a temporary file at `path` alive.
     _work: Option<DatabaseFile>,
 }
 
 impl CheckedSnapshot {
-    /// Checks a new snapshot, and finds its history. Its time, cluster and member are those of `origin`.
+    /// Checks a new snapshot, and finds its history. Its time, cluster and member are those of `unchecked`.
     ///
     /// # Errors
     /// The file cannot be read. Corruption is no error: the metadata records it.
@@ -141,14 +66,14 @@ impl CheckedSnapshot {
         ctx: &CallContext<'_>,
         path: &Path,
         written: Option<SavedFileInfo>,
-        origin: BackupMetadata,
+        unchecked: BackupMetadata,
         finder: &HistoryFinder<'_>,
     ) -> Result<Self> {
         let identify = async {
             let read =
                 |image: &BoltFile| Ok(read_revision_range(image, &read_applied_state(image)?)?.newest_revision());
-            let revision = file_source::read_file(ctx, "folder", path, read).await.map_or(origin.revision, Revision);
-            finder.identify_snapshot(ctx, path, (origin.timestamp(), revision)).await
+            let revision = file_source::read_file(ctx, "folder", path, read).await.map_or(unchecked.revision, Revision);
+            finder.identify_snapshot(ctx, path, unchecked.timestamp(), revision).await
         };
         let check = file_source::read_file(ctx, "folder", path, move |image| match &written {
             Some(written) => check_saved_file(image, written),
@@ -158,7 +83,7 @@ impl CheckedSnapshot {
         let checked = checked?;
         let size = path.metadata().map_err(|source| BackupDirError::from_io("read", path, source))?.len();
 
-        let lost_revisions = checked.describe_lost_revisions(&origin.member);
+        let lost_revisions = checked.describe_lost_revisions(&unchecked.member);
         let lacks_revisions = lost_revisions.is_some();
         if let Some(warning) = lost_revisions {
             ctx.warn(warning);
@@ -182,22 +107,22 @@ impl CheckedSnapshot {
             plain_sha256: None,
             history: if verified { Some(history?) } else { None },
             lineage: if verified { Some(lineage) } else { None },
-            ..origin
+            ..unchecked
         };
-        Ok(CheckedSnapshot { metadata, path: path.to_owned(), origin: None, _work: None })
+        Ok(CheckedSnapshot { metadata, path: path.to_owned(), backup_path: None, _work: None })
     }
 
     /// Takes an existing backup, with its bytes in a local file. They are compared with the metadata while they are
     /// sent.
     pub(crate) fn from_backup(backup: &BackupFile, path: &Path) -> Self {
         let metadata = backup.metadata.clone();
-        let origin = Some(backup.path.clone());
-        CheckedSnapshot { metadata, path: path.to_owned(), origin, _work: None }
+        let backup_path = Some(backup.path.clone());
+        CheckedSnapshot { metadata, path: path.to_owned(), backup_path, _work: None }
     }
 
     /// Lets its copy get a name of its own, because another copy may have the original one.
     pub(crate) fn drop_name(&mut self) {
-        self.origin = None;
+        self.backup_path = None;
     }
 
     /// Returns the path of the local file, which is valid as long as this value.
@@ -206,7 +131,7 @@ impl CheckedSnapshot {
     }
 }
 
-/// A cluster, and the member to read a snapshot from.
+/// A cluster, and the member to read a snapshot from, if the caller has chosen one.
 pub type SnapshotSource<'s> = (&'s ClusterView, Option<&'s MemberRef>);
 
 /// A repository that takes backups of one cluster.
@@ -265,74 +190,84 @@ impl<'t> BackupTarget<'t> {
         source: SnapshotSource<'_>,
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
+        let (view, member) = source;
         let (backup, snapshot) = match &self.lock {
             Some(lock) if !self.encoding.changes_bytes() => {
-                ctx.run_cancellable(self.save_in_place(ctx, source, finder, lock)).await?
+                ctx.run_cancellable(self.save_in_place(ctx, view, member, finder, lock)).await?
             }
-            _ => self.save_and_send(ctx, source, finder).await?,
+            _ => self.save_and_send(ctx, view, member, finder).await?,
         };
 
         record_location(ctx.caller_dirs(), self.cluster_id, &self.repository.location);
-        let origin = Some(backup.path.clone());
-        Ok((backup, CheckedSnapshot { origin, ..snapshot }))
+        let backup_path = Some(backup.path.clone());
+        Ok((backup, CheckedSnapshot { backup_path, ..snapshot }))
     }
 
     /// Saves and checks a snapshot in the directory that keeps it.
     async fn save_in_place(
         &self,
         ctx: &CallContext<'_>,
-        source: SnapshotSource<'_>,
+        view: &ClusterView,
+        member: Option<&MemberRef>,
         finder: &HistoryFinder<'_>,
         lock: &BackupDirLock,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
         let pending = lock.start_backup(Utc::now())?;
-        let receive =
-            async { self.receive_snapshot(ctx, source, NewFile::create(pending.snapshot_path(), false)?).await };
-        let (origin, written) = receive.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
+        let receive = async {
+            let file = NewFile::create(pending.snapshot_path(), false)?;
+            self.receive_snapshot(ctx, view, member, file).await
+        };
+        let (unchecked, written) = receive.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
 
-        let snapshot = CheckedSnapshot::check(ctx, pending.snapshot_path(), Some(written), origin, finder).await?;
+        let snapshot = CheckedSnapshot::check(ctx, pending.snapshot_path(), Some(written), unchecked, finder).await?;
         let backup = pending.commit(lock, snapshot.metadata.clone())?;
         let path = backup.path.clone();
         Ok((backup, CheckedSnapshot { path, ..snapshot }))
     }
 
+    /// Saves and checks a snapshot in a work file, and uploads that file meanwhile.
     async fn save_and_send(
         &self,
         ctx: &CallContext<'_>,
-        source: SnapshotSource<'_>,
+        view: &ClusterView,
+        member: Option<&MemberRef>,
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let size = source.0.statuses().map(|status| status.db_size).max().unwrap_or(0);
+        let size = view.statuses().map(|status| status.db_size).max().unwrap_or(0);
         let is_secret = self.job == BackupJob::ChangeLog && self.encoding.encrypts();
         let (work, file) = create_work_file(ctx, is_secret && fits_in_memory(size))?;
         let path = work.data_path().to_owned();
 
-        let (finished, is_finished) = std::sync::mpsc::channel();
+        // `send` runs `save` beside the upload. At the end of the file, the upload waits for more bytes until this
+        // channel says that the snapshot is complete.
+        let (completion_sender, completion) = std::sync::mpsc::channel();
         let save = async {
-            let new = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
-            let (origin, written) =
-                self.receive_snapshot(ctx, source, new).await.map_err(|error| explain_work_file(ctx, error))?;
-            let _ = finished.send(());
+            let output = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
+            let received = self.receive_snapshot(ctx, view, member, output).await;
+            let (unchecked, written) = received.map_err(|error| explain_work_file(ctx, error))?;
+            let _ = completion_sender.send(());
+
             let sum = FileSum::Crc(written.crc);
-            let metadata = CheckedSnapshot::check(ctx, &path, Some(written), origin, finder).await?.metadata;
+            let metadata = CheckedSnapshot::check(ctx, &path, Some(written), unchecked, finder).await?.metadata;
             if !metadata.verified {
                 return Err(BackupTargetError::SnapshotCorrupt { member: metadata.member }.into());
             }
             Ok((metadata, sum))
         };
 
-        let end = choose_snapshot_end(self.encoding.compresses, self.encoding.encrypts());
-        let name = self.reserve_name(Utc::now(), None, end)?;
-        let growing = GrowingFile { file: open_file(&path)?, size, is_finished, is_new: true };
+        let extension = choose_snapshot_end(self.encoding.compresses, self.encoding.encrypts());
+        let name = self.reserve_name(Utc::now(), None, extension)?;
+        let growing = GrowingFile { file: open_file(&path)?, size, completion, is_new: true };
         let (backup, metadata) = self.send(ctx, name, growing, &self.encoding, save).await?;
-        Ok((backup, CheckedSnapshot { metadata, path, origin: None, _work: Some(work) }))
+        Ok((backup, CheckedSnapshot { metadata, path, backup_path: None, _work: Some(work) }))
     }
 
-    /// Saves a snapshot to a file, and returns metadata with its times and its origin.
+    /// Saves a snapshot to a file, and returns the metadata that are known before its check.
     async fn receive_snapshot(
         &self,
         ctx: &CallContext<'_>,
-        (view, member): SnapshotSource<'_>,
+        view: &ClusterView,
+        member: Option<&MemberRef>,
         file: NewFile,
     ) -> Result<(BackupMetadata, SavedFileInfo)> {
         let started = UtcTimestamp::now();
@@ -340,7 +275,7 @@ impl<'t> BackupTarget<'t> {
 
         let etcd =
             view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
-        let origin = BackupMetadata {
+        let unchecked = BackupMetadata {
             member_id: saved.member_id,
             member: saved.member,
             members: view.members.iter().map(|member| member.member.clone()).collect(),
@@ -352,7 +287,7 @@ impl<'t> BackupTarget<'t> {
             // data.
             ..BackupMetadata::for_planned_backup(view.cluster_id, Utc::now())
         };
-        Ok((origin, written))
+        Ok((unchecked, written))
     }
 
     /// Adds a local file as a backup. One that is encrypted already stays as it is.
@@ -360,28 +295,32 @@ impl<'t> BackupTarget<'t> {
     /// # Errors
     /// The file is corrupt or differs from its metadata, it cannot be stored, or the call was interrupted.
     pub async fn add_snapshot(&self, ctx: &CallContext<'_>, snapshot: &CheckedSnapshot) -> Result<BackupFile> {
-        let CheckedSnapshot { metadata, path, origin, .. } = snapshot;
+        let CheckedSnapshot { metadata, path, backup_path, .. } = snapshot;
         if !metadata.verified {
             return Err(BackupTargetError::SnapshotCorrupt { member: metadata.member.clone() }.into());
         }
 
         let mut encoding = if metadata.is_encrypted() { SnapshotEncoding::default() } else { self.encoding.clone() };
         encoding.compresses &= !metadata.is_compressed();
-        let end = choose_snapshot_end(
+
+        let extension = choose_snapshot_end(
             metadata.is_compressed() || encoding.compresses,
             metadata.is_encrypted() || encoding.encrypts(),
         );
-        let origin = origin.as_deref().map(file_name);
-        let name = self.reserve_name(metadata.time, origin.as_deref(), end)?;
+        let original_name = backup_path.as_deref().map(file_name);
+        let name = self.reserve_name(metadata.time, original_name.as_deref(), extension)?;
+        // A name that a user has chosen may belong to another file here.
         if let ReservedName::Final(name) = &name
             && BackupFileName::parse(name).is_none()
         {
             ctx.run_cancellable(self.check_name_is_free(name)).await?;
         }
 
-        let (finished, is_finished) = std::sync::mpsc::channel();
+        let (completion_sender, completion) = std::sync::mpsc::channel();
         let describe = async {
-            let _ = finished.send(());
+            // This file does not grow, so the upload need not wait at its end.
+            let _ = completion_sender.send(());
+
             // A file that cannot be read is reported by its SHA-256.
             let history = if metadata.history.is_none() && !metadata.is_encrypted() {
                 read_history(ctx, path).await.ok()
@@ -390,7 +329,7 @@ impl<'t> BackupTarget<'t> {
             };
             Ok((BackupMetadata { history, ..metadata.clone() }, FileSum::Sha256(metadata.sha256.clone())))
         };
-        let source = GrowingFile { file: open_file(path)?, size: metadata.size, is_finished, is_new: false };
+        let source = GrowingFile { file: open_file(path)?, size: metadata.size, completion, is_new: false };
         let (backup, _) = self.send(ctx, name, source, &encoding, describe).await?;
 
         record_location(ctx.caller_dirs(), self.cluster_id, &self.repository.location);
@@ -401,30 +340,37 @@ impl<'t> BackupTarget<'t> {
         self.repository.location.path().join(name)
     }
 
-    /// Chooses the name of a new backup, or of a copy of the file `origin`.
-    fn reserve_name(&self, time: DateTime<Utc>, origin: Option<&str>, end: &str) -> Result<ReservedName> {
-        let parsed = origin.and_then(BackupFileName::parse);
-        if let Some(renamed) = origin
+    /// Chooses the name of a new backup, or of a copy of the file `original`.
+    fn reserve_name(&self, time: DateTime<Utc>, original: Option<&str>, extension: &str) -> Result<ReservedName> {
+        let parsed = original.and_then(BackupFileName::parse);
+
+        // A renamed backup never expires, so its copy needs its name too.
+        if let Some(renamed) = original
             && parsed.is_none()
         {
             let stem = strip_snapshot_end(renamed).unwrap_or(renamed);
-            return Ok(ReservedName::Final(format!("{stem}.{end}")));
+            return Ok(ReservedName::Final(format!("{stem}.{extension}")));
         }
 
+        // A directory finds a free name for a plain snapshot itself. All others get a tagged name.
         let time = parsed.map_or(time, |name| name.time);
+        let is_plain = extension == "db";
+        if is_plain && let Some(lock) = &self.lock {
+            return Ok(ReservedName::Pending(lock.start_backup(time)?));
+        }
+
         // The same name must always mean the same bytes, and each encryption gives other ones.
-        let can_share_name = parsed.is_some_and(|name| name.is_tagged && name.end == end);
+        let can_share_name = parsed.is_some_and(|name| name.is_tagged && name.end == extension);
         let is_free = |name: &str| self.lock.is_none() || is_gone(&metadata_path(&self.build_path(name)));
-        let name = match origin {
-            Some(origin) if can_share_name && is_free(origin) => origin.to_owned(),
-            _ => choose_tagged_name(self.cluster_id, time, end),
+        let name = match original {
+            Some(original) if can_share_name && is_free(original) => original.to_owned(),
+            _ => choose_tagged_name(self.cluster_id, time, extension),
         };
 
-        Ok(match &self.lock {
-            None => ReservedName::Final(name),
-            Some(lock) if end != "db" => ReservedName::Pending(lock.start_named_backup(&name)?),
-            Some(lock) => ReservedName::Pending(lock.start_backup(time)?),
-        })
+        match &self.lock {
+            Some(lock) => Ok(ReservedName::Pending(lock.start_named_backup(&name)?)),
+            None => Ok(ReservedName::Final(name)),
+        }
     }
 
     async fn check_name_is_free(&self, name: &str) -> Result<()> {
@@ -453,10 +399,13 @@ impl<'t> BackupTarget<'t> {
         let mut upload = ctx.run_cancellable(self.repository.files.start_upload(&upload_name)).await?;
         upload.set_expected_size(source.size.unsigned_abs());
 
-        let is_described = std::cell::Cell::new(false);
-        let describe = async { describe.await.inspect(|_| is_described.set(true)) };
-        let sending = send_chunks(ctx, source, encoding.clone(), &mut upload, &is_described);
+        // `describe` reports its own progress, so the upload shows none until that has ended.
+        let shows_progress = std::cell::Cell::new(false);
+        let describe = async { describe.await.inspect(|_| shows_progress.set(true)) };
+        let sending = send_chunks(ctx, source, encoding.clone(), &mut upload, &shows_progress);
         let sent = ctx.run_cancellable(try_join(describe, sending)).await;
+
+        // The upload is completed only if it has read the very bytes that the metadata describe.
         let (local, sums) = match sent {
             Ok(((metadata, expected), sums)) if sums.read == expected => (metadata, sums),
             Ok(_) => {
@@ -529,17 +478,6 @@ fn lock_dir(ctx: &CallContext<'_>, directory: &Path, cluster_id: ClusterId, job:
 
 async fn read_history(ctx: &CallContext<'_>, path: &Path) -> Result<HistoryDigest> {
     file_source::read_file(ctx, "folder", path, HistoryDigest::read).await
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("cannot store the snapshot in {} while it is checked and uploaded", directory.display())]
-#[info(code = source.code())]
-#[help(
-    "no backup was saved; free enough space there for one snapshot, or set XDG_STATE_HOME to a writable directory on a larger disk"
-)]
-struct WorkFileFailed {
-    directory: PathBuf,
-    source: Error,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

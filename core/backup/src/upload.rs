@@ -20,12 +20,13 @@ const CHUNK_SIZE: usize = 256 << 10;
 /// The longest pause before a growing file is read again.
 const GROWTH_PAUSE: Duration = Duration::from_millis(5);
 
-/// A file that may still be written. A message says that it is complete, and a closed channel that it never will be.
+/// A file that may still be written.
 pub(crate) struct GrowingFile {
     pub(crate) file: File,
     /// The approximate final size.
     pub(crate) size: i64,
-    pub(crate) is_finished: Receiver<()>,
+    /// A message says that the file is complete, and a closed channel that it never will be.
+    pub(crate) completion: Receiver<()>,
     /// True if this process has just hashed its bytes, so that their CRC is enough to recognize them.
     pub(crate) is_new: bool,
 }
@@ -50,7 +51,7 @@ impl GrowingFile {
             match chunk.get(..length).unwrap_or_default() {
                 [] if is_whole && self.is_new => return Ok(FileSum::Crc(crc)),
                 [] if is_whole => return Ok(FileSum::Sha256(to_hex(sum.finish().as_ref()))),
-                [] => match self.is_finished.recv_timeout(GROWTH_PAUSE) {
+                [] => match self.completion.recv_timeout(GROWTH_PAUSE) {
                     Err(RecvTimeoutError::Disconnected) => return Err(io::ErrorKind::UnexpectedEof.into()),
                     waited => is_whole = waited.is_ok(),
                 },

@@ -15,7 +15,7 @@ pub(super) async fn begin_chain(
     probe: RevisionProbe,
 ) -> Result<ChainPosition> {
     let recent = live.replay_events(probe.revision, MAX_RECENT_REVISIONS).await?.into_recent();
-    let position = ChainPosition::start_chain(live.cluster_id(), (probe.revision, probe.time), recent);
+    let position = ChainPosition::start_chain(live.cluster_id(), probe.revision, probe.time, recent);
     block_in_place(|| spool.start_at(&position, position.time))?;
     Ok(position)
 }

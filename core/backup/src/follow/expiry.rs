@@ -18,7 +18,8 @@ use crate::target::BackupTarget;
 /// Merges segments, and deletes what has expired. Returns true if the log has released base snapshots.
 pub(super) async fn clean_log(
     ctx: &CallContext<'_>,
-    (writer, spool): (&LogWriter, &SegmentSpool),
+    writer: &LogWriter,
+    spool: &SegmentSpool,
     mut log: ChangeLog,
     settings: &FollowSettings,
 ) -> Result<bool> {
@@ -37,8 +38,10 @@ pub(super) async fn clean_log(
 /// Selects the base snapshots of a history that neither a change log nor a rule needs.
 fn select_expired_bases(
     catalog: &BackupCatalog,
-    (history, keep): (HistoryId, ElapsedTime),
-    (settings, protected): (&FollowSettings, &BTreeSet<String>),
+    history: HistoryId,
+    keep: ElapsedTime,
+    settings: &FollowSettings,
+    protected: &BTreeSet<String>,
     now: UtcTimestamp,
 ) -> Vec<BackupFile> {
     let bases = catalog.list_bases(history);
@@ -83,7 +86,8 @@ fn list_managed_logs<'c>(
 /// Expires the logs of replaced clusters, and deletes the base snapshots that the rules do not keep.
 pub(super) async fn clean_location(
     ctx: &CallContext<'_>,
-    (writer, spool): (&LogWriter, &SegmentSpool),
+    writer: &LogWriter,
+    spool: &SegmentSpool,
     claimer: &mut LogClaimer,
     settings: &FollowSettings,
 ) -> Result<()> {
@@ -99,10 +103,12 @@ pub(super) async fn clean_location(
     let managed = list_managed_logs(ctx, &catalog, own, settings);
     let now = repository.now();
     let mut is_changed = false;
+
+    // The log of a replaced cluster has no writer of its own that would expire it.
     for &ManagedLog { log, keep, .. } in managed.iter().filter(|managed| managed.log.manifest.history_id != own) {
         let expiry = log.plan_final_expiry(keep, now);
         if !expiry.is_empty() && claimer.is_free(&log.to_entry(), &spool.id).await? {
-            expire_idle_log(ctx, (repository, log), &expiry, &spool.id).await?;
+            expire_idle_log(ctx, repository, log, &expiry, &spool.id).await?;
             is_changed = true;
         }
     }
@@ -112,6 +118,8 @@ pub(super) async fn clean_location(
         is_changed |= !stale.is_empty();
         repository.delete_markers(&stale).await?;
     }
+
+    // Manifests and markers protect base snapshots, so the steps above may have released some.
     if is_changed {
         catalog = repository.read_catalog().await?;
     }
@@ -121,7 +129,7 @@ pub(super) async fn clean_location(
     for ManagedLog { log, keep, may_delete_bases } in list_managed_logs(ctx, &catalog, own, settings) {
         if may_delete_bases {
             let history = log.manifest.history_id;
-            expired.extend(select_expired_bases(&catalog, (history, keep), (settings, &protected), now));
+            expired.extend(select_expired_bases(&catalog, history, keep, settings, &protected, now));
         }
     }
     if expired.is_empty() {
@@ -153,7 +161,7 @@ pub(super) fn list_expired(
         if may_delete_bases {
             let mut protected = catalog.list_protected(now);
             protected.retain(|name| expiry.bases.iter().all(|released| released.base.file != *name));
-            let bases = select_expired_bases(catalog, (history, keep), (settings, &protected), now);
+            let bases = select_expired_bases(catalog, history, keep, settings, &protected, now);
             paths.extend(bases.into_iter().map(|base| base.path));
         }
     }

@@ -15,6 +15,7 @@ use super::cluster_state::{ClusterState, read_cluster_state};
 use super::expiry::{clean_location, clean_log};
 use super::hash_check::{HashOutcome, compare_hash};
 use super::ownership::LogClaimer;
+use super::settings::FollowSettings;
 use super::state::{FollowShared, RepeatedFailure};
 use super::watch::read_clock;
 use crate::directory::{BackupDirError, BackupJob};
@@ -77,6 +78,13 @@ impl std::fmt::Display for BaseReason {
     }
 }
 
+/// The last pass that found or saved a base snapshot.
+struct LastPass {
+    chain: ChainId,
+    base: BaseSnapshot,
+    time: Instant,
+}
+
 pub(super) struct Housekeeper<'k> {
     ctx: &'k CallContext<'k>,
     shared: &'k FollowShared,
@@ -84,8 +92,7 @@ pub(super) struct Housekeeper<'k> {
     end: Option<Instant>,
     /// True while this run does not know of a base snapshot. Wrong settings end it then.
     pub(super) is_unproven: bool,
-    /// The chain that had a base snapshot in the last pass, that snapshot, and the time of the pass.
-    last_pass: Option<(ChainId, BaseSnapshot, Instant)>,
+    last_pass: Option<LastPass>,
     /// True once the peculiarities of the location were reported.
     knows_location: bool,
     state: Option<(ClusterId, ClusterState)>,
@@ -149,7 +156,7 @@ impl<'k> Housekeeper<'k> {
                 (state.chain, state.lacks_base || state.last_failure.is_none())
             };
             let lacks_base = match chain {
-                Some(_) => chain != self.last_pass.as_ref().map(|(id, ..)| *id),
+                Some(_) => chain != self.last_pass.as_ref().map(|pass| pass.chain),
                 None => self.is_unproven || is_starting,
             };
             if self.has_ended(lacks_base) {
@@ -211,11 +218,11 @@ impl<'k> Housekeeper<'k> {
             (Instant::now(), state.is_recording(), state.unchecked)
         };
         let can_save = is_recording && now >= self.next_base;
-        let Some((_, base, last)) = self.last_pass.as_ref().filter(|(known, ..)| *known == id) else { return can_save };
-        if last.elapsed() >= self.longest_pause().min(self.shortest_interval()) {
+        let Some(last) = self.last_pass.as_ref().filter(|pass| pass.chain == id) else { return can_save };
+        if last.time.elapsed() >= self.longest_pause().min(self.shortest_interval()) {
             return true;
         }
-        if can_save && self.find_outdated(base).is_some() {
+        if can_save && self.find_outdated(&last.base).is_some() {
             return true;
         }
 
@@ -290,21 +297,35 @@ impl<'k> Housekeeper<'k> {
             .await?;
 
         // A base snapshot that cannot be saved must not keep the expiry from freeing space.
-        let base_kept = self.keep_base_current(spool, (&writer, &log), id).await;
+        let base_kept = self.keep_base_current(spool, &writer, &log, id).await;
         if let Some(difference) = self.compare_members().await {
             self.warn_once(format!("nothing is deleted, because {difference}"));
             return base_kept;
         }
 
-        let log_cleaned = clean_log(self.ctx, (&writer, spool), log, &settings).await;
+        self.clean_up(&writer, spool, log, &settings).await?;
+        base_kept
+    }
+
+    /// Merges segments, and deletes what has expired. A failure is only reported, unless the writer was replaced.
+    async fn clean_up(
+        &mut self,
+        writer: &LogWriter,
+        spool: &SegmentSpool,
+        log: ChangeLog,
+        settings: &FollowSettings,
+    ) -> Result<()> {
+        let log_cleaned = clean_log(self.ctx, writer, spool, log, settings).await;
+        let has_released_bases = matches!(log_cleaned, Ok(true));
+
         let mut location_cleaned = Ok(());
-        if matches!(log_cleaned, Ok(true)) || Instant::now() >= self.next_catalog {
+        if has_released_bases || Instant::now() >= self.next_catalog {
             let interval = match settings.keep_changes {
                 Some(keep) => CATALOG_INTERVAL.min(keep.to_duration() / 2),
                 None => CATALOG_INTERVAL,
             };
             self.next_catalog = Instant::now() + interval;
-            location_cleaned = clean_location(self.ctx, (&writer, spool), &mut self.claimer, &settings).await;
+            location_cleaned = clean_location(self.ctx, writer, spool, &mut self.claimer, settings).await;
         }
 
         // Missing permission to delete must not delay the next base snapshot.
@@ -315,7 +336,7 @@ impl<'k> Housekeeper<'k> {
             }
             Ok(()) => _ = self.cleanup_failure.clear(),
         }
-        base_kept
+        Ok(())
     }
 
     /// Describes the members whose data differ. The older backups may be the only right ones then.
@@ -350,7 +371,8 @@ impl<'k> Housekeeper<'k> {
     async fn keep_base_current(
         &mut self,
         spool: &SegmentSpool,
-        (writer, log): (&LogWriter, &ChangeLog),
+        writer: &LogWriter,
+        log: &ChangeLog,
         id: ChainId,
     ) -> Result<()> {
         let Some(chain) = log.manifest.find_chain(id.chain).filter(|chain| !chain.is_closed) else {
@@ -365,7 +387,7 @@ impl<'k> Housekeeper<'k> {
             self.warn_once(format!("the change log has a gap, and a new base snapshot follows: {problem}"));
             return self.save_base(spool, id, problem).await;
         };
-        self.last_pass = Some((id, route.base.clone(), Instant::now()));
+        self.last_pass = Some(LastPass { chain: id, base: route.base.clone(), time: Instant::now() });
         self.is_unproven = false;
 
         let size: u64 = route.segments.iter().skip(1).map(|segment| segment.file.size).sum();
@@ -376,7 +398,8 @@ impl<'k> Housekeeper<'k> {
         }
 
         let can_save = self.shared.lock_state().is_recording() && Instant::now() >= self.next_base;
-        let checked = self.check_hash(writer, &route, id, outdated.is_some() && can_save).await;
+        let is_base_due = outdated.is_some() && can_save;
+        let checked = self.check_hash(writer, &route, id, is_base_due).await;
         // A base snapshot that is due is saved even if the comparison has failed.
         let reason = match checked {
             Ok(Some(reason)) => Some(reason),
@@ -396,12 +419,12 @@ impl<'k> Housekeeper<'k> {
         writer: &LogWriter,
         route: &RecoveryRoute,
         id: ChainId,
-        is_last: bool,
+        is_base_due: bool,
     ) -> Result<Option<BaseReason>> {
         let pending = self.shared.lock_state().unchecked;
         let is_covered = pending.is_some_and(|check| route.revision >= check.needed);
         let is_pending_due = is_covered && Instant::now() >= self.next_check;
-        let is_last_chance = is_last && !route.segments.is_empty();
+        let is_last_chance = is_base_due && !route.segments.is_empty();
         if !is_pending_due && !is_last_chance {
             return Ok(None);
         }
@@ -422,6 +445,8 @@ impl<'k> Housekeeper<'k> {
                 state.unchecked = None;
             }
         };
+
+        // Events are discarded if the hash differs, or if a required comparison cannot be made.
         let (end, problem) = match (outcome, required) {
             (HashOutcome::Equal, _) => {
                 end_check();
@@ -432,7 +457,7 @@ impl<'k> Housekeeper<'k> {
                 (pending.map_or(at_base, |check| check.since), "the hash differs from the cluster's")
             }
             // On an idle cluster, the next write makes the comparison possible.
-            (HashOutcome::Unknown, Some(check)) if route.revision == check.since.revision || !is_last => {
+            (HashOutcome::Unknown, Some(check)) if route.revision == check.since.revision || !is_base_due => {
                 return Ok(None);
             }
             (HashOutcome::Unknown | HashOutcome::Unreadable | HashOutcome::Corrupt(_), Some(check)) => {
@@ -493,7 +518,7 @@ impl<'k> Housekeeper<'k> {
         if reason == BaseReason::AccessChanged {
             self.next_access_base = Instant::now() + ACCESS_BASE_INTERVAL;
         }
-        self.last_pass = Some((id, base, Instant::now()));
+        self.last_pass = Some(LastPass { chain: id, base, time: Instant::now() });
         self.is_unproven = false;
         self.next_catalog = Instant::now();
         self.warning.clear();

@@ -64,7 +64,7 @@ pub(super) async fn record_changes(shared: Arc<FollowShared>, spool: Arc<Segment
     let mut failure = RepeatedFailure::default();
     let mut is_hurried = false;
     loop {
-        let ended = watch_once((&shared, &spool), &stop, is_hurried, &mut failure).await;
+        let ended = watch_once(&shared, &spool, &stop, is_hurried, &mut failure).await;
         // A member that hangs must not delay the next connection, but a slow network needs the whole timeout.
         let was_watching = shared.lock_state().watched.take().is_some();
         is_hurried = was_watching || !is_hurried;
@@ -125,8 +125,10 @@ fn end_chain(shared: &FollowShared, spool: &SegmentSpool, reason: &str) -> Resul
     Ok(())
 }
 
+/// Connects to a member, and records its events until that watch ends.
 async fn watch_once(
-    (shared, spool): (&FollowShared, &Arc<SegmentSpool>),
+    shared: &FollowShared,
+    spool: &Arc<SegmentSpool>,
     stop: &CancelToken,
     is_hurried: bool,
     failure: &mut RepeatedFailure,
@@ -145,7 +147,7 @@ async fn watch_once(
     let Some(connected) = stop.run_until_cancelled(connect(shared, spool, known, is_hurried)).await.transpose()? else {
         return Ok(WatchEnd::Stopped);
     };
-    let (source, stream, position) = match connected {
+    let StartedWatch { source, stream, position } = match connected {
         Ok(connected) => connected,
         Err(end) => return Ok(end),
     };
@@ -175,13 +177,20 @@ async fn watch_once(
     Ok(end)
 }
 
-/// Starts a watch that continues the known chain, or begins a new one.
+struct StartedWatch {
+    source: WatchSource,
+    stream: EventStream,
+    position: ChainPosition,
+}
+
+/// Starts a watch that continues the known chain, or begins a new one. The inner error says why a cluster that responds
+/// cannot be watched from that position.
 async fn connect(
     shared: &FollowShared,
     spool: &SegmentSpool,
     known: Option<ChainPosition>,
     is_hurried: bool,
-) -> Result<Result<(WatchSource, EventStream, ChainPosition), WatchEnd>> {
+) -> Result<Result<StartedWatch, WatchEnd>> {
     let source = WatchSource::find(shared, is_hurried).await?;
     if let Some(position) = &known
         && let Some(reason) = source.find_gap(shared, position)
@@ -198,7 +207,7 @@ async fn connect(
     // The watch is started first, so it breaks if the member is replaced after the comparison.
     let Some(position) = known else {
         let position = begin_chain(spool, &source.live, source.probe).await?;
-        return Ok(Ok((source, stream, position)));
+        return Ok(Ok(StartedWatch { source, stream, position }));
     };
 
     let can_decrypt = shared.settings().can_decrypt;
@@ -211,7 +220,7 @@ async fn connect(
     let mut state = shared.lock_state();
     let new = PendingCheck { since, needed: source.probe.revision, is_required };
     state.unchecked = Some(state.unchecked.map_or(new, |old| old.extend_to(new)));
-    Ok(Ok((source, stream, position)))
+    Ok(Ok(StartedWatch { source, stream, position }))
 }
 
 fn check_unsent(shared: &FollowShared, spool: &SegmentSpool) -> Result<()> {
@@ -295,7 +304,7 @@ async fn probe_after(cluster: &Cluster, pause: Duration) -> Result<RevisionProbe
 }
 
 /// Looks up the TTL of a lease until the cluster responds.
-async fn look_up_lease(cluster: &Cluster, (id, revision): (LeaseId, Revision)) -> LeaseLookup {
+async fn look_up_lease(cluster: &Cluster, id: LeaseId, revision: Revision) -> LeaseLookup {
     loop {
         let deadline = cluster.call_deadline();
         let read = |node: Arc<Node>| async move { node.read_granted_ttl(id, deadline).await };
@@ -330,8 +339,9 @@ impl RunningWatch<'_> {
         loop {
             let waiting = &mut self.recorder.leases.lookups;
             let free = MAX_LEASE_LOOKUPS.saturating_sub(lookups.len()).min(waiting.len());
-            lookups.extend(waiting.drain(..free).map(|lease| look_up_lease(cluster, lease)));
+            lookups.extend(waiting.drain(..free).map(|(id, revision)| look_up_lease(cluster, id, revision)));
 
+            // After a stop, the watch goes on until a probe confirms that it has all events up to that time.
             if let Some((since, time)) = stopped {
                 let is_complete = lookups.is_empty() && self.recorder.confirmed >= Some(time);
                 if is_complete || since.elapsed() > STOP_WAIT {

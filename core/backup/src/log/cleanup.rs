@@ -81,19 +81,28 @@ impl LogExpiry {
     }
 }
 
+/// The beginning of the period to keep.
+struct LogHorizon {
+    /// The position of its chain in the manifest.
+    first_kept_chain: usize,
+    time: UtcTimestamp,
+}
+
 impl ChangeLog {
     /// Finds the chain and the time at which the period to keep begins. Only proven times count, so a wrong clock or a
     /// long pause deletes nothing.
-    fn find_horizon(&self, keep: ElapsedTime, now: UtcTimestamp) -> Option<(usize, UtcTimestamp)> {
-        let mut left = keep.0;
-        for (at, chain) in self.manifest.chains.iter().enumerate().rev() {
+    fn find_horizon(&self, keep: ElapsedTime, now: UtcTimestamp) -> Option<LogHorizon> {
+        let mut remaining = keep.0;
+        for (position, chain) in self.manifest.chains.iter().enumerate().rev() {
             // Without a base snapshot, these times replace no older ones.
             let Some(first) = chain.bases.iter().find(|base| self.has_base(base)) else { continue };
             for span in chain.proven.iter().rev().filter_map(|span| span.clip(first.time, now)) {
-                if span.to.0 - span.from.0 >= left {
-                    return Some((at, UtcTimestamp((span.to.0 - left).min(now.0.saturating_sub(keep.0)))));
+                let length = span.to.0 - span.from.0;
+                if length >= remaining {
+                    let time = UtcTimestamp((span.to.0 - remaining).min(now.0.saturating_sub(keep.0)));
+                    return Some(LogHorizon { first_kept_chain: position, time });
                 }
-                left -= span.to.0 - span.from.0;
+                remaining -= length;
             }
         }
         None
@@ -108,7 +117,10 @@ impl ChangeLog {
     pub(crate) fn plan_final_expiry(&self, keep: ElapsedTime, now: UtcTimestamp) -> LogExpiry {
         let time = UtcTimestamp(now.0.saturating_sub(keep.0));
         let is_old = |chain: &LogChain| chain.bases.iter().any(|base| self.has_base(base) && base.time <= time);
-        self.manifest.chains.iter().rposition(is_old).map(|at| self.plan_expiry_before((at, time))).unwrap_or_default()
+        match self.manifest.chains.iter().rposition(is_old) {
+            Some(first_kept_chain) => self.plan_expiry_before(LogHorizon { first_kept_chain, time }),
+            None => LogExpiry::default(),
+        }
     }
 
     /// Finds the base snapshot that takes the place of those that an expiry releases.
@@ -123,11 +135,12 @@ impl ChangeLog {
         kept.map(|base| base.file.as_str())
     }
 
-    fn plan_expiry_before(&self, (first_kept, horizon): (usize, UtcTimestamp)) -> LogExpiry {
+    fn plan_expiry_before(&self, start: LogHorizon) -> LogExpiry {
+        let horizon = start.time;
         let mut expiry = LogExpiry { horizon: Some(horizon), ..LogExpiry::default() };
-        for (at, chain) in self.manifest.chains.iter().enumerate() {
-            let is_expired = at < first_kept && chain.last_time() <= horizon;
-            if is_expired {
+        for (chain_position, chain) in self.manifest.chains.iter().enumerate() {
+            let is_chain_expired = chain_position < start.first_kept_chain && chain.last_time() <= horizon;
+            if is_chain_expired {
                 expiry.chains.push(chain.id);
             }
 
@@ -136,12 +149,14 @@ impl ChangeLog {
 
             let id = ChainId { cluster_id: self.manifest.cluster_id, chain: chain.id };
             for (position, base) in chain.bases.iter().enumerate() {
-                if base.time <= horizon && (is_expired || position < serving || !self.has_base(base)) {
+                let is_useless = is_chain_expired || position < serving || !self.has_base(base);
+                if base.time <= horizon && is_useless {
                     expiry.bases.push(BaseMarker { id, base: base.clone() });
                 }
             }
         }
 
+        // A file expires if the manifest does not need it without those chains and base snapshots.
         let mut kept = self.manifest.clone();
         expiry.apply_to(&mut kept);
         let mut files: Vec<_> =
@@ -193,8 +208,8 @@ fn is_expired(manifest: &LogManifest, chain: u32, range: SegmentRange, horizon: 
     range.to <= horizon && !manifest.find_chain(chain).is_some_and(is_needed)
 }
 
-/// Deletes files that were written in this order, and returns the deleted ones. Files under an object lock are tried
-/// again later.
+/// Deletes files that were written in this order, and adds them to `deleted`, also if others fail. Files under an
+/// object lock are tried again later.
 async fn delete_oldest<'n>(directory: &Location, names: &'n [String], deleted: &mut Vec<&'n String>) -> Result<()> {
     let mut refused = 0;
     let mut result = Ok(());
@@ -247,7 +262,8 @@ struct SuccessorCorrupt {
 /// As for [`LogWriter::clean_log`].
 pub(crate) async fn expire_idle_log(
     ctx: &CallContext<'_>,
-    (repository, log): (&BackupRepository, &ChangeLog),
+    repository: &BackupRepository,
+    log: &ChangeLog,
     expiry: &LogExpiry,
     writer_id: &str,
 ) -> Result<()> {
@@ -308,11 +324,13 @@ impl LogWriter {
         let due = log.list_due(period, self.repository.now());
         let Some(last) = due.last().and_then(|segment| segment.number) else { return Ok(false) };
 
+        // Segments that are encrypted stay so, and a merge encrypts no others.
         let no_keys = Recipients::default();
         let copies = spool.path().join(SENT_DIR);
         let mut merged = MergedWriter::new(&self.log_dir(), ctx.caller_dirs(), &no_keys);
         let mut unmerged = Vec::new();
-        for of_period in due.chunk_by(|a, b| a.range.to.0 / period.0.max(1) == b.range.to.0 / period.0.max(1)) {
+        let period_number = |segment: &LogSegment| segment.range.to.0 / period.0.max(1);
+        for of_period in due.chunk_by(|segment, next| period_number(segment) == period_number(next)) {
             for segment in of_period {
                 if !merge_segment(&mut merged, segment, &copies).await? {
                     unmerged.push(segment.file.name.clone());
@@ -321,6 +339,7 @@ impl LogWriter {
             merged.flush().await?;
         }
 
+        // The manifest changes only after the merged files are stored. `delete_merged` removes their segments later.
         self.commit(|manifest| {
             manifest.merged_until = manifest.merged_until.max(last);
             manifest.terms.retain(|term| term.last > last);
@@ -328,12 +347,7 @@ impl LogWriter {
         })
         .await?;
 
-        for copy in std::fs::read_dir(&copies).into_iter().flatten().flatten() {
-            let name = SegmentName::parse(&copy.file_name().to_string_lossy());
-            if name.is_none_or(|name| name.number <= last || log.manifest.find_chain(name.chain).is_none()) {
-                let _ = std::fs::remove_file(copy.path());
-            }
-        }
+        remove_sent_copies(&copies, &log.manifest, last);
 
         for path in &merged.written {
             ctx.inform(format!("merged segments into {}", path.display()));
@@ -367,7 +381,10 @@ impl LogWriter {
             if !deleted.is_empty() {
                 ctx.inform(format!("deleted merged segments in {}: {}", directory.address().display(), deleted.len()));
             }
-            if after.is_none() || deleted.is_empty() || deleted.len() < names.len() {
+
+            let is_last_page = after.is_none();
+            let is_stuck = deleted.is_empty() || deleted.len() < names.len();
+            if is_last_page || is_stuck {
                 return result.and(self.delete_old_entries(log).await);
             }
         }
@@ -399,6 +416,16 @@ impl LogWriter {
     }
 }
 
+/// Removes the local copies of sent segments that no later merge needs. A failure does no harm.
+fn remove_sent_copies(directory: &Path, manifest: &LogManifest, merged_until: u64) {
+    for copy in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        let name = SegmentName::parse(&copy.file_name().to_string_lossy());
+        if name.is_none_or(|name| name.number <= merged_until || manifest.find_chain(name.chain).is_none()) {
+            let _ = std::fs::remove_file(copy.path());
+        }
+    }
+}
+
 /// Adds a segment to a merged file. Returns false if it is too large, corrupt or archived, and has to stay as it is.
 async fn merge_segment(merged: &mut MergedWriter<'_>, segment: &LogSegment, copies: &Path) -> Result<bool> {
     let PartIndex::Single(part) = &segment.index else { return Ok(false) };
@@ -406,9 +433,8 @@ async fn merge_segment(merged: &mut MergedWriter<'_>, segment: &LogSegment, copi
         return Ok(false);
     }
 
-    let kind = (segment.chain, segment.is_encrypted);
     if let Ok(copy) = std::fs::File::open(copies.join(&segment.file.name))
-        && merged.add_part(kind, part, copy).await?
+        && merged.add_part(segment.chain, segment.is_encrypted, part, copy).await?
     {
         return Ok(true);
     }
@@ -417,7 +443,7 @@ async fn merge_segment(merged: &mut MergedWriter<'_>, segment: &LogSegment, copi
         Err(error) if matches!(error.code(), codes::OBJECT_ARCHIVED | codes::TOO_LARGE) => Ok(false),
         Err(error) => Err(error),
         Ok(None) => Ok(true),
-        Ok(Some(bytes)) => merged.add_part(kind, part, Cursor::new(bytes)).await,
+        Ok(Some(bytes)) => merged.add_part(segment.chain, segment.is_encrypted, part, Cursor::new(bytes)).await,
     }
 }
 

@@ -84,13 +84,10 @@ impl<'c> LogCopy<'c> {
         let mut chains = Vec::new();
         let mut segments = Vec::new();
         for chain in &source.manifest.chains {
-            // A writer that has continued the copy has other times for the same revisions. The source goes on under
-            // another ID then.
             let find = |id: u32| known.and_then(|log| log.manifest.find_chain(id));
-            let is_foreign = |old: &LogChain| old.is_closed && !chain.is_closed || old.recorder.is_some();
-            let ids = std::iter::successors(Some(chain.id), |id| Some(id.wrapping_add(CHAIN_ID_STEP)));
-            let Some(id) = ids.take(1000).find(|id| find(*id).is_none_or(|old| !is_foreign(old))) else { continue };
+            let Some(id) = choose_copy_id(chain, known) else { continue };
 
+            // No second chain is needed if a writer there has recorded at least as far, and no file is missing.
             let has_later = |old: &LogChain| id != chain.id && !old.is_closed && old.last_time() >= chain.last_time();
             if find(chain.id).is_some_and(has_later) && known.is_some_and(|log| log.list_missing().is_empty()) {
                 continue;
@@ -187,7 +184,7 @@ impl<'c> LogCopy<'c> {
                 file.seek(SeekFrom::Start(offset)).map_err(moved)?;
                 offset += part.size;
                 if !self.known.is_some_and(|log| log.has_range(chain, part.range)) {
-                    is_valid &= merged.add_part((chain, segment.is_encrypted), part, &file).await?;
+                    is_valid &= merged.add_part(chain, segment.is_encrypted, part, &file).await?;
                 }
             }
             if !is_valid {
@@ -227,7 +224,22 @@ pub async fn expire_copy(
     (log, source): (&ChangeLog, Option<&ChangeLog>),
     keep: Option<ElapsedTime>,
 ) -> Result<()> {
-    expire_idle_log(ctx, (to, log), &plan_copy_expiry((log, source), keep, to.now()), COPY_WRITER).await
+    expire_idle_log(ctx, to, log, &plan_copy_expiry((log, source), keep, to.now()), COPY_WRITER).await
+}
+
+/// Chooses the ID of a chain in the copy of its log. A writer that has continued the copy has other times for the same
+/// revisions, so the source goes on under another ID then.
+fn choose_copy_id(chain: &LogChain, copy: Option<&ChangeLog>) -> Option<u32> {
+    let mut id = chain.id;
+    for _ in 0..1000 {
+        let Some(old) = copy.and_then(|log| log.manifest.find_chain(id)) else { return Some(id) };
+        let was_closed_there = old.is_closed && !chain.is_closed;
+        if !was_closed_there && old.recorder.is_none() {
+            return Some(id);
+        }
+        id = id.wrapping_add(CHAIN_ID_STEP);
+    }
+    None
 }
 
 /// Finds the copy of a base snapshot, which has another name if it was encrypted on the way.

@@ -15,7 +15,7 @@ use super::segment::{SegmentPart, SegmentRange, choose_data_end, hash_bytes, par
 use super::{LOG_FORMAT, parse_stored, to_json_line};
 use crate::identity::compute_short_hash;
 use crate::prelude::*;
-use crate::target::create_unnamed_file;
+use crate::work_file::create_unnamed_file;
 
 pub(super) const MERGED_DIR: &str = "merged";
 /// The size at which a merged file is full.
@@ -152,13 +152,28 @@ pub(super) fn append_part(
     Ok(Some(SegmentPart { size, sha256: hash_bytes(output)?, ..part.clone() }))
 }
 
+/// A merged file that still takes parts.
+struct OpenFile {
+    name: MergedName,
+    parts: Vec<SegmentPart>,
+    file: File,
+}
+
+impl OpenFile {
+    fn can_take(&self, chain: u32, is_encrypted: bool, part: &SegmentPart) -> bool {
+        let is_next = self.name.chain == chain && self.name.range.last_revision == part.range.after_revision;
+        let has_room = self.name.size < MERGED_SIZE && self.parts.len() < MAX_MERGED_PARTS;
+        is_next && has_room && self.name.is_encrypted == is_encrypted
+    }
+}
+
 /// Collects parts in a local file, and sends it whenever it is full or the next part does not continue it.
 pub(super) struct MergedWriter<'m> {
     directory: Location,
     dirs: &'m CallerDirs,
     /// The keys for parts that are not encrypted yet.
     recipients: &'m Recipients,
-    open: Option<(MergedName, Vec<SegmentPart>, File)>,
+    open: Option<OpenFile>,
     /// The files that were sent.
     pub(super) written: Vec<PathBuf>,
 }
@@ -171,29 +186,24 @@ impl<'m> MergedWriter<'m> {
     /// Adds a part. Returns false if its bytes do not match its hash.
     pub(super) async fn add_part(
         &mut self,
-        (chain, is_encrypted): (u32, bool),
+        chain: u32,
+        is_input_encrypted: bool,
         part: &SegmentPart,
         input: impl Read + Seek,
     ) -> Result<bool> {
         let no_keys = Recipients::default();
-        let recipients = if is_encrypted { &no_keys } else { self.recipients };
-        let is_encrypted = is_encrypted || !recipients.is_empty();
-        let is_continued = self.open.as_ref().is_some_and(|(name, parts, _)| {
-            name.chain == chain
-                && name.is_encrypted == is_encrypted
-                && name.range.last_revision == part.range.after_revision
-                && name.size < MERGED_SIZE
-                && parts.len() < MAX_MERGED_PARTS
-        });
+        let recipients = if is_input_encrypted { &no_keys } else { self.recipients };
+        let is_encrypted = is_input_encrypted || !recipients.is_empty();
+        let is_continued = self.open.as_ref().is_some_and(|open| open.can_take(chain, is_encrypted, part));
         if !is_continued {
             self.flush().await?;
         }
 
-        let (name, parts, file) = match &mut self.open {
+        let OpenFile { name, parts, file } = match &mut self.open {
             Some(open) => open,
             none => {
                 let name = MergedName { chain, range: part.range, size: 0, index_hash: String::new(), is_encrypted };
-                none.insert((name, Vec::new(), create_unnamed_file(self.dirs)?))
+                none.insert(OpenFile { name, parts: Vec::new(), file: create_unnamed_file(self.dirs)? })
             }
         };
 
@@ -214,7 +224,7 @@ impl<'m> MergedWriter<'m> {
 
     /// Sends the parts that were collected.
     pub(super) async fn flush(&mut self) -> Result<()> {
-        let Some((name, parts, file)) = self.open.take() else { return Ok(()) };
+        let Some(OpenFile { name, parts, file }) = self.open.take() else { return Ok(()) };
         let index = MergedIndex { form: LOG_FORMAT, parts };
         let name = MergedName { index_hash: index.compute_hash(), ..name };
         send_file(&self.directory, &name.data_file(), &file, &self.dirs.state).await?;

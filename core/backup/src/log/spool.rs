@@ -62,7 +62,8 @@ pub(crate) struct ChainPosition {
 impl ChainPosition {
     pub(crate) fn start_chain(
         cluster_id: ClusterId,
-        (revision, time): (Revision, UtcTimestamp),
+        revision: Revision,
+        time: UtcTimestamp,
         recent: RecentEvents,
     ) -> Self {
         let id = ChainId { cluster_id, chain: u32::try_from(random_number() % 900_000_000).unwrap_or(0) + 100_000_000 };
@@ -81,7 +82,7 @@ impl ChainPosition {
     }
 
     pub(crate) fn after_chain(cluster_id: ClusterId, chain: &LogChain, recent: RecentEvents) -> Self {
-        let start = Self::start_chain(cluster_id, (chain.revision, chain.time), recent);
+        let start = Self::start_chain(cluster_id, chain.revision, chain.time, recent);
         ChainPosition { id: ChainId { cluster_id, chain: chain.id }, open_leases: chain.open_leases.clone(), ..start }
     }
 
@@ -345,10 +346,11 @@ impl SegmentSpool {
     pub(crate) fn recover(&self) -> Result<Option<ChainPosition>> {
         let position = self.read_position()?.map(|position| self.recover_chain(position)).transpose()?;
 
+        // Remove open segments, and sealed ones that lack their data or their metadata.
         let sealed = self.list_sealed()?;
         for file in self.list_names()? {
-            let is_half = |name: SealedName| !sealed.iter().any(|sealed| sealed.hash == name.hash);
-            if file.ends_with(".open") || SealedName::parse(&file).is_some_and(is_half) {
+            let is_incomplete = |name: SealedName| !sealed.iter().any(|sealed| sealed.hash == name.hash);
+            if file.ends_with(".open") || SealedName::parse(&file).is_some_and(is_incomplete) {
                 self.remove_file(&file)?;
             }
         }
@@ -424,6 +426,7 @@ impl SegmentSpool {
         after.hash = hash_line(&line);
         let name = SealedName::new(&metadata, &after.hash);
 
+        // The position moves only after the data and the metadata are stored, so an interrupted seal is repeated.
         std::fs::rename(&part, self.path.join(name.data_file())).map_err(|source| self.explain(source))?;
         self.write_file(&name.metadata_file(), &line, true)?;
         self.write_position(&after)?;
@@ -514,7 +517,8 @@ impl ChangeLog {
         let mut manifest = self.manifest.clone();
         let Some(appended) = spool.preview_unsent(&mut manifest)? else { return Ok(()) };
         let is_overdue = |name: &SealedName| UtcTimestamp::now().0 - name.range.to.0 > 10 * SECOND;
-        if which == UnsentEvents::Overdue && spool.lock.is_none() && !appended.first().is_some_and(is_overdue) {
+        let has_running_writer = spool.lock.is_none();
+        if which == UnsentEvents::Overdue && has_running_writer && !appended.first().is_some_and(is_overdue) {
             return Ok(());
         }
 
@@ -529,7 +533,7 @@ impl ChangeLog {
             let is_end = |chain: &LogChain| chain.revision == name.range.after_revision;
             self.manifest.find_chain(name.id.chain).is_some_and(is_end)
         };
-        if spool.lock.is_some() || appended.first().is_none_or(is_continued) {
+        if !has_running_writer || appended.first().is_none_or(is_continued) {
             self.manifest = manifest;
             self.add_segments(segments);
         }

@@ -56,6 +56,13 @@ struct WriterState {
     heartbeat: UtcTimestamp,
 }
 
+/// A sealed segment that leaves the spool, because it was sent or cannot be used.
+struct FinishedSegment<'n> {
+    name: &'n SealedName,
+    /// Its name in the location, if that file has the same bytes.
+    sent_as: Option<String>,
+}
+
 /// How much [`LogWriter::send_spool`] commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SendMode {
@@ -137,6 +144,7 @@ impl LogWriter {
         Ok(state)
     }
 
+    /// Writes the next entry. With `is_stopped`, it lets another process take over at once.
     async fn write_entry(&self, state: &mut WriterState, mut manifest: LogManifest, is_stopped: bool) -> Result<()> {
         manifest.writer = Some(WriterClaim { is_stopped, ..self.claim.clone() });
         let directory = self.log_dir().join(MANIFEST_DIR);
@@ -277,11 +285,11 @@ impl LogWriter {
 
         let is_due = {
             let state = self.state.lock().await;
-            let is_waiting = |name: &SealedName| {
+            let awaits_base = |name: &SealedName| {
                 current.contains(&name.id.chain) && state.entry.manifest.find_chain(name.id.chain).is_none()
             };
             let is_due = self.is_entry_due(&state, mode);
-            if !is_due && sealed.iter().all(is_waiting) {
+            if !is_due && sealed.iter().all(awaits_base) {
                 return Ok(false);
             }
             is_due
@@ -292,13 +300,13 @@ impl LogWriter {
         // No process without keys may continue these segments, even if no encrypted base snapshot follows.
         next.is_encrypted |= !recipients.is_empty();
 
-        // The segments that leave the spool, each with the name under which its bytes were sent.
-        let mut done = Vec::new();
+        let mut finished = Vec::new();
         let mut has_more = false;
         let start = self.repository.now();
         for name in &sealed {
             let is_slow = self.repository.now().0 - start.0 > 3 * SECOND;
-            if !done.is_empty() && (is_slow || done.len() >= MAX_SEGMENTS_PER_ENTRY) {
+            let is_entry_full = is_slow || finished.len() >= MAX_SEGMENTS_PER_ENTRY;
+            if !finished.is_empty() && is_entry_full {
                 has_more = true;
                 break;
             }
@@ -306,7 +314,7 @@ impl LogWriter {
             let Some(chain) = next.find_chain_mut(name.id.chain) else {
                 // A chain that has ended without a base snapshot restores nothing.
                 if !current.contains(&name.id.chain) {
-                    done.push((name, None));
+                    finished.push(FinishedSegment { name, sent_as: None });
                 }
                 continue;
             };
@@ -316,9 +324,10 @@ impl LogWriter {
             {
                 chain.recorder = Some(spool.id.clone());
                 let number = next.add_segment(&self.claim.session);
-                done.push((name, self.send_segment(spool, (name, &metadata), number, recipients).await?));
+                let sent_as = self.send_segment(spool, name, &metadata, number, recipients).await?;
+                finished.push(FinishedSegment { name, sent_as });
             } else {
-                done.push((name, None));
+                finished.push(FinishedSegment { name, sent_as: None });
             }
         }
 
@@ -331,7 +340,8 @@ impl LogWriter {
         }
 
         if is_due || next.last_segment != state.entry.manifest.last_segment {
-            self.write_entry(&mut state, next, mode == SendMode::Stop && !has_more).await?;
+            let is_stopped = mode == SendMode::Stop && !has_more;
+            self.write_entry(&mut state, next, is_stopped).await?;
             state.heartbeat = state.entry.modified;
             if !has_more {
                 for (ended, _) in proofs.iter().filter(|(id, _)| !current.contains(id)) {
@@ -340,8 +350,9 @@ impl LogWriter {
             }
         }
 
-        for (name, sent) in done {
-            if let Some(sent) = sent
+        // A sent segment leaves the spool only after an entry has it.
+        for FinishedSegment { name, sent_as } in finished {
+            if let Some(sent) = sent_as
                 && self.repository.location.is_bucket()
             {
                 keep_copy(spool, name, &sent);
@@ -355,7 +366,8 @@ impl LogWriter {
     async fn send_segment(
         &self,
         spool: &SegmentSpool,
-        (sealed, metadata): (&SealedName, &SegmentMetadata),
+        sealed: &SealedName,
+        metadata: &SegmentMetadata,
         number: u64,
         recipients: &Recipients,
     ) -> Result<Option<String>> {
@@ -366,7 +378,7 @@ impl LogWriter {
         let must_encrypt = !sealed.is_encrypted && !recipients.is_empty();
         if must_encrypt {
             let encrypted =
-                crate::target::create_unnamed_file_in(spool.path()).map_err(|source| spool.explain(source))?;
+                crate::work_file::create_unnamed_file_in(spool.path()).map_err(|source| spool.explain(source))?;
             let appended = append_part(&encrypted, &part, &file, recipients).map_err(|source| spool.explain(source))?;
             // A corrupt segment is left out, so that a new base snapshot follows.
             let Some(encrypted_part) = appended else { return Ok(None) };

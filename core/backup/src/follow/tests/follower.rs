@@ -183,10 +183,9 @@ impl FollowerTask {
         });
         let based = if is_current { Ok(()) } else { self.save_base(id).await };
         let ctx = process.host.build_context();
-        let parts = (&*writer, &*process.spool);
-        let cleaned = clean_log(&ctx, parts, log, &settings).await;
+        let cleaned = clean_log(&ctx, &writer, &process.spool, log, &settings).await;
         if !is_current || matches!(cleaned, Ok(true)) {
-            clean_location(&ctx, parts, &mut self.claimer, &settings).await?;
+            clean_location(&ctx, &writer, &process.spool, &mut self.claimer, &settings).await?;
         }
         based.and(cleaned.map(drop))
     }
