@@ -24,6 +24,8 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod tls_failure;
+mod tls_verifier;
 mod transaction;
 mod watch;
 mod writer;
@@ -320,16 +322,15 @@ impl Cluster {
         F: Future<Output = Result<T>>,
     {
         let endpoints = self.context.known_endpoints();
-        let is_known =
-            self.seed_endpoints().len() < 2 || self.cluster_id().is_some() && self.find_current_successor().is_none();
-        if is_known {
+        let is_selected = || self.cluster_id().is_some() && self.find_current_successor().is_none();
+        if self.seed_endpoints().len() < 2 || is_selected() {
             return self.read_first(&endpoints, deadline, &ask).await;
         }
 
         // The first endpoint may belong to a member that runs as its own cluster. Its response must be discarded.
-        let (is_other, answer) =
-            join(self.select_cluster_quickly(deadline), self.read_first(&endpoints, deadline, &ask)).await;
-        match is_other {
+        let (has_switched, answer) =
+            join(self.switch_by_first_responses(deadline), self.read_first(&endpoints, deadline, &ask)).await;
+        match has_switched {
             Ok(true) => self.read_first(&endpoints, deadline, &ask).await,
             Ok(false) => answer,
             Err(error) => answer.and(Err(error)),
@@ -478,7 +479,11 @@ where
 /// Returns true if the error depends on the user, not on the endpoint. If the cluster ID is set, some endpoints may
 /// belong to another cluster, with another password.
 fn is_user_error(profile: &Profile, code: &str) -> bool {
-    code == codes::PERMISSION_DENIED || code == codes::UNAUTHENTICATED && profile.cluster_id.is_none()
+    match code {
+        codes::PERMISSION_DENIED => true,
+        codes::UNAUTHENTICATED => profile.cluster_id.is_none(),
+        _ => false,
+    }
 }
 
 /// Most specific error codes, first to last. Codes in neither list rank between the two.

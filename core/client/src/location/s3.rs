@@ -252,6 +252,7 @@ impl Bucket {
             let found = self.store.get_opts(&key, options.clone()).await.map_err(failed)?;
             let start = done;
             let size = found.meta.size;
+            // A resumed download must not continue with an object that has replaced this one.
             options.if_match = found.meta.e_tag.clone();
 
             let mut stream = found.into_stream();
@@ -272,13 +273,14 @@ impl Bucket {
                 return Ok(output.flush().await.map_err(not_written)?);
             }
 
-            fruitless_attempts = if done > start { 0 } else { fruitless_attempts + 1 };
-            if done > start && done < size {
+            let has_progressed = done > start;
+            fruitless_attempts = if has_progressed { 0 } else { fruitless_attempts + 1 };
+            if has_progressed && done < size {
                 options.range = Some(GetRange::Offset(done));
                 continue;
             }
             match failure {
-                Some(_) if done == start && fruitless_attempts < MIN_ATTEMPTS => {}
+                Some(_) if !has_progressed && fruitless_attempts < MIN_ATTEMPTS => {}
                 Some(error) => return Err(failed(error)),
                 None => {
                     let problem = S3Problem::Failed(format!("received only {done} of {size} bytes"));

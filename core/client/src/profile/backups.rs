@@ -185,6 +185,13 @@ enum StoreRank {
     StoresEntry { length: usize },
 }
 
+/// A table of object storage settings that may apply to a URL.
+struct StoreCandidate<'l> {
+    rank: StoreRank,
+    table: Value,
+    layer: SettingLayer<'l>,
+}
+
 /// Returns the settings for a URL. A restore on a new host has no cluster, so the URL alone must be enough to find
 /// them. In order of precedence: the longest entry of `stores` that covers the URL; the `store` of the call's profile,
 /// unless its backups are in another bucket; the `store` of a profile with backups in this bucket; the `store` at the
@@ -214,7 +221,11 @@ pub fn find_object_storage_settings(
                 return Err(invalid.in_layer(layer));
             }
             if address.starts_with(covered) {
-                found.push((StoreRank::StoresEntry { length: covered.len() }, table.clone(), layer));
+                found.push(StoreCandidate {
+                    rank: StoreRank::StoresEntry { length: covered.len() },
+                    table: table.clone(),
+                    layer,
+                });
             }
         }
 
@@ -224,12 +235,12 @@ pub fn find_object_storage_settings(
                 && let Some(table) = settings.get("store")
             {
                 let rank = StoreRank::ProfileWithBucket { covers_address: address.starts_with(backups) };
-                found.push((rank, table.clone(), SettingLayer::Profile(name)));
+                found.push(StoreCandidate { rank, table: table.clone(), layer: SettingLayer::Profile(name) });
             }
         }
 
         if let Some(table) = file.get("store") {
-            found.push((StoreRank::TopOfFile, table.clone(), layer));
+            found.push(StoreCandidate { rank: StoreRank::TopOfFile, table: table.clone(), layer });
         }
     }
 
@@ -238,15 +249,15 @@ pub fn find_object_storage_settings(
     {
         let has_other_bucket = profile.backups.as_deref().and_then(find_bucket).is_some_and(|own| Some(own) != bucket);
         // What the profile has only inherited keeps its low rank.
-        let is_inherited = found.iter().any(|(rank, top, _)| *rank == StoreRank::TopOfFile && *top == table);
+        let is_inherited = found.iter().any(|other| other.rank == StoreRank::TopOfFile && other.table == table);
         if !has_other_bucket && !is_inherited {
-            found.push((StoreRank::OwnProfile, table, SettingLayer::Flags));
+            found.push(StoreCandidate { rank: StoreRank::OwnProfile, table, layer: SettingLayer::Flags });
         }
     }
 
     // Of equal ones, the first counts.
-    let (table, layer) = match found.into_iter().min_by_key(|(rank, ..)| std::cmp::Reverse(*rank)) {
-        Some((_, table, layer)) => (table, layer),
+    let (table, layer) = match found.into_iter().min_by_key(|candidate| std::cmp::Reverse(candidate.rank)) {
+        Some(best) => (best.table, best.layer),
         None => (Value::Record(Record::new()), SettingLayer::Flags),
     };
     read_store(&table, dirs).map_err(|error| error.in_part("the object storage settings", layer))

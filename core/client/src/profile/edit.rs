@@ -43,6 +43,15 @@ pub struct ProfileDraft {
     pub hosts: Vec<HostDraft>,
 }
 
+/// Where an existing profile is in the text of its file, in bytes.
+#[derive(Default)]
+struct ProfilePlaces {
+    /// The offsets of its headings.
+    headings: Vec<usize>,
+    /// The spans of the headings and values that the draft replaces.
+    removed: Vec<Range<usize>>,
+}
+
 impl ProfileDraft {
     /// Returns the profile as a file of its own.
     pub fn to_text(&self) -> String {
@@ -70,8 +79,7 @@ impl ProfileDraft {
         Some((name, settings.as_table().cloned().unwrap_or_default()))
     }
 
-    /// Returns the offsets of the profile's headings in a text, and the spans of the headings and values to remove.
-    fn locate_own(&self, text: &str) -> Option<(Vec<usize>, Vec<Range<usize>>)> {
+    fn locate_own(&self, text: &str) -> Option<ProfilePlaces> {
         let document = Document::parse(text).ok()?;
         // An inline table of all profiles must not be lost. It cannot be extended, which the caller reports.
         let profiles = document.get("profiles")?.as_table()?;
@@ -84,13 +92,13 @@ impl ProfileDraft {
             let settings = own().filter_map(Item::as_table_like).flat_map(|table| table.iter());
             settings.filter(|(key, _)| self.replaces(key)).flat_map(|(_, item)| list_spans(item)).collect()
         };
-        Some((headings, removed))
+        Some(ProfilePlaces { headings, removed })
     }
 
     /// Removes and inserts whole lines. Editing the parsed document would drop the comments above a removed setting.
     fn insert_into(&self, old: &str) -> String {
         let (name, mut kept) = self.find_own(old).unwrap_or_else(|| (self.name.clone(), Table::new()));
-        let (headings, removed) = self.locate_own(old).unwrap_or_default();
+        let ProfilePlaces { headings, removed } = self.locate_own(old).unwrap_or_default();
         let table = format!("profiles.{}", format_key(&name));
 
         let mut text = if self.is_default { format!("profile = {}\n", Toml::from(name)) } else { String::new() };
@@ -105,6 +113,7 @@ impl ProfileDraft {
             }
         }
 
+        // A profile without a heading is new, or was removed as a whole above. It gets a table at the end.
         if headings.is_empty() {
             kept.retain(|key, _| !self.replaces(key));
             let settings = format_settings(&self.settings) + &format_settings(&Vec::from_iter(kept));

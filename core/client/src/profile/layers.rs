@@ -107,6 +107,7 @@ pub(super) fn resolve_with_files(
     let shell = layers.shell.unwrap_or_default();
     let stored = std::iter::once((SettingLayer::Shell, &shell));
     let stored = stored.chain(files.iter().map(|(path, file)| (SettingLayer::File(path), file)));
+    // The environment has no record yet: it is read in the loop, and only if the flags select no profile.
     let given = [(SettingLayer::Flags, &layers.flags), (SettingLayer::Environment, &layers.flags)];
     for (layer, settings) in given.into_iter().chain(stored.clone()) {
         let settings = match layer {
@@ -122,7 +123,7 @@ pub(super) fn resolve_with_files(
         let mut settings = normalize_layer(settings, layer, dirs)?;
 
         let chosen = settings.get("profile").and_then(Value::as_text).map(normalize_name);
-        let own: Vec<String> = settings.iter().map(|(name, _)| name.to_owned()).collect();
+        let names_in_layer: Vec<String> = settings.iter().map(|(name, _)| name.to_owned()).collect();
         if let Some(chosen) = &chosen {
             let of_profile = load_profile(chosen, &shell, files, dirs)?;
             fill_missing(&mut settings, normalize_layer(of_profile, SettingLayer::Profile(chosen), dirs)?);
@@ -134,11 +135,14 @@ pub(super) fn resolve_with_files(
         }
         fill_missing(&mut merged, settings);
         sources.add_new(&merged, |name| match &chosen {
-            Some(chosen) if !own.iter().any(|own| own == name) => SettingLayer::Profile(chosen).name_source(name),
+            Some(chosen) if !names_in_layer.iter().any(|given| given == name) => {
+                SettingLayer::Profile(chosen).name_source(name)
+            }
             _ => layer.name_source(name),
         });
 
         if chosen.is_some() {
+            // With other endpoints, the call may reach another cluster than the one that the profile names.
             if !overrides_endpoints {
                 name = chosen;
             }
@@ -400,14 +404,7 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: 
     keep_one_password(&mut kept);
 
     if let Some(endpoints) = kept.get("endpoints") {
-        let absolute = |entry: &Value| match entry {
-            Value::Text(list) => Value::Text(with_absolute_sockets(list, |path| dirs.absolute_path(path))),
-            other => other.clone(),
-        };
-        let endpoints = match endpoints {
-            Value::List(entries) => Value::List(entries.iter().map(absolute).collect()),
-            entry => absolute(entry),
-        };
+        let endpoints = resolve_socket_paths(endpoints, dirs);
         kept.insert("endpoints", endpoints);
     }
 
@@ -426,6 +423,18 @@ pub(super) fn normalize_layer(mut layer: Record, which: SettingLayer<'_>, dirs: 
         kept.insert(METRICS, metrics);
     }
     Ok(kept.into_iter().chain(maintenance).collect())
+}
+
+/// Makes the paths of Unix sockets absolute in the setting `endpoints`, which is one entry or a list of them.
+fn resolve_socket_paths(endpoints: &Value, dirs: &CallerDirs) -> Value {
+    let resolve = |entry: &Value| match entry {
+        Value::Text(list) => Value::Text(with_absolute_sockets(list, |path| dirs.absolute_path(path))),
+        other => other.clone(),
+    };
+    match endpoints {
+        Value::List(entries) => Value::List(entries.iter().map(resolve).collect()),
+        entry => resolve(entry),
+    }
 }
 
 /// Checks endpoints and timeouts beyond their types.

@@ -167,7 +167,7 @@ impl Cluster {
         self.find_successor(known.id, known.revision)
     }
 
-    /// Selects the intended cluster for all further calls.
+    /// Asks all endpoints, and switches to the intended cluster for all further calls.
     ///
     /// # Errors
     /// `cluster_mismatch` if the intended cluster cannot be determined.
@@ -175,7 +175,7 @@ impl Cluster {
         let nodes = endpoints.iter().filter_map(|endpoint| self.node(endpoint).ok());
         let asked = nodes.map(|node| async move { node.identity_of_server(self, deadline).await });
         let servers: Vec<ServerIdentity> = join_all(asked).await.into_iter().flatten().collect();
-        let selected = self.select_among_servers(endpoints, &servers)?;
+        let selected = self.switch_to_intended(endpoints, &servers)?;
 
         let mut others = UnselectedServers::default();
         for server in servers.iter().filter(|server| server.cluster_id != selected.cluster_id) {
@@ -189,12 +189,12 @@ impl Cluster {
         Ok(others)
     }
 
-    /// Selects the intended cluster from the first responses of the profile's endpoints. Returns true if another one
-    /// was used before.
+    /// Switches to the cluster that the first responses of the profile's endpoints show to be the intended one. Returns
+    /// true if another one was used before.
     ///
     /// # Errors
     /// `cluster_mismatch` if the intended cluster cannot be determined.
-    pub(super) async fn select_cluster_quickly(&self, deadline: Instant) -> Result<bool> {
+    pub(super) async fn switch_by_first_responses(&self, deadline: Instant) -> Result<bool> {
         let seeds = self.seed_endpoints();
         let nodes = seeds.iter().filter_map(|endpoint| self.node(endpoint).ok());
         let mut asked: FuturesUnordered<_> =
@@ -202,12 +202,17 @@ impl Cluster {
 
         let mut servers: Vec<ServerIdentity> = Vec::new();
         while !is_conclusive(seeds, &servers) {
-            let lacks_candidate = servers.iter().all(|server| server.successor.is_some());
-            let next = if lacks_candidate { asked.next().await } else { next_within(HEDGE_DELAY, asked.next()).await };
-            match next {
-                Some(Some(server)) => servers.push(server),
-                Some(None) => {}
-                None => break,
+            // A replaced cluster is the last resort, so any other is worth the whole timeout. Once there is one, an
+            // endpoint that is down must not delay the call.
+            let has_candidate = servers.iter().any(|server| server.successor.is_none());
+            let next = if has_candidate { next_within(HEDGE_DELAY, asked.next()).await } else { asked.next().await };
+
+            let Some(response) = next else {
+                // All requests have ended, or the others are too slow.
+                break;
+            };
+            if let Some(server) = response {
+                servers.push(server);
             }
         }
         if servers.is_empty() {
@@ -215,53 +220,71 @@ impl Cluster {
         }
 
         let before = self.cluster_id();
-        let meant = self.select_among_servers(seeds, &servers)?.cluster_id;
-        Ok(before.is_some_and(|before| before != meant))
+        let intended = self.switch_to_intended(seeds, &servers)?.cluster_id;
+        Ok(before.is_some_and(|before| before != intended))
     }
 
-    /// Selects the cluster, and returns its server with the most complete member list.
-    fn select_among_servers<'s>(
+    /// Switches to the intended cluster, and returns its server with the most complete member list.
+    fn switch_to_intended<'s>(
         &self,
         endpoints: &[Endpoint],
         servers: &'s [ServerIdentity],
     ) -> Result<&'s ServerIdentity> {
         let identity = &self.context.identity;
-        let meant = identity.pinned.or_else(|| self.choose_unpinned(servers));
-        let own = servers.iter().filter(|server| Some(server.cluster_id) == meant);
-        let Some(selected) = own.max_by_key(|server| (server.has_leader, server.members.len())) else {
+        let intended = identity.pinned.or_else(|| self.choose_unpinned(servers));
+        let of_intended = servers.iter().filter(|server| Some(server.cluster_id) == intended);
+        let Some(selected) = of_intended.max_by_key(|server| (server.has_leader, server.members.len())) else {
             return Err(mismatch_error(servers));
         };
-        let meant = selected.cluster_id;
 
-        // If only a stray server responds, but the previous cluster responded recently, that cluster is still the
-        // intended one.
-        let mut unresponsive =
-            endpoints.iter().filter(|endpoint| servers.iter().all(|server| server.endpoint != **endpoint));
-        if let Some(known) = identity.current_cluster()
-            && known.id != meant
-            && known.is_recent()
-            && self.find_successor(known.id, known.revision) != Some(meant)
-            && unresponsive.any(|endpoint| !selected.has_address(endpoint))
-        {
-            return Err(RpcError::cluster_mismatch(
-                &selected.endpoint,
-                meant,
-                ClusterIdSource::Endpoint(known.endpoint.clone()),
-                known.id,
-            )
-            .into());
-        }
-
-        identity.switch_to(meant, &selected.endpoint);
+        self.check_switch(selected, endpoints, servers)?;
+        identity.switch_to(selected.cluster_id, &selected.endpoint);
         Ok(selected)
     }
 
+    /// Refuses to leave a cluster that responded recently, if the selected server may only be a stray one.
+    fn check_switch(
+        &self,
+        selected: &ServerIdentity,
+        endpoints: &[Endpoint],
+        servers: &[ServerIdentity],
+    ) -> Result<()> {
+        let Some(current) = self.context.identity.current_cluster() else { return Ok(()) };
+        if current.id == selected.cluster_id || !current.is_recent() {
+            return Ok(());
+        }
+        if self.find_successor(current.id, current.revision) == Some(selected.cluster_id) {
+            return Ok(());
+        }
+
+        // The current cluster may still run at a silent endpoint, unless the selected one has a member there.
+        let has_responded = |endpoint: &Endpoint| servers.iter().any(|server| server.endpoint == *endpoint);
+        if endpoints.iter().all(|endpoint| has_responded(endpoint) || selected.has_address(endpoint)) {
+            return Ok(());
+        }
+
+        let source = ClusterIdSource::Endpoint(current.endpoint);
+        Err(RpcError::cluster_mismatch(&selected.endpoint, selected.cluster_id, source, current.id).into())
+    }
+
+    /// Returns the intended cluster of a profile without a cluster ID.
     fn choose_unpinned(&self, servers: &[ServerIdentity]) -> Option<ClusterId> {
-        // Known members may belong to a cluster that the endpoints reached only briefly, so the profile's endpoints
-        // decide.
         let at_seeds: Vec<_> =
             servers.iter().filter(|server| self.seed_endpoints().contains(&server.endpoint)).cloned().collect();
-        choose_successor(&at_seeds).or_else(|| choose_cluster(servers)).or_else(|| choose_cluster(&at_seeds))
+
+        // The record of a rebuild comes first, because the member lists would favour the cluster that it has replaced.
+        if let Some(successor) = choose_successor(&at_seeds) {
+            return Some(successor);
+        }
+
+        // Otherwise it is the cluster whose member list accounts for all other servers.
+        if let Some(cluster_id) = choose_cluster(servers) {
+            return Some(cluster_id);
+        }
+
+        // Known members may belong to a cluster that the endpoints reached only briefly, so in the end the profile's
+        // endpoints decide alone.
+        choose_cluster(&at_seeds)
     }
 }
 
@@ -271,11 +294,8 @@ async fn next_within<T>(timeout: Duration, next: impl Future<Output = Option<T>>
 
 /// Returns true if further responses cannot change the selection: a server with a leader accounts for every endpoint.
 fn is_conclusive(endpoints: &[Endpoint], servers: &[ServerIdentity]) -> bool {
-    servers.iter().filter(|server| server.has_leader && server.successor.is_none()).any(|server| {
-        let answered =
-            |at: &Endpoint| servers.iter().any(|other| other.endpoint == *at && other.cluster_id == server.cluster_id);
-        endpoints.iter().all(|endpoint| server.has_address(endpoint) || answered(endpoint))
-    })
+    let mut candidates = servers.iter().filter(|server| server.has_leader && server.successor.is_none());
+    candidates.any(|candidate| endpoints.iter().all(|endpoint| candidate.accounts_for(endpoint, servers)))
 }
 
 /// Chooses among the other servers, if some belong to a cluster whose successor responds too.
@@ -288,15 +308,12 @@ fn choose_successor(servers: &[ServerIdentity]) -> Option<ClusterId> {
 
 /// Returns the only cluster whose members account for all servers of other clusters. Clusters with a leader come first.
 fn choose_cluster(servers: &[ServerIdentity]) -> Option<ClusterId> {
-    let is_complete = |server: &&ServerIdentity| {
-        let mut others = servers.iter().filter(|other| other.cluster_id != server.cluster_id);
-        others.all(|other| server.find_displaced(other).is_some())
-    };
-    let complete = || servers.iter().filter(is_complete);
+    let complete = || servers.iter().filter(|server| server.lists_all_strays(servers));
 
-    let led: BTreeSet<_> = complete().filter(|server| server.has_leader).map(|server| server.cluster_id).collect();
+    let with_leader: BTreeSet<_> =
+        complete().filter(|server| server.has_leader).map(|server| server.cluster_id).collect();
     let all: BTreeSet<_> = complete().map(|server| server.cluster_id).collect();
-    let candidates = if led.is_empty() { all } else { led };
+    let candidates = if with_leader.is_empty() { all } else { with_leader };
     if candidates.len() == 1 { candidates.first().copied() } else { None }
 }
 
@@ -315,6 +332,18 @@ fn mismatch_error(servers: &[ServerIdentity]) -> crate::Error {
 impl ServerIdentity {
     fn has_address(&self, endpoint: &Endpoint) -> bool {
         self.members.iter().flat_map(member_endpoints).any(|address| address == *endpoint)
+    }
+
+    /// Returns true if this server's cluster lists an endpoint, or has responded there.
+    fn accounts_for(&self, endpoint: &Endpoint, servers: &[ServerIdentity]) -> bool {
+        let mut of_cluster = servers.iter().filter(|server| server.cluster_id == self.cluster_id);
+        self.has_address(endpoint) || of_cluster.any(|server| server.endpoint == *endpoint)
+    }
+
+    /// Returns true if each server of another cluster runs at the address of one of this server's members.
+    fn lists_all_strays(&self, servers: &[ServerIdentity]) -> bool {
+        let mut others = servers.iter().filter(|other| other.cluster_id != self.cluster_id);
+        others.all(|other| self.find_displaced(other).is_some())
     }
 
     /// Returns the member whose address is used by a server of another cluster.

@@ -17,7 +17,9 @@ use tokio_util::either::Either;
 
 use super::connection::{ConnectionMonitor, Http2Connection, http2_handshake};
 use super::error::{RpcError, RpcFailure};
-use super::tls::{CertificatePolicy, TlsFailure, TlsSetup};
+use super::tls::TlsSetup;
+use super::tls_failure::TlsFailure;
+use super::tls_verifier::CertificatePolicy;
 use crate::endpoint::Endpoint;
 use crate::kubectl::ForwardFailure;
 use crate::profile::{Profile, StatefulSetHosts};

@@ -9,7 +9,7 @@ use etcd_client::Error as EtcdError;
 use tonic::{Code, Status};
 
 use super::connection::ConnectionMonitor;
-use super::tls::TlsFailure;
+use super::tls_failure::TlsFailure;
 use crate::codes::{self, ErrorCode};
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, SendState};

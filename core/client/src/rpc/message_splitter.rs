@@ -103,9 +103,9 @@ struct MessageSplitter {
     /// Received data that was not returned yet.
     buffer: Vec<u8>,
     /// Number of leading bytes already returned. They are removed only on `push`, because that moves all others.
-    gone: usize,
+    returned: usize,
     /// Number of bytes after those that are complete fields.
-    whole: usize,
+    scanned: usize,
     /// Remaining bytes of the current message.
     left: Option<usize>,
     /// The current message was unwrapped.
@@ -118,13 +118,13 @@ struct MessageSplitter {
 
 impl MessageSplitter {
     fn push_data(&mut self, data: &[u8]) {
-        self.buffer.drain(..self.gone);
-        self.gone = 0;
+        self.buffer.drain(..self.returned);
+        self.returned = 0;
         self.buffer.extend_from_slice(data);
     }
 
     fn pending_data(&self) -> &[u8] {
-        self.buffer.get(self.gone..).unwrap_or_default()
+        self.buffer.get(self.returned..).unwrap_or_default()
     }
 
     /// Returns a part, once the wanted size or the end of a message has arrived.
@@ -137,13 +137,13 @@ impl MessageSplitter {
             Some(left) => left,
             None => self.begin_message()?,
         };
-        while self.whole < left.min(wanted) {
-            let field = self.pending_data().get(self.whole..).unwrap_or_default();
+        while self.scanned < left.min(wanted) {
+            let field = self.pending_data().get(self.scanned..).unwrap_or_default();
             let is_fragment = field.starts_with(&FRAGMENT);
             match read_field_header(field) {
-                ProtobufField::Sized(head, body) if head + body <= left - self.whole => {
+                ProtobufField::Sized(head, body) if head + body <= left - self.scanned => {
                     self.is_fragment |= is_fragment;
-                    self.whole += head + body;
+                    self.scanned += head + body;
                 }
                 ProtobufField::Incomplete => break,
                 // The decoder reports the error.
@@ -155,13 +155,14 @@ impl MessageSplitter {
         }
 
         // The last field may be incomplete.
-        let whole = self.whole;
-        if whole > self.pending_data().len() || (whole < left && whole < wanted) {
+        let whole = self.scanned;
+        let is_part_full = whole >= left.min(wanted);
+        if !is_part_full || whole > self.pending_data().len() {
             return None;
         }
 
         let part = self.take_bytes(whole, true);
-        self.whole = 0;
+        self.scanned = 0;
         self.left = if whole < left { Some(left - whole) } else { None };
         part
     }
@@ -188,7 +189,7 @@ impl MessageSplitter {
         let (head, left) = inside?;
         self.wrapped = head > 0;
         self.is_fragment = false;
-        self.gone += PREFIX_SIZE + head;
+        self.returned += PREFIX_SIZE + head;
         self.left = Some(left);
         self.left
     }
@@ -201,9 +202,8 @@ impl MessageSplitter {
             return None;
         }
 
-        let is_marked = self.cut == SplitLevel::Changes
-            && !self.raw
-            && (self.is_fragment || self.left.is_some_and(|left| size < left));
+        let is_continued = self.is_fragment || self.left.is_some_and(|left| size < left);
+        let is_marked = self.cut == SplitLevel::Changes && !self.raw && is_continued;
         let mark = if is_marked { &FRAGMENT[..] } else { &[] };
 
         let mut part = Vec::with_capacity(2 * PREFIX_SIZE + 1 + size + mark.len());
@@ -221,7 +221,7 @@ impl MessageSplitter {
 
         part.extend_from_slice(bytes);
         part.extend_from_slice(mark);
-        self.gone += size;
+        self.returned += size;
         Some(part.into())
     }
 

@@ -84,7 +84,7 @@ impl Node {
             }
             WatchScope::Range { key, end } => (key, options.with_range(end)),
         };
-        self.open_watch(ConnectOptions::new(), key, &options, from, (idle, idle)).await
+        self.open_watch(ConnectOptions::new(), key, &options, from, idle, idle).await
     }
 
     /// Watches keys from a revision on, without an idle timeout. The watch fails if the member loses its leader,
@@ -107,11 +107,11 @@ impl Node {
         }
 
         let connect = ConnectOptions::new().with_require_leader(true);
-        let stream = self.open_watch(connect, &query.key, &options, from, (timeout, FOREVER)).await?;
+        let stream = self.open_watch(connect, &query.key, &options, from, timeout, FOREVER).await?;
         Ok(KeyChangeStream { endless: true, ..stream })
     }
 
-    /// Opens a watch. The limits are for its confirmation and for each further response. A transaction can cause
+    /// Opens a watch. `timeout` is for its confirmation, and `idle` for each further response. A transaction can cause
     /// millions of events, which arrive in one message, so messages are split while they arrive.
     async fn open_watch(
         self: &Arc<Self>,
@@ -119,7 +119,8 @@ impl Node {
         key: &[u8],
         options: &WatchOptions,
         from: Revision,
-        (timeout, idle): (Duration, Duration),
+        timeout: Duration,
+        idle: Duration,
     ) -> Result<KeyChangeStream> {
         let client = create_client(SplittingService(self.channel_service(), SplitLevel::Changes), Some(connect))?;
         let ask = || async {

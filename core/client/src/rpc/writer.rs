@@ -193,6 +193,14 @@ pub struct KeyEdit {
     pub unchanged: Revision,
 }
 
+impl KeyEdit {
+    fn to_operation(&self) -> TxnOp {
+        let Some(value) = &self.value else { return TxnOp::delete(&self.key[..], None) };
+        let options = self.lease.map(|lease| PutOptions::new().with_lease(lease.0.cast_signed()));
+        TxnOp::put(&self.key[..], &value[..], options)
+    }
+}
+
 impl std::fmt::Debug for KeyEdit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "KeyEdit({})", String::from_utf8_lossy(&self.key))
@@ -221,14 +229,8 @@ impl ClusterWriter<'_> {
         };
         conditions.extend(guards.iter().map(KeyComparison::to_compare));
 
-        let build = |KeyEdit { key, value, lease, .. }: &KeyEdit| match value {
-            Some(value) => {
-                TxnOp::put(&key[..], &value[..], lease.map(|lease| PutOptions::new().with_lease(lease.0.cast_signed())))
-            }
-            None => TxnOp::delete(&key[..], None),
-        };
-
-        let txn = Txn::new().when(conditions).and_then(edits.iter().map(build).collect::<Vec<_>>());
+        let operations: Vec<_> = edits.iter().map(KeyEdit::to_operation).collect();
+        let txn = Txn::new().when(conditions).and_then(operations);
         let (answer, revision) = self.send_transaction(txn, deadline).await?;
         Ok(answer.succeeded().then_some(revision))
     }
@@ -259,16 +261,20 @@ impl ClusterWriter<'_> {
         newest: Revision,
         deadline: Instant,
     ) -> Result<Option<(i64, Revision)>> {
-        let build = |(key, end): &(Vec<u8>, Vec<u8>)| {
+        let mut conditions = Vec::with_capacity(ranges.len());
+        let mut deletions = Vec::with_capacity(ranges.len());
+        for (key, end) in ranges {
             let unwritten = Compare::mod_revision(&key[..], CompareOp::Less, newest.0.saturating_add(1));
-            match &end[..] {
-                [] => (unwritten, TxnOp::delete(&key[..], None)),
-                end => (unwritten.with_range(end), TxnOp::delete(&key[..], Some(DeleteOptions::new().with_range(end)))),
+            if end.is_empty() {
+                conditions.push(unwritten);
+                deletions.push(TxnOp::delete(&key[..], None));
+            } else {
+                conditions.push(unwritten.with_range(&end[..]));
+                deletions.push(TxnOp::delete(&key[..], Some(DeleteOptions::new().with_range(&end[..]))));
             }
-        };
-        let (unwritten, deletions): (Vec<_>, Vec<_>) = ranges.iter().map(build).unzip();
+        }
 
-        let txn = Txn::new().when(unwritten).and_then(deletions);
+        let txn = Txn::new().when(conditions).and_then(deletions);
         let (answer, revision) = self.send_transaction(txn, deadline).await?;
         if !answer.succeeded() {
             return Ok(None);

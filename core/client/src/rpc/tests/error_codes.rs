@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::error::{ClusterIdSource, RpcError, RpcFailure};
-use super::super::tls::{TlsFailure, TrustSource};
+use super::super::tls_failure::{TlsFailure, TrustSource};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, SendState};
 use crate::id::ClusterId;
