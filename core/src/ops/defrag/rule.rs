@@ -1,6 +1,7 @@
 //! Rules: conditions on the state of a member, such as `db_free > 200MB && !is_leader`. A rule is checked completely
 //! before any member is contacted.
 
+mod parser;
 #[cfg(test)]
 mod tests;
 
@@ -10,10 +11,11 @@ use std::sync::Arc;
 use etcdsh_base::args::{BadArgument, Kind, Typed};
 use etcdsh_base::error::{ErrorInfo, find_similar_name};
 use etcdsh_base::units::{ByteSize, escape_word};
-use etcdsh_base::value::{Value, parse_size};
 use etcdsh_base::version::Version;
 use etcdsh_observe::view::{ClusterView, MemberRole, MemberView};
 use serde::{Deserialize, Serialize};
+
+use self::parser::parse_rule;
 
 /// A position in a rule, counted in characters from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +45,15 @@ impl Rule {
     pub(crate) fn is_fulfilled(&self, state: &MemberVariables<'_>) -> Result<bool, RuleEvaluationError> {
         Ok(self.condition.evaluate(state)? == RuleValue::Condition(true))
     }
+}
+
+enum RuleExpression {
+    Value(RuleValue),
+    Variable(&'static RuleVariable),
+    /// Negation of a number or of a condition.
+    Negation(Box<RuleExpression>),
+    /// A binary operator with its position.
+    Binary(&'static str, Box<RuleExpression>, Box<RuleExpression>, RulePosition),
 }
 
 impl RuleExpression {
@@ -311,311 +322,6 @@ impl<'a> MemberVariables<'a> {
 
     fn effective_quota(&self) -> Option<i64> {
         self.known_status()?.db_quota.or_else(|| self.quota.map(|quota| quota.0))
-    }
-}
-
-#[derive(Debug, Clone, PartialEq)]
-enum RuleToken {
-    /// A number, or a size in bytes.
-    Number(f64),
-    /// A quoted string.
-    Text(String),
-    /// A variable, `true` or `false`.
-    Name(String),
-    /// An operator or a parenthesis.
-    Sign(&'static str),
-}
-
-impl RuleToken {
-    /// Formats the token for an error message.
-    fn display_text(&self) -> String {
-        match self {
-            RuleToken::Number(number) => number.to_string(),
-            RuleToken::Text(text) => format!("{text:?}"),
-            RuleToken::Name(name) => name.clone(),
-            RuleToken::Sign(sign) => (*sign).to_owned(),
-        }
-    }
-}
-
-/// Longer operators precede those that they begin with.
-const OPERATORS: [&str; 15] = ["==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%", "!", "("];
-
-/// Splits a rule into tokens.
-fn tokenize(text: &str) -> Result<Vec<(RuleToken, RulePosition)>, RuleError> {
-    let mut tokens = Vec::new();
-    let mut rest = text;
-    let mut position = RulePosition(1);
-
-    loop {
-        let blank = rest.chars().take_while(|letter| letter.is_whitespace()).count();
-        let begin = rest.trim_start();
-        position.0 += blank;
-        if begin.is_empty() {
-            return Ok(tokens);
-        }
-
-        let (token, after) = read_token(begin).map_err(|error| error.at_position(position))?;
-        let length = begin.len() - after.len();
-        tokens.push((token, position));
-        position.0 += begin.get(..length).unwrap_or_default().chars().count();
-        rest = after;
-    }
-}
-
-/// Reads the first token, and returns it with the remaining text.
-fn read_token(text: &str) -> Result<(RuleToken, &str), RuleErrorKind> {
-    let first = text.chars().next().unwrap_or_default();
-    if let Some(quoted) = text.strip_prefix(['"', '\'']) {
-        let (inside, rest) = quoted.split_once(first).ok_or(RuleErrorKind::OpenQuote)?;
-        return Ok((RuleToken::Text(inside.to_owned()), rest));
-    }
-    if first.is_ascii_digit() || first == '.' {
-        let (number, rest) = split_while(text, |letter| letter.is_ascii_alphanumeric() || letter == '.');
-        return Ok((RuleToken::Number(read_number(number)?), rest));
-    }
-    if first.is_alphabetic() || first == '_' {
-        let (name, rest) = split_while(text, |letter| letter.is_alphanumeric() || letter == '_');
-        return Ok((RuleToken::Name(name.to_owned()), rest));
-    }
-
-    for sign in OPERATORS.into_iter().chain([")"]) {
-        if let Some(rest) = text.strip_prefix(sign) {
-            return Ok((RuleToken::Sign(sign), rest));
-        }
-    }
-
-    match first {
-        '=' => Err(RuleErrorKind::SingleEquals),
-        '&' | '|' => Err(RuleErrorKind::SingleSign(first)),
-        _ => Err(RuleErrorKind::UnexpectedCharacter(first)),
-    }
-}
-
-fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|letter| !belongs(letter)).unwrap_or(text.len()))
-}
-
-/// Reads a number with an optional fraction, or a size such as `200MB`.
-fn read_number(text: &str) -> Result<f64, RuleErrorKind> {
-    let has_unit = text.contains(|letter: char| letter.is_ascii_alphabetic());
-    if !has_unit && let Ok(number) = text.parse() {
-        return Ok(number);
-    }
-    parse_size(&Value::from(text)).map(to_float).ok_or_else(|| RuleErrorKind::InvalidNumber(text.to_owned()))
-}
-
-// Parser of rules. It finds every error that can be found without a cluster.
-
-enum RuleExpression {
-    Value(RuleValue),
-    Variable(&'static RuleVariable),
-    /// Negation of a number or of a condition.
-    Negation(Box<RuleExpression>),
-    /// A binary operator with its position.
-    Binary(&'static str, Box<RuleExpression>, Box<RuleExpression>, RulePosition),
-}
-
-const MAX_RULE_LENGTH: usize = 2_000;
-const MAX_RULE_DEPTH: usize = 50;
-
-fn parse_rule(text: &str) -> Result<RuleExpression, RuleError> {
-    if text.chars().count() > MAX_RULE_LENGTH {
-        return Err(RuleErrorKind::TooLong(MAX_RULE_LENGTH).at_position(RulePosition(1)));
-    }
-    let tokens = tokenize(text)?;
-    if tokens.is_empty() {
-        return Err(RuleErrorKind::Empty.at_position(RulePosition(1)));
-    }
-
-    let end = RulePosition(text.chars().count() + 1);
-    let mut parser = RuleParser { tokens: tokens.into_iter().peekable(), end, depth: 0 };
-    let (part, kind) = parser.parse_expression(0)?;
-
-    if let Some((token, position)) = parser.tokens.next() {
-        return Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position));
-    }
-    if kind != ExpressionType::Condition {
-        return Err(RuleErrorKind::NotACondition(kind).at_position(RulePosition(1)));
-    }
-    Ok(part)
-}
-
-struct RuleParser {
-    tokens: std::iter::Peekable<std::vec::IntoIter<(RuleToken, RulePosition)>>,
-    end: RulePosition,
-    depth: usize,
-}
-
-fn operator_precedence(sign: &str) -> Option<u8> {
-    Some(match sign {
-        "||" => 1,
-        "&&" => 2,
-        "==" | "!=" => 3,
-        "<" | ">" | "<=" | ">=" => 4,
-        "+" | "-" => 5,
-        "*" | "/" | "%" => 6,
-        _ => return None,
-    })
-}
-
-/// Precedence of a unary operator, which is higher than that of any binary one.
-const UNARY_PRECEDENCE: u8 = 7;
-
-type TypedExpression = (RuleExpression, ExpressionType);
-
-impl RuleParser {
-    /// Parses operands and operators of at least this precedence.
-    fn parse_expression(&mut self, least: u8) -> Result<TypedExpression, RuleError> {
-        let mut left = self.parse_operand()?;
-        while let Some((sign, precedence)) = self.peek_operator()
-            && precedence >= least
-        {
-            let position = self.tokens.next().map_or(self.end, |(_, position)| position);
-            let right = self.parse_expression(precedence + 1)?;
-            let (kind, left_part, right_part) =
-                check_operator(sign, left, right).map_err(|error| error.at_position(position))?;
-            left = (RuleExpression::Binary(sign, Box::new(left_part), Box::new(right_part), position), kind);
-        }
-        Ok(left)
-    }
-
-    /// Returns the next operator without consuming it.
-    fn peek_operator(&mut self) -> Option<(&'static str, u8)> {
-        match self.tokens.peek() {
-            Some((RuleToken::Sign(sign), _)) => operator_precedence(sign).map(|precedence| (*sign, precedence)),
-            _ => None,
-        }
-    }
-
-    fn parse_operand(&mut self) -> Result<TypedExpression, RuleError> {
-        self.depth += 1;
-        let Some((token, position)) = self.tokens.next() else {
-            return Err(RuleErrorKind::UnexpectedEnd.at_position(self.end));
-        };
-        if self.depth > MAX_RULE_DEPTH {
-            return Err(RuleErrorKind::TooDeep(MAX_RULE_DEPTH).at_position(position));
-        }
-
-        let found = match token {
-            RuleToken::Number(number) => (RuleExpression::Value(RuleValue::Number(number)), ExpressionType::Number),
-            RuleToken::Text(text) => (RuleExpression::Value(RuleValue::Text(text)), ExpressionType::Text),
-            RuleToken::Name(name) => parse_name(name).map_err(|error| error.at_position(position))?,
-            RuleToken::Sign("(") => self.parse_parentheses(position)?,
-            RuleToken::Sign(sign @ ("-" | "!")) => {
-                let (part, found) = self.parse_expression(UNARY_PRECEDENCE)?;
-                let (kind, takes) =
-                    if sign == "-" { (ExpressionType::Number, NUMBER) } else { (ExpressionType::Condition, CONDITION) };
-                if found != kind {
-                    return Err(RuleErrorKind::OperandType { sign, found, takes }.at_position(position));
-                }
-                (RuleExpression::Negation(Box::new(part)), kind)
-            }
-            sign @ RuleToken::Sign(_) => {
-                return Err(RuleErrorKind::ValueExpected(sign.display_text()).at_position(position));
-            }
-        };
-
-        self.depth -= 1;
-        Ok(found)
-    }
-
-    fn parse_parentheses(&mut self, open: RulePosition) -> Result<TypedExpression, RuleError> {
-        let inner = self.parse_expression(0)?;
-        match self.tokens.next() {
-            Some((RuleToken::Sign(")"), _)) => Ok(inner),
-            Some((token, position)) => Err(RuleErrorKind::OperatorExpected(token.display_text()).at_position(position)),
-            None => Err(RuleErrorKind::OpenParenthesis.at_position(open)),
-        }
-    }
-}
-
-const NUMBER: &str = "a number";
-const NUMBERS: &str = "numbers";
-const CONDITION: &str = "a condition";
-const CONDITIONS: &str = "conditions";
-
-fn parse_name(name: String) -> Result<TypedExpression, RuleErrorKind> {
-    match name.as_str() {
-        "true" => Ok((RuleExpression::Value(RuleValue::Condition(true)), ExpressionType::Condition)),
-        "false" => Ok((RuleExpression::Value(RuleValue::Condition(false)), ExpressionType::Condition)),
-        _ => match find_variable(&name) {
-            Some(variable) => Ok((RuleExpression::Variable(variable), variable.kind)),
-            None => Err(RuleErrorKind::UnknownVariable(name)),
-        },
-    }
-}
-
-/// Checks the operand types of an operator, and returns the type of its result.
-fn check_operator(
-    sign: &'static str,
-    (left, left_kind): TypedExpression,
-    (right, right_kind): TypedExpression,
-) -> Result<(ExpressionType, RuleExpression, RuleExpression), RuleErrorKind> {
-    let require_both = |kind: ExpressionType, takes: &'static str| {
-        for found in [left_kind, right_kind] {
-            if found != kind {
-                return Err(RuleErrorKind::OperandType { sign, found, takes });
-            }
-        }
-        Ok(())
-    };
-
-    match sign {
-        "&&" | "||" => {
-            require_both(ExpressionType::Condition, CONDITIONS)?;
-            Ok((ExpressionType::Condition, left, right))
-        }
-        "==" | "!=" | "<" | ">" | "<=" | ">=" => {
-            let (left, right) = check_comparable((left, left_kind), (right, right_kind))?;
-            let ordered = matches!(left_kind, ExpressionType::Number | ExpressionType::Version)
-                || right_kind == ExpressionType::Version;
-            if !ordered && !matches!(sign, "==" | "!=") {
-                return Err(RuleErrorKind::OperandType { sign, found: left_kind, takes: "numbers or versions" });
-            }
-            Ok((ExpressionType::Condition, left, right))
-        }
-        _ => {
-            require_both(ExpressionType::Number, NUMBERS)?;
-            if matches!((sign, &right), ("/" | "%", RuleExpression::Value(RuleValue::Number(zero))) if *zero == 0.0) {
-                return Err(RuleErrorKind::DivisionByZero);
-            }
-            Ok((ExpressionType::Number, left, right))
-        }
-    }
-}
-
-/// Checks that two operands can be compared. A string that is compared with a version or a role must be a valid one.
-fn check_comparable(
-    (left, left_kind): TypedExpression,
-    (right, right_kind): TypedExpression,
-) -> Result<(RuleExpression, RuleExpression), RuleErrorKind> {
-    match (left_kind, right_kind) {
-        (ExpressionType::Version, ExpressionType::Text) => Ok((left, to_version(right)?)),
-        (ExpressionType::Text, ExpressionType::Version) => Ok((to_version(left)?, right)),
-        (ExpressionType::Role, ExpressionType::Text) => Ok((left, check_role(right)?)),
-        (ExpressionType::Text, ExpressionType::Role) => Ok((check_role(left)?, right)),
-        (left_kind, right_kind) if left_kind == right_kind => Ok((left, right)),
-        (left_kind, right_kind) => Err(RuleErrorKind::IncomparableTypes(left_kind, right_kind)),
-    }
-}
-
-fn to_version(part: RuleExpression) -> Result<RuleExpression, RuleErrorKind> {
-    match part {
-        RuleExpression::Value(RuleValue::Text(text)) => match Version::parse(&text) {
-            Some(version) => Ok(RuleExpression::Value(RuleValue::Version(version))),
-            None => Err(RuleErrorKind::InvalidVersion(text)),
-        },
-        _ => Err(RuleErrorKind::IncomparableTypes(ExpressionType::Version, ExpressionType::Text)),
-    }
-}
-
-fn check_role(part: RuleExpression) -> Result<RuleExpression, RuleErrorKind> {
-    match part {
-        RuleExpression::Value(RuleValue::Text(text)) if MemberRole::ALL.iter().all(|role| role.word() != text) => {
-            Err(RuleErrorKind::InvalidRole(text))
-        }
-        part => Ok(part),
     }
 }
 
