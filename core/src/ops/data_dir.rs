@@ -323,9 +323,10 @@ impl RepairPlan {
         if args.in_place {
             self.only_member()?;
             // etcd creates an empty database in place of a missing one.
-            let is_new =
-                self.base.method == RepairMethod::ReadableKeys && self.base.records.applied.consistent_index < Some(1);
-            if is_new || self.base.losses.buckets.iter().any(|name| name.starts_with("auth")) {
+            let is_new = self.base.method == RepairMethod::ReadableKeys
+                && self.base.records.applied.consistent_index.is_none_or(|index| index < 1);
+            let has_lost_auth = self.base.losses.buckets.iter().any(|name| name.starts_with("auth"));
+            if is_new || has_lost_auth {
                 return Err(RepairRefusal::Unreadable { what: "the authentication data" });
             }
             if self.identity.has_v2_data && !args.allow.contains(&RepairRefusalCode::V2Data) {

@@ -215,24 +215,30 @@ fn read_list(ctx: &CallContext<'_>, args: &Args, rows: &BTreeMap<KeyBytes, i64>)
         return Err(BadArgument::invalid(argument, "cannot be combined with another way to select keys", help).into());
     }
 
-    let mut keys = match &args.keys {
-        Some(keys) => keys.clone(),
-        None if args.rows.is_some() || args.rows_file.is_some() => rows.keys().cloned().collect(),
-        None => {
-            let Some(bytes) = read_input(ctx, args.file.as_deref(), "keys")? else {
-                return Err(BadArgument::invalid(argument, "is too large", "split the list into smaller ones").into());
-            };
-            let help = "pass binary keys with `--keys`";
-            let text = decode_text(&bytes)
-                .map_err(|error| BadArgument::invalid(argument, format!("is not a list of keys: {error}"), help))?;
-            text.lines().map(|line| KeyBytes(line.into())).collect()
-        }
+    let mut keys = if let Some(keys) = &args.keys {
+        keys.clone()
+    } else if args.rows.is_some() || args.rows_file.is_some() {
+        rows.keys().cloned().collect()
+    } else {
+        read_key_lines(ctx, args.file.as_deref(), argument)?
     };
 
     keys.retain(|key| !key.0.is_empty());
     keys.sort();
     keys.dedup();
     Ok(keys)
+}
+
+/// Reads one key from each line of a file, or of standard input. Errors name `argument`.
+fn read_key_lines(ctx: &CallContext<'_>, file: Option<&Path>, argument: &str) -> Result<Vec<KeyBytes>> {
+    let Some(bytes) = read_input(ctx, file, "keys")? else {
+        return Err(BadArgument::invalid(argument, "is too large", "split the list into smaller ones").into());
+    };
+
+    let help = "pass binary keys with `--keys`";
+    let text = decode_text(&bytes)
+        .map_err(|error| BadArgument::invalid(argument, format!("is not a list of keys: {error}"), help))?;
+    Ok(text.lines().map(|line| KeyBytes(line.into())).collect())
 }
 
 /// Checks that the members can load all keys to delete. Small databases need no check.

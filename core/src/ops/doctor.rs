@@ -82,8 +82,12 @@ impl Operation for DoctorOperation {
             examine_cluster(ctx, check_sample(sample)?, backups).await?;
 
         // A certificate cannot be ignored if it prevents all other checks.
-        let is_ignored = |code| ignore.contains(&code) && (facts.is_some() || reading.is_unreachable);
-        findings.retain(|found| !is_ignored(found.code) && (all || found.code != FindingCode::CORRUPTION_CHECKS_OFF));
+        if facts.is_some() || reading.is_unreachable {
+            findings.retain(|found| !ignore.contains(&found.code));
+        }
+        if !all {
+            findings.retain(|found| found.code != FindingCode::CORRUPTION_CHECKS_OFF);
+        }
         findings.sort_by_key(|found| (Reverse(found.severity), found.code));
 
         let screen = explain_findings(&escape_word(&reading.cluster), facts.as_ref(), &findings, all);
@@ -279,6 +283,7 @@ fn describe_backups(backups: &BackupFacts) -> Vec<ReadingGauge> {
 
     if let Some(times) = restorable {
         let (from, to) = times.current_span().unzip();
+        // Rounded up to a whole second, so that the time lies within the window.
         let from = from.map(|from| UtcTimestamp(from.0.saturating_add(999_999_999)));
         gauges.extend([
             ReadingGauge::from_time(

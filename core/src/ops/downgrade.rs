@@ -101,19 +101,12 @@ impl Operation for DowngradeValidate {
             return Ok(build_refusal(to, message, Some(remedy)));
         }
 
-        let responding = view.voters().filter(|voter| voter.known_status().is_some());
-        let voters: Vec<_> = responding.filter_map(|voter| voter.endpoint.clone()).collect();
-        let deadline = cluster.call_deadline();
-        let target = to.to_string();
-        let ask = |node: Arc<Node>| {
-            let target = target.clone();
-            async move { split_refusal(node.validate_downgrade(&target, deadline).await) }
-        };
-        let from = match cluster.read_first(&voters, deadline, ask).await? {
+        let from = match ask_voters(cluster, &view, to).await? {
             Ok(from) => Some(escape_word(&from)),
             Err(error) => return Ok(build_refusal(to, error.to_string(), error.help())),
         };
 
+        // The server checks neither the settings nor the state of the members.
         let mut findings = check_older_settings(ctx, &view, to).await?;
         view.inputs.comparison = compare_statuses(ctx, &view).await;
         findings.extend(check_members(&gather_ports_and_hosts(ctx, &view).await?));
@@ -135,6 +128,16 @@ impl Operation for DowngradeValidate {
         let screen = screen.with_lines(report.reason.clone()).with_next(report.remedy.clone());
         Some(screen.with_problems(list_problems(report.findings.iter().map(VersionFindingRow::to_finding))))
     }
+}
+
+/// Asks the responding voters to validate a downgrade. The inner result is the cluster version, or the refusal.
+async fn ask_voters(cluster: &Cluster, view: &ClusterView, to: Version) -> Result<Result<String, Error>> {
+    let responding = view.voters().filter(|voter| voter.known_status().is_some());
+    let voters: Vec<_> = responding.filter_map(|voter| voter.endpoint.clone()).collect();
+    let deadline = cluster.call_deadline();
+
+    let ask = |node: Arc<Node>| async move { split_refusal(node.validate_downgrade(&to.to_string(), deadline).await) };
+    cluster.read_first(&voters, deadline, ask).await
 }
 
 /// Turns a refusal by the server into a result instead of an error.
@@ -204,15 +207,17 @@ impl ClusterChange for DowngradeEnable {
         }
 
         let findings = check_older_settings(ctx, view, to).await?;
-        let is_checked = |severity: Severity| severity != Severity::Info;
-        for finding in findings.iter().filter(|finding| is_checked(finding.severity)) {
+        // A finding for information is about settings that could not be checked.
+        let (unchecked, problems): (Vec<&Finding>, Vec<&Finding>) =
+            findings.iter().partition(|finding| finding.severity == Severity::Info);
+        for finding in problems {
             let member = finding.member.as_deref().unwrap_or_default();
             ctx.send_event(&OperationEvent::Warning {
                 message: format!("{member}: {}; {}", finding.message, finding.remedy),
             });
         }
 
-        if findings.iter().any(|finding| !is_checked(finding.severity)) {
+        if !unchecked.is_empty() {
             let message = format!(
                 "some settings could not be checked; `downgrade validate {}` lists those that the older version does not support",
                 args.version

@@ -17,7 +17,8 @@ use crate::ops::edit::diff::ShortDiff;
 use crate::ops::prelude::*;
 
 /// The number of keys and of bytes of the input that are compared with the cluster at once.
-const COMPARED: (usize, usize) = (5_000, 8 << 20);
+const COMPARED_KEYS: usize = 5_000;
+const COMPARED_BYTES: usize = 8 << 20;
 
 args! {
     pub struct Args(
@@ -96,43 +97,18 @@ impl ClusterChange for ImportOperation {
         };
 
         let is_file = !matches!(input, RowInput::Rows(_));
-        let (wanted, first) = read_input(ctx, input, &args)?;
-        if first.is_empty() && is_file {
+        let (wanted, first_key) = read_input(ctx, input, &args)?;
+        if first_key.is_empty() && is_file {
             ctx.warn("the input has no rows".to_owned());
         }
 
-        let keys = pruned.clone().unwrap_or(KeySelection::List(first));
+        let keys = pruned.clone().unwrap_or(KeySelection::List(first_key));
         let mut comparison = Comparison::begin(ctx, &keys, args.if_unchanged).await?;
         match &pruned {
             Some(prefix) => comparison.compare_prefix(ctx, &wanted, prefix).await?,
             None => comparison.compare_rows(ctx, &wanted).await?,
         }
-        if comparison.detached > 0 {
-            ctx.warn(format!(
-                "keys that lose their lease with the import, and then never expire: {}",
-                comparison.detached
-            ));
-        }
-
-        let mut difference = comparison.builder.finish(!comparison.has_met_keys)?;
-        if comparison.guards.len() <= MAX_GUARDS {
-            difference.guards = comparison.guards;
-        } else if difference.count() > 0 {
-            ctx.warn(format!(
-                "the rows that keep their value are compared only before the first write, because a transaction \
-                 has room for only {MAX_GUARDS} of them"
-            ));
-        }
-
-        let (first, kubernetes) = match comparison.kubernetes {
-            Some((key, kind)) => (vec![KeyBytes(key)], Some(kind)),
-            None => (Vec::new(), None),
-        };
-        let revision = comparison.revision;
-        view.inputs.keys =
-            Some(ObservedKeys { revision, count: difference.count(), first, mod_revision: None, kubernetes });
-        view.inputs.diff = comparison.diff.finish();
-        view.inputs.difference = Some(difference);
+        comparison.store_in(ctx, view)?;
         Ok(args)
     }
 
@@ -249,23 +225,24 @@ fn read_input(ctx: &CallContext<'_>, input: RowInput, args: &Args) -> Result<(Ed
     let mut wanted = writer.finish(false)?;
     if !is_sorted {
         wanted = wanted.sort_edits(EditWriter::create_temporary(ctx)?)?;
-        let mut reader = wanted.read_edits()?;
-        let mut last = Vec::new();
-        while let Some(KeyEdit { key, .. }) = reader.read_edit()? {
-            if key == last {
-                return Err(RowRefused {
-                    key: label_key(&key),
-                    problem: "is in the input twice",
-                    help: "keep one row for each key",
-                }
-                .into());
-            }
-            last = key;
-        }
+        check_no_duplicates(&wanted)?;
     }
 
-    let first = list_keys(&wanted.read_edits()?.read_batch(1, 1)?);
-    Ok((wanted, first))
+    let first_edit = wanted.read_edits()?.read_edit()?;
+    Ok((wanted, list_keys(first_edit.as_slice())))
+}
+
+fn check_no_duplicates(sorted: &EditFile) -> Result<()> {
+    let mut reader = sorted.read_edits()?;
+    let mut last = Vec::new();
+    while let Some(KeyEdit { key, .. }) = reader.read_edit()? {
+        if key == last {
+            let key = label_key(&key);
+            return Err(RowRefused { key, problem: "is in the input twice", help: "keep one row for each key" }.into());
+        }
+        last = key;
+    }
+    Ok(())
 }
 
 /// Compares the input with the cluster at one revision.
@@ -310,6 +287,33 @@ impl Comparison {
         })
     }
 
+    /// Ends the comparison with its warnings, and stores the result for the plan.
+    fn store_in(self, ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+        if self.detached > 0 {
+            ctx.warn(format!("keys that lose their lease with the import, and then never expire: {}", self.detached));
+        }
+
+        let mut difference = self.builder.finish(!self.has_met_keys)?;
+        if self.guards.len() <= MAX_GUARDS {
+            difference.guards = self.guards;
+        } else if difference.count() > 0 {
+            ctx.warn(format!(
+                "the rows that keep their value are compared only before the first write, because a transaction \
+                 has room for only {MAX_GUARDS} of them"
+            ));
+        }
+
+        let (first, kubernetes) = match self.kubernetes {
+            Some((key, kind)) => (vec![KeyBytes(key)], Some(kind)),
+            None => (Vec::new(), None),
+        };
+        let count = difference.count();
+        view.inputs.keys = Some(ObservedKeys { revision: self.revision, count, first, mod_revision: None, kubernetes });
+        view.inputs.diff = self.diff.finish();
+        view.inputs.difference = Some(difference);
+        Ok(())
+    }
+
     fn add_row(&mut self, row: KeyEdit, old: Option<&KeyValue>) -> Result<()> {
         if self.is_conditional {
             check_mod_revision(&KeyBytes(row.key.clone()), Some(row.unchanged.0), old.map(|old| old.mod_revision))?;
@@ -348,7 +352,7 @@ impl Comparison {
         })
     }
 
-    /// Merges the input with all keys that have a prefix.
+    /// Merges the input with all keys that have a prefix; both are sorted. A key that the input lacks is deleted.
     async fn compare_prefix(&mut self, ctx: &CallContext<'_>, wanted: &EditFile, prefix: &KeySelection) -> Result<()> {
         let mut reader = wanted.read_edits()?;
         let source = ValueSource::Revision(self.revision);
@@ -383,7 +387,7 @@ impl Comparison {
         let cluster = ctx.require_cluster()?;
         let mut reader = wanted.read_edits()?;
         loop {
-            let rows = reader.read_batch(COMPARED.0, COMPARED.1)?;
+            let rows = reader.read_batch(COMPARED_KEYS, COMPARED_BYTES)?;
             if rows.is_empty() {
                 return Ok(());
             }

@@ -24,6 +24,7 @@ use etcdsh_client::profile::Profile;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::MemberRole;
 
+use self::platform_steps::{HostChange, check_platform};
 use super::prelude::*;
 
 choice! {
@@ -362,7 +363,7 @@ impl ClusterChange for MemberRemove {
 
     async fn prepare_call(ctx: &CallContext<'_>, args: &Self::Args, _: &ChangeOptions) -> Result<Option<Profile>> {
         if args.retire {
-            platform_steps::check_platform(ctx, false, Some(&args.member))?;
+            check_platform(ctx, HostChange::Retire(&args.member))?;
         }
         Ok(None)
     }

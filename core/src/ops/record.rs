@@ -87,16 +87,7 @@ impl Operation for RecordOperation {
     async fn run(ctx: &CallContext<'_>, Args { path, sample, backups }: Args) -> Result<RecordReport> {
         let profile = ctx.require_cluster()?.profile();
         let sample = check_sample(sample)?;
-        if path.is_file() && path.metadata().is_ok_and(|file| file.len() > 0) && Recording::read(&path).is_err() {
-            let help = "pass another path, or delete the file first";
-            return Err(BadArgument::invalid(
-                "path",
-                "refers to an existing file that is not a recording this version of etcdsh can read",
-                help,
-            )
-            .into());
-        }
-        let mut file = NewFile::create(&path, true)?;
+        let mut file = create_recording_file(&path)?;
 
         let directory = backups.or_else(|| profile.backups.clone());
         let mut facts =
@@ -131,6 +122,18 @@ impl Operation for RecordOperation {
             findings: assess_recording(ctx, recording).await?,
         })
     }
+}
+
+/// Creates the file, which may replace only an empty one or another recording.
+fn create_recording_file(path: &Path) -> Result<NewFile> {
+    let has_content = path.is_file() && path.metadata().is_ok_and(|file| file.len() > 0);
+    if has_content && Recording::read(path).is_err() {
+        let problem = "refers to an existing file that is not a recording this version of etcdsh can read";
+        return Err(BadArgument::invalid("path", problem, "pass another path, or delete the file first").into());
+    }
+
+    let may_replace = true;
+    NewFile::create(path, may_replace)
 }
 
 fn remove_secrets(facts: &mut ClusterFacts) {

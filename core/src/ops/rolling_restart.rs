@@ -49,7 +49,8 @@ impl Args {
     }
 
     fn check_driver_not_replaced(&self) -> Result<(), BadArgument> {
-        if self.restart.is_none() || (!self.reboot && self.while_stopped.is_none()) {
+        let needs_driver = self.reboot || self.while_stopped.is_some();
+        if self.restart.is_none() || !needs_driver {
             return Ok(());
         }
 
@@ -243,7 +244,10 @@ pub(crate) fn order_members<'v>(view: &'v ClusterView, wanted: Option<&[MemberRe
     members.sort_by_key(|member| {
         let id = Some(member.member.id);
         let runs = !RestartMember::new(member.member.id, member.member.name.clone()).is_stopped(view);
-        (runs && id == leader, id != view.inputs.taken_down, runs, !member.member.is_learner)
+        let leads = runs && id == leader;
+        let was_taken_down = id == view.inputs.taken_down;
+        // False sorts before true.
+        (leads, !was_taken_down, runs, !member.member.is_learner)
     });
 
     if members.is_empty() {

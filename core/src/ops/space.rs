@@ -229,10 +229,14 @@ pub(crate) struct SpaceBreakdown {
 /// Size of the keys that were read.
 #[derive(Default)]
 struct SpaceScan {
+    /// The bytes of the current keys and values.
     live: usize,
     keys: u64,
+    /// Those bytes by prefix.
     prefixes: BTreeMap<String, usize>,
+    /// True if all keys were read.
     whole: bool,
+    /// The error that ended the scan early.
     failed: Option<String>,
 }
 

@@ -255,20 +255,7 @@ impl HealthOperation {
         };
         warn_of_set_faults(ctx, &view);
 
-        // Causes are only investigated if something is wrong. An unresponsive member would cost another timeout.
-        let has_verdict =
-            |verdict| view.members.iter().any(|member| !member.is_serving() && view.assess_member(member) == verdict);
-        let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
-            gather_ports(ctx, &view).await?
-        } else {
-            ClusterFacts::from_view(&view)
-        };
-        if !view.alarms.is_empty() {
-            add_quotas(ctx, &mut facts).await;
-        }
-        let hosts = view.members.iter().zip(&mut facts.members);
-        join_all(hosts.map(|(member, known)| add_process_facts(ctx, &view, member, known))).await;
-
+        let facts = gather_causes(ctx, &view).await?;
         let findings = run_checks(&facts);
         let mut screen = add_profile_step(ctx, Some(&facts), explain_health(&ctx.name_source(), &facts, &findings));
 
@@ -299,6 +286,25 @@ impl HealthOperation {
         }
         Ok(rows)
     }
+}
+
+/// Gathers the facts that may explain why members are not healthy.
+async fn gather_causes(ctx: &CallContext<'_>, view: &ClusterView) -> Result<ClusterFacts> {
+    // Causes are only investigated if something is wrong. An unresponsive member would cost another timeout.
+    let has_verdict =
+        |verdict| view.members.iter().any(|member| !member.is_serving() && view.assess_member(member) == verdict);
+    let mut facts = if has_verdict(MemberVerdict::Degraded) && !has_verdict(MemberVerdict::Unresponsive) {
+        gather_ports(ctx, view).await?
+    } else {
+        ClusterFacts::from_view(view)
+    };
+    if !view.alarms.is_empty() {
+        add_quotas(ctx, &mut facts).await;
+    }
+
+    let hosts = view.members.iter().zip(&mut facts.members);
+    join_all(hosts.map(|(member, known)| add_process_facts(ctx, view, member, known))).await;
+    Ok(facts)
 }
 
 /// Pods and claims without a member have no row. A second cluster is the answer itself.
@@ -334,6 +340,7 @@ async fn wait_until_healthy(ctx: &CallContext<'_>, limit: ElapsedTime) -> Result
         return Ok(rows);
     }
 
+    // A recording does not change while we wait, so the end of the wait is predicted.
     if ctx.replay().is_some()
         && let Ok(mut view) = observe_members(ctx, ObserveDepth::Reads).await
     {

@@ -103,10 +103,9 @@ impl Operation for UsageOperation {
             }
         };
 
-        let mut rows: Vec<UsageRow> =
-            prefixes.into_iter().map(|usage| build_usage_row(usage, is_file, false)).collect();
+        let mut rows: Vec<UsageRow> = prefixes.into_iter().map(|usage| build_usage_row(usage, is_file)).collect();
         if let Some(rest) = rest {
-            rows.push(build_usage_row(rest, is_file, true));
+            rows.push(UsageRow { prefix: None, ..build_usage_row(rest, is_file) });
         }
         rows.sort_by_key(|row| Reverse(row.size.0.saturating_add(row.old_size.map_or(0, |size| size.0))));
 
@@ -158,16 +157,18 @@ fn condense_rows(result: Value) -> Value {
 }
 
 fn sum_rows(label: &str, rows: &[&Record]) -> Record {
-    let sum = |name: &'static str| {
-        let numbers = rows.iter().filter_map(|row| match row.get(name)? {
-            Value::Int(number) | Value::Size(number) => Some(*number),
-            _ => None,
-        });
-        (name, numbers.reduce(i64::saturating_add).map_or(Value::Null, Value::Int))
-    };
-
-    let sums = ["keys", "size", "growth", "old_revisions", "old_size", "tombstones"].map(sum);
+    let columns = ["keys", "size", "growth", "old_revisions", "old_size", "tombstones"];
+    let sums = columns.map(|name| (name, sum_column(rows, name)));
     sums.into_iter().chain([("prefix", label.into())]).collect()
+}
+
+/// Returns the sum of a column, or null if it has no numbers.
+fn sum_column(rows: &[&Record], name: &str) -> Value {
+    let numbers = rows.iter().filter_map(|row| match row.get(name)? {
+        Value::Int(number) | Value::Size(number) => Some(*number),
+        _ => None,
+    });
+    numbers.reduce(i64::saturating_add).map_or(Value::Null, Value::Int)
 }
 
 /// Checks the depth and the separator for grouping keys.
@@ -203,7 +204,7 @@ impl KeySink for UsageSum {
     }
 }
 
-fn build_usage_row(PrefixUsage { prefix, usage, largest }: PrefixUsage, is_file: bool, is_rest: bool) -> UsageRow {
+fn build_usage_row(PrefixUsage { prefix, usage, largest }: PrefixUsage, is_file: bool) -> UsageRow {
     let (largest_key, largest_size) = match largest {
         Some(LargeKey { key, size }) => (key.map(KeyBytes), Some(ByteSize::new(size))),
         None => (None, None),
@@ -211,7 +212,7 @@ fn build_usage_row(PrefixUsage { prefix, usage, largest }: PrefixUsage, is_file:
 
     let count_in_file = |count: u64| is_file.then_some(to_signed(count));
     UsageRow {
-        prefix: if is_rest { None } else { Some(KeyBytes(prefix)) },
+        prefix: Some(KeyBytes(prefix)),
         keys: to_signed(usage.live_keys),
         size: ByteSize::new(usage.live_bytes),
         growth: None,

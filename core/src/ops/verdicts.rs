@@ -83,13 +83,15 @@ fn describe_lost_quorum(name: &str, view: &ClusterView) -> String {
     let voters = view.voters().count();
     let needed = view.quorum_size();
     let is_down = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.is_down);
-    let responds = view.statuses().next().is_some();
+    let all_respond = view.voters().all(|member| member.known_status().is_some());
+    let is_down_despite_majority = is_down && running >= needed;
+    let sees_too_few = view.statuses().next().is_some() && view.has_too_few_running();
 
-    if view.voters().all(|member| member.known_status().is_some()) || (is_down && running >= needed) {
+    if all_respond || is_down_despite_majority {
         format!("{name} has no quorum, although {running} of {voters} voters run: writes fail.")
     } else if is_down && voters == 1 {
         format!("{name} is down: reads and writes fail.")
-    } else if is_down || (responds && view.has_too_few_running()) {
+    } else if is_down || sees_too_few {
         format!("{name} has no quorum: writes fail. {running} of {voters} voters run; {needed} are needed.")
     } else {
         format!("{name} has no quorum that this host can reach: its writes fail.")
@@ -122,6 +124,7 @@ fn list_own_causes<'f>(member: &MemberView, findings: &'f [ClusterFinding]) -> V
     list_causes(member, findings).into_iter().filter(|cause| cause.code != FindingCode::MEMBER_WAITING).collect()
 }
 
+/// Returns the row of a member: its role if it is healthy, and otherwise the causes, followed by its present state.
 fn describe_member(
     view: &ClusterView,
     member: &MemberView,
@@ -137,6 +140,7 @@ fn describe_member(
     let is_waiting = view.is_waiting_for_quorum(member) && !view.member_state(member).needs_new_data();
     let diagnosed = view.find_diagnosis(member).filter(|found| found.names_cause());
     let mut parts: Vec<_> = list_own_causes(member, findings).iter().map(|cause| cause.message.clone()).collect();
+    // In these states, the diagnosis would only repeat the causes.
     let repeats_cause = !parts.is_empty()
         && diagnosed.is_some_and(|found| matches!(found.state, MemberState::Unstarted | MemberState::Diverged));
 
@@ -220,6 +224,8 @@ pub(super) fn explain_findings(
     let has_outage =
         findings.iter().any(|found| OUTAGE.contains(&found.code) || found.code == FindingCode::SECOND_CLUSTER);
     let outage = if has_outage { facts } else { None };
+
+    // During an outage, the screen of `health` comes first, and what it explains is not listed again.
     let mut explained: Vec<&ClusterFinding> = Vec::new();
     let mut screen = ResultScreen::default();
     if let Some(facts) = outage {
@@ -231,22 +237,9 @@ pub(super) fn explain_findings(
     let is_urgent = outage.is_some() || failing.is_some();
     let lacks_quorum = findings.iter().any(|found| found.code == FindingCode::NO_QUORUM);
 
-    let mut shown = Vec::new();
-    let mut minor = Vec::new();
-    let mut unchecked = Vec::new();
-    for found in findings.iter().filter(|found| !explained.contains(found)) {
-        let can_wait = is_urgent && CAN_WAIT.contains(&found.code);
-        let is_minor = match found.severity {
-            Severity::Error => false,
-            Severity::Warning => lacks_quorum && !ABOUT_OUTAGES.contains(&found.code),
-            Severity::Info => true,
-        };
-        match found.unchecked {
-            Some(subject) => unchecked.push(subject),
-            None if (can_wait || is_minor) && !shows_all => minor.push(found.code.word()),
-            None => shown.push(found.clone()),
-        }
-    }
+    let remaining = findings.iter().filter(|found| !explained.contains(found));
+    let FindingGroups { shown, minor, unchecked } =
+        Triage { is_urgent, lacks_quorum, shows_all }.group_findings(remaining);
 
     let members = facts.map_or(0, |facts| facts.members.len());
     let rows = build_rows(shown, members);
@@ -271,7 +264,6 @@ pub(super) fn explain_findings(
         ..Finding::new(row.severity, row.code.word(), row.message, row.remedy)
     })));
 
-    minor.dedup();
     if !minor.is_empty() {
         let title = if is_urgent { "Less urgent" } else { "For information" };
         screen = screen.with_part(ScreenPart::Abridged(format!("{title}: {}", minor.join(", "))));
@@ -280,6 +272,54 @@ pub(super) fn explain_findings(
         screen = screen.with_part(ScreenPart::Abridged(format!("Not checked: {}", unchecked.join(", "))));
     }
     screen
+}
+
+/// The circumstances that decide how much room a finding gets on the screen of `doctor`.
+struct Triage {
+    /// True during an outage, or while processes keep ending.
+    is_urgent: bool,
+    lacks_quorum: bool,
+    shows_all: bool,
+}
+
+#[derive(Default)]
+struct FindingGroups {
+    /// The findings that are shown in full.
+    shown: Vec<ClusterFinding>,
+    /// The codes of the findings that are only named.
+    minor: Vec<&'static str>,
+    /// The subjects that could not be checked.
+    unchecked: Vec<&'static str>,
+}
+
+impl Triage {
+    fn group_findings<'f>(&self, findings: impl Iterator<Item = &'f ClusterFinding>) -> FindingGroups {
+        let mut groups = FindingGroups::default();
+        for finding in findings {
+            if let Some(subject) = finding.unchecked {
+                groups.unchecked.push(subject);
+            } else if self.is_minor(finding) && !self.shows_all {
+                groups.minor.push(finding.code.word());
+            } else {
+                groups.shown.push(finding.clone());
+            }
+        }
+
+        groups.minor.dedup();
+        groups
+    }
+
+    fn is_minor(&self, finding: &ClusterFinding) -> bool {
+        if self.is_urgent && CAN_WAIT.contains(&finding.code) {
+            return true;
+        }
+
+        match finding.severity {
+            Severity::Error => false,
+            Severity::Warning => self.lacks_quorum && !ABOUT_OUTAGES.contains(&finding.code),
+            Severity::Info => true,
+        }
+    }
 }
 
 /// Puts `profile init` before the repair of a discovered cluster, because no change runs without a profile.
@@ -358,10 +398,11 @@ pub(super) fn list_problems<'f>(findings: impl Iterator<Item = Finding<&'f str>>
         }
     }
 
-    let describe = |(found, members): (Finding<&str>, Vec<String>)| {
+    let mut problems = Vec::new();
+    for (found, members) in groups {
         let place = if members.is_empty() { String::new() } else { format!(" on {}", members.join(", ")) };
         let text = format!("{}{place}: {}", found.code, found.message);
-        (ScreenItem::new(&[found.severity.word()], text), found.remedy)
-    };
-    groups.into_iter().map(describe).collect()
+        problems.push((ScreenItem::new(&[found.severity.word()], text), found.remedy));
+    }
+    problems
 }

@@ -9,7 +9,7 @@ use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kub
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeReport};
 use etcdsh_client::rpc::KeyEdit;
 use etcdsh_observe::call::context::ResumeState;
-use etcdsh_observe::edits::{DifferenceBuilder, EditFile, SentMarks};
+use etcdsh_observe::edits::{DifferenceBuilder, EditFile, KeyDifference, SentMarks};
 use etcdsh_observe::keys::{
     NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
     read_stored_key, read_stored_keys,
@@ -21,6 +21,11 @@ use serde::Deserialize;
 use crate::ops::cert::renew::CertRenew;
 use crate::ops::cert::undo::undo_renewal;
 use crate::ops::prelude::*;
+
+/// The mod revision of a key that does not exist, as etcd compares it.
+const ABSENT: Revision = Revision(0);
+/// The number of keys whose current and old values are read at once.
+const UNDONE_KEYS: usize = 1_000;
 
 args! {
     pub struct Args(
@@ -87,6 +92,8 @@ fn find_renewal(dirs: &CallerDirs, id: &str) -> Option<ResumeState> {
     Some(ResumeState::load(&dirs.state, &run))
 }
 
+/// The undo of a write to keys. `plan` does no I/O, so `prepare_args` works out the reversal, and passes it on in the
+/// inputs of the view.
 struct KeyUndo;
 
 impl ClusterChange for KeyUndo {
@@ -101,13 +108,15 @@ impl ClusterChange for KeyUndo {
 
         match &write.action {
             ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) => {
-                undo_deletion(ctx, view, &write, keys, args.without_lease).await?
+                let reversal = plan_deletion_undo(ctx, &write, keys, args.without_lease).await?;
+                reversal.store_in(view)?;
             }
             ChangeAction::PutKey(PutKey { key, unchanged, .. }) => {
-                undo_put(ctx, view, &write, key, *unchanged, args.without_lease).await?;
+                let reversal = plan_put_undo(ctx, &write, key, *unchanged, args.without_lease).await?;
+                reversal.store_in(view)?;
             }
             ChangeAction::EditKeys(edits) | ChangeAction::ApplyTransaction(ApplyTransaction { edits, .. }) => {
-                undo_edits(ctx, view, &write, edits, args.without_lease).await?
+                view.inputs.difference = Some(plan_edits_undo(ctx, &write, edits, args.without_lease).await?);
             }
             _ => return Err(NothingToUndo { id: write.run }.into()),
         }
@@ -155,11 +164,19 @@ struct RecordedWrite {
     run: String,
     cluster: ClusterId,
     action: ChangeAction,
+    /// The revision of its first transaction.
     revision: Revision,
-    /// The revision of its last transaction. A long list of keys takes several.
-    last: Revision,
-    /// The snapshot that the run saved first, and its revision.
-    snapshot: Option<(PathBuf, Revision)>,
+    /// The revision of its last transaction; a long list of keys takes several. Unknown if the run was interrupted.
+    last_revision: Option<Revision>,
+    snapshot: Option<RecordedSnapshot>,
+}
+
+/// The snapshot that a run saved before its write.
+#[derive(Clone)]
+struct RecordedSnapshot {
+    path: PathBuf,
+    /// None for a resumed run, which does not repeat the revision.
+    revision: Option<Revision>,
 }
 
 /// Finds the write of a run, or of a run that resumed it.
@@ -174,36 +191,46 @@ fn find_write(ctx: &CallContext<'_>, id: &RunName) -> Result<RecordedWrite> {
 /// Reads the write and its revision from a journal. Without an outcome, it is unknown whether the run has written
 /// anything.
 fn read_write(run: &RunRecord) -> Option<RecordedWrite> {
-    let (action, revision, last) = run.steps.iter().find_map(read_write_step)?;
-    let snapshot = run.steps.iter().find_map(read_snapshot_step);
-    Some(RecordedWrite { run: run.id.clone(), cluster: run.cluster_id, action, revision, last, snapshot })
+    let mut write = run.steps.iter().find_map(|step| read_write_step(run, step))?;
+    write.snapshot = run.steps.iter().find_map(read_snapshot_step);
+    Some(write)
 }
 
-/// Returns the action of a step that has written keys, with its first and its last revision.
-fn read_write_step(step: &StepRecord) -> Option<(ChangeAction, Revision, Revision)> {
+/// Returns the write of a step that has written keys, without the snapshot of its run.
+fn read_write_step(run: &RunRecord, step: &StepRecord) -> Option<RecordedWrite> {
     let action = ChangeAction::deserialize(&step.action).ok()?;
     if !action.traits().writes_keys {
         return None;
     }
 
-    if step.outcome.as_deref() == Some("done")
+    let mut last_revision = None;
+    let revision = if step.outcome.as_deref() == Some("done")
         && let Some(first) = find_result_revision(step, "revision")
     {
-        let last = find_result_revision(step, "last_revision").unwrap_or(first);
-        return Some((action, first, last));
-    }
-
-    // Any part of the list may have been changed, with the values that the plan observed.
-    let planned = match &action {
-        ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })
-        | ChangeAction::EditKeys(EditKeys { revision, .. }) => *revision,
-        _ => return None,
+        last_revision = Some(find_result_revision(step, "last_revision").unwrap_or(first));
+        first
+    } else {
+        // Any part of the list may have been changed, with the values that the plan observed.
+        let planned = match &action {
+            ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(_), revision })
+            | ChangeAction::EditKeys(EditKeys { revision, .. }) => *revision,
+            _ => return None,
+        };
+        Revision(planned.0 + 1)
     };
-    Some((action, Revision(planned.0 + 1), Revision(i64::MAX)))
+
+    Some(RecordedWrite {
+        run: run.id.clone(),
+        cluster: run.cluster_id,
+        action,
+        revision,
+        last_revision,
+        snapshot: None,
+    })
 }
 
-/// Returns the snapshot that a step has saved and its revision, if the file still exists.
-fn read_snapshot_step(step: &StepRecord) -> Option<(PathBuf, Revision)> {
+/// Returns the snapshot that a step has saved, if the file still exists.
+fn read_snapshot_step(step: &StepRecord) -> Option<RecordedSnapshot> {
     let Ok(ChangeAction::SaveSnapshot(SaveSnapshot { path, .. })) = ChangeAction::deserialize(&step.action) else {
         return None;
     };
@@ -212,8 +239,7 @@ fn read_snapshot_step(step: &StepRecord) -> Option<(PathBuf, Revision)> {
         return None;
     }
 
-    // A resumed run does not repeat the revision.
-    Some((path, find_result_revision(step, "revision").unwrap_or(Revision(i64::MAX))))
+    Some(RecordedSnapshot { path, revision: find_result_revision(step, "revision") })
 }
 
 fn find_result_revision(step: &StepRecord, name: &str) -> Option<Revision> {
@@ -227,10 +253,11 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
         return Ok(ValueSource::Revision(before));
     }
 
-    let Some((path, revision)) = write.snapshot.clone() else {
+    let Some(RecordedSnapshot { path, revision }) = write.snapshot.clone() else {
         return Err(OldStateCompacted::new(write, keys).into());
     };
     if let ChangeAction::DeleteKeys(DeleteKeys { revision: planned, .. }) = &write.action
+        && let Some(revision) = revision
         && revision < *planned
     {
         let file = path.display();
@@ -242,86 +269,103 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
     Ok(ValueSource::Snapshot(path))
 }
 
-fn set_reversal(view: &mut ClusterView, action: impl Into<ChangeAction>) -> Result<()> {
-    view.inputs.reversal = Some(serde_json::to_value(action.into()).map_err(Error::internal)?);
-    Ok(())
+/// What reverts a `put` or a `delete`.
+struct Reversal {
+    /// The keys that the action affects.
+    observed: ObservedKeys,
+    /// None if the key already has its old value again.
+    action: Option<ChangeAction>,
+    /// The value for a `PutKey`.
+    new_value: Option<NewValue>,
+}
+
+impl Reversal {
+    fn store_in(self, view: &mut ClusterView) -> Result<()> {
+        view.inputs.keys = Some(self.observed);
+        if let Some(value) = self.new_value {
+            view.inputs.new_value = Some(value);
+        }
+        if let Some(action) = self.action {
+            view.inputs.reversal = Some(serde_json::to_value(action).map_err(Error::internal)?);
+        }
+        Ok(())
+    }
 }
 
 /// Plans to restore deleted keys that no client wrote or deleted since.
-async fn undo_deletion(
+async fn plan_deletion_undo(
     ctx: &CallContext<'_>,
-    view: &mut ClusterView,
     write: &RecordedWrite,
     keys: &KeySelection,
     without_lease: bool,
-) -> Result<()> {
+) -> Result<Reversal> {
     let source = find_old_state(ctx, write, keys).await?;
     let mut kubernetes = None;
     let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
     let missing = count_missing_keys(ctx, keys, &source, NAMED_KEYS, check).await?;
 
-    view.inputs.keys = Some(ObservedKeys {
+    let observed = ObservedKeys {
         revision: write.revision,
         count: missing.count,
         first: missing.first.into_iter().map(KeyBytes).collect(),
         mod_revision: None,
         kubernetes: add_older_use(ctx, keys, &source, kubernetes).await?,
-    });
+    };
 
-    let restore = RestoreKeys { keys: keys.clone(), source, since: write.last, count: missing.count, without_lease };
-    set_reversal(view, restore)
+    // If the end of the run is unknown, no deletion counts as a later one.
+    let since = write.last_revision.unwrap_or(Revision(i64::MAX));
+    let restore = RestoreKeys { keys: keys.clone(), source, since, count: missing.count, without_lease };
+    Ok(Reversal { observed, action: Some(restore.into()), new_value: None })
 }
 
 /// Plans to write the old value of a key, or to delete a key that the run created, if no client changed the key since.
-async fn undo_put(
+async fn plan_put_undo(
     ctx: &CallContext<'_>,
-    view: &mut ClusterView,
     write: &RecordedWrite,
     key: &KeyBytes,
-    unchanged: Revision,
+    old_mod_revision: Revision,
     without_lease: bool,
-) -> Result<()> {
+) -> Result<Reversal> {
     let keys = KeySelection::Key(key.clone());
     let (observed, current) = observe_keys(ctx, &keys).await?;
     let is_ours = observed.mod_revision == Some(write.revision);
 
-    let was_created = unchanged.0 == 0;
+    let was_created = old_mod_revision == ABSENT;
     if was_created {
         // Without the key there is nothing left to delete.
         if current.is_some() && !is_ours {
             return Err(KeysChanged { keys }.into());
         }
-        set_reversal(view, DeleteKeys { keys, revision: write.revision })?;
-        view.inputs.keys = Some(observed);
-        return Ok(());
+        let delete = DeleteKeys { keys, revision: write.revision };
+        return Ok(Reversal { observed, action: Some(delete.into()), new_value: None });
     }
 
     let source = find_old_state(ctx, write, &keys).await?;
-    let old = read_stored_key(ctx, &keys, &source).await?.filter(|old| old.mod_revision == unchanged);
+    let old = read_stored_key(ctx, &keys, &source).await?.filter(|old| old.mod_revision == old_mod_revision);
     let old = old.ok_or_else(|| OldStateCompacted::new(write, &keys))?;
-    if current.as_ref().is_some_and(|current| current.value == old.value && !is_ours) {
-        view.inputs.keys = Some(ObservedKeys { count: 0, ..observed });
-        return Ok(());
-    }
+
     if !is_ours {
+        let is_reverted = current.as_ref().is_some_and(|current| current.value == old.value);
+        if is_reverted {
+            let no_keys = ObservedKeys { count: 0, ..observed };
+            return Ok(Reversal { observed: no_keys, action: None, new_value: None });
+        }
         return Err(KeysChanged { keys }.into());
     }
 
     let lease = select_lease(ctx, &old, without_lease).await?;
-    view.inputs.new_value = Some(NewValue { value: old.value.into(), lease });
-    set_reversal(view, PutKey { key: key.clone(), unchanged: write.revision, revision: observed.revision })?;
-    view.inputs.keys = Some(observed);
-    Ok(())
+    let new_value = NewValue { value: old.value.into(), lease };
+    let put = PutKey { key: key.clone(), unchanged: write.revision, revision: observed.revision };
+    Ok(Reversal { observed, action: Some(put.into()), new_value: Some(new_value) })
 }
 
 /// Plans to revert the edits of many keys, each only if the key is as the run has left it.
-async fn undo_edits(
+async fn plan_edits_undo(
     ctx: &CallContext<'_>,
-    view: &mut ClusterView,
     write: &RecordedWrite,
     action: &EditKeys,
     without_lease: bool,
-) -> Result<()> {
+) -> Result<KeyDifference> {
     let cluster = ctx.require_cluster()?;
     let path = action.locate_list(&ctx.caller_dirs().state);
     if !path.exists() {
@@ -330,68 +374,112 @@ async fn undo_edits(
 
     let list = EditFile::open(&path)?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
-    let first = KeySelection::List(list_keys(&list.read_edits()?.read_batch(1, 1)?));
+    // One key is enough to learn the current revision, and whether the old one is compacted.
+    let first_edit = list.read_edits()?.read_edit()?;
+    let first_key = KeySelection::List(list_keys(first_edit.as_slice()));
     // The keys did not change between the plan and their own transaction.
-    let source = find_old_state(ctx, write, &first).await?;
-    let now = read_revision(cluster, &node, &first).await?;
+    let source = find_old_state(ctx, write, &first_key).await?;
+    let now = read_revision(cluster, &node, &first_key).await?;
 
     let mut reader = list.read_edits()?;
     let mut builder = DifferenceBuilder::new(ctx, now)?;
     let mut skipped = 0;
-    let mut is_sent = SentMarks::read(&path);
-    while let edits @ [_, ..] = &reader.read_batch(UNDONE_KEYS, usize::MAX)?[..] {
-        let keys = list_keys(edits);
-        let current_items = read_listed_keys(cluster, &node, &keys, now, false).await?;
-        let existed = edits.iter().filter(|edit| edit.unchanged.0 != 0).map(|edit| KeyBytes(edit.key.clone()));
-        let old_items = read_old_items(ctx, &KeySelection::List(existed.collect()), &source).await?;
+    let mut sent_marks = SentMarks::read(&path);
+    loop {
+        let edits = reader.read_batch(UNDONE_KEYS, usize::MAX)?;
+        if edits.is_empty() {
+            break;
+        }
 
-        for edit in edits {
-            if is_sent.next() != Some(true) {
+        let keys_only = false;
+        let current_items = read_listed_keys(cluster, &node, &list_keys(&edits), now, keys_only).await?;
+        let old_items = read_old_items(ctx, &edits, &source).await?;
+
+        for edit in &edits {
+            let was_sent = sent_marks.next() == Some(true);
+            if !was_sent {
                 continue;
             }
 
             let current = find_item(&current_items, &edit.key);
             let old = find_item(&old_items, &edit.key);
-            if old.map_or(Revision(0), |item| item.mod_revision) != edit.unchanged {
-                return Err(OldStateCompacted::new(write, &first).into());
+            match assess_edited_key(write, edit, old, current) {
+                EditedKey::OldValueUnknown => return Err(OldStateCompacted::new(write, &first_key).into()),
+                EditedKey::Reverted => {}
+                EditedKey::ChangedSince => skipped += 1,
+                EditedKey::AsWritten => {
+                    let lease = match old {
+                        Some(old) => select_lease(ctx, old, without_lease).await?,
+                        None => None,
+                    };
+                    let value = old.map(|item| item.value.clone());
+                    builder.add_edit(&KeyEdit {
+                        key: edit.key.clone(),
+                        value,
+                        lease,
+                        unchanged: mod_revision_of(current),
+                    })?;
+                }
             }
-            let is_reverted =
-                current.map(|item| (&item.value, item.lease)) == old.map(|item| (&item.value, item.lease));
-            if is_reverted {
-                continue;
-            }
-
-            let unchanged = current.map_or(Revision(0), |item| item.mod_revision);
-            let has_changed_since = current.map(|item| hash_value(&item.value)) != edit.value || unchanged > write.last;
-            if has_changed_since {
-                skipped += 1;
-                continue;
-            }
-
-            let lease = match old {
-                Some(old) => select_lease(ctx, old, without_lease).await?,
-                None => None,
-            };
-            let value = old.map(|item| item.value.clone());
-            builder.add_edit(&KeyEdit { key: edit.key.clone(), value, lease, unchanged })?;
         }
     }
 
     if skipped > 0 {
         ctx.warn(format!("keys that are left alone, because another client has changed them since: {skipped}"));
     }
-    view.inputs.difference = Some(builder.finish(false)?);
-    Ok(())
+
+    let is_range_empty = false;
+    builder.finish(is_range_empty)
 }
 
-async fn read_old_items(ctx: &CallContext<'_>, keys: &KeySelection, source: &ValueSource) -> Result<Vec<KeyValue>> {
+/// The state of a key that a run has edited.
+enum EditedKey {
+    /// The old state does not have the version that the run replaced.
+    OldValueUnknown,
+    /// The key has its old value and lease.
+    Reverted,
+    /// Another client has changed the key after the run.
+    ChangedSince,
+    /// The key is as the run has left it.
+    AsWritten,
+}
+
+fn assess_edited_key(
+    write: &RecordedWrite,
+    edit: &KeyEdit,
+    old: Option<&KeyValue>,
+    current: Option<&KeyValue>,
+) -> EditedKey {
+    if mod_revision_of(old) != edit.unchanged {
+        return EditedKey::OldValueUnknown;
+    }
+    if current.map(|item| (&item.value, item.lease)) == old.map(|item| (&item.value, item.lease)) {
+        return EditedKey::Reverted;
+    }
+
+    // The list of a run has hashes in place of the values.
+    let has_other_value = current.map(|item| hash_value(&item.value)) != edit.value;
+    let is_written_later = write.last_revision.is_some_and(|last| mod_revision_of(current) > last);
+    if has_other_value || is_written_later { EditedKey::ChangedSince } else { EditedKey::AsWritten }
+}
+
+fn mod_revision_of(item: Option<&KeyValue>) -> Revision {
+    item.map_or(ABSENT, |item| item.mod_revision)
+}
+
+/// Reads the old versions of those edited keys that existed before the run.
+async fn read_old_items(ctx: &CallContext<'_>, edits: &[KeyEdit], source: &ValueSource) -> Result<Vec<KeyValue>> {
+    let existing = edits.iter().filter(|edit| edit.unchanged != ABSENT);
+    let keys = KeySelection::List(existing.map(|edit| KeyBytes(edit.key.clone())).collect());
+
     let mut items = Vec::new();
     if !keys.first_key().is_empty() {
         let collect = async |page| {
             items.extend(page);
             Ok(())
         };
-        read_stored_keys(ctx, keys, source, false, collect).await?;
+        let keys_only = false;
+        read_stored_keys(ctx, &keys, source, keys_only, collect).await?;
     }
     Ok(items)
 }
@@ -400,9 +488,6 @@ fn find_item<'i>(sorted: &'i [KeyValue], key: &[u8]) -> Option<&'i KeyValue> {
     let at = sorted.binary_search_by(|item| item.key[..].cmp(key)).ok()?;
     sorted.get(at)
 }
-
-/// The number of keys whose current and old values are read at once.
-const UNDONE_KEYS: usize = 1_000;
 
 /// Returns the lease of an old value, if it still exists.
 async fn select_lease(ctx: &CallContext<'_>, old: &KeyValue, without_lease: bool) -> Result<Option<LeaseId>> {

@@ -28,6 +28,13 @@ enum HistoryEnd {
     AnyChange(Revision),
 }
 
+/// The order of the events of one key. One transaction can put a key and then delete it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EventPosition {
+    revision: Revision,
+    is_deletion: bool,
+}
+
 /// Reads the history of a key in a running cluster.
 ///
 /// Reads do not return deletions, so a watch from the first revision on collects the events. If the store is compacted,
@@ -41,8 +48,8 @@ pub(super) struct HistoryReader {
     /// Newest revision to read.
     revision: Revision,
     end: HistoryEnd,
-    /// Last event that was read, and whether it was a deletion. One transaction can put a key and then delete it.
-    last: (Revision, bool),
+    /// Last event that was read. A watch that starts again may repeat it.
+    last_read: EventPosition,
     newest: RowBuffer,
     pages: HistorySender,
 }
@@ -64,7 +71,8 @@ impl HistoryReader {
         };
 
         let pages = HistorySender::new(&cluster, dirs, revision, pages);
-        let mut reader = HistoryReader { cluster, node, key, revision, end, last: (Revision(0), false), newest, pages };
+        let last_read = EventPosition { revision: Revision(0), is_deletion: false };
+        let mut reader = HistoryReader { cluster, node, key, revision, end, last_read, newest, pages };
         reader.choose_history_end().await?;
         Ok(reader)
     }
@@ -82,13 +90,13 @@ impl HistoryReader {
     /// Reads the newest versions one by one, if the limit is low and the key has enough versions. Returns true if that
     /// was sufficient.
     async fn read_single_versions(&mut self) -> Result<bool> {
-        let (HistoryEnd::Change(_), Some(most @ 1..=MAX_SINGLE_READS)) = (self.end, self.newest.limit) else {
+        let (HistoryEnd::Change(_), Some(limit @ 1..=MAX_SINGLE_READS)) = (self.end, self.newest.limit) else {
             return Ok(false);
         };
 
         let mut at = self.revision;
         let mut rows = VecDeque::new();
-        while rows.len() < most {
+        while rows.len() < limit {
             let query = build_version_query(&self.key, at.0);
             let item = match self.node.read_range(&query, self.cluster.call_deadline()).await {
                 Ok(page) => page.items.into_iter().next(),
@@ -96,14 +104,16 @@ impl HistoryReader {
                 Err(error) if error.code() == codes::COMPACTED && !rows.is_empty() => break,
                 Err(error) => return Err(map_compacted_error(error)),
             };
-            match item {
-                Some(item) if item.mod_revision <= at && (item.version > 1 || rows.len() + 1 == most) => {
-                    at = Revision(item.mod_revision.0 - 1);
-                    rows.push_front(HistoryRow::from_put(item));
-                }
-                // Reads do not return events before the creation of the key.
-                _ => return Ok(false),
+            let Some(item) = item else { return Ok(false) };
+
+            // Reads do not return events before the creation of the key.
+            let needs_earlier_events = item.version <= 1 && rows.len() + 1 < limit;
+            if item.mod_revision > at || needs_earlier_events {
+                return Ok(false);
             }
+
+            at = Revision(item.mod_revision.0 - 1);
+            rows.push_front(HistoryRow::from_put(item));
         }
 
         self.newest.rows = rows;
@@ -190,7 +200,7 @@ impl HistoryReader {
                     *from = if whole { Revision(upto.0.saturating_add(1)) } else { upto };
 
                     match self.end {
-                        HistoryEnd::Change(last) if upto >= last && self.last.0 < last => {
+                        HistoryEnd::Change(last) if upto >= last && self.last_read.revision < last => {
                             return Err(watch.missing_change(last));
                         }
                         HistoryEnd::Change(last) | HistoryEnd::AnyChange(last) if whole && upto >= last => {
@@ -207,9 +217,9 @@ impl HistoryReader {
     /// Keeps the new events of this key, up to the newest revision to read.
     async fn keep_events(&mut self, changes: Vec<KeyChange>) -> Result<()> {
         for change in changes {
-            let position = (change.revision, change.put.is_none());
-            if change.key == self.key && change.revision <= self.revision && position > self.last {
-                self.last = position;
+            let position = EventPosition { revision: change.revision, is_deletion: change.put.is_none() };
+            if change.key == self.key && change.revision <= self.revision && position > self.last_read {
+                self.last_read = position;
                 self.newest.push(HistoryRow::from_change(change));
             }
         }

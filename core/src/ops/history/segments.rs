@@ -59,6 +59,13 @@ struct HistorySpan {
     is_current: bool,
 }
 
+/// Rows of one span.
+struct StoredPage {
+    /// As in [`HistorySpan`].
+    is_current: bool,
+    rows: Vec<HistoryRow>,
+}
+
 /// The stored events that a call needs.
 pub(super) struct StoredHistory {
     filter: EventFilter,
@@ -87,11 +94,14 @@ impl StoredHistory {
         let mut is_current = true;
         let mut later_span: Option<&RevisionSpan> = None;
         for (span, route) in all.iter().zip(routes).rev() {
+            // If revisions repeat, the cluster was restored, and continues neither this span nor an older one.
             if later_span.is_some_and(|later| later.first_revision < span.last_revision) {
                 is_current = false;
             }
             later_span = Some(span);
-            if span.from > until || span.to < since || span.first_revision > last_revision || missing_rows == Some(0) {
+
+            let is_outside_filter = span.from > until || span.to < since || span.first_revision > last_revision;
+            if is_outside_filter || missing_rows == Some(0) {
                 continue;
             }
 
@@ -105,22 +115,25 @@ impl StoredHistory {
             }
 
             // With a limit, go back one segment at a time until there are enough rows.
-            let mut first = if missing_rows.is_some() { needed.len() } else { 0 };
-            while let Some(wanted @ 1..) = missing_rows
-                && first > 0
-                && let Some(segment) = needed.get(first - 1..first)
-            {
-                let found = history.count_rows(*span, FetchedSegments::fetch(ctx, segment).await?).await?;
-                missing_rows = Some(wanted.saturating_sub(found));
-                first -= 1;
+            let mut skipped = 0;
+            if let Some(missing) = &mut missing_rows {
+                skipped = needed.len();
+                for segment in needed.chunks(1).rev() {
+                    let found = history.count_rows(*span, FetchedSegments::fetch(ctx, segment).await?).await?;
+                    skipped -= 1;
+                    *missing = missing.saturating_sub(found);
+                    if *missing == 0 {
+                        break;
+                    }
+                }
             }
-            let segments = FetchedSegments::fetch(ctx, needed.get(first..).unwrap_or_default()).await?;
+            let segments = FetchedSegments::fetch(ctx, needed.get(skipped..).unwrap_or_default()).await?;
 
             // Without a cluster, only the base snapshot tells whether a deleted key had a lease.
             let explains_deletions = filter.deletions_only && ctx.file.is_some() && !segments.files.is_empty();
-            let is_wanted = matches!(filter.keys, KeySelection::Key(_)) || explains_deletions;
+            let needs_base = matches!(filter.keys, KeySelection::Key(_)) || explains_deletions;
             let mut base = None;
-            if is_wanted && span.from > since && missing_rows != Some(0) {
+            if needs_base && span.from > since && missing_rows != Some(0) {
                 catalog.warn_of_gap(ctx, route);
                 base = Some(file_source::locate_database(ctx, "db", &route.base_path).await?);
             }
@@ -146,16 +159,17 @@ impl StoredHistory {
         let stopping = file_source::StopOnDrop::default();
         let control = stopping.read_control();
 
-        let count = move || {
+        let count_matches = move || {
             let mut count = 0;
             span.read_segments(&filter.keys, &control, &mut |row| {
-                if filter.has_time(&row) && (!filter.deletions_only || row.change == KeyChangeKind::Delete) {
+                let is_shown_kind = !filter.deletions_only || row.change == KeyChangeKind::Delete;
+                if filter.has_time(&row) && is_shown_kind {
                     count += 1;
                 }
             })?;
             Ok(count)
         };
-        tokio::task::spawn_blocking(count).await.map_err(Error::internal)?
+        tokio::task::spawn_blocking(count_matches).await.map_err(Error::internal)?
     }
 
     /// Returns the last revision of the segments.
@@ -177,8 +191,8 @@ impl StoredHistory {
         let reading = tokio::task::spawn_blocking(move || self.read_pages(&control, &sender));
 
         let mut merged = MergedHistory { live, waiting: VecDeque::new(), filter, newest, pages };
-        while let Some((is_current, page)) = stored.recv().await {
-            for row in page {
+        while let Some(StoredPage { is_current, rows }) = stored.recv().await {
+            for row in rows {
                 let row = if is_current { merged.match_with_live(row).await? } else { row };
                 merged.add_row(row).await?;
             }
@@ -191,25 +205,26 @@ impl StoredHistory {
         merged.pages.send_page(merged.newest.into_rows()).await
     }
 
-    /// Reads the rows span by span. A page is sent with the `is_current` of its span.
-    fn read_pages(&self, control: &Arc<ReadControl>, pages: &mpsc::Sender<(bool, Vec<HistoryRow>)>) -> Result<()> {
+    /// Reads the rows span by span.
+    fn read_pages(&self, control: &Arc<ReadControl>, pages: &mpsc::Sender<StoredPage>) -> Result<()> {
         let mut rows = RowBuffer { hides_puts: self.filter.deletions_only, ..RowBuffer::new(None, false) };
         let mut before = None::<&HistorySpan>;
         for span in &self.spans {
+            let send_page = |rows| pages.blocking_send(StoredPage { is_current: span.is_current, rows });
             // A base snapshot repeats the history of the previous span, unless the cluster was restored to older data.
             let known = before.map(|before| before.span.last_revision).filter(|last| *last <= span.span.first_revision);
             let mut add = |row: HistoryRow| {
                 if known.is_none_or(|known| row.revision > known) {
                     rows.push(row);
                 }
-                if rows.bytes >= PAGE_BYTES && pages.blocking_send((span.is_current, rows.take_sendable())).is_err() {
+                if rows.bytes >= PAGE_BYTES && send_page(rows.take_sendable()).is_err() {
                     control.stop_reading();
                 }
             };
 
             span.read_base(&self.filter.keys, control, &mut add)?;
             span.read_segments(&self.filter.keys, control, &mut add)?;
-            pages.blocking_send((span.is_current, rows.take_sendable())).map_err(|_| CallInterrupted)?;
+            send_page(rows.take_sendable()).map_err(|_| CallInterrupted)?;
             before = Some(span);
         }
         Ok(())
@@ -294,26 +309,22 @@ pub(super) fn list_location_routes(
         .iter()
         .zip(routes.iter().skip(1))
         .any(|(old, new)| old.history_id != new.history_id && new.base.time < old.time);
-    let is_read = |route: &&RecoveryRoute| {
-        filter.since.is_none_or(|since| route.time >= since)
-            && filter.until.is_none_or(|until| route.base.time <= until)
-    };
-    let mut read: Vec<_> = routes.iter().filter(is_read).collect();
-    read.dedup_by_key(|route| route.history_id);
-    if is_mixed || read.len() > 1 {
+    let mut read_histories: Vec<_> = routes.iter().filter(|route| overlaps_period(route, filter)).collect();
+    read_histories.dedup_by_key(|route| route.history_id);
+    if is_mixed || read_histories.len() > 1 {
         // This fails unless a restore connects the histories.
         catalog.find_newest(ctx)?;
     }
 
     let Some(last) = routes.last() else { return Ok(routes) };
-    if let [.., _, newest] = read.as_slice() {
+    if let [.., _, newest] = read_histories.as_slice() {
         ctx.warn(format!(
             "events before {} are from an earlier history, which a restore has replaced",
             format_seconds(newest.base.time.0)
         ));
     }
     if base.is_none() {
-        catalog.warn_of_later_history(ctx, read.last().map_or(last.history_id, |route| route.history_id));
+        catalog.warn_of_later_history(ctx, read_histories.last().map_or(last.history_id, |route| route.history_id));
     }
 
     warn_of_early_end(ctx, catalog, last, filter);
@@ -321,6 +332,10 @@ pub(super) fn list_location_routes(
         ctx.warn(problem);
     }
     Ok(routes)
+}
+
+fn overlaps_period(route: &RecoveryRoute, filter: &EventFilter) -> bool {
+    filter.since.is_none_or(|since| route.time >= since) && filter.until.is_none_or(|until| route.base.time <= until)
 }
 
 /// Warns if the last route ends before the events that the filter asks for.

@@ -15,7 +15,7 @@ use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::HostAccess;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 
-use super::platform_steps::check_platform;
+use super::platform_steps::{HostChange, check_platform};
 use super::replace::{plan_learner, wait_for_member_ids};
 use super::{MemberAdd, MemberAddArgs};
 use crate::ops::prelude::*;
@@ -40,7 +40,7 @@ pub(super) async fn add_host_to_profile(ctx: &CallContext<'_>, args: &MemberAddA
     if !args.start {
         return Ok(None);
     }
-    check_platform(ctx, true, None)?;
+    check_platform(ctx, HostChange::Join)?;
 
     let (Some(destination), Some(cluster)) = (&args.ssh, &ctx.cluster) else { return Ok(None) };
     let profile = cluster.profile();

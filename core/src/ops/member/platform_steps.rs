@@ -16,15 +16,28 @@ struct ManagedByPlatform {
     steps: String,
 }
 
-/// Fails with the platform's own steps for a member that joins, one that retires, or both.
-pub(super) fn check_platform(ctx: &CallContext<'_>, joins: bool, retires: Option<&MemberRef>) -> Result<()> {
-    let member = retires.map(|member| quote_argument(&member.0)).unwrap_or_default();
+/// What happens to the hosts of a cluster.
+#[derive(Clone, Copy)]
+pub(super) enum HostChange<'m> {
+    Join,
+    Retire(&'m MemberRef),
+    /// A new host joins, and that of this member retires.
+    Move(&'m MemberRef),
+}
+
+/// Fails with the platform's own steps if it manages the hosts.
+pub(super) fn check_platform(ctx: &CallContext<'_>, change: HostChange<'_>) -> Result<()> {
+    let member = match change {
+        HostChange::Join => String::new(),
+        HostChange::Retire(member) | HostChange::Move(member) => quote_argument(&member.0),
+    };
+
     let (platform, join, retire) = match Platform::of_call(ctx) {
         Platform::Plain | Platform::Docker => return Ok(()),
         Platform::StatefulSet => {
             let set = ctx.require_settings()?.statefulset();
             let steps = match set.and_then(|set| set.layout.as_ref()?.as_ref().ok()) {
-                Some(layout) => suggest_scaling(layout, joins, retires),
+                Some(layout) => suggest_scaling(layout, change),
                 None => "scale it as docs/guides/statefulset.md shows".to_owned(),
             };
             return Err(ManagedByPlatform { platform: "a StatefulSet", steps }.into());
@@ -50,32 +63,32 @@ pub(super) fn check_platform(ctx: &CallContext<'_>, joins: bool, retires: Option
         }
     };
 
-    let steps = match retires {
-        None => join,
-        Some(_) if joins => format!("{join}; afterwards, {retire}"),
-        Some(_) => retire,
+    let steps = match change {
+        HostChange::Join => join,
+        HostChange::Move(_) => format!("{join}; afterwards, {retire}"),
+        HostChange::Retire(_) => retire,
     };
     Err(ManagedByPlatform { platform, steps }.into())
 }
 
-fn suggest_scaling(layout: &SetLayout, joins: bool, retires: Option<&MemberRef>) -> String {
+fn suggest_scaling(layout: &SetLayout, change: HostChange<'_>) -> String {
     let replicas = layout.replicas;
     if replicas == 0 {
         return layout.suggest_scaling_back();
     }
 
-    match retires {
-        None => format!(
+    match change {
+        HostChange::Join => format!(
             "run {}, and `cluster recover --rejoin {}`",
             layout.format_scale(replicas + 1),
             layout.name_pod(replicas + 1)
         ),
-        Some(member) if joins => format!(
+        HostChange::Move(member) => format!(
             "a pod keeps its name on another node: run `kubectl cordon NODE` and `member remove {0}`, delete the pod with its claim, \
              and run `cluster recover --rejoin {0}`",
             quote_argument(&member.0)
         ),
-        Some(_) => format!(
+        HostChange::Retire(_) => format!(
             "only the last pod can go: run `member remove {}`. If that succeeds, run {}, and delete the claim that `doctor` then names",
             layout.name_pod(replicas),
             layout.format_scale(replicas - 1)

@@ -24,7 +24,7 @@ use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
 use etcdsh_observe::view::{MemberVerdict, same_urls};
 
-use super::platform_steps::check_platform;
+use super::platform_steps::{HostChange, check_platform};
 use super::retire::{compare_retiring, find_retiring, observe_retiring, plan_retirement};
 use crate::ops::prelude::*;
 
@@ -91,7 +91,7 @@ impl ClusterChange for MemberReplace {
 
     async fn prepare_call(ctx: &CallContext<'_>, args: &Args, _: &ChangeOptions) -> Result<Option<Profile>> {
         if args.retire {
-            check_platform(ctx, true, Some(&args.member))?;
+            check_platform(ctx, HostChange::Move(&args.member))?;
         }
         Ok(None)
     }
@@ -107,20 +107,8 @@ impl ClusterChange for MemberReplace {
         }
         wait_for_member_ids(ctx, view, &Self::host_requirements(&args).unwrap_or_default().extra_members).await?;
 
-        // A member can respond to all requests and still have different data. Only hashes prove that.
-        let by_status = view.inputs.comparison.take();
-        let needs_hashes = has_corrupt_alarm(view)
-            || MemberReplacement::from_view(view, &args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
-        let can_compare = ctx.replay().is_none() && view.voters().filter(|voter| voter.is_serving()).count() > 1;
         let hasher = MemberHasher::new(NeededMember::UseSnapshot);
-        let mut comparison = by_status;
-        if needs_hashes || can_compare {
-            let by_hash = compare_for_plan(ctx, view, &hasher).await?;
-            if needs_hashes || by_hash.is_undecided || !by_hash.differing.is_empty() {
-                comparison = Some(by_hash);
-            }
-        }
-        view.inputs.comparison = comparison;
+        compare_data(ctx, view, &args, &hasher).await?;
 
         if ctx.replay().is_none()
             && args.host.is_none()
@@ -159,6 +147,25 @@ impl ClusterChange for MemberReplace {
     }
 }
 
+/// Compares the members by their hashes: one can respond to all requests and still have different data. The result
+/// replaces the comparison of their statuses if the plan depends on hashes, or if they show a problem.
+async fn compare_data(ctx: &CallContext<'_>, view: &mut ClusterView, args: &Args, hasher: &MemberHasher) -> Result<()> {
+    let mut comparison = view.inputs.comparison.take();
+    let needs_hashes = has_corrupt_alarm(view)
+        || MemberReplacement::from_view(view, args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
+    let can_compare = ctx.replay().is_none() && view.voters().filter(|voter| voter.is_serving()).count() > 1;
+
+    if needs_hashes || can_compare {
+        let by_hash = compare_for_plan(ctx, view, hasher).await?;
+        if needs_hashes || by_hash.is_undecided || !by_hash.differing.is_empty() {
+            comparison = Some(by_hash);
+        }
+    }
+
+    view.inputs.comparison = comparison;
+    Ok(())
+}
+
 /// Returns the name of the host whose data the replacement gives up.
 fn find_host_with_old_data(view: &ClusterView, args: &Args) -> Option<String> {
     let case = MemberReplacement::from_view(view, args).ok()?;
@@ -179,17 +186,17 @@ const MEMBER_ID_WAIT: Duration = Duration::from_secs(3);
 
 /// Observes some hosts again while a process that has just started there has not written its member ID.
 pub(super) async fn wait_for_member_ids(ctx: &CallContext<'_>, view: &mut ClusterView, names: &[String]) -> Result<()> {
-    let lacks_member_id = |view: &ClusterView| {
-        let mut hosts = names.iter().filter_map(|name| view.hosting.find_host(name)).map(|host| &host.view);
-        hosts.any(|host| host.process == HostProcessState::Running && !matches!(host.data, DataOwner::Member { .. }))
-    };
-
     let start = Instant::now();
-    while lacks_member_id(view) && start.elapsed() < MEMBER_ID_WAIT {
+    while lacks_member_id(view, names) && start.elapsed() < MEMBER_ID_WAIT {
         sleep_cancellable(ctx, MAX_PAUSE).await?;
         view.hosting = observe_member_hosts(ctx, view, HostClosures::default(), names).await?;
     }
     Ok(())
+}
+
+fn lacks_member_id(view: &ClusterView, names: &[String]) -> bool {
+    let mut hosts = names.iter().filter_map(|name| view.hosting.find_host(name)).map(|host| &host.view);
+    hosts.any(|host| host.process == HostProcessState::Running && !matches!(host.data, DataOwner::Member { .. }))
 }
 
 /// The old and the new member of a replacement.
@@ -219,20 +226,22 @@ fn check_peer_urls_unused(at_urls: Option<&MemberView>, name: &str) -> Result<()
 
 impl<'v> MemberReplacement<'v> {
     fn from_view(view: &'v ClusterView, args: &Args) -> Result<Self> {
-        let given = if args.peer_urls.is_empty() { Vec::new() } else { parse_peer_urls(&args.peer_urls)? };
+        let given_urls = if args.peer_urls.is_empty() { Vec::new() } else { parse_peer_urls(&args.peer_urls)? };
         match view.select_member(&args.member) {
-            Ok(target) => Self::for_listed(view, args, given, target),
-            Err(missing) if missing.code() == codes::MEMBER_NOT_FOUND => Self::for_removed(view, args, given, missing),
+            Ok(target) => Self::for_listed(view, args, given_urls, target),
+            Err(missing) if missing.code() == codes::MEMBER_NOT_FOUND => {
+                Self::for_removed(view, args, given_urls, missing)
+            }
             Err(several) => Err(several),
         }
     }
 
     /// The member was already removed. The remaining steps follow from the arguments or from its host.
-    fn for_removed(view: &'v ClusterView, args: &Args, given: Vec<String>, missing: Error) -> Result<Self> {
+    fn for_removed(view: &'v ClusterView, args: &Args, given_urls: Vec<String>, missing: Error) -> Result<Self> {
         let selector = args.member.0.trim();
         let name = args.name.clone().unwrap_or_else(|| selector.to_owned());
-        let peer_urls = if !given.is_empty() {
-            given
+        let peer_urls = if !given_urls.is_empty() {
+            given_urls
         } else if let Some(host) = view.hosting.find_host(&name)
             && let Some(urls) = &host.peer_urls
         {
@@ -257,8 +266,8 @@ impl<'v> MemberReplacement<'v> {
         Ok(MemberReplacement { old, new, name, peer_urls, unknown })
     }
 
-    fn for_listed(view: &'v ClusterView, args: &Args, given: Vec<String>, target: &'v MemberView) -> Result<Self> {
-        let peer_urls = if given.is_empty() { target.member.peer_urls.clone() } else { given };
+    fn for_listed(view: &'v ClusterView, args: &Args, given_urls: Vec<String>, target: &'v MemberView) -> Result<Self> {
+        let peer_urls = if given_urls.is_empty() { target.member.peer_urls.clone() } else { given_urls };
         let name = args.name.clone().or_else(|| find_member_name(view, target, &args.member));
         let Some(name) = name else {
             let problem = format!("is required, because {} has never started and has no name", target.member.id);
@@ -268,8 +277,8 @@ impl<'v> MemberReplacement<'v> {
         let by_id = args.member.0.trim().parse::<MemberId>().is_ok_and(|id| id == target.member.id);
         let at_urls = view.find_by_peer_urls(&peer_urls);
         // An unstarted member, or a learner that serves requests, was added as the replacement.
-        let is_replacement =
-            !target.member.has_started() || (!by_id && target.member.is_learner && target.is_serving());
+        let is_new_learner = !by_id && target.member.is_learner && target.is_serving();
+        let is_replacement = !target.member.has_started() || is_new_learner;
         let (old, new) = match at_urls {
             Some(at_urls) if at_urls.member.id == target.member.id && is_replacement => (None, Some(at_urls)),
             Some(at_urls) if at_urls.member.id == target.member.id => (Some(target), None),
@@ -415,7 +424,7 @@ impl<'v> MemberReplacement<'v> {
     }
 
     /// Finds a process that runs on the host although its member was removed. A service manager may restart it again
-    /// and again.
+    /// and again. Returns the ID in its data, or 0 if there is none.
     fn find_stray_process(&self, view: &ClusterView) -> Option<MemberId> {
         let host = &view.hosting.find_host(&self.name)?.view;
         let owner = match host.data {

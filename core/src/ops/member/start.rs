@@ -106,6 +106,7 @@ impl ClusterChange for MemberRestart {
     fn plan(view: &ClusterView, args: MemberStepArgs) -> Result<ChangePlan> {
         let target = StepTarget::select(view, &args)?;
         let is_stopped = view.process_state(&target.name) == Some(HostProcessState::Stopped);
+        // A member that has never run, or is stopped while the cluster accepts no writes, is only started.
         let id = match target.listed {
             Some(listed) if listed.member.has_started() && (view.accepts_writes() || !is_stopped) => listed.member.id,
             _ => return plan_start(Self::SPEC.name, view, &target),
@@ -205,6 +206,7 @@ fn plan_join(
         plan.refusals.push(refusal(RefusalCode::NoQuorum, message, "start the other members first"));
     }
 
+    // A host that cannot pass start settings to etcd gets a WAL with the members instead.
     if !has_own_data && view.hosting.joins_by_wal(name) {
         if let Some(member) = added {
             if !member.is_learner {
