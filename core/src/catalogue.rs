@@ -285,15 +285,26 @@ fn find_by_words(words: &[&str]) -> Option<&'static OperationSpec> {
     if is_alone && is_clear { Some(spec) } else { None }
 }
 
-/// Ranks an operation that all words fit: first real clusters, then more of the words in its name, then a shorter name.
-fn rank_by_words(spec: &OperationSpec, words: &[&str]) -> Option<(bool, usize, Reverse<usize>)> {
+/// How well an operation fits some words. The fields are compared in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct MatchRank {
+    is_for_real_clusters: bool,
+    words_in_name: usize,
+    name_length: Reverse<usize>,
+}
+
+/// Ranks an operation, if all words fit it.
+fn rank_by_words(spec: &OperationSpec, words: &[&str]) -> Option<MatchRank> {
     let name_words: Vec<&str> = spec.name.split([' ', '-']).collect();
     if !words.iter().all(|word| name_words.contains(word) || spec.search.contains(word)) {
         return None;
     }
 
-    let in_name = words.iter().filter(|word| name_words.contains(word)).count();
-    Some((spec.capability != Capability::Sandbox, in_name, Reverse(name_words.len())))
+    Some(MatchRank {
+        is_for_real_clusters: spec.capability != Capability::Sandbox,
+        words_in_name: words.iter().filter(|word| name_words.contains(word)).count(),
+        name_length: Reverse(name_words.len()),
+    })
 }
 
 /// Finds the operation whose name is almost the same.

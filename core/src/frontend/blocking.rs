@@ -383,6 +383,7 @@ impl OperationRunner {
         }
     }
 
+    /// Runs a call on one cluster, file or recording, or without any source.
     fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
         let OperationCall { entry, mut args, source, dirs, events, cancel, .. } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
@@ -410,11 +411,7 @@ impl OperationRunner {
             }
             Some(DataSource::Cluster(profile)) => {
                 let connected = self.connect_for(&entry.spec, profile, usage)?;
-                if let Some(message) = connected.profile().describe_plaintext()
-                    && self.is_new_warning(&message)
-                {
-                    events(&OperationEvent::Warning { message });
-                }
+                self.warn_of_plaintext(connected.profile(), events);
                 cluster = Some(connected);
             }
             Some(DataSource::File(given)) => file = Some(given),
@@ -445,6 +442,7 @@ impl OperationRunner {
             run_guarded(entry, &ctx, args).await
         });
 
+        // A change may complete in spite of Ctrl-C. The caller must still stop, so that is an error too.
         let is_finite_change = entry.spec.effect != OperationEffect::Reads && !entry.spec.runs_until_stopped;
         let mut error = match response {
             Ok(OperationOutput::Value(report)) if is_finite_change && cancel.is_cancelled() => {
@@ -527,6 +525,14 @@ impl OperationRunner {
         let clusters = self.clusters.lock();
         let late: BTreeSet<_> = clusters.values().flat_map(|cluster| cluster.list_late_members(span)).collect();
         late.into_iter().collect()
+    }
+
+    fn warn_of_plaintext(&self, profile: &Profile, events: &dyn Fn(&OperationEvent)) {
+        if let Some(message) = profile.describe_plaintext()
+            && self.is_new_warning(&message)
+        {
+            events(&OperationEvent::Warning { message });
+        }
     }
 
     fn is_new_warning(&self, message: &str) -> bool {

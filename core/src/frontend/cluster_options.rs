@@ -52,7 +52,11 @@ impl ClusterOptions {
                 None => continue,
             };
 
-            let has_password = (name == "user" && text.contains(':')) || (name == "endpoints" && text.contains('@'));
+            let has_password = match name {
+                "user" => text.contains(':'),
+                "endpoints" => text.contains('@'),
+                _ => false,
+            };
             if !text.is_empty() && !has_password {
                 options += &format!(" --{flag} {}", quote_argument(&text));
             }

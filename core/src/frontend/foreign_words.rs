@@ -139,15 +139,17 @@ pub fn translate_words(words: &[String]) -> Option<WordTranslation> {
         };
     }
 
-    let (_, operands) = split_words(words, None, false);
+    // Which options take a value depends on the operation, so the words are split again once it is known.
+    let operands = OptionSyntax::default().split_words(words).operands;
     if let Some(advice) = find_advice(&operands) {
         return Some(WordTranslation::Advice(advice));
     }
 
-    let (entry, length) = find_operation(&operands)?;
+    let NamedOperation { entry, word_count } = find_operation(&operands)?;
     let is_renamed = !begins_with(&operands, entry.spec.name);
-    let (options, operands) = split_words(words, Some(entry), is_renamed);
-    let mut line = TypedLine { entry, options, operands: operands.get(length..)?.to_vec(), is_same: !is_renamed };
+    let SplitWords { options, operands } =
+        OptionSyntax { entry: Some(entry), is_etcdctl: is_renamed }.split_words(words);
+    let mut line = TypedLine { entry, options, operands: operands.get(word_count..)?.to_vec(), is_same: !is_renamed };
 
     line.choose_neighbour();
     Some(match line.translate_options().and_then(|()| line.place_operands(is_renamed)) {
@@ -157,15 +159,22 @@ pub fn translate_words(words: &[String]) -> Option<WordTranslation> {
     })
 }
 
-/// Finds the operation, and the number of words that name it.
-fn find_operation(words: &[String]) -> Option<(&'static CatalogueEntry, usize)> {
+/// The operation at the beginning of a command line.
+#[derive(Clone, Copy)]
+struct NamedOperation {
+    entry: &'static CatalogueEntry,
+    /// The number of words that name it.
+    word_count: usize,
+}
+
+fn find_operation(words: &[String]) -> Option<NamedOperation> {
     let named = CATALOGUE.iter().filter(|entry| begins_with(words, entry.spec.name));
     if let Some(entry) = named.max_by_key(|entry| entry.spec.name.len()) {
-        return Some((entry, entry.spec.name.split(' ').count()));
+        return Some(NamedOperation { entry, word_count: entry.spec.name.split(' ').count() });
     }
 
     let by_first_word = suggest_for_first_words(words, 1);
-    if by_first_word.is_some_and(|(entry, _)| entry.spec.effect != OperationEffect::Reads) {
+    if by_first_word.is_some_and(|operation| operation.entry.spec.effect != OperationEffect::Reads) {
         // The next word is its target, which the suggestion must keep.
         return by_first_word;
     }
@@ -178,9 +187,10 @@ fn find_operation(words: &[String]) -> Option<(&'static CatalogueEntry, usize)> 
     if is_group { None } else { by_first_word }
 }
 
-fn suggest_for_first_words(words: &[String], length: usize) -> Option<(&'static CatalogueEntry, usize)> {
-    let spec = suggest_operation(&words.get(..length)?.join(" "))?;
-    Some((find_entry(spec.name)?, length))
+fn suggest_for_first_words(words: &[String], word_count: usize) -> Option<NamedOperation> {
+    let spec = suggest_operation(&words.get(..word_count)?.join(" "))?;
+    let entry = find_entry(spec.name)?;
+    Some(NamedOperation { entry, word_count })
 }
 
 /// Returns the short form of a flag on the command line, unless kubectl or the user's own command may have the same
@@ -214,55 +224,87 @@ fn is_option(word: &str) -> bool {
     word.len() > 1 && word.starts_with('-')
 }
 
-/// Splits words into options, as `--name` or `--name=value`, and operands. In a command of etcdctl, `--prefix` is a
-/// switch.
-fn split_words(
-    words: &[String],
-    entry: Option<&'static CatalogueEntry>,
-    is_foreign: bool,
-) -> (Vec<String>, Vec<String>) {
-    let takes_value = |option: &str| match find_option(entry, option) {
-        Some(param) => param.kind != Kind::Bool && !(is_foreign && option == "--prefix"),
-        None => {
-            let mut known = OPTIONS.iter().flat_map(|(_, options, _)| options.split(' '));
-            OUTPUT_OPTIONS.contains(&option) || known.any(|known| known.strip_suffix('=') == Some(option))
-        }
-    };
+/// Looks up an option, as `--name` or `--name=value`, in `OPTIONS`.
+fn find_meaning(operation: &str, typed: &str) -> Option<OptionMeaning> {
+    let fits = |known: &str| if known.ends_with('=') { typed.starts_with(known) } else { typed == known };
 
-    let mut options = Vec::new();
-    let mut operands = Vec::new();
-    let mut words = words.iter().peekable();
-    while let Some(word) = words.next() {
-        if matches!(word.strip_suffix("=false"), Some(switch @ ("--prefix" | "--from-key")) if !takes_value(switch)) {
-            continue;
-        }
-
-        if word == "--" {
-            operands.extend(words.by_ref().cloned());
-        } else if !is_option(word) {
-            operands.push(word.clone());
-        } else if let Some(switch) = word.strip_suffix("=true")
-            && !takes_value(switch)
-        {
-            options.push(switch.to_owned());
-        } else if let Some(value) = words.next_if(|next| takes_value(word) && !is_option(next)) {
-            options.push(format!("{word}={value}"));
-        } else if let Some((short, value)) = word.split_at_checked(2)
-            && takes_value(short)
-            && !value.is_empty()
-        {
-            options.push(format!("{short}={}", value.strip_prefix('=').unwrap_or(value)));
-        } else {
-            options.push(word.clone());
+    for (operations, options, meaning) in OPTIONS {
+        let applies = operations.is_empty() || operations.split(',').any(|name| name == operation);
+        if applies && options.split(' ').any(fits) {
+            return Some(*meaning);
         }
     }
-    (options, operands)
+    None
 }
 
+struct SplitWords {
+    /// Each as `--name` or `--name=value`.
+    options: Vec<String>,
+    operands: Vec<String>,
+}
+
+/// What decides whether the word after an option is its value or an operand.
+#[derive(Default)]
+struct OptionSyntax {
+    /// None while the operation is unknown.
+    entry: Option<&'static CatalogueEntry>,
+    /// In a command of etcdctl, `--prefix` is a switch.
+    is_etcdctl: bool,
+}
+
+impl OptionSyntax {
+    fn takes_value(&self, option: &str) -> bool {
+        if let Some(param) = find_option(self.entry, option) {
+            let is_etcdctl_switch = self.is_etcdctl && option == "--prefix";
+            return param.kind != Kind::Bool && !is_etcdctl_switch;
+        }
+
+        let mut foreign_options = OPTIONS.iter().flat_map(|(_, options, _)| options.split(' '));
+        OUTPUT_OPTIONS.contains(&option) || foreign_options.any(|known| known.strip_suffix('=') == Some(option))
+    }
+
+    fn split_words(&self, words: &[String]) -> SplitWords {
+        let mut options = Vec::new();
+        let mut operands = Vec::new();
+        let mut words = words.iter().peekable();
+        while let Some(word) = words.next() {
+            // Turning one of these switches off is the same as omitting it.
+            if let Some(switch @ ("--prefix" | "--from-key")) = word.strip_suffix("=false")
+                && !self.takes_value(switch)
+            {
+                continue;
+            }
+
+            if word == "--" {
+                operands.extend(words.by_ref().cloned());
+            } else if !is_option(word) {
+                operands.push(word.clone());
+            } else if let Some(switch) = word.strip_suffix("=true")
+                && !self.takes_value(switch)
+            {
+                options.push(switch.to_owned());
+            } else if let Some(value) = words.next_if(|next| self.takes_value(word) && !is_option(next)) {
+                options.push(format!("{word}={value}"));
+            } else if let Some((short, value)) = word.split_at_checked(2)
+                && self.takes_value(short)
+                && !value.is_empty()
+            {
+                // A short option with its value attached: -wjson or -w=json.
+                options.push(format!("{short}={}", value.strip_prefix('=').unwrap_or(value)));
+            } else {
+                options.push(word.clone());
+            }
+        }
+        SplitWords { options, operands }
+    }
+}
+
+/// A command line that is being rewritten into our syntax.
 struct TypedLine {
     entry: &'static CatalogueEntry,
     options: Vec<String>,
     operands: Vec<String>,
+    /// True while the line is an exact equivalent of the typed one, and so may run.
     is_same: bool,
 }
 
@@ -296,13 +338,7 @@ impl TypedLine {
 
     fn translate_options(&mut self) -> Result<(), &'static str> {
         for typed in std::mem::take(&mut self.options) {
-            let fits = |known: &str| known == typed || (known.ends_with('=') && typed.starts_with(known));
-            let found = OPTIONS.iter().find(|(operations, options, _)| {
-                (operations.is_empty() || operations.split(',').any(|name| name == self.entry.spec.name))
-                    && options.split(' ').any(fits)
-            });
-
-            let ours = match found.map(|(_, _, meaning)| *meaning) {
+            let ours = match find_meaning(self.entry.spec.name, &typed) {
                 None => {
                     self.options.push(typed);
                     continue;
@@ -322,10 +358,10 @@ impl TypedLine {
         Ok(())
     }
 
-    /// Turns operands into the options that take them here.
+    /// Turns operands into the options that take them here. `is_renamed` means that the operation was typed under
+    /// another name, such as `del`.
     fn place_operands(&mut self, is_renamed: bool) -> Result<(), &'static str> {
         let name = self.entry.spec.name;
-        let is_read = self.entry.spec.effect == OperationEffect::Reads;
         let is_access = |word: &String| ["read", "write", "readwrite"].contains(&word.as_str());
         if name == "role grant" && self.operands.get(1).is_some_and(is_access) {
             self.options.push(format!("--access={}", self.operands.remove(1)));
@@ -334,6 +370,15 @@ impl TypedLine {
 
         // The first operand of a role command is the role.
         let key_count = self.operands.len().saturating_sub(usize::from(name.starts_with("role ")));
+        self.attach_key_to_switch(key_count);
+        self.place_several_keys(key_count, is_renamed)?;
+        self.place_main_option(key_count, is_renamed);
+        Ok(())
+    }
+
+    /// Turns etcdctl's `KEY --prefix` into `--prefix=KEY`, and `KEY --from-key` into `--from=KEY`.
+    fn attach_key_to_switch(&mut self, key_count: usize) {
+        let is_read = self.entry.spec.effect == OperationEffect::Reads;
         for (switch, ours) in [("--prefix", "--prefix"), ("--from-key", "--from")] {
             if key_count == 1
                 && let Some(option) = self.options.iter_mut().find(|option| *option == switch)
@@ -342,8 +387,11 @@ impl TypedLine {
                 self.is_same &= is_read;
             }
         }
+    }
 
-        match name {
+    /// Translates or refuses more than one key, which is a range for etcdctl.
+    fn place_several_keys(&mut self, key_count: usize, is_renamed: bool) -> Result<(), &'static str> {
+        match self.entry.spec.name {
             // The second key of etcdctl is the exclusive end of a range, and must not be deleted.
             "delete" if is_renamed && key_count > 1 => return Err(NO_RANGES),
             "delete" if key_count > 1 && !self.has_option(&["--prefix"]) => {
@@ -360,23 +408,25 @@ impl TypedLine {
             }
             _ => {}
         }
+        Ok(())
+    }
 
+    /// Passes the remaining operands as the main option of an operation that takes no operands.
+    fn place_main_option(&mut self, key_count: usize, is_renamed: bool) {
         // Beside a key, a further operand must not become a prefix.
-        if self.operands.is_empty()
-            || self.entry.positional_params().any(|param| !is_renamed || param.kind != Kind::Closure)
-        {
-            return Ok(());
+        let takes_operands = self.entry.positional_params().any(|param| !is_renamed || param.kind != Kind::Closure);
+        if self.operands.is_empty() || takes_operands {
+            return;
         }
 
-        let option = match (name, self.entry.param_list.main_option(), key_count) {
+        let option = match (self.entry.spec.name, self.entry.param_list.main_option(), key_count) {
             ("profile show" | "profile env", _, 1) => "profile",
             ("compact", _, 1) => "revision",
             (_, Some(param), _) if key_count == 1 || matches!(param.kind, Kind::List(_)) => param.name,
-            _ => return Ok(()),
+            _ => return,
         };
         self.is_same &= option == "profile";
         self.options.insert(0, format!("--{option}={}", std::mem::take(&mut self.operands).join(",")));
-        Ok(())
     }
 
     fn into_words(self) -> Vec<String> {

@@ -106,33 +106,42 @@ impl PipedCall {
             ignored_member: None,
             backups: Vec::new(),
         };
-
-        match input {
-            PipedData::NoItem if call.open_input() == Some(PipedInput::Members) => {
-                return Err(InputRefused::NoMember { operation: entry.spec.name }.into());
-            }
-            PipedData::NoItem => {}
-            PipedData::Item(_) if call.has_null_target() => {}
-            PipedData::Bytes(bytes) => {
-                let mut bytes = BufReader::new(bytes);
-                let is_value = call.open_input() == Some(PipedInput::Value) && !is_given(&call.args, "stdin");
-                if is_value && bytes.fill_buf().map_err(InputRefused::Unreadable)?.is_empty() {
-                    return Err(InputRefused::Empty.into());
-                }
-                call.use_bytes(Box::new(bytes), dirs)?;
-            }
-            PipedData::Item(Value::Text(text)) if call.reads_bytes() || call.open_input() == Some(PipedInput::Rows) => {
-                call.use_bytes(Box::new(Cursor::new(text)), dirs)?;
-            }
-            PipedData::Item(Value::Blob(bytes)) if call.reads_bytes() || call.is_meant_as_file(&bytes) => {
-                call.use_bytes(Box::new(Cursor::new(bytes)), dirs)?;
-            }
-            PipedData::Item(item) => call.use_item(item)?,
-            PipedData::List(items) => call.use_list(items)?,
-        }
+        call.use_input(input, dirs)?;
         Ok(call)
     }
 
+    fn use_input(&mut self, input: PipedData, dirs: &CallerDirs) -> Result<()> {
+        match input {
+            PipedData::NoItem if self.open_input() == Some(PipedInput::Members) => {
+                Err(InputRefused::NoMember { operation: self.entry.spec.name }.into())
+            }
+            PipedData::NoItem => Ok(()),
+            PipedData::Bytes(bytes) => {
+                let mut bytes = BufReader::new(bytes);
+                if self.takes_value_implicitly() && bytes.fill_buf().map_err(InputRefused::Unreadable)?.is_empty() {
+                    return Err(InputRefused::Empty.into());
+                }
+                self.use_bytes(Box::new(bytes), dirs)
+            }
+            PipedData::Item(_) if self.has_null_target() => Ok(()),
+            // A text or a binary value may be the content of a file or of standard input.
+            PipedData::Item(Value::Text(text)) if self.reads_bytes() || self.open_input() == Some(PipedInput::Rows) => {
+                self.use_bytes(Box::new(Cursor::new(text)), dirs)
+            }
+            PipedData::Item(Value::Blob(bytes)) if self.reads_bytes() || self.is_meant_as_file(&bytes) => {
+                self.use_bytes(Box::new(Cursor::new(bytes)), dirs)
+            }
+            PipedData::Item(item) => self.use_item(item),
+            PipedData::List(items) => self.use_list(items),
+        }
+    }
+
+    /// Returns whether the input becomes the value of a key, although the call has no `--stdin`.
+    fn takes_value_implicitly(&self) -> bool {
+        self.open_input() == Some(PipedInput::Value) && !is_given(&self.args, "stdin")
+    }
+
+    /// Lists the targets: the parameters that the input can stand for.
     fn list_targets(&self) -> Vec<&'static Param> {
         self.entry.spec.input.map(|input| input.list_targets(self.entry)).unwrap_or_default()
     }
@@ -157,12 +166,14 @@ impl PipedCall {
 
     /// Returns whether the operation reads text or bytes itself.
     fn reads_bytes(&self) -> bool {
-        let has_secret = self.entry.all_params().any(|param| {
-            (param.kind == Kind::SecretFile || param.name == "no_password") && is_given(&self.args, param.name)
-        });
-        self.open_input() == Some(PipedInput::Value)
-            || is_given(&self.args, "stdin")
-            || (self.entry.asks_for_secret() && !has_secret)
+        self.open_input() == Some(PipedInput::Value) || is_given(&self.args, "stdin") || self.needs_secret()
+    }
+
+    /// Returns whether the operation asks for a secret that the arguments neither supply nor waive.
+    fn needs_secret(&self) -> bool {
+        let mut alternatives =
+            self.entry.all_params().filter(|param| param.kind == Kind::SecretFile || param.name == "no_password");
+        self.entry.asks_for_secret() && !alternatives.any(|param| is_given(&self.args, param.name))
     }
 
     /// Returns whether a binary value is a file, also a corrupt or empty one, and not the key or value of a loop.
@@ -201,7 +212,7 @@ impl PipedCall {
 
     fn use_bytes(&mut self, mut bytes: Box<dyn Read>, dirs: &CallerDirs) -> Result<()> {
         if self.reads_bytes() {
-            if self.open_input() == Some(PipedInput::Value) && !is_given(&self.args, "stdin") {
+            if self.takes_value_implicitly() {
                 self.args.insert("stdin", true);
             }
             self.bytes = Some(RefCell::new(bytes));
@@ -304,47 +315,15 @@ impl PipedCall {
     /// Accepts a list that the call cannot use if its items, or one of its columns, are those of an argument.
     fn check_same_items(&self, items: impl Iterator<Item = Result<Value>>) -> Result<()> {
         let named = self.list_named_items();
-        if named.is_empty() {
-            return Err(self.refuse_input("list", self.given_target()));
+        if !named.is_empty() && repeats_argument(items, &named)? {
+            return Ok(());
         }
-
-        // The items themselves count as a column without a name.
-        let mut columns: Option<BTreeMap<Option<String>, BTreeSet<Vec<u8>>>> = None;
-        for item in items {
-            let item = item?;
-            let names = item.as_record().into_iter().flat_map(Record::iter).map(|(name, _)| Some(name.to_owned()));
-            let columns =
-                columns.get_or_insert_with(|| names.chain([None]).map(|name| (name, BTreeSet::new())).collect());
-
-            // A column remains a candidate while each of its cells is an item of an argument.
-            columns.retain(|name, seen| {
-                let cell = match name {
-                    Some(name) => item.as_record().and_then(|row| row.get(name)),
-                    None => Some(&item),
-                };
-                let Some(cell) = cell.map(identify_item) else { return false };
-
-                let is_named = named.iter().any(|items| items.contains(&cell));
-                if is_named {
-                    seen.insert(cell);
-                }
-                is_named
-            });
-            if columns.is_empty() {
-                break;
-            }
-        }
-
-        let is_same = match columns {
-            Some(columns) => columns.values().any(|column| named.contains(column)),
-            None => named.contains(&BTreeSet::new()),
-        };
-        if is_same { Ok(()) } else { Err(self.refuse_input("list", self.given_target())) }
+        Err(self.refuse_input("list", self.given_target()))
     }
 
     /// Returns the items of each argument that a list may repeat, and those of all positional ones together. If the
     /// call names a target, only that counts. A prefix stands for other keys than itself.
-    fn list_named_items(&self) -> Vec<BTreeSet<Vec<u8>>> {
+    fn list_named_items(&self) -> Vec<ItemSet> {
         let mut target = self.given_target();
         if target.is_none() && is_given(&self.args, "prefix") {
             target = Some("prefix");
@@ -413,7 +392,8 @@ impl PipedCall {
             _ => false,
         };
 
-        if is_true("found") || (is_true("similar") && !is_profile) {
+        let is_misspelled = is_true("similar") && !is_profile;
+        if is_true("found") || is_misspelled {
             return self.set_members(vec![member]);
         }
         if self.takes_members() {
@@ -489,7 +469,54 @@ impl PipedCall {
     }
 }
 
-fn identify_items(value: &Value) -> BTreeSet<Vec<u8>> {
+/// The items of an argument or a column, as `identify_item` returns them.
+type ItemSet = BTreeSet<Vec<u8>>;
+
+/// A column of a piped list that may repeat an argument.
+struct CandidateColumn {
+    /// None for the items themselves.
+    name: Option<String>,
+    cells: ItemSet,
+}
+
+impl CandidateColumn {
+    /// Adds the cell of an item. Returns false if no argument has that cell, which rules the column out.
+    fn add_cell(&mut self, item: &Value, arguments: &[ItemSet]) -> bool {
+        let cell = match &self.name {
+            Some(name) => item.as_record().and_then(|row| row.get(name)),
+            None => Some(item),
+        };
+        let Some(cell) = cell.map(identify_item) else { return false };
+        if !arguments.iter().any(|items| items.contains(&cell)) {
+            return false;
+        }
+
+        self.cells.insert(cell);
+        true
+    }
+}
+
+/// Returns whether a list, or one of its columns, has exactly the items of one argument. The list may never end, so it
+/// is read only while that is still possible.
+fn repeats_argument(mut items: impl Iterator<Item = Result<Value>>, arguments: &[ItemSet]) -> Result<bool> {
+    let Some(first) = items.next().transpose()? else { return Ok(arguments.contains(&ItemSet::new())) };
+
+    let mut candidates = vec![CandidateColumn { name: None, cells: ItemSet::new() }];
+    for (name, _) in first.as_record().into_iter().flat_map(Record::iter) {
+        candidates.push(CandidateColumn { name: Some(name.to_owned()), cells: ItemSet::new() });
+    }
+
+    for item in std::iter::once(Ok(first)).chain(items) {
+        let item = item?;
+        candidates.retain_mut(|column| column.add_cell(&item, arguments));
+        if candidates.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(candidates.iter().any(|column| arguments.contains(&column.cells)))
+}
+
+fn identify_items(value: &Value) -> ItemSet {
     match value {
         Value::List(items) => items.iter().map(identify_item).collect(),
         item => BTreeSet::from([identify_item(item)]),

@@ -45,61 +45,52 @@ impl StandardStreams {
                     continue;
                 }
 
-                let refuse = |problem: &str| Err(BadArgument::invalid(name, problem, "pass a path").into());
-                match (entry.spec.name, name) {
-                    // A single path is the file.
-                    ("backup extract", "folder" | "file") if name == "file" || given.get("file").is_none() => {
-                        streams.writes_output = true;
-                        given.insert(name, "/dev/stdout");
-                        continue;
-                    }
-                    (_, "dir" | "folder" | "backups" | "data_dir" | "data_dirs" | "wal_dir") => {
-                        return refuse("must be a directory, but - means standard input or output");
-                    }
-                    ("member replace" | "space recover", "snapshot") => {
-                        return refuse(
-                            "must be a file, not -: it is the safety snapshot that is saved before the change",
-                        );
-                    }
-                    ("report", "path") | ("data-dir repair", "file") => return refuse("cannot be standard output"),
-                    ("snapshot save", "path") => {
-                        streams.writes_output = true;
-                        given.insert(name, "/dev/stdout");
-                        continue;
-                    }
-                    _ => {}
+                if means_output(entry.spec.name, name, given)? {
+                    streams.writes_output = true;
+                    given.insert(name, "/dev/stdout");
+                } else if is_input_taken {
+                    let problem = "cannot be standard input, because another argument already reads standard input";
+                    return Err(require_path(name, problem).into());
+                } else {
+                    streams.redirect_input(entry.spec.name, name, given, dirs, input)?;
+                    is_input_taken = true;
                 }
-
-                // For every other parameter, `-` means standard input.
-                if is_input_taken {
-                    return refuse("cannot be standard input, because another argument already reads standard input");
-                }
-                match (entry.spec.name, name) {
-                    // Values and passwords must not be written to disk.
-                    ("put" | "delete", "file") => {
-                        given.remove(name);
-                        given.insert("stdin", true);
-                    }
-                    (_, "new_password_file") if given.get("no_password").is_some() => {
-                        return Err(BadArgument::invalid(
-                            name,
-                            "cannot be combined with `--no-password`",
-                            "pass only one of the two options",
-                        )
-                        .into());
-                    }
-                    (_, "new_password_file") => drop(given.remove(name)),
-                    (_, "password_file") => {
-                        given.remove(name);
-                        given.insert("password", read_password(input)?);
-                    }
-                    _ => given.insert(name, streams.copy_input(dirs, input)?),
-                }
-                is_input_taken = true;
             }
         }
 
         Ok(streams)
+    }
+
+    /// Replaces an argument that is `-`, so that the operation gets the content of standard input.
+    fn redirect_input(
+        &mut self,
+        operation: &str,
+        name: &'static str,
+        given: &mut Record,
+        dirs: &CallerDirs,
+        input: &mut dyn Read,
+    ) -> Result<()> {
+        match (operation, name) {
+            // Values and passwords must not be written to disk.
+            ("put" | "delete", "file") => {
+                given.remove(name);
+                given.insert("stdin", true);
+            }
+            (_, "new_password_file") => {
+                if given.get("no_password").is_some() {
+                    let help = "pass only one of the two options";
+                    return Err(BadArgument::invalid(name, "cannot be combined with `--no-password`", help).into());
+                }
+                // Without a file, the operation reads the password itself.
+                given.remove(name);
+            }
+            (_, "password_file") => {
+                given.remove(name);
+                given.insert("password", read_password(input)?);
+            }
+            _ => given.insert(name, self.copy_input(dirs, input)?),
+        }
+        Ok(())
     }
 
     pub(crate) fn copy_input(&mut self, dirs: &CallerDirs, input: &mut dyn Read) -> Result<String> {
@@ -136,6 +127,27 @@ impl StandardStreams {
             other => other,
         }
     }
+}
+
+/// Returns whether `-` as this argument means standard output, and not standard input. Fails if it can mean neither.
+fn means_output(operation: &str, name: &str, given: &Record) -> Result<bool, BadArgument> {
+    match (operation, name) {
+        ("backup extract", "file") | ("snapshot save", "path") => Ok(true),
+        // A single path is the file.
+        ("backup extract", "folder") if given.get("file").is_none() => Ok(true),
+        (_, "dir" | "folder" | "backups" | "data_dir" | "data_dirs" | "wal_dir") => {
+            Err(require_path(name, "must be a directory, but - means standard input or output"))
+        }
+        ("member replace" | "space recover", "snapshot") => {
+            Err(require_path(name, "must be a file, not -: it is the safety snapshot that is saved before the change"))
+        }
+        ("report", "path") | ("data-dir repair", "file") => Err(require_path(name, "cannot be standard output")),
+        _ => Ok(false),
+    }
+}
+
+fn require_path(name: &str, problem: &str) -> BadArgument {
+    BadArgument::invalid(name, problem, "pass a path")
 }
 
 fn read_password(input: &mut dyn Read) -> Result<String> {

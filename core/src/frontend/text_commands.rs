@@ -28,18 +28,28 @@ pub struct CommandArgument {
     pub value: Value,
 }
 
-/// A parameter, and whether it selects the cluster or file.
-type KnownParam = (&'static Param, bool);
+#[derive(Clone, Copy)]
+struct KnownParam {
+    param: &'static Param,
+    /// As in [`CommandArgument`].
+    selects_source: bool,
+}
+
+impl KnownParam {
+    fn with_value(self, value: Value) -> CommandArgument {
+        CommandArgument { param: self.param, selects_source: self.selects_source, value }
+    }
+}
 
 impl<'e> TextCommand<'e> {
     pub fn from_example(entry: &'e CatalogueEntry, example: &OperationExample) -> Self {
         // An operation and the connection may have parameters of the same name, so each value is used once.
         let mut samples = example.args.to_vec();
         let mut arguments = Vec::new();
-        for (param, selects_source) in list_params(entry) {
-            if let Some(at) = samples.iter().position(|(name, _)| *name == param.name) {
+        for known in list_params(entry) {
+            if let Some(at) = samples.iter().position(|(name, _)| *name == known.param.name) {
                 let (_, sample) = samples.remove(at);
-                arguments.push(CommandArgument { param, selects_source, value: convert_sample(sample) });
+                arguments.push(known.with_value(convert_sample(sample)));
             }
         }
 
@@ -94,45 +104,48 @@ fn begins_with_name(words: &[String], name: &str) -> bool {
 
 /// Returns the parameters of a command: those of the operation, then those that select the cluster or file.
 fn list_params(entry: &CatalogueEntry) -> Vec<KnownParam> {
-    let source = entry.spec.source_params().map(|param| (param, true));
-    entry.all_params().map(|param| (param, false)).chain(source).collect()
+    let own = entry.all_params().map(|param| KnownParam { param, selects_source: false });
+    let source = entry.spec.source_params().map(|param| KnownParam { param, selects_source: true });
+    own.chain(source).collect()
 }
 
 /// Returns the options of all commands.
 fn list_options() -> Vec<KnownParam> {
-    let own = CATALOGUE.iter().flat_map(|entry| entry.all_params()).map(|param| (param, false));
-    let source = list_source_params().map(|param| (param, true));
-    own.chain(source).filter(|(param, _)| !param.positional).collect()
+    let own =
+        CATALOGUE.iter().flat_map(|entry| entry.all_params()).map(|param| KnownParam { param, selects_source: false });
+    let source = list_source_params().map(|param| KnownParam { param, selects_source: true });
+    own.chain(source).filter(|known| !known.param.positional).collect()
 }
 
 /// Parses the words after the name of a command. Returns none if one of them does not fit the parameters.
 fn parse_arguments(words: &[String], params: &[KnownParam]) -> Option<Vec<CommandArgument>> {
-    let mut positional = params.iter().filter(|(param, _)| param.positional);
+    let mut positional = params.iter().filter(|known| known.param.positional);
     let mut arguments = Vec::new();
     let mut words = words.iter().peekable();
 
     while let Some(word) = words.next() {
-        let ((param, selects_source), value) = match word.strip_prefix("--") {
+        let argument = match word.strip_prefix("--") {
             None => {
                 let known = *positional.next()?;
-                (known, parse_value(known.0.kind, word))
+                known.with_value(parse_value(known.param.kind, word))
             }
+            // All words after `--` are the command of another program.
             Some("") => {
-                let known = *positional.next().filter(|(param, _)| param.kind == Kind::List(&Kind::Word))?;
-                (known, Value::List(words.by_ref().map(|word| Value::from(word.as_str())).collect()))
+                let known = *positional.next().filter(|known| known.param.kind == Kind::List(&Kind::Word))?;
+                known.with_value(Value::List(words.by_ref().map(|word| Value::from(word.as_str())).collect()))
             }
             Some(option) => {
                 let known = find_option(&option.replace('-', "_"), params)?;
-                let value = match (known.0.kind, words.next_if(|next| !next.starts_with("--"))) {
+                let value = match (known.param.kind, words.next_if(|next| !next.starts_with("--"))) {
                     (Kind::Bool, None) => Value::Bool(true),
                     (Kind::Bool, Some(_)) => return None,
                     (_, None) => Value::Null,
                     (kind, Some(text)) => parse_value(kind, text),
                 };
-                (known, value)
+                known.with_value(value)
             }
         };
-        arguments.push(CommandArgument { param, selects_source, value });
+        arguments.push(argument);
     }
     Some(arguments)
 }
@@ -140,8 +153,8 @@ fn parse_arguments(words: &[String], params: &[KnownParam]) -> Option<Vec<Comman
 /// Finds an option by its name. Options of several commands may share it, and then one with a value is preferred to a
 /// switch.
 fn find_option(name: &str, params: &[KnownParam]) -> Option<KnownParam> {
-    let named = || params.iter().filter(|(param, _)| !param.positional && param.name == name);
-    named().find(|(param, _)| param.kind != Kind::Bool).or_else(|| named().next()).copied()
+    let named = || params.iter().filter(|known| !known.param.positional && known.param.name == name);
+    named().find(|known| known.param.kind != Kind::Bool).or_else(|| named().next()).copied()
 }
 
 /// Parses a word of a command line as far as languages write it differently. A placeholder such as `MEMBER` is text.

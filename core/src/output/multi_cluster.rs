@@ -110,6 +110,7 @@ fn find_text(row: &Record, name: &str) -> Option<String> {
 
 /// Returns the shape of the result, for one or multiple clusters.
 pub fn choose_shape(entry: &CatalogueEntry, is_multi_cluster: bool) -> ReportShape {
+    // A shape needs static columns, so those of each operation are built and leaked once.
     static BUILT: Mutex<BTreeMap<&str, &[Column]>> = Mutex::new(BTreeMap::new());
 
     if !is_multi_cluster || entry.spec.multi_cluster.is_none() {
@@ -120,11 +121,22 @@ pub fn choose_shape(entry: &CatalogueEntry, is_multi_cluster: bool) -> ReportSha
     ReportShape::Table(built.entry(entry.spec.name).or_insert_with(|| build_columns(entry.shape.columns()).leak()))
 }
 
+/// Puts the name and state of the cluster before an operation's own columns, and its error after them.
 fn build_columns(own: &[Column]) -> Vec<Column> {
-    let (first, last): (Vec<Column>, Vec<Column>) = ClusterColumns::COLUMNS.iter().partition(|column| !column.optional);
-    let last = last.into_iter().filter(|added| own.iter().all(|column| column.name != added.name));
-    let own = own.iter().filter(|column| column.name != CLUSTER).map(|column| Column { optional: true, ..*column });
-    first.into_iter().chain(own).chain(last).collect()
+    let (mut columns, error_columns): (Vec<Column>, Vec<Column>) =
+        ClusterColumns::COLUMNS.iter().partition(|column| !column.optional);
+
+    // The row of a cluster without a result has null in these.
+    for column in own.iter().filter(|column| column.name != CLUSTER) {
+        columns.push(Column { optional: true, ..*column });
+    }
+
+    for added in error_columns {
+        if own.iter().all(|column| column.name != added.name) {
+            columns.push(added);
+        }
+    }
+    columns
 }
 
 /// Joins the results to one table. Every cluster has at least one row.
@@ -179,10 +191,18 @@ fn restore_result(entry: &CatalogueEntry, name: String, rows: &[&Record]) -> Opt
 
 /// Returns a row in the operation's own columns, unless it only stands for its cluster.
 fn restore_row(entry: &CatalogueEntry, row: &Record) -> Option<Value> {
-    let cells = entry.shape.columns().iter().filter_map(|column| Some((column.name, row.get(column.name)?.clone())));
-    let own: Record = cells.collect();
+    let mut cells = Vec::new();
+    for column in entry.shape.columns() {
+        if let Some(cell) = row.get(column.name) {
+            cells.push((column.name, cell.clone()));
+        }
+    }
+    let own: Record = cells.into_iter().collect();
 
-    let is_own = |name: &str| name != CLUSTER && (name != ERROR || find_cell(row, ERROR_CODE).is_none());
+    // An operation may have columns of these names too, which `join_clusters` has overwritten.
+    let has_failed = find_cell(row, ERROR_CODE).is_some();
+    let overwritten: &[&str] = if has_failed { &[CLUSTER, ERROR] } else { &[CLUSTER] };
+    let is_own = |name: &str| !overwritten.contains(&name);
     let has_content = own.iter().any(|(name, cell)| is_own(name) && *cell != Value::Null);
     if has_content { Some(Value::Record(own)) } else { None }
 }

@@ -62,6 +62,7 @@ type ClusterOutcome = (ClusterResult, Option<Error>);
 
 enum ThreadMessage {
     Event(OperationEvent),
+    /// The position of a cluster in the selection, and its outcome.
     Done(usize, Box<ClusterOutcome>),
 }
 
@@ -103,13 +104,11 @@ pub(super) fn run_on_multiple_clusters(
     }
 
     let (results, errors): (Vec<_>, Vec<_>) = outcomes.into_iter().unzip();
-    let is_argument = |error: &Error| {
-        error.code() == codes::INVALID_ARGUMENT && error.argument_name().is_some_and(|name| args.get(name).is_some())
-    };
-    let is_misused = errors.iter().all(|error| error.as_ref().is_some_and(is_argument));
+    let is_misused = errors.iter().all(|error| error.as_ref().is_some_and(|error| rejects_argument(error, args)));
     let table = join_clusters(entry, &results);
 
-    let first_failure = results.iter().zip(errors).find_map(|(result, error)| Some((result, error?)));
+    // A failure is only a row of the table, unless all clusters reject an argument, or it has stopped a change.
+    let first_failure = results.iter().zip(errors).find_map(|(result, error)| error.map(|error| (result, error)));
     if let Some((failed, source)) = first_failure {
         if is_misused {
             return Err(source);
@@ -128,6 +127,11 @@ pub(super) fn run_on_multiple_clusters(
     warn_of_shared_ids(selected, dirs, *events);
     events(&OperationEvent::ClusterCount { message: summarize_clusters(&results) });
     Ok(OperationOutput::Value(table))
+}
+
+/// Returns whether an error is about an argument that the caller has passed.
+fn rejects_argument(error: &Error, args: &Record) -> bool {
+    error.code() == codes::INVALID_ARGUMENT && error.argument_name().is_some_and(|name| args.get(name).is_some())
 }
 
 impl SharedCall<'_> {
@@ -151,6 +155,8 @@ impl SharedCall<'_> {
         outcomes
     }
 
+    /// Starts a thread for each cluster as capacity allows. `events` cannot be shared with them, so this thread
+    /// passes their events on.
     fn run_at_once(&self, selected: &[SelectedProfile], events: &dyn Fn(&OperationEvent)) -> Vec<ClusterOutcome> {
         let (sender, receiver) = mpsc::channel();
         let mut waiting = selected.iter().enumerate();
@@ -166,11 +172,7 @@ impl SharedCall<'_> {
                     && let Some((number, target)) = waiting.next()
                 {
                     let sender = sender.clone();
-                    let work = move || {
-                        let outcome =
-                            self.run_one(target, &|event| drop(sender.send(ThreadMessage::Event(event.clone()))));
-                        drop(sender.send(ThreadMessage::Done(number, Box::new(outcome))));
-                    };
+                    let work = move || self.run_and_send(number, target, &sender);
                     if let Err(error) = std::thread::Builder::new().stack_size(STACK_SIZE).spawn_scoped(threads, work) {
                         done.insert(number, self.assess_response(target, Err(Error::internal(error))));
                     } else {
@@ -201,6 +203,12 @@ impl SharedCall<'_> {
         });
 
         done.into_values().collect()
+    }
+
+    /// The work of one thread of `run_at_once`.
+    fn run_and_send(&self, number: usize, target: &SelectedProfile, sender: &mpsc::Sender<ThreadMessage>) {
+        let outcome = self.run_one(target, &|event| drop(sender.send(ThreadMessage::Event(event.clone()))));
+        drop(sender.send(ThreadMessage::Done(number, Box::new(outcome))));
     }
 
     fn run_one(&self, target: &SelectedProfile, events: &dyn Fn(&OperationEvent)) -> ClusterOutcome {

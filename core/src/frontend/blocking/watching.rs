@@ -34,6 +34,7 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
     let mut last_result = Err(CallInterrupted.into());
     let mut last_screen = None;
     loop {
+        // Events are held back, because other output would break the redrawing.
         let kept = ScreenEvents::default();
         let warnings = RefCell::new(Vec::new());
         let result = runner.run_call(OperationCall {
@@ -64,6 +65,7 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
                 let failure = ResultScreen::new(format!("error: {}", error.to_single_line())).with_next(error.help());
                 style.format_screen(&failure, &Value::Null, &[])
             }
+            // Another attempt would not mend an invalid argument.
             _ => return result,
         };
 
@@ -77,6 +79,7 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
         }
     }
 
+    // The last frame is erased, because the front end shows the last result as that of any other call.
     (terminal.write)(&drawn.replace("", (terminal.measure)()));
     if let Some(screen) = last_screen {
         (call.events)(&OperationEvent::Screen(screen));

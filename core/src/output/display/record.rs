@@ -22,19 +22,20 @@ pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: Te
 
     let mut fields = Vec::new();
     let mut tables = Vec::new();
-    let mut is_last_empty = true;
+    let mut is_previous_empty = true;
     for column in columns.iter().filter(|column| column.name != SUMMARY) {
         let value = record.get(&column.name).filter(|value| !is_empty(value));
         let is_shown = match column.role() {
             ColumnRole::Detail => continue,
-            ColumnRole::Fallback => is_last_empty,
+            // Such a column stands in for the one before it.
+            ColumnRole::Fallback => is_previous_empty,
             ColumnRole::Verdict => {
                 let is_in_summary = matches!(value, Some(Value::Bool(_))) || value == Some(&"done".into());
                 summary.is_none() || !is_in_summary
             }
             ColumnRole::Plain | ColumnRole::Exact => true,
         };
-        is_last_empty = value.is_none();
+        is_previous_empty = value.is_none();
 
         if is_shown && let Some(value) = value {
             if has_rows(value) {

@@ -126,10 +126,14 @@ fn list_results(result: &ClusterResult) -> Vec<Value> {
     rows.into_iter().map(Value::Record).collect()
 }
 
-fn list_findings<'r>(entry: &CatalogueEntry, result: &'r ClusterResult, is_table: bool) -> Vec<SingleFinding<'r>> {
+fn list_findings<'r>(
+    entry: &CatalogueEntry,
+    result: &'r ClusterResult,
+    has_only_findings: bool,
+) -> Vec<SingleFinding<'r>> {
     let columns = entry.shape.columns();
     let mut findings = Vec::new();
-    if is_table {
+    if has_only_findings {
         findings.extend(list_rows(&result.value).filter_map(|row| read_finding(result, columns, row)));
     }
 
@@ -156,7 +160,7 @@ fn list_findings<'r>(entry: &CatalogueEntry, result: &'r ClusterResult, is_table
         });
     } else if result.state == ClusterState::Skipped {
         findings.push(about_cluster(FindingState::Skipped));
-    } else if result.state == ClusterState::Fine && is_table {
+    } else if result.state == ClusterState::Fine && has_only_findings {
         findings.push(about_cluster(FindingState::Fine));
     }
     findings
@@ -205,11 +209,6 @@ fn join_equal(equal: &[SingleFinding<'_>]) -> Option<JoinedFinding> {
     let is_alone = by_cluster.len() == 1;
 
     let example = name_cluster(std::slice::from_ref(first))?;
-    // The message of one cluster must not be mistaken for that of all.
-    let mark_example = |read: for<'f> fn(&'f SingleFinding<'_>) -> Option<&'f str>| {
-        let is_same = equal.iter().all(|finding| read(finding) == read(first));
-        read(first).map(|text| if is_same { text.to_owned() } else { format!("for example, {example}: {text}") })
-    };
 
     Some(JoinedFinding {
         cluster: if is_alone { first.cluster.to_owned() } else { format!("{} clusters", by_cluster.len()) },
@@ -217,9 +216,16 @@ fn join_equal(equal: &[SingleFinding<'_>]) -> Option<JoinedFinding> {
         code: first.code.clone(),
         member: if is_alone { list_members(equal) } else { None },
         clusters: if is_alone { None } else { Some(by_cluster.into_iter().filter_map(name_cluster).join(", ")) },
-        message: mark_example(|finding| finding.message),
-        remedy: mark_example(|finding| finding.remedy),
+        message: choose_text(equal.iter().map(|finding| finding.message), &example),
+        remedy: choose_text(equal.iter().map(|finding| finding.remedy), &example),
     })
+}
+
+/// Returns the first text. If the others differ, it names its cluster, so that it is not mistaken for that of all.
+fn choose_text<'t>(mut texts: impl Iterator<Item = Option<&'t str>>, example: &str) -> Option<String> {
+    let text = texts.next().flatten()?;
+    let is_shared = texts.all(|other| other == Some(text));
+    Some(if is_shared { text.to_owned() } else { format!("for example, {example}: {text}") })
 }
 
 fn list_members(findings: &[SingleFinding<'_>]) -> Option<String> {
