@@ -238,13 +238,10 @@ impl DatabaseFile {
     /// # Errors
     /// No key matches; the file is corrupt, too large, or has several databases; or the disk is full.
     pub fn unwrap_content(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
-        let is_corruption = |error: &Error| {
-            ![codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, codes::DISK_FULL, CallInterrupted::CODE]
-                .contains(&error.code())
-        };
-
         self.clone().read_wrapped(identities, directory, control).inspect_err(|error| {
-            if is_corruption(error) {
+            let other_causes =
+                [codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, codes::DISK_FULL, CallInterrupted::CODE];
+            if !other_causes.contains(&error.code()) {
                 self.mark_corrupt();
             }
         })
@@ -402,19 +399,11 @@ impl LocalFile {
         LocalFile { path, file, kind, unnamed_in: None, key: None, is_corrupt: AtomicBool::default() }
     }
 
-    /// Creates a temporary file, if possible without a name. Removes the files with names that killed processes left.
+    /// Creates a temporary file, if possible without a name.
     fn create_in(directory: &Path) -> Result<Self> {
         let failed = |source| FileWriteError::from_io("create", directory, source);
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
-
-        for leftover in std::fs::read_dir(directory).map_err(failed)?.flatten().map(|entry| entry.path()) {
-            let is_ours = leftover.file_name().and_then(|name| name.to_str()).is_some_and(is_random_suffix);
-            // A file is locked before its first byte is written.
-            let was_locked = leftover.metadata().is_ok_and(|meta| meta.len() > 0) || is_abandoned(&leftover);
-            if is_ours && was_locked && File::open(&leftover).is_ok_and(|file| file.try_lock().is_ok()) {
-                let _ = std::fs::remove_file(leftover);
-            }
-        }
+        Self::remove_leftovers(directory).map_err(failed)?;
 
         #[cfg(target_os = "linux")]
         if let Some(unnamed) = Self::create_unnamed(directory) {
@@ -422,6 +411,19 @@ impl LocalFile {
         }
 
         Ok(Self::create_named(directory).map_err(failed)?)
+    }
+
+    /// Removes the files with names that killed processes left.
+    fn remove_leftovers(directory: &Path) -> io::Result<()> {
+        for leftover in std::fs::read_dir(directory)?.flatten().map(|entry| entry.path()) {
+            let is_ours = leftover.file_name().and_then(|name| name.to_str()).is_some_and(is_random_suffix);
+            // A file is locked before its first byte is written.
+            let was_locked = leftover.metadata().is_ok_and(|meta| meta.len() > 0) || is_abandoned(&leftover);
+            if is_ours && was_locked && File::open(&leftover).is_ok_and(|file| file.try_lock().is_ok()) {
+                let _ = std::fs::remove_file(leftover);
+            }
+        }
+        Ok(())
     }
 
     fn create_named(directory: &Path) -> std::io::Result<Self> {

@@ -65,14 +65,15 @@ pub fn compare_stores(
     options: &DiffOptions,
     take: impl FnMut(KeyDifference) -> bool,
 ) -> Result<DiffResult> {
-    compare_stores_with(a, b, options, (CANDIDATE_BYTES, KEY_BYTES), take)
+    compare_stores_with(a, b, options, CANDIDATE_BYTES, KEY_BYTES, take)
 }
 
 fn compare_stores_with(
     a: &BoltFile,
     b: &BoltFile,
     options: &DiffOptions,
-    (candidate_bytes, key_bytes): (usize, usize),
+    candidate_bytes: usize,
+    key_bytes: usize,
     mut take: impl FnMut(KeyDifference) -> bool,
 ) -> Result<DiffResult> {
     let mut sides = [
@@ -80,6 +81,7 @@ fn compare_stores_with(
         ComparedStore::open_at_revision(b, options.revision_b)?,
     ];
 
+    // The rows show which keys may differ. Only those keys are then sorted and compared.
     let candidates = CandidateKeys::new(candidate_bytes);
     let (history, candidates) = run_with_read_ahead(a, |first| {
         run_with_read_ahead(b, |second| compare_rows(&mut sides, [first, second], &options.prefix, candidates))
@@ -99,26 +101,25 @@ fn compare_stores_with(
             KeyView::with_filter(side.image, wanted, Some(&may_differ), key_bytes)
         });
 
-        let mut comparer = KeyComparer::new(first?.into_keys());
-        let mut emit = |difference: KeyDifference| {
+        compare_keys(first?, second?, |difference| {
             summary.add_difference(&difference);
             take(difference)
-        };
-
-        let mut continues = true;
-        for item in second?.into_keys() {
-            continues = comparer.add_key(item?, &mut emit)?;
-            if !continues {
-                break;
-            }
-        }
-        if continues {
-            comparer.finish(&mut emit)?;
-        }
+        })?;
     }
 
     let [a, b] = sides.map(|side| side.span);
     Ok(DiffResult { a, b, history, summary: summary.finish() })
+}
+
+/// Passes the differences between two views to `emit`, until it returns `false`.
+fn compare_keys(first: KeyView<'_>, second: KeyView<'_>, mut emit: impl FnMut(KeyDifference) -> bool) -> Result<()> {
+    let mut comparer = KeyComparer::new(first.into_keys());
+    for key in second.into_keys() {
+        if !comparer.add_key(key?, &mut emit)? {
+            return Ok(());
+        }
+    }
+    comparer.finish(emit)
 }
 
 /// A file at a revision.
@@ -266,9 +267,7 @@ fn compare_rows(
     candidates: CandidateKeys,
 ) -> Result<(HistoryComparison, CandidateKeys)> {
     let [a, b] = sides;
-    let compacted = [a.span.compacted_revision(), b.span.compacted_revision()];
-    let finished = [a.span.finished, b.span.finished];
-    let mut comparer = RowComparer { history: HistoryComparison::default(), compacted, finished, prefix, candidates };
+    let mut comparer = RowComparer { history: HistoryComparison::default(), prefix, candidates };
 
     let mut store_a = KeyStore::open(a.image)?;
     let mut store_b = KeyStore::open(b.image)?;
@@ -290,11 +289,13 @@ fn compare_rows(
             Ordering::Equal => comparer.compare_pair(row_a.as_ref(), row_b.as_ref())?,
             Ordering::Less => {
                 let reach = known_revision(row_b.as_ref(), &b.span, upto_b);
-                comparer.history.a = comparer.count_unmatched(comparer.history.a, row_a.as_ref(), 1, reach)?;
+                comparer.history.a =
+                    comparer.count_unmatched(comparer.history.a, row_a.as_ref(), &a.span, &b.span, reach)?;
             }
             Ordering::Greater => {
                 let reach = known_revision(row_a.as_ref(), &a.span, upto_a);
-                comparer.history.b = comparer.count_unmatched(comparer.history.b, row_b.as_ref(), 0, reach)?;
+                comparer.history.b =
+                    comparer.count_unmatched(comparer.history.b, row_b.as_ref(), &b.span, &a.span, reach)?;
             }
         }
 
@@ -327,8 +328,6 @@ fn known_revision(row: Option<&StoreRow<'_>>, span: &StoreRevisionRange, upto: i
 
 struct RowComparer<'p> {
     history: HistoryComparison,
-    compacted: [Option<i64>; 2],
-    finished: [Option<i64>; 2],
     prefix: &'p [u8],
     candidates: CandidateKeys,
 }
@@ -349,25 +348,26 @@ impl RowComparer<'_> {
         self.add_candidate(other)
     }
 
-    /// Counts a row that the other store lacks. `other` is the index of that store, and `reach` its last known
-    /// revision.
+    /// Counts a row that the other store lacks. `reach` is the last known revision of that store.
     fn count_unmatched(
         &mut self,
         mut unmatched: UnmatchedRows,
         row: Option<&StoreRow<'_>>,
-        other: usize,
+        own_span: &StoreRevisionRange,
+        other_span: &StoreRevisionRange,
         reach: i64,
     ) -> Result<UnmatchedRows> {
         let Some(row) = row else { return Ok(unmatched) };
         let main = row.change.rev.main;
         unmatched.rows += 1;
 
-        let compacted = self.compacted.get(other).copied().flatten();
+        let compacted = other_span.compacted_revision();
         let is_compacted_there = compacted.is_some_and(|compacted| main <= compacted);
         // If this store is compacted as far, the row is the newest one of a key that existed then, and the other store
         // would have it too. Tombstones are an exception, because some servers keep them.
-        let own_compacted = self.finished.get(1 - other).copied().flatten();
-        if is_compacted_there && (row.change.is_tombstone || own_compacted < compacted) {
+        let is_compacted_as_far = own_span.finished >= compacted;
+        let may_be_removed = row.change.is_tombstone || !is_compacted_as_far;
+        if is_compacted_there && may_be_removed {
             unmatched.compacted += 1;
         } else if is_compacted_there {
             // The other store had the row, and changed the key later, up to its compacted revision.
@@ -405,6 +405,7 @@ impl CandidateKeys {
         CandidateKeys { hasher: RandomState::new(), bits: vec![0; bytes.max(1)], is_empty: true }
     }
 
+    /// Returns the index of the byte with the bit of a key, and the mask of that bit.
     fn locate_bit(&self, key: &[u8]) -> (usize, u8) {
         let hash = self.hasher.hash_one(key);
         (usize::try_from(hash / 8 % self.bits.len() as u64).unwrap_or(0), 1 << (hash % 8))

@@ -50,15 +50,29 @@ pub enum HistoryMatch {
     SameRows,
 }
 
-/// Identifies a key together with its creation. The hash is short, so that it says little about the name.
-fn hash_creation(pair: &StoredKeyValue<'_>) -> (i64, u32) {
-    (pair.created, crc32c::crc32c(pair.key) >> 16)
+/// Identifies a key together with its creation. Older keys sort first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct KeyCreation {
+    revision: i64,
+    /// It is short, so that it says little about the name.
+    name_hash: u32,
+}
+
+/// The oldest keys of a store.
+#[derive(Default)]
+struct OldestKeys {
+    keys: BTreeSet<KeyCreation>,
+    /// The store had no other key that was created before this revision.
+    complete_before: i64,
+}
+
+fn hash_creation(pair: &StoredKeyValue<'_>) -> KeyCreation {
+    KeyCreation { revision: pair.created, name_hash: crc32c::crc32c(pair.key) >> 16 }
 }
 
 /// Adds a key to the oldest ones, if it is among them.
-fn track_oldest_key(oldest: &mut BTreeSet<(i64, u32)>, pair: &StoredKeyValue<'_>) {
-    let is_among_oldest =
-        oldest.len() < OLDEST_KEYS || oldest.last().is_some_and(|(created, _)| pair.created < *created);
+fn track_oldest_key(oldest: &mut BTreeSet<KeyCreation>, pair: &StoredKeyValue<'_>) {
+    let is_among_oldest = oldest.len() < OLDEST_KEYS || oldest.last().is_some_and(|last| pair.created < last.revision);
     if pair.created > 0 && is_among_oldest {
         oldest.insert(hash_creation(pair));
         if oldest.len() > OLDEST_KEYS {
@@ -120,12 +134,15 @@ impl HistoryDigest {
         // `joined` continues the span before `open`, and replaces both if `open` stays too short.
         let mut open = RowSpan::new(0);
         let mut joined = RowSpan::new(0);
-        let mut oldest = BTreeSet::<(i64, u32)>::new();
+        let mut oldest = BTreeSet::<KeyCreation>::new();
         for_each_put(image, |revision, sum, pair| {
             track_oldest_key(&mut oldest, pair);
 
+            // Spans grow with the rows before them, and shrink again towards the newest revision.
             let width = open.last - spans.last().map_or(0, |span| span.last);
-            let is_full = open.rows >= MIN_SPAN_ROWS && (open.rows * 2 >= earlier_rows || width >= newest - open.last);
+            let has_grown_enough = open.rows * 2 >= earlier_rows;
+            let is_near_end = width >= newest - open.last;
+            let is_full = open.rows >= MIN_SPAN_ROWS && (has_grown_enough || is_near_end);
             if is_full && revision > open.last {
                 earlier_rows += open.rows;
                 joined = std::mem::replace(&mut open, RowSpan::new(0));
@@ -146,33 +163,34 @@ impl HistoryDigest {
         spans.push(RowSpan { last: newest, ..open });
 
         let compacted = range.compacted_revision().unwrap_or(0);
-        let oldest_keys = Some(oldest.iter().map(|(created, hash)| format!("{created}:{hash}")).collect());
+        let oldest_keys = Some(oldest.iter().map(|key| format!("{}:{}", key.revision, key.name_hash)).collect());
         Ok(HistoryDigest { compacted, spans: spans.iter().map(RowSpan::to_text).collect(), oldest_keys })
     }
 
-    /// Returns the oldest keys, and the revision before which the store had no others.
-    fn list_oldest_keys(&self) -> (BTreeSet<(i64, u32)>, i64) {
-        let Some(texts) = &self.oldest_keys else { return (BTreeSet::new(), 0) };
-        let oldest: BTreeSet<_> = texts.iter().filter_map(|text| parse_pair(text)).collect();
+    fn list_oldest_keys(&self) -> OldestKeys {
+        let Some(texts) = &self.oldest_keys else { return OldestKeys::default() };
+        let pairs = texts.iter().filter_map(|text| parse_pair::<u32>(text));
+        let keys: BTreeSet<_> = pairs.map(|(revision, name_hash)| KeyCreation { revision, name_hash }).collect();
 
-        let complete_before = if oldest.len() >= OLDEST_KEYS
-            && let Some((created, _)) = oldest.last()
+        // A list that is not full has all keys up to the newest revision.
+        let complete_before = if keys.len() >= OLDEST_KEYS
+            && let Some(last) = keys.last()
         {
-            *created
+            last.revision
         } else {
             let last_span = self.spans.last().and_then(|text| parse_pair::<u64>(text));
             last_span.map_or(0, |(last, _)| last.saturating_add(1))
         };
-        (oldest, complete_before)
+        OldestKeys { keys, complete_before }
     }
 
     /// Returns true if the digest of a later store shows that it has another history. This finds less than
     /// [`Self::compare_with`].
     #[must_use]
     pub fn is_contradicted_by(&self, later: &HistoryDigest) -> bool {
-        let (own_keys, complete_before) = self.list_oldest_keys();
-        let (later_keys, _) = later.list_oldest_keys();
-        let has_unknown_key = later_keys.difference(&own_keys).any(|(created, _)| *created < complete_before);
+        let oldest = self.list_oldest_keys();
+        let later_keys = later.list_oldest_keys().keys;
+        let has_unknown_key = later_keys.difference(&oldest.keys).any(|key| key.revision < oldest.complete_before);
         if has_unknown_key && later.compacted >= self.compacted {
             return true;
         }
@@ -187,10 +205,11 @@ impl HistoryDigest {
     /// # Errors
     /// The file is corrupt.
     pub fn compare_with(&self, image: &BoltFile) -> Result<HistoryMatch> {
-        let own: Vec<(i64, u64)> =
+        // The last revision and the number of rows of each span.
+        let own_spans: Vec<(i64, u64)> =
             self.spans.iter().map(|text| parse_pair(text)).collect::<Option<_>>().unwrap_or_default();
         let range = read_range(image)?;
-        let Some(&(newest, _)) = own.last() else { return Ok(HistoryMatch::Differs) };
+        let Some(&(newest, _)) = own_spans.last() else { return Ok(HistoryMatch::Differs) };
         if newest > range.newest_revision() {
             return Ok(HistoryMatch::Differs);
         }
@@ -202,13 +221,13 @@ impl HistoryDigest {
         let is_superset = compacted < self.compacted;
 
         // Divide the rows of the later store into the same spans, and look up its oldest keys.
-        let (oldest, complete_before) = self.list_oldest_keys();
-        let mut later: Vec<_> = own.iter().map(|(last, _)| RowSpan::new(*last)).collect();
-        let mut same_keys = BTreeSet::<&(i64, u32)>::new();
+        let OldestKeys { keys: oldest, complete_before } = self.list_oldest_keys();
+        let mut later_spans: Vec<_> = own_spans.iter().map(|(last, _)| RowSpan::new(*last)).collect();
+        let mut same_keys = BTreeSet::<&KeyCreation>::new();
         let mut is_contradicted = false;
         for_each_put(image, |revision, sum, pair| {
-            let at = later.partition_point(|span| span.last < revision);
-            if let Some(span) = later.get_mut(at) {
+            let at = later_spans.partition_point(|span| span.last < revision);
+            if let Some(span) = later_spans.get_mut(at) {
                 span.add_row(revision, sum);
             }
 
@@ -216,15 +235,16 @@ impl HistoryDigest {
                 if let Some(known) = oldest.get(&hash_creation(pair)) {
                     same_keys.insert(known);
                 } else if pair.created < complete_before && (is_subset || revision > self.compacted) {
+                    // The digest would list this key, if it were of the same history.
                     is_contradicted = true;
                 }
             }
         })?;
         is_contradicted |= is_superset && same_keys.len() < oldest.len();
 
-        let firsts = std::iter::once(1).chain(own.iter().map(|(last, _)| last.saturating_add(1)));
+        let firsts = std::iter::once(1).chain(own_spans.iter().map(|(last, _)| last.saturating_add(1)));
         let mut found = if same_keys.is_empty() { HistoryMatch::NoEvidence } else { HistoryMatch::SameKeys };
-        for (first, (last, rows), span, text) in itertools::izip!(firsts, &own, &later, &self.spans) {
+        for (first, (last, rows), span, text) in itertools::izip!(firsts, &own_spans, &later_spans, &self.spans) {
             if span.to_text() != *text {
                 // Only a compaction of one of the stores can explain a different span.
                 let may_have_more_rows = !is_subset && first <= self.compacted;
@@ -243,7 +263,9 @@ impl HistoryDigest {
 /// Parses the first two numbers of a text with colons.
 fn parse_pair<T: std::str::FromStr>(text: &str) -> Option<(i64, T)> {
     let mut parts = text.split(':');
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+    let first = parts.next()?.parse().ok()?;
+    let second = parts.next()?.parse().ok()?;
+    Some((first, second))
 }
 
 #[cfg(test)]

@@ -155,8 +155,8 @@ impl RowKey {
     pub fn parse(key: &[u8]) -> Result<Self, RowError> {
         let not_a_revision = || RowError::Key(escape_name(key));
         let is_tombstone = key.len() == TOMBSTONE_LENGTH && key.get(TOMBSTONE_AT) == Some(&b't');
-        let is_whole = (key.len() == PUT_LENGTH || is_tombstone) && key.get(SEPARATOR_AT) == Some(&b'_');
-        if !is_whole {
+        let has_valid_length = key.len() == PUT_LENGTH || is_tombstone;
+        if !has_valid_length || key.get(SEPARATOR_AT) != Some(&b'_') {
             return Err(not_a_revision());
         }
 
@@ -242,6 +242,7 @@ impl<'v> StoredKeyValue<'v> {
 
     /// Returns the length of the message that etcd writes for it.
     pub(crate) fn encoded_length(&self) -> u64 {
+        // A field has a tag of one byte, and is omitted if it is zero or empty.
         let number = |number: i64| if number == 0 { 0 } else { 1 + varint_length(number.cast_unsigned()) };
         let text = |text: &[u8]| match text.len() as u64 {
             0 => 0,
@@ -303,6 +304,7 @@ impl StoreRows<'_> {
             return Ok(None);
         };
 
+        // Missing keys are looked for once, when all pages of the tree are known.
         if self.is_first && walk.is_at_end() {
             self.is_first = false;
             if let Some(gaps) = self.gaps

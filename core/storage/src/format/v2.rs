@@ -199,7 +199,8 @@ const COUNTERS: [&str; 16] = [
 /// The only counter that is not zero.
 const CREATE_COUNTER: &str = "createSuccess";
 
-/// Encodes the v2 store with these members, which must be in the order of their IDs.
+/// Encodes the v2 store with these members, which must be in the order of their IDs. Each member has a node
+/// `/0/members/ID/raftAttributes`, and an event that has created it. `/1`, the directory of the users' keys, is empty.
 pub(crate) fn encode_store(members: &[Member], removed: &[MemberId]) -> String {
     let count = members.len();
     let mut directories: Vec<(String, String)> = Vec::new();
@@ -212,20 +213,10 @@ pub(crate) fn encode_store(members: &[Member], removed: &[MemberId]) -> String {
         directories.push((member.id.to_string(), encode_directory(&path, number, &[("raftAttributes", attributes)])));
     }
     directories.sort();
+    // The history is a queue of a fixed capacity, whose unused slots are null.
     events.resize(EVENT_CAPACITY.max(count), "null".to_owned());
 
-    let mut children = vec![("members", encode_directory("/0/members", 1, &directories))];
-    if !removed.is_empty() {
-        let nodes: Vec<_> = removed
-            .iter()
-            .map(|id| (id.to_string(), encode_node(&format!("/0/removed_members/{id}"), 1, "\"\"", "null")))
-            .collect();
-        children.push(("removed_members", encode_directory("/0/removed_members", 1, &nodes)));
-    }
-    let cluster = encode_directory("/0", 0, &children);
-    let user_keys = encode_node("/1", 0, "\"\"", "{}");
-    let root = encode_directory("/", 0, &[("0", cluster), ("1", user_keys)]);
-
+    let root = encode_root(&directories, removed);
     let counters = COUNTERS.map(|name| format!("\"{name}\":{}", if name == CREATE_COUNTER { count } else { 0 }));
     format!(
         "{{\"Root\":{root},\"WatcherHub\":{{\"EventHistory\":{{\"Queue\":{{\"Events\":[{}],\"Size\":{count},\"Front\":0,\
@@ -234,6 +225,22 @@ pub(crate) fn encode_store(members: &[Member], removed: &[MemberId]) -> String {
         events.join(","),
         counters.join(",")
     )
+}
+
+/// Encodes the whole tree from the ID and the JSON of each member's directory.
+fn encode_root(members: &[(String, String)], removed: &[MemberId]) -> String {
+    let mut children = vec![("members", encode_directory("/0/members", 1, members))];
+    if !removed.is_empty() {
+        let nodes: Vec<_> = removed
+            .iter()
+            .map(|id| (id.to_string(), encode_node(&format!("/0/removed_members/{id}"), 1, "\"\"", "null")))
+            .collect();
+        children.push(("removed_members", encode_directory("/0/removed_members", 1, &nodes)));
+    }
+
+    let cluster = encode_directory("/0", 0, &children);
+    let user_keys = encode_node("/1", 0, "\"\"", "{}");
+    encode_directory("/", 0, &[("0", cluster), ("1", user_keys)])
 }
 
 fn encode_node(path: &str, index: u64, value: &str, children: &str) -> String {

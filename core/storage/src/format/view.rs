@@ -107,12 +107,16 @@ pub struct KeyView<'i> {
     wanted: KeyQuery,
     /// Restricts the view to these keys.
     key_filter: Option<KeyPredicate<'i>>,
+    /// The memory for sorting, in bytes.
     budget: usize,
+    /// The number of keys that the limit still allows.
     left: u64,
     span: StoreRevisionRange,
+    /// True until the first walk through the rows has ended.
     is_first: bool,
     /// First key of the next walk. `None` after the last key.
     next: Option<Vec<u8>>,
+    /// The keys of the last walk that are not in a page yet.
     found: SortedRecords,
 }
 
@@ -155,7 +159,8 @@ impl<'i> KeyView<'i> {
     /// The revision is a future revision, the file is corrupt, or it changed while it was read.
     pub fn next_page(&mut self) -> Result<Option<Vec<StoredKey>>> {
         // The first walk is needed even for a limit of 0, to check that the revision exists.
-        if (self.left == 0 && !self.is_first) || !self.has_more()? {
+        let has_reached_limit = self.left == 0 && !self.is_first;
+        if has_reached_limit || !self.has_more()? {
             return Ok(None);
         }
 
@@ -281,14 +286,9 @@ impl<'i> KeyView<'i> {
         missing.sort_unstable_by_key(|(newest, _)| newest.offset);
 
         let gap = if self.image.is_encrypted() { ENCRYPTED_CHUNK_SIZE as u64 } else { MAX_VALUE_GAP };
-        let is_near = |one: NewestRow, next: NewestRow| {
-            next.offset <= one.offset + one.length as u64 + gap
-                && one.offset / VALUE_READ_BYTES == next.offset / VALUE_READ_BYTES
-        };
-
         let fail_at = |offset, cause| Err(StorageError::new(self.image.file_location().at_offset(offset), cause));
         let mut bytes = Vec::new();
-        for group in missing.chunk_by_mut(|one, next| is_near(one.0, next.0)) {
+        for group in missing.chunk_by_mut(|(row, _), (next, _)| row.is_read_with(*next, gap)) {
             let start = group.first().map_or(0, |(first, _)| first.offset);
             if self.image.read_control().is_stopped() {
                 return fail_at(start, StorageFileError::Stopped);
@@ -338,6 +338,12 @@ struct NewestRow {
 }
 
 impl NewestRow {
+    /// Returns whether a later row is near enough for one read of both.
+    fn is_read_with(self, next: NewestRow, max_gap: u64) -> bool {
+        next.offset <= self.offset + self.length as u64 + max_gap
+            && self.offset / VALUE_READ_BYTES == next.offset / VALUE_READ_BYTES
+    }
+
     /// Returns its range in the bytes that were read from an earlier offset on.
     fn range_from(self, start: u64) -> std::ops::Range<usize> {
         let at = usize::try_from(self.offset - start).unwrap_or(0);
@@ -402,6 +408,7 @@ pub fn select_keys<T>(
                 break;
             }
 
+            // Each row of a key replaces the result of its earlier rows.
             let pair = row.parse_value()?;
             if !row.change.is_tombstone
                 && let Some(item) = select(&pair)
@@ -492,7 +499,7 @@ fn for_each_retained_row(
     // that very revision can remain, depending on the server that compacted.
     let is_gone = |change: RowKey| change.is_tombstone && change.rev.main < compacted;
 
-    let mut base: Option<(RowKey, Box<[u8]>)> = None;
+    let mut last_compacted_row: Option<(RowKey, Box<[u8]>)> = None;
     let mut store = KeyStore::open(image)?;
     let mut rows = store.iter_rows(gate);
     while let Some(row) = rows.next_row()? {
@@ -502,11 +509,11 @@ fn for_each_retained_row(
         row.check_value()?;
 
         if row.change.rev.main <= compacted {
-            base = if is_gone(row.change) { None } else { Some((row.change, row.row.value.into())) };
+            last_compacted_row = if is_gone(row.change) { None } else { Some((row.change, row.row.value.into())) };
             continue;
         }
 
-        if let Some((change, value)) = base.take()
+        if let Some((change, value)) = last_compacted_row.take()
             && !take(change, &value)?
         {
             return Ok(false);
@@ -516,7 +523,7 @@ fn for_each_retained_row(
         }
     }
 
-    match base {
+    match last_compacted_row {
         Some((change, value)) => take(change, &value),
         None => Ok(true),
     }

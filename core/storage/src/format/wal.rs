@@ -225,6 +225,13 @@ struct OpenSegment {
     length: u64,
 }
 
+/// The position of a record, as in [`WalRecord`].
+struct RecordPosition {
+    segment: usize,
+    offset: u64,
+    length: u64,
+}
+
 /// A WAL record with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalRecord<'r> {
@@ -271,7 +278,7 @@ impl WalReader {
     /// # Errors
     /// The WAL is corrupt. Later calls return `None`.
     pub(crate) fn next_record(&mut self) -> Result<Option<WalRecord<'_>>> {
-        let (segment, offset, length) = match self.read_next() {
+        let RecordPosition { segment, offset, length } = match self.read_next() {
             Ok(Some(position)) => position,
             Ok(None) => return Ok(None),
             Err(problem) => {
@@ -304,8 +311,9 @@ impl WalReader {
         Ok(true)
     }
 
-    /// Reads the next record, and checks its checksum. Returns the file index, offset and length.
-    fn read_next(&mut self) -> Result<Option<(usize, u64, u64)>> {
+    /// Reads the next record into `self.record`, and checks its checksum. Only the last file can end in an unfinished
+    /// write; in any other, the same signs mean corruption.
+    fn read_next(&mut self) -> Result<Option<RecordPosition>> {
         loop {
             let Some(open) = &mut self.open_segment else {
                 if !self.open_next_segment()? {
@@ -317,23 +325,25 @@ impl WalReader {
             let segment = self.next_segment.saturating_sub(1);
             let offset = open.offset;
             let is_last = self.next_segment == self.segments.len();
-            let problem = |cause: WalError| StorageError::new(record_location(&self.segments, segment, offset), cause);
-            let failed = |source| {
+            let wal_error =
+                |cause: WalError| StorageError::new(record_location(&self.segments, segment, offset), cause);
+            let read_error = |source| {
                 StorageError::new(record_location(&self.segments, segment, offset), StorageFileError::Read(source))
             };
 
             let rest = open.length.saturating_sub(offset);
-            if (1..FRAME_SIZE as u64).contains(&rest) {
+            let ends_inside_frame = (1..FRAME_SIZE as u64).contains(&rest);
+            if ends_inside_frame {
                 if is_last {
-                    return Err(problem(classify_early_end(open.length)));
+                    return Err(wal_error(classify_early_end(open.length)));
                 }
-                return Err(problem(WalError::Length { length: FRAME_SIZE as u64, left: rest }));
+                return Err(wal_error(WalError::Length { length: FRAME_SIZE as u64, left: rest }));
             }
-            let Some(frame) = open.read_frame().map_err(failed)? else {
+            let Some(frame) = open.read_frame().map_err(read_error)? else {
                 // etcd renames a file after writing its head. If the last of several files is empty, etcd starts
                 // without it.
                 if offset == 0 {
-                    return Err(problem(if is_last && segment > 0 { WalError::Torn } else { WalError::InvalidHead }));
+                    return Err(wal_error(if is_last && segment > 0 { WalError::Torn } else { WalError::InvalidHead }));
                 }
                 self.open_segment = None;
                 continue;
@@ -343,21 +353,21 @@ impl WalReader {
             let length = frame.length.saturating_add(frame.padding);
             if length > left {
                 if is_last && length <= MAX_RECORD_SIZE {
-                    return Err(problem(classify_early_end(open.length)));
+                    return Err(wal_error(classify_early_end(open.length)));
                 }
-                return Err(problem(WalError::Length { length, left }));
+                return Err(wal_error(WalError::Length { length, left }));
             }
             if length > MAX_RECORD_SIZE {
-                return Err(problem(WalError::TooLong { length, most: MAX_RECORD_SIZE }));
+                return Err(wal_error(WalError::TooLong { length, most: MAX_RECORD_SIZE }));
             }
 
-            open.read_record(&mut self.record, frame).map_err(failed)?;
+            open.read_record(&mut self.record, frame).map_err(read_error)?;
             if let Err(cause) = check_record(&self.record, open.records, &mut self.crc, &mut self.metadata) {
                 let is_torn = is_last && has_zero_sector(&self.record, offset.saturating_add(FRAME_SIZE as u64));
-                return Err(problem(if is_torn { WalError::Torn } else { cause }));
+                return Err(wal_error(if is_torn { WalError::Torn } else { cause }));
             }
             open.records += 1;
-            return Ok(Some((segment, offset, length.saturating_add(FRAME_SIZE as u64))));
+            return Ok(Some(RecordPosition { segment, offset, length: length.saturating_add(FRAME_SIZE as u64) }));
         }
     }
 }

@@ -39,12 +39,16 @@ pub struct TreeWalk<'w> {
     gate: Option<&'w ReadGate>,
     visited: &'w mut PageSet,
     bucket: Option<Box<[u8]>>,
+    /// The only leaf of an inline bucket.
     inline: Option<Box<[u8]>>,
+    /// The offset of that leaf in the file.
     inline_at: u64,
+    /// The root page, until it is loaded.
     root: Option<u64>,
     levels: Vec<BranchCursor>,
     bounds: KeyBounds,
     leaf: Option<LeafCursor>,
+    /// The depth of the last leaf. The next page at this depth is expected to be a leaf too.
     leaf_depth: Option<usize>,
     leaves: ReadWindow,
     branches: ReadWindow,
@@ -84,7 +88,16 @@ struct LeafCursor {
     count: u16,
     next: u16,
     room: PageSpace,
+    /// The key of the previous element, within the leaf.
     last: Option<Range<usize>>,
+}
+
+/// An element of the current leaf, with its place in the tree.
+struct FoundElement {
+    /// The page number, or 0 in an inline bucket.
+    page: u64,
+    index: u16,
+    element: LeafElement,
 }
 
 /// The bounds of the keys below the current branch element.
@@ -161,22 +174,21 @@ impl<'w> TreeWalk<'w> {
         Ok(found.map(|found| self.to_row(&found)))
     }
 
-    fn next_checked_element(
-        &mut self,
-        check: impl Fn(&BoltRow<'_>) -> Result<()>,
-    ) -> Result<Option<(u64, u16, LeafElement)>> {
+    fn next_checked_element(&mut self, check: impl Fn(&BoltRow<'_>) -> Result<()>) -> Result<Option<FoundElement>> {
         let Some(found) = self.next_element()? else { return Ok(None) };
         check(&self.to_row(&found))?;
         Ok(Some(found))
     }
 
-    fn to_row(&self, (page, element, found): &(u64, u16, LeafElement)) -> BoltRow<'_> {
+    fn to_row(&self, found: &FoundElement) -> BoltRow<'_> {
+        let FoundElement { page, index, element } = found;
         let span = self.leaf_bytes();
-        let key = span.get(found.key.clone()).unwrap_or_default();
-        let value = span.get(found.value.clone()).unwrap_or_default();
+        let key = span.get(element.key.clone()).unwrap_or_default();
+        let value = span.get(element.value.clone()).unwrap_or_default();
+
         let start = if *page == 0 { self.inline_at } else { page * u64::from(self.image.active_meta().page_size) };
-        let offset = start.saturating_add(found.value.start as u64);
-        BoltRow { key, value, is_bucket: found.is_bucket, page: *page, element: *element, offset }
+        let offset = start.saturating_add(element.value.start as u64);
+        BoltRow { key, value, is_bucket: element.is_bucket, page: *page, element: *index, offset }
     }
 
     /// Returns the statistics of the tree so far.
@@ -196,8 +208,8 @@ impl<'w> TreeWalk<'w> {
         self.visited
     }
 
-    /// Returns the next element of a leaf, after its page and its index.
-    fn next_element(&mut self) -> Result<Option<(u64, u16, LeafElement)>> {
+    /// Returns the next element of a leaf.
+    fn next_element(&mut self) -> Result<Option<FoundElement>> {
         loop {
             if let Some(leaf) = &mut self.leaf
                 && leaf.next < leaf.count
@@ -206,12 +218,13 @@ impl<'w> TreeWalk<'w> {
                 let index = leaf.next;
                 leaf.next += 1;
                 let element = self.take_element(index).map_err(|cause| self.error_at(page, Some(index), cause))?;
-                return Ok(Some((page, index, element)));
+                return Ok(Some(FoundElement { page, index, element }));
             }
             self.leave_leaf();
 
             if let Some(root) = self.root.take() {
-                self.load_page(root, None)?;
+                self.check_reference(root).map_err(|cause| self.error_at(0, None, cause))?;
+                self.load_page(root)?;
                 continue;
             }
 
@@ -222,7 +235,9 @@ impl<'w> TreeWalk<'w> {
                 let index = level.next;
                 level.next += 1;
                 let child = self.read_child(index).map_err(|cause| self.error_at(page, Some(index), cause))?;
-                self.load_page(child, Some((page, index)))?;
+                // An invalid reference is reported at the page that contains it.
+                self.check_reference(child).map_err(|cause| self.error_at(page, Some(index), cause))?;
+                self.load_page(child)?;
             } else {
                 self.levels.pop();
             }
@@ -319,16 +334,17 @@ impl<'w> TreeWalk<'w> {
         Ok(element.child)
     }
 
-    /// Loads a page. An invalid reference is reported at the page that contains it.
-    fn load_page(&mut self, page: u64, from: Option<(u64, u16)>) -> Result<()> {
+    /// Checks that a page is in the file, and is not one of the two meta pages.
+    fn check_reference(&self, page: u64) -> Result<(), BoltError> {
         let end = self.image.active_meta().pages;
         if !(2..end).contains(&page) {
-            let location = match from {
-                Some((parent, element)) => self.page_location(parent, Some(element)),
-                None => self.page_location(0, None),
-            };
-            return Err(StorageError::new(location, BoltError::OutOfRange { page, end }));
+            return Err(BoltError::OutOfRange { page, end });
         }
+        Ok(())
+    }
+
+    /// Makes a page, whose reference was checked, the current leaf or the lowest branch.
+    fn load_page(&mut self, page: u64) -> Result<()> {
         if self.image.read_control().is_stopped() {
             return Err(StorageError::new(self.page_location(page, None), StorageFileError::Stopped));
         }
@@ -341,6 +357,7 @@ impl<'w> TreeWalk<'w> {
             return Err(self.error_at(page, None, BoltError::DuplicateReference));
         }
 
+        // Leaves and branches have separate read windows. Until the header is read, the depth decides between them.
         let size = u64::from(self.image.active_meta().page_size);
         let offset = page * size;
         let expects_leaf = self.leaf_depth == Some(depth);
@@ -362,16 +379,22 @@ impl<'w> TreeWalk<'w> {
             self.leaf = Some(LeafCursor { page, span, count: header.count, next: 0, room, last: None });
         } else {
             let bytes = self.read_range(expects_leaf, offset, length, <[u8]>::to_vec)?;
-            self.shape.branch_pages += 1;
-            let first = BranchElement::read(&bytes, 0).ok().and_then(|first| bytes.get(first.key));
-            if !self.skips_corruption && first.is_some_and(|first| first < self.bounds.lower.as_slice()) {
-                return Err(self.error_at(page, Some(0), BoltError::BelowBranch));
-            }
-
-            let room = PageSpace::after_elements(&bytes, header.count);
-            let upper = self.bounds.upper.clone();
-            self.levels.push(BranchCursor { page, bytes, count: header.count, next: 0, room, upper });
+            self.enter_branch(page, header.count, bytes)?;
         }
+        Ok(())
+    }
+
+    /// Makes a page with this number of elements the lowest branch.
+    fn enter_branch(&mut self, page: u64, count: u16, bytes: Vec<u8>) -> Result<()> {
+        self.shape.branch_pages += 1;
+        let first_key = BranchElement::read(&bytes, 0).ok().and_then(|first| bytes.get(first.key));
+        if !self.skips_corruption && first_key.is_some_and(|key| key < self.bounds.lower.as_slice()) {
+            return Err(self.error_at(page, Some(0), BoltError::BelowBranch));
+        }
+
+        let room = PageSpace::after_elements(&bytes, count);
+        let upper = self.bounds.upper.clone();
+        self.levels.push(BranchCursor { page, bytes, count, next: 0, room, upper });
         Ok(())
     }
 

@@ -129,10 +129,12 @@ impl PastStore<'_> {
             BoltWriter::new(BufWriter::with_capacity(BUFFER_SIZE, &mut to), path, self.base.active_meta().page_size)?;
         let mut database = DatabaseBuilder::new(out);
 
+        // The same pass writes the keys, and collects what decides which leases exist at the limit.
         let mut leases = PastLeases::new(self.base, self.read_base_revision()?)?;
         let mut lookups = Vec::new();
         let mut ordinal = 0;
         let mut snapshot = database.write_bucket(KEY_BUCKET, |push| {
+            // A row taker cannot fail, so it keeps the error of a write here, and stops the walk.
             let mut written = Ok(());
             let take: RowTaker<'_> = &mut |key, value, change, pair| {
                 leases.add_row(change, &pair);
@@ -418,6 +420,7 @@ impl PastLeases {
     }
 
     fn add_row(&mut self, change: RowKey, pair: &StoredKeyValue<'_>) {
+        // At the first event, `keys` has the leased keys of the base snapshot.
         if change.rev.main > self.base_revision && !self.is_after_base {
             self.is_after_base = true;
             for id in self.keys.iter_values() {

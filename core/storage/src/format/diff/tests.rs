@@ -40,14 +40,14 @@ fn expected_differences(a: &ModelStore, b: &ModelStore, asked: &DiffOptions) -> 
 fn compare_models(a: &ModelStore, b: &ModelStore, asked: &DiffOptions) -> DiffResult {
     let files = [write_temp_database(&a.to_file()), write_temp_database(&b.to_file())];
     let images = files.each_ref().map(|file| BoltFile::open(&file.path).unwrap());
-    let all = ROOMS.map(|rooms| {
+    let all = ROOMS.map(|(candidate_bytes, key_bytes)| {
         let mut found = Vec::new();
-        let result = compare_stores_with(&images[0], &images[1], asked, rooms, |difference| {
+        let result = compare_stores_with(&images[0], &images[1], asked, candidate_bytes, key_bytes, |difference| {
             found.push(difference);
             true
         });
         let result = result.unwrap();
-        assert!(found == expected_differences(a, b, asked), "{rooms:?}");
+        assert!(found == expected_differences(a, b, asked), "({candidate_bytes}, {key_bytes})");
         let mut summary = DifferenceCounter::new(asked.grouping.clone());
         found.iter().for_each(|difference| summary.add_difference(difference));
         assert_eq!(result.summary, summary.finish());
@@ -209,6 +209,6 @@ fn corrupt_files_do_not_panic() {
     model.add_transactions(&mut rng, 30, 5);
     for_each_corrupt_copy(&model.to_file(), 0xF4, |image| {
         let _ = compare_stores(&other, image, &DiffOptions::default(), |_| true);
-        let _ = compare_stores_with(image, &other, &DiffOptions::default(), (0, 900), |_| true);
+        let _ = compare_stores_with(image, &other, &DiffOptions::default(), 0, 900, |_| true);
     });
 }

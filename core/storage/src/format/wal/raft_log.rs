@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use super::request::{is_data_write, is_v2_write, read_lease_change};
+use super::request::{LeaseRequest, is_data_write, is_v2_write, read_lease_change};
 use super::{
     ConfChange, EntryKind, RecordContent, WalEntry, WalError, WalMetadata, WalReader, collect_entries, request_name,
 };
@@ -199,11 +199,12 @@ pub fn find_applied_lease_change(directory: &Path, after: u64, database: &BoltFi
     })?;
 
     let mut last_applied = None;
-    for (&(id, is_grant), &index) in &first_indexes {
+    for (&LeaseRequest { id, is_grant }, &index) in &first_indexes {
         let is_applied = if is_grant {
             stored.contains(&id)
         } else {
-            let was_granted = first_indexes.get(&(id, true)).is_some_and(|grant| *grant <= after);
+            let grant_index = first_indexes.get(&LeaseRequest { id, is_grant: true });
+            let was_granted = grant_index.is_some_and(|grant| *grant <= after);
             was_granted && !stored.contains(&id)
         };
         if index > after && is_applied {

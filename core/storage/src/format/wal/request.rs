@@ -107,7 +107,9 @@ pub(super) fn is_data_write(data: &[u8]) -> bool {
     const ONLY_READ: [&str; 6] =
         ["authenticate", "auth_status", "auth_user_get", "auth_user_list", "auth_role_get", "auth_role_list"];
     let name = request_name(data);
-    ["put", "delete_range", "txn"].contains(&name) || (name.starts_with("auth_") && !ONLY_READ.contains(&name))
+    let changes_keys = ["put", "delete_range", "txn"].contains(&name);
+    let changes_auth = name.starts_with("auth_") && !ONLY_READ.contains(&name);
+    changes_keys || changes_auth
 }
 
 /// Lists the bytes of each field with this number.
@@ -153,18 +155,23 @@ pub fn may_put(data: &[u8], key: &[u8], value: &[u8]) -> bool {
 /// Returns whether a request puts a key whatever the store contains: it has no comparison, and only puts of a key and a
 /// value.
 pub(in crate::format) fn always_puts(data: &[u8]) -> bool {
-    let is_plain = |put: &[u8]| read_fields(put).flatten().all(|field| field.number <= VALUE_FIELD);
-    let is_plain_txn = |txn: &[u8]| {
-        list_parts(txn, TXN_COMPARE).next().is_none()
-            && list_parts(txn, TXN_SUCCESS).next().is_some()
-            && list_parts(txn, TXN_SUCCESS).all(|operation| list_parts(operation, PUT_OPERATION).any(is_plain))
-    };
-
     match request_name(data) {
-        "put" => list_parts(data, PUT_REQUEST).any(is_plain),
+        "put" => list_parts(data, PUT_REQUEST).any(is_plain_put),
         "txn" => list_parts(data, TXN_REQUEST).any(is_plain_txn),
         _ => false,
     }
+}
+
+/// Returns whether a put has only a key and a value, and no lease or option.
+fn is_plain_put(put: &[u8]) -> bool {
+    read_fields(put).flatten().all(|field| field.number <= VALUE_FIELD)
+}
+
+/// Returns whether a transaction has no comparison, and consists of plain puts.
+fn is_plain_txn(txn: &[u8]) -> bool {
+    list_parts(txn, TXN_COMPARE).next().is_none()
+        && list_parts(txn, TXN_SUCCESS).next().is_some()
+        && list_parts(txn, TXN_SUCCESS).all(|operation| list_parts(operation, PUT_OPERATION).any(is_plain_put))
 }
 
 /// Returns the cluster version that an entry sets.
@@ -176,36 +183,50 @@ pub(in crate::format) fn read_cluster_version(entry: &WalEntry<'_>) -> Option<Ve
     Version::parse(std::str::from_utf8(text).ok()?)
 }
 
-/// Returns the ID of the lease that a request grants or revokes, and true for a grant.
-pub(super) fn read_lease_change(data: &[u8]) -> Option<(u64, bool)> {
+/// A request that grants or revokes a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct LeaseRequest {
+    pub(super) id: u64,
+    pub(super) is_grant: bool,
+}
+
+/// Decodes a request if it grants or revokes a lease.
+pub(super) fn read_lease_change(data: &[u8]) -> Option<LeaseRequest> {
     const GRANTED_ID_FIELD: u32 = 2;
     const REVOKED_ID_FIELD: u32 = 1;
     let read_id = |request, number| find_field(list_parts(data, request).next()?, number)?.as_u64().ok();
 
     if let Some(id) = read_id(LEASE_GRANT_REQUEST, GRANTED_ID_FIELD) {
-        return Some((id, true));
+        return Some(LeaseRequest { id, is_grant: true });
     }
-    Some((read_id(LEASE_REVOKE_REQUEST, REVOKED_ID_FIELD)?, false))
+    let id = read_id(LEASE_REVOKE_REQUEST, REVOKED_ID_FIELD)?;
+    Some(LeaseRequest { id, is_grant: false })
 }
 
 /// Returns whether a request can change no other keys than these.
 pub(super) fn writes_only(data: &[u8], keys: &[&str]) -> bool {
-    let has_key =
-        |request: &[u8]| list_parts(request, KEY_FIELD).any(|key| keys.iter().any(|own| own.as_bytes() == key));
-    let deletes_key = |request: &[u8]| has_key(request) && list_parts(request, RANGE_END_FIELD).all(<[u8]>::is_empty);
-    // An operation of a transaction is a range, a put, a deletion or another transaction.
-    let is_own = |operation: &[u8]| {
-        list_parts(operation, PUT_OPERATION).all(has_key)
-            && list_parts(operation, DELETE_OPERATION).all(deletes_key)
-            && list_parts(operation, TXN_OPERATION).next().is_none()
-    };
-
     match request_name(data) {
-        "put" => list_parts(data, PUT_REQUEST).all(has_key),
-        "delete_range" => list_parts(data, DELETE_REQUEST).all(deletes_key),
-        "txn" => list_parts(data, TXN_REQUEST).all(|txn| list_operations(txn).all(is_own)),
+        "put" => list_parts(data, PUT_REQUEST).all(|put| names_one_of(put, keys)),
+        "delete_range" => list_parts(data, DELETE_REQUEST).all(|deletion| deletes_one_of(deletion, keys)),
+        "txn" => list_parts(data, TXN_REQUEST).flat_map(list_operations).all(|operation| changes_only(operation, keys)),
         _ => false,
     }
+}
+
+/// Returns whether an operation of a transaction can change no other keys than these. It is a range, a put, a deletion
+/// or another transaction.
+fn changes_only(operation: &[u8], keys: &[&str]) -> bool {
+    list_parts(operation, PUT_OPERATION).all(|put| names_one_of(put, keys))
+        && list_parts(operation, DELETE_OPERATION).all(|deletion| deletes_one_of(deletion, keys))
+        && list_parts(operation, TXN_OPERATION).next().is_none()
+}
+
+fn names_one_of(request: &[u8], keys: &[&str]) -> bool {
+    list_parts(request, KEY_FIELD).any(|named| keys.iter().any(|key| key.as_bytes() == named))
+}
+
+fn deletes_one_of(deletion: &[u8], keys: &[&str]) -> bool {
+    names_one_of(deletion, keys) && list_parts(deletion, RANGE_END_FIELD).all(<[u8]>::is_empty)
 }
 
 /// Returns the method and the path of a request to the v2 store.
