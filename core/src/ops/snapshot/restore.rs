@@ -1,5 +1,7 @@
 //! `snapshot restore`: creates one member's data directory from a snapshot.
 
+mod advice;
+mod commands;
 mod hosts;
 pub(crate) mod leases;
 mod newer_data;

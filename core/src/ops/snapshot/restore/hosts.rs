@@ -251,8 +251,9 @@ impl PlannedRestore {
         self.check_same_cluster(ctx, &replaced)?;
 
         let lost: Vec<&str> = self.new.list_pending().map(|member| &*member.spec.name).collect();
-        let is_running = self.old.as_ref().is_some_and(|old| old.cluster_id == cluster_id);
-        if !lost.is_empty() && (is_running || revision_samples::has_run(ctx.caller_dirs(), cluster_id)) {
+        let has_responded = self.old.as_ref().is_some_and(|old| old.cluster_id == cluster_id);
+        // Members that are restored again could outvote those that have accepted writes since.
+        if !lost.is_empty() && (has_responded || revision_samples::has_run(ctx.caller_dirs(), cluster_id)) {
             return Err(RestoreRefusal::RestoredClusterHasRun { cluster_id, lost: lost.join(", ") }.into());
         }
 
@@ -269,11 +270,12 @@ impl PlannedRestore {
 
         let stored = &self.checked.records.members;
         let profile = ctx.require_cluster()?.profile();
-        let all = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
-        let others = all.iter().filter(|host| !names.contains(&host.member_name())).filter_map(|host| host.peer_urls());
+        let hosts = MemberDriver::list_in_profile(profile, ctx.caller_dirs())?;
+        let other_peer_urls =
+            hosts.iter().filter(|host| !names.contains(&host.member_name())).filter_map(|host| host.peer_urls());
         let is_in_profile = |member: &Member| {
             let has_endpoint = profile.endpoints.iter().any(|url| member.client_urls.contains(&url.to_string()));
-            has_endpoint || others.clone().any(|urls| same_urls(&urls, &member.peer_urls))
+            has_endpoint || other_peer_urls.clone().any(|urls| same_urls(&urls, &member.peer_urls))
         };
         if stored.iter().any(is_in_profile) {
             // Those hosts may be unreadable. A snapshot has no cluster ID, but it follows from the members unless they
@@ -287,23 +289,23 @@ impl PlannedRestore {
         Ok(())
     }
 
-    /// Reads the state of all hosts, and checks that each belongs to its member.
-    async fn inspect_hosts(&self, ctx: &CallContext<'_>) -> Result<Vec<HostView>> {
+    /// Checks that the profile gives each member its new peer URLs, and a data directory of its own.
+    fn check_host_settings(&self) -> Result<()> {
         let members = &self.new.members;
         for (at, new) in members.iter().enumerate() {
             let host = new.require_host()?;
             let member = new.spec.name.clone();
-            if let Some(known) = host.peer_urls()
-                && !same_urls(&known, &new.peer_urls)
+            if let Some(configured) = host.peer_urls()
+                && !same_urls(&configured, &new.peer_urls)
             {
                 let new_urls = new.peer_urls.join(", ");
-                let host_urls = known.join(", ");
+                let host_urls = configured.join(", ");
                 return Err(RestoreRefusal::PeerUrlsDiffer { member, new_urls, host_urls }.into());
             }
 
             let locate = |host: &MemberDriver| (host.machine_name(), host.data_dir());
-            let is_same = |other: &&RestoreMember| other.host.as_ref().map(locate) == Some(locate(host));
-            if let Some(other) = members.iter().take(at).find(is_same) {
+            let shares_data_dir = |other: &&RestoreMember| other.host.as_ref().map(locate) == Some(locate(host));
+            if let Some(other) = members.iter().take(at).find(shares_data_dir) {
                 let (host_name, data_dir) = locate(host);
                 return Err(HostMismatch::SharedDataDir {
                     member,
@@ -314,11 +316,19 @@ impl PlannedRestore {
                 .into());
             }
         }
+        Ok(())
+    }
 
+    /// Reads the state of all hosts, and checks that each belongs to its member.
+    async fn inspect_hosts(&self, ctx: &CallContext<'_>) -> Result<Vec<HostView>> {
+        self.check_host_settings()?;
+
+        // A host may have the data of the old cluster, of the snapshot's, or already of the new one.
+        let members = &self.new.members;
         let old = self.old.iter().flat_map(|old| &old.members).map(|view| &view.member);
-        let mut known: Vec<_> =
+        let mut names_by_id: Vec<_> =
             old.chain(&self.checked.records.members).map(|member| (member.id, &*member.name)).collect();
-        known.extend(members.iter().map(|new| (new.id, &*new.spec.name)));
+        names_by_id.extend(members.iter().map(|new| (new.id, &*new.spec.name)));
 
         run_on_all(members, async |new| {
             let host = new.require_host()?;
@@ -327,7 +337,9 @@ impl PlannedRestore {
                     .with_help("if the host is permanently lost, list the remaining members with `--initial-cluster`"),
                 _ => error,
             })?;
-            check_host_identity(&new.spec.name, &view.data, host.configured_name(ctx).await?.as_deref(), &known)?;
+
+            let configured_name = host.configured_name(ctx).await?;
+            check_host_identity(&new.spec.name, &view.data, configured_name.as_deref(), &names_by_id)?;
             Ok(view)
         })
         .await
@@ -504,9 +516,9 @@ fn check_host_identity(
     }
 
     let DataOwner::Member { member: owner, .. } = data else { return Ok(()) };
-    let names = || known.iter().filter(|(id, name)| id == owner && !name.is_empty()).map(|(_, name)| *name);
-    if let Some(owner_name) = names().next()
-        && names().all(|known| known != name)
+    let mut owner_names = known.iter().filter(|(id, known)| id == owner && !known.is_empty()).map(|(_, known)| *known);
+    if let Some(owner_name) = owner_names.clone().next()
+        && owner_names.all(|known| known != name)
     {
         return Err(HostMismatch::OtherData { member: name.to_owned(), owner: owner_name.to_owned() });
     }

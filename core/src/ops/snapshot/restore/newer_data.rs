@@ -61,7 +61,8 @@ impl PlannedRestore {
             let name = host.member_name();
             let responds = running.iter().any(|(member, _)| member == name);
             let is_restored = self.new.find_member(name).is_some_and(|member| member.is_restored);
-            if (is_allowed && responds) || is_restored || host.is_disk_skipped(ctx).await {
+            let needs_disk = !is_allowed || !responds;
+            if !needs_disk || is_restored || host.is_disk_skipped(ctx).await {
                 continue;
             }
 
@@ -161,13 +162,12 @@ impl PlannedRestore {
         };
 
         let ahead = stored.revision.0 - limit.0;
-        // A database that cannot be copied has its revision all the same.
-        let is_ahead = ahead > MAX_OWN_REVISIONS
-            || ahead > 0 && count_own_revisions(ctx, host, limit).await.ok() != usize::try_from(ahead).ok();
+        let is_ahead = has_later_writes(ctx, host, limit, ahead).await;
 
         let mut pending = 0;
         if !is_ahead && has_log {
             let writes = host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?;
+            // If the database is behind the snapshot, the snapshot has the first writes of the WAL.
             let behind = -ahead;
             pending = writes.into_iter().skip(behind.try_into().unwrap_or(0)).filter(|is_other| *is_other).count();
         }
@@ -218,6 +218,20 @@ impl PlannedRestore {
         let (Ok(own), Ok(snapshot)) = (own, snapshot) else { return Ok(false) };
         Ok(compare_files(ctx, [(&path, &own), (&self.args.file, &snapshot)]).await == Some(false))
     }
+}
+
+/// Returns true if a database, which is this many revisions ahead of a limit, may have other writes than those of
+/// etcdsh after it.
+async fn has_later_writes(ctx: &CallContext<'_>, host: &MemberDriver, limit: Revision, ahead: i64) -> bool {
+    if ahead <= 0 {
+        return false;
+    }
+    if ahead > MAX_OWN_REVISIONS {
+        return true;
+    }
+
+    // A database that cannot be copied has its revision all the same.
+    count_own_revisions(ctx, host, limit).await.ok() != usize::try_from(ahead).ok()
 }
 
 /// Counts the revisions after a limit that have changed a key of etcdsh, up to the first one that has changed another

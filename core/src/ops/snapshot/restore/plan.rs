@@ -286,17 +286,17 @@ pub(super) struct PlannedRestore {
 /// Runs a restore under the name of an operation. A refused dry run has the plan in its error.
 async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args) -> Result<RestorePlan> {
     // The plan of a refused dry run is made without the hosts, which know the current keys.
-    let compared = OnceCell::new();
-    let refusal = match Box::pin(attempt_restore(ctx, operation, args.clone(), &compared)).await {
+    let compared_keys = OnceCell::new();
+    let refusal = match Box::pin(attempt_restore(ctx, operation, args.clone(), &compared_keys)).await {
         Err(error) if args.dry_run && is_refusal(&error) => error,
-        done => return done,
+        outcome => return outcome,
     };
 
     warn_of_losses(ctx, &args.file).await;
     let allow =
         [args.allow.as_slice(), &[RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers]].concat();
     let without_hosts = Args { hosts: false, data_dirs: None, allow, ..args };
-    let Ok(plan) = Box::pin(attempt_restore(ctx, operation, without_hosts, &compared)).await else {
+    let Ok(plan) = Box::pin(attempt_restore(ctx, operation, without_hosts, &compared_keys)).await else {
         return Err(refusal.with_refused_plan(None));
     };
 
@@ -306,12 +306,13 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
     Err(refusal.with_refused_plan(to_value(&shown).ok()))
 }
 
-/// Plans a restore, and carries it out. If its leased keys cause a refusal, `compared` keeps them for the next attempt.
+/// Plans a restore, and carries it out. If its leased keys cause a refusal, `compared_keys` keeps them for the next
+/// attempt.
 async fn attempt_restore(
     ctx: &CallContext<'_>,
     operation: &'static str,
     args: Args,
-    compared: &OnceCell<Vec<LeasedPrefix>>,
+    compared_keys: &OnceCell<Vec<LeasedPrefix>>,
 ) -> Result<RestorePlan> {
     let start = Instant::now();
     let mut planned = PlannedRestore::new(ctx, args).await?;
@@ -321,13 +322,13 @@ async fn attempt_restore(
         }
     }
 
-    let done = planned.carry_out(ctx, operation).await;
-    if done.as_ref().is_err_and(|error| error.code() == RestoreRefusalCode::LeaderDiffers.word()) {
-        compared.get_or_init(|| planned.leased_keys.clone());
+    let outcome = planned.carry_out(ctx, operation).await;
+    if outcome.as_ref().is_err_and(|error| error.code() == RestoreRefusalCode::LeaderDiffers.word()) {
+        compared_keys.get_or_init(|| planned.leased_keys.clone());
     }
-    done?;
+    outcome?;
 
-    if let Some(keys) = compared.get() {
+    if let Some(keys) = compared_keys.get() {
         planned.leased_keys.clone_from(keys);
     }
     let mode = match planned.own_procedure() {
@@ -413,10 +414,10 @@ impl PlannedRestore {
 
         let sha256 = checked.stats.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
-        let snapshot = checked.span.newest_revision();
+        let snapshot_revision = checked.span.newest_revision();
         let losses = backup.iter().flat_map(|backup| backup.losses.clone()).collect();
         let origins = list_origin_names(&args.file, backup.as_ref(), &sha256);
-        let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot), &origins, old.as_ref());
+        let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot_revision), &origins, old.as_ref());
         let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &sha256);
 
         let initial_cluster = if !named_members.is_empty() {
@@ -431,12 +432,13 @@ impl PlannedRestore {
         };
         let (cluster_id, members) = build_members(ctx, &args, &initial_cluster, &token, bump)?;
 
+        let revision = if bump > 0 { restore::raise_revision(snapshot_revision, bump)? } else { snapshot_revision };
         let new = ClusterRestore {
             file: args.file.clone(),
             sha256: Some(sha256),
             token,
             cluster_id,
-            revision: Revision(if bump > 0 { restore::raise_revision(snapshot, bump)? } else { snapshot }).into(),
+            revision: Revision(revision).into(),
             members,
             origins,
             replaces: old.iter().map(|view| view.cluster_id).collect(),
@@ -638,7 +640,12 @@ fn check_arguments(args: &Args) -> Result<(), BadArgument> {
 }
 
 /// Returns the revision bump and the token. A resumed restore on hosts takes its bump from the token.
-fn choose_bump_and_token(args: &Args, given: Option<u64>, bump: &mut RevisionBump, sha256: &str) -> (u64, String) {
+fn choose_bump_and_token(
+    args: &Args,
+    given: Option<u64>,
+    recommended: &mut RevisionBump,
+    sha256: &str,
+) -> (u64, String) {
     let target_version = args.target_version.map(VersionSpec::cluster_version);
     let content = TokenInputs { sha256, target_version, scrub_alarms: args.scrub_alarms, scrub_auth: args.scrub_auth };
     if args.hosts
@@ -646,11 +653,12 @@ fn choose_bump_and_token(args: &Args, given: Option<u64>, bump: &mut RevisionBum
         && let Some(by) = content.find_bump(resumed, given)
     {
         // Revisions seen since then may be those of the restored cluster itself.
-        *bump = RevisionBump { by, reason: "the interrupted restore used this revision bump".to_owned(), ahead: 0 };
+        *recommended =
+            RevisionBump { by, reason: "the interrupted restore used this revision bump".to_owned(), ahead: 0 };
         return (by, resumed.clone());
     }
 
-    let by = given.unwrap_or(bump.by);
+    let by = given.unwrap_or(recommended.by);
     let token = match &args.initial_cluster_token {
         // An empty token is kept, and refused later: it is often an unset variable.
         Some(base) if args.hosts && !base.is_empty() => content.generate_token(base, by),
@@ -680,6 +688,7 @@ async fn add_member_names(
     let read_member = async |host: &MemberDriver| {
         let id = match host.inspect_member(ctx).await {
             Ok(HostView { data: DataOwner::Member { member, .. }, .. }) => member,
+            // No member has this ID, so the host is matched only by its peer URLs.
             _ => MemberId(0),
         };
         let name = host.member_name().to_owned();
@@ -702,14 +711,18 @@ fn correct_members(stored: &[Member], listed: Vec<Member>) -> Vec<Member> {
 
 /// Adds missing names to the members of a snapshot. Members are matched by ID or peer URLs.
 fn fill_in_names(members: &[Member], others: &[Member]) -> Vec<Member> {
-    let is_same = |one: &Member, other: &Member| {
-        one.id == other.id || (!one.peer_urls.is_empty() && same_urls(&one.peer_urls, &other.peer_urls))
-    };
-    let add_name = |member: &Member| match others.iter().find(|other| is_same(member, other)) {
-        Some(other) if member.name.is_empty() => Member { name: other.name.clone(), ..member.clone() },
-        _ => member.clone(),
-    };
-    members.iter().map(add_name).collect()
+    let mut members = members.to_vec();
+    for member in members.iter_mut().filter(|member| member.name.is_empty()) {
+        if let Some(other) = others.iter().find(|other| is_same_member(member, other)) {
+            member.name.clone_from(&other.name);
+        }
+    }
+    members
+}
+
+fn is_same_member(one: &Member, other: &Member) -> bool {
+    let has_same_urls = !one.peer_urls.is_empty() && same_urls(&one.peer_urls, &other.peer_urls);
+    one.id == other.id || has_same_urls
 }
 
 /// Returns name and peer URL of each voter. Learners are omitted: as voters they would raise the quorum, and they may

@@ -36,8 +36,7 @@ impl PlannedRestore {
     /// Returns the platform whose steps take the place of the commands for etcd. Other members mean a copy on plain
     /// etcd.
     pub(super) fn own_procedure(&self) -> Option<RancherProduct> {
-        let is_by_hand = !self.args.hosts && self.args.data_dirs.is_none();
-        if !is_by_hand || !self.args.initial_cluster.is_empty() {
+        if !self.is_by_hand() || !self.args.initial_cluster.is_empty() {
             return None;
         }
         self.checked.stats.rancher
