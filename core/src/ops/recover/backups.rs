@@ -3,7 +3,6 @@
 use etcdsh_backup::hints::warn_of_losses;
 use etcdsh_backup::point_in_time::open_newest;
 use etcdsh_change::recovery::planner::{BackupCopy, KnownState, NewData, RecoveryPlan, RecoveryRequest, ReplacedData};
-use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::compare_with_member;
 use etcdsh_observe::state::data_copy::DatabaseFacts;
@@ -38,6 +37,13 @@ pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced:
     })
 }
 
+/// Where the path of a backup comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BackupNamedBy {
+    Argument,
+    Profile,
+}
+
 impl RoundInput<'_> {
     /// Adds the backup that was named, or that of the profile if it may have more than the disks. While a quorum serves
     /// data, only the metadata of the latter are read.
@@ -52,13 +58,15 @@ impl RoundInput<'_> {
     ) -> Result<()> {
         let rename = |error: Error| error.with_renamed_argument("file", "backup");
         if let Some(path) = named {
-            return self.compare_backup(path, true, request).await.map_err(rename);
+            return self.compare_backup(path, BackupNamedBy::Argument, request).await.map_err(rename);
         }
 
         let Some(path) = &self.ctx.require_settings()?.backups else { return Ok(()) };
         let is_serving = self.gathered.evidence.view.accepts_writes();
-        let has_choice = self.diagnosis.best.is_some() || self.diagnosis.conflict.is_some();
-        let own = match self.best_database() {
+        let has_disk_copy = self.diagnosis.best.is_some() || self.diagnosis.conflict.is_some();
+
+        // The revision that a backup must exceed, if any. An empty cluster has revision 1.
+        let revision_to_exceed = match self.best_database() {
             Some(_) if is_serving => return Ok(()),
             None if self.diagnosis.best.is_some() && request.source.is_some() => return Ok(()),
             Some(own) if self.diagnosis.find_orphaned_log().is_none() => Some(own.revision),
@@ -69,15 +77,16 @@ impl RoundInput<'_> {
         let takes_any = self.best_database().is_none() && (self.diagnosis.best.is_none() || request.allows_serving);
         let is_ahead = listing.states.iter().any(|state| {
             let is_given_up = state.is_given_up || self.is_given_up(state.time);
-            Some(state.revision) > own && (takes_any || !is_given_up)
+            Some(state.revision) > revision_to_exceed && (takes_any || !is_given_up)
         });
-        if !is_ahead && (listing.problem.is_none() || has_choice) {
+        let may_hide_only_copy = listing.problem.is_some() && !has_disk_copy;
+        if !is_ahead && !may_hide_only_copy {
             return Ok(());
         }
 
-        match self.compare_backup(path, false, request).await {
+        match self.compare_backup(path, BackupNamedBy::Profile, request).await {
             // The metadata decide then whether the recovery may go on without it.
-            Err(error) if has_choice && self.ctx.check_cancelled().is_ok() => {
+            Err(error) if has_disk_copy && self.ctx.check_cancelled().is_ok() => {
                 self.ctx.warn(format!(
                     "the backups in {} are not compared with the disks: {}",
                     path.display(),
@@ -93,7 +102,9 @@ impl RoundInput<'_> {
         self.diagnosis.best_with_data()?.copy?.database.as_ref().ok()
     }
 
-    async fn compare_backup(&self, path: &Path, is_named: bool, request: &mut RecoveryRequest) -> Result<()> {
+    /// Opens a backup, compares it with the best disk, and adds it to the request.
+    async fn compare_backup(&self, path: &Path, named_by: BackupNamedBy, request: &mut RecoveryRequest) -> Result<()> {
+        let is_named = named_by == BackupNamedBy::Argument;
         let RoundInput { ctx, gathered, diagnosis, .. } = *self;
         let (file, facts) = open_backup(ctx, path).await?;
         let is_foreign = !is_of_cluster(&facts, diagnosis);
@@ -104,7 +115,7 @@ impl RoundInput<'_> {
         let mut backup = BackupCopy { is_named, ..BackupCopy::new(file.clone(), facts.revision, facts.applied) };
         let is_preferred = is_named && request.allows_dropped_log;
         let own = self.best_database();
-        let mut is_missing = request
+        let mut is_missing_state = request
             .history
             .missing
             .iter()
@@ -115,38 +126,39 @@ impl RoundInput<'_> {
             && let Some(own) = own
             && (facts.revision > own.revision || is_preferred)
         {
-            let is_same = compare_with_member(ctx, (&file, &facts), gathered, best).await;
+            let has_same_history = compare_with_member(ctx, (&file, &facts), gathered, best).await;
             let doubt = if is_preferred {
                 None
             } else {
-                match is_same {
-                    Some(true) => find_doubt(ctx, (&file, &facts), own, (gathered, diagnosis)).await?,
+                match has_same_history {
+                    Some(true) => find_doubt(self, &file, &facts, own).await?,
                     Some(false) => None,
                     None if is_foreign => Some("it has none of these members, so it may be of another cluster"),
                     None => Some("a compaction has left nothing to compare"),
                 }
             };
             backup.doubt = doubt.map(str::to_owned);
-            backup.continues_best = facts.revision > own.revision && is_same != Some(false) && doubt.is_none();
+            backup.continues_best = facts.revision > own.revision && has_same_history != Some(false) && doubt.is_none();
 
             // A plain snapshot has no metadata that would have shown it.
-            if is_same == Some(false) && is_named && !is_foreign && !is_missing {
+            if has_same_history == Some(false) && is_named && !is_foreign && !is_missing_state {
                 request.history.missing.push(KnownState {
                     file: Some(file),
                     revision: facts.revision,
                     needs_identity: false,
                 });
-                is_missing = true;
+                is_missing_state = true;
             }
         }
 
-        backup.is_chosen = is_preferred && is_missing && request.source.is_none();
+        backup.is_chosen = is_preferred && is_missing_state && request.source.is_none();
         if own.is_none() || backup.is_chosen {
             self.adopt_members(&facts, request);
         }
-        if own.is_none() || diagnosis.find_orphaned_log().is_some() && backup.continues_best {
-            let is_newest = split_point_in_time(path).is_none();
-            add_later_writes(ctx, &mut backup, (facts, is_newest), (gathered, diagnosis)).await?;
+
+        let may_take_orphaned_log = backup.continues_best && diagnosis.find_orphaned_log().is_some();
+        if own.is_none() || may_take_orphaned_log {
+            add_later_writes(self, path, &mut backup, facts).await?;
         }
 
         request.backup = Some(backup);
@@ -236,9 +248,10 @@ pub(super) async fn explain_choice(
 fn is_of_cluster(backup: &DatabaseFacts, diagnosis: &ClusterDiagnosis<'_>) -> bool {
     diagnosis.members.iter().any(|own| {
         backup.members.iter().any(|stored| {
-            own.owner.is_some_and(|owner| owner.member == stored.id)
-                || stored.peer_urls.iter().any(|url| own.peer_urls.contains(url))
-                || own.peer_urls.is_empty() && stored.name == own.name
+            let has_id = own.owner.is_some_and(|owner| owner.member == stored.id);
+            let has_url = stored.peer_urls.iter().any(|url| own.peer_urls.contains(url));
+            let has_only_name = own.peer_urls.is_empty() && stored.name == own.name;
+            has_id || has_url || has_only_name
         })
     })
 }

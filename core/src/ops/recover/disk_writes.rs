@@ -4,8 +4,6 @@
 
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::state::data_copy::DatabaseFacts;
-use etcdsh_observe::state::gather::GatheredEvidence;
-use etcdsh_observe::state::states::ClusterDiagnosis;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::mvcc::for_each_row;
 use etcdsh_storage::format::schema::ClusterRecords;
@@ -13,6 +11,7 @@ use etcdsh_storage::format::storage_error;
 use etcdsh_storage::format::wal::{may_put, read_store_requests, request_name};
 
 use super::later_writes::SnapshotSigns;
+use super::round::RoundInput;
 use crate::ops::prelude::*;
 
 /// Returns why a backup that continues the keys of the best database may still not continue its disk.
@@ -20,11 +19,12 @@ use crate::ops::prelude::*;
 /// # Errors
 /// A file cannot be read.
 pub(super) async fn find_doubt(
-    ctx: &CallContext<'_>,
-    (file, backup): (&Path, &DatabaseFacts),
+    round: &RoundInput<'_>,
+    file: &Path,
+    backup: &DatabaseFacts,
     own: &DatabaseFacts,
-    (gathered, diagnosis): (&GatheredEvidence, &ClusterDiagnosis<'_>),
 ) -> Result<Option<&'static str>> {
+    let RoundInput { ctx, gathered, diagnosis, .. } = *round;
     let Some(member) = diagnosis.choose_log() else { return Ok(None) };
     let Some(copy) = member.copy else { return Ok(None) };
     let log = &copy.log;
@@ -38,8 +38,8 @@ pub(super) async fn find_doubt(
         last_write = log.list_writes().next().and_then(|index| log.get(index));
     }
 
-    let is_known = |id| backup.members.iter().any(|member| member.id == id);
-    let mut is_restored = !own.members.is_empty() && !own.members.iter().any(|member| is_known(member.id));
+    let is_in_backup = |id| backup.members.iter().any(|member| member.id == id);
+    let mut is_restored = !own.members.is_empty() && !own.members.iter().any(|member| is_in_backup(member.id));
     // A restore may keep the IDs. It begins a new WAL, which lacks the last put of the database until there is another
     // one.
     if let Some(database) = database
@@ -48,8 +48,8 @@ pub(super) async fn find_doubt(
         && log.last_index() >= own.applied
     {
         let signs = file_source::read_file(ctx, "db", database, SnapshotSigns::read).await?;
-        let (has_last_put, _) = signs.find_last_put(wal, (0, own.applied))?;
-        is_restored |= signs.last_put.is_some() && !has_last_put;
+        let places = signs.find_last_put(wal, 0, own.applied)?;
+        is_restored |= signs.last_put.is_some() && !places.is_up_to_index;
     }
     if is_restored {
         return Ok(Some("a restore may have rolled back its later writes on purpose"));
@@ -61,7 +61,7 @@ pub(super) async fn find_doubt(
         (Some(term), Some(write)) => has_own_term && term < write.term,
         _ => false,
     };
-    if is_of_earlier_term || !has_disk_writes(ctx, file, (own, database), wal).await? {
+    if is_of_earlier_term || !has_disk_writes(ctx, file, own, database, wal).await? {
         return Ok(Some("it may lack the last writes or users of that disk"));
     }
     Ok(None)
@@ -74,7 +74,8 @@ pub(super) async fn find_doubt(
 async fn has_disk_writes(
     ctx: &CallContext<'_>,
     backup: &Path,
-    (own, database): (&DatabaseFacts, Option<&Path>),
+    own: &DatabaseFacts,
+    database: Option<&Path>,
     wal: Option<&Path>,
 ) -> Result<bool> {
     let requests = match wal {
@@ -87,25 +88,33 @@ async fn has_disk_writes(
     let after = own.revision;
     let read =
         move |image: &BoltFile| Ok((match_requests(image, after, &requests)?, ClusterRecords::read_unchecked(image)?));
-    let ((is_older, is_complete), theirs) = file_source::read_file(ctx, "backup", backup, read).await?;
-    if is_older {
+    let (matched, backup_records) = file_source::read_file(ctx, "backup", backup, read).await?;
+    if matched.is_within_wal {
         return Ok(true);
     }
-    if !is_complete {
+    if !matched.reaches_wal_end {
         return Ok(false);
     }
 
+    // Changes of users and roles leave no rows, but raise the auth revision.
     let Some(database) = database else { return Ok(true) };
-    let ours = file_source::read_file(ctx, "db", database, ClusterRecords::read_unchecked).await?;
-    let [needed, reached] = [&ours, &theirs].map(|records| records.auth_revision.unwrap_or(0).max(1));
-    Ok(reached >= needed + auth_changes)
+    let disk_records = file_source::read_file(ctx, "db", database, ClusterRecords::read_unchecked).await?;
+    let auth_revision = |records: &ClusterRecords| records.auth_revision.unwrap_or(0).max(1);
+    Ok(auth_revision(&backup_records) >= auth_revision(&disk_records) + auth_changes)
 }
 
-/// Finds the request behind each change of a backup after a revision. Returns whether each has one, and whether no
-/// request that may change a key remains.
-fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> storage_error::Result<(bool, bool)> {
-    let mut next = 0;
-    let mut revision = after.0;
+/// How the later changes of a backup compare with the requests in a WAL.
+struct MatchedRequests {
+    /// The backup has later changes, and the WAL has the request behind each.
+    is_within_wal: bool,
+    /// No request that may change a key follows the last one that was matched.
+    reaches_wal_end: bool,
+}
+
+/// Finds the request behind each change of a backup after a revision.
+fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> storage_error::Result<MatchedRequests> {
+    let mut next_request = 0;
+    let mut matched_revision = after.0;
     let mut has_all = true;
     for_each_row(image, None, |_, change, pair| {
         if change.rev.main <= after.0 {
@@ -120,11 +129,11 @@ fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> st
             }
         };
         // All changes of a revision come from one request.
-        let first = next - usize::from(change.rev.main == revision);
+        let first = next_request - usize::from(change.rev.main == matched_revision);
         match requests.iter().skip(first).position(is_cause) {
             Some(skipped) => {
-                next = first + skipped + 1;
-                revision = change.rev.main;
+                next_request = first + skipped + 1;
+                matched_revision = change.rev.main;
             }
             None => has_all = false,
         }
@@ -132,7 +141,10 @@ fn match_requests(image: &BoltFile, after: Revision, requests: &[Vec<u8>]) -> st
     })?;
 
     let may_change_key = |request: &Vec<u8>| matches!(request_name(request), "put" | "delete_range" | "txn");
-    Ok((has_all && next > 0, !requests.iter().skip(next).any(may_change_key)))
+    Ok(MatchedRequests {
+        is_within_wal: has_all && next_request > 0,
+        reaches_wal_end: !requests.iter().skip(next_request).any(may_change_key),
+    })
 }
 
 #[cfg(test)]
@@ -157,7 +169,7 @@ mod tests {
                 true
             })
             .unwrap();
-            assert_eq!(match_requests(&image, Revision(0), &requests).unwrap().0, is_put);
+            assert_eq!(match_requests(&image, Revision(0), &requests).unwrap().is_within_wal, is_put);
         }
     }
 }

@@ -63,16 +63,16 @@ impl RecoveryRun {
         let view = &diagnosis.evidence.view;
         let problems = self.list_problems(round).await;
 
-        let is_new =
+        let is_rebuilt =
             recovery.new_cluster.is_none() && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
-        if is_new && self.built != Some(view.cluster_id) {
+        if is_rebuilt && self.built != Some(view.cluster_id) {
             let origin = "an interrupted run has built a new cluster from a single copy, which may lack later writes";
             self.advice.push(origin.to_owned());
             self.advice.extend(describe_new_ids(request.pinned, view.cluster_id, None));
         } else if self.has_begun_rebuild && self.built.is_none() {
             self.advice.push(REBUILD_DROPPED.to_owned());
         }
-        self.free_space(round, is_new, &mut last).await?;
+        self.free_space(round, is_rebuilt, &mut last).await?;
 
         let cluster = ctx.name_source();
         let healthy = last.describe_voters();
@@ -93,7 +93,7 @@ impl RecoveryRun {
         report.changed |= self.plans.iter().any(|(_, error)| error.is_some());
         report.cluster_id = view.cluster_id;
         report.ok &= problems.is_empty();
-        if is_new && view.has_quorum() && !self.options.dry_run {
+        if is_rebuilt && view.has_quorum() && !self.options.dry_run {
             record_lost(ctx.caller_dirs(), view.cluster_id, None)?;
         }
 
@@ -192,15 +192,17 @@ impl RecoveryRun {
         problems
     }
 
-    /// Runs `space recover` if the quota is full. `is_new` is true after a rebuild.
-    async fn free_space(&mut self, round: &PlannedRound<'_>, is_new: bool, last: &mut ChangeReport) -> Result<()> {
+    /// Runs `space recover` if the quota is full.
+    async fn free_space(&mut self, round: &PlannedRound<'_>, is_rebuilt: bool, last: &mut ChangeReport) -> Result<()> {
         let ctx = round.input.ctx;
         let view = &round.input.gathered.evidence.view;
 
         // A new cluster has none of the old one's alarms.
-        let quota = if is_new && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
+        let quota = if is_rebuilt && !self.options.dry_run { find_full_quota(ctx, view).await } else { None };
+        let has_alarm = keeps_alarm(round, AlarmKind::NoSpace);
+        let is_full = has_alarm || quota.is_some();
 
-        if keeps_alarm(round, AlarmKind::NoSpace) && self.options.dry_run {
+        if has_alarm && self.options.dry_run {
             let number = etcdsh_observe::view::to_i64(last.plan.len() + 1);
             let reason = "the quota is full; `space recover` follows";
             last.plan.push(PlannedStep {
@@ -209,10 +211,12 @@ impl RecoveryRun {
                 target: String::new(),
                 reason: reason.to_owned(),
             });
-        } else if view.has_quorum() && (keeps_alarm(round, AlarmKind::NoSpace) || quota.is_some()) {
+        } else if is_full && view.has_quorum() {
             let space = match self.run_space_recover(ctx, quota).await {
                 // The lock was the first write to the new cluster, and has raised the alarm after the plan was made.
-                Err(error) if error.code() == codes::NOSPACE && is_new => self.run_space_recover(ctx, quota).await?,
+                Err(error) if error.code() == codes::NOSPACE && is_rebuilt => {
+                    self.run_space_recover(ctx, quota).await?
+                }
                 space => space?,
             };
             last.after = space.after.clone();
@@ -336,10 +340,9 @@ pub(super) fn report_refusal(round: &PlannedRound<'_>) -> ChangeReport {
 /// Returns the result of a dry run whose plan depends on disks that only the real run may read.
 pub(super) fn report_unread_disks(ctx: &CallContext<'_>, diagnosis: &ClusterDiagnosis<'_>) -> Option<ChangeReport> {
     let view = &diagnosis.evidence.view;
-    let is_open = |member: &&DiagnosedMember<'_>| {
-        member.details.is_disk_skipped && (member.state == Unknown || !view.has_quorum())
-    };
-    let names: Vec<_> = diagnosis.members.iter().filter(is_open).map(|member| escape_word(&member.name)).collect();
+    let skipped = diagnosis.members.iter().filter(|member| member.details.is_disk_skipped);
+    let needed = skipped.filter(|member| member.state == Unknown || !view.has_quorum());
+    let names: Vec<_> = needed.map(|member| escape_word(&member.name)).collect();
     if names.is_empty() {
         return None;
     }

@@ -220,7 +220,8 @@ impl RecoveryRun {
 
         // Only the journal of the interrupted run knows which members still have to join.
         let stays_open = !request.joining.is_empty() && !recovery.left_alone.is_empty();
-        if steps.is_empty() && (interrupted.is_none() || stays_open || self.options.dry_run) {
+        let closes_interrupted_run = interrupted.is_some() && !stays_open && !self.options.dry_run;
+        if steps.is_empty() && !closes_interrupted_run {
             if !self.options.dry_run {
                 round.record_choices()?;
             }
@@ -252,8 +253,8 @@ impl RecoveryRun {
 
         // A run that fails or is killed has no result.
         if !is_dry {
-            let is_rebuild =
-                new.is_some() || is_first && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
+            let continues_rebuild = is_first && diagnosis.evidence.lineage.find_unfinished_rebuild(view).is_some();
+            let is_rebuild = new.is_some() || continues_rebuild;
             if is_rebuild && let Some(line) = warn_of_lost(&round.request.left_out) {
                 ctx.warn(line);
             }
@@ -328,14 +329,17 @@ impl RecoveryRun {
             return Ok(steps);
         }
 
-        let is_last = self.plans.len() > 2 * evidence.members.len() + 2;
+        let has_too_many_rounds = self.plans.len() > 2 * evidence.members.len() + 2;
         // Disks that have changed can need the same steps.
-        let stale = self
+        let first_stale = self
             .plans
             .iter()
             .position(|(_, error)| error.as_ref().is_some_and(|error| error.code() == codes::STALE_PLAN));
-        let mut tried = self.plans.iter_mut().enumerate().filter(|(at, _)| Some(*at) != stale).map(|(_, plan)| plan);
-        let Some((planned, error)) = tried.rfind(|(planned, _)| is_last || *planned == steps) else { return Ok(steps) };
+        let mut tried =
+            self.plans.iter_mut().enumerate().filter(|(at, _)| Some(*at) != first_stale).map(|(_, plan)| plan);
+        let Some((planned, error)) = tried.rfind(|(planned, _)| has_too_many_rounds || *planned == steps) else {
+            return Ok(steps);
+        };
 
         let error = error.take().unwrap_or_else(|| FaultRemains { steps: planned.join(", ") }.into());
         Err(add_next_step(diagnosis, error))
