@@ -204,31 +204,37 @@ impl Operation for MaintainOperation {
         let name = profile.display_name();
         let dirs = ctx.caller_dirs();
         let file = StateFile::new(dirs, &name);
+
+        // One lock excludes other runs on this host, and one in the cluster those on other hosts. A dry run takes none.
         let machine_lock = if args.dry_run { None } else { LocalLock::for_maintenance(&dirs.state, &file.lock_name()) };
         if machine_lock.is_none() && !args.dry_run {
-            return Ok(skip_run(ctx, (&name, &rules), &file, "another run is in progress on this host"));
+            return Ok(skip_run(ctx, &name, &rules, &file, "another run is in progress on this host"));
         }
 
         let settings = CallContext { settings: Some(Arc::new(profile.clone())), ..ctx.for_part() };
         let mut run = MaintenanceRun::new(&settings, &rules, args.dry_run, file.read_state());
         let cluster = ctx.run_cancellable(connect_cluster(ctx, profile)).await;
-        let lock = match &cluster {
-            Ok((cluster, view)) if !args.dry_run && view.accepts_writes() => {
+
+        let mut cluster_lock = None;
+        if !args.dry_run
+            && let Ok((cluster, view)) = &cluster
+        {
+            if view.accepts_writes() {
                 match MaintenanceLock::acquire(&ctx.with_cluster(Arc::clone(cluster)), view).await {
-                    Ok(None) => return Ok(skip_run(ctx, (&name, &rules), &file, "another run is in progress")),
-                    Ok(lock) => lock,
+                    Ok(Some(lock)) => cluster_lock = Some(lock),
+                    Ok(None) => return Ok(skip_run(ctx, &name, &rules, &file, "another run is in progress")),
                     Err(error) => run.warn_of_missing_lock(&error.to_single_line()),
                 }
+            } else {
+                run.warn_of_missing_lock("the cluster has no quorum");
             }
-            Ok(_) if !args.dry_run => run.warn_of_missing_lock("the cluster has no quorum"),
-            _ => None,
-        };
+        }
 
-        let done = Box::pin(run.run_parts(cluster)).await;
-        if let Some(lock) = lock {
+        let outcome = Box::pin(run.run_parts(cluster)).await;
+        if let Some(lock) = cluster_lock {
             lock.release().await;
         }
-        done?;
+        outcome?;
 
         let saved_to = if args.dry_run { None } else { Some(&file) };
         Ok(finish_run(ctx, &name, run, saved_to))
@@ -306,7 +312,8 @@ async fn connect_cluster(ctx: &CallContext<'_>, profile: Profile) -> Result<(Arc
 /// Skips this run because another is in progress. Monitoring gets the findings of the last run on this host.
 fn skip_run(
     ctx: &CallContext<'_>,
-    (name, rules): (&str, &MaintainRules),
+    name: &str,
+    rules: &MaintainRules,
     file: &StateFile,
     reason: &str,
 ) -> MaintainReport {

@@ -94,27 +94,28 @@ impl Operation for BackupCopyOperation {
         }
 
         let recipients = choose_recipients(ctx, &encrypt_to)?;
+        // The errors of a location name the argument `folder`, which this command does not have.
         let rename = |name| move |error: Error| error.with_renamed_argument("folder", name);
         let open = |path, name| BackupRepository::open(ctx, &BackupLocation::parse(path)).map_err(rename(name));
         let from = open(from, "from")?;
         let to = open(to, "to")?;
 
         let source = ctx.run_cancellable(from.read_catalog()).await.map_err(rename("from"))?;
-        let valid = count_valid(ctx, &source)?;
-        let known = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
+        let valid_count = count_valid(ctx, &source)?;
+        let target = ctx.run_cancellable(to.read_catalog_if_any()).await.map_err(rename("to"))?;
         let unsent = ctx.run_cancellable(describe_unsent(ctx, &from, &source)).await?;
 
-        let histories = HistoryMap::build(ctx, (&source, &known), None).await;
+        let histories = HistoryMap::build(ctx, (&source, &target), None).await;
         ctx.check_cancelled()?;
-        let markers = list_missing_markers(&source, &known, &histories);
+        let markers = list_missing_markers(&source, &target, &histories);
         let source = histories.apply_to(source);
-        let missing = source.list_missing_in(&known);
+        let missing = source.list_missing_in(&target);
         if recipients.is_empty() && !allow_plaintext {
-            check_plaintext(&missing, &source, &known)?;
+            check_plaintext(&missing, &source, &target)?;
         }
 
         let (copied, segments) = if dry_run {
-            let segments = source.logs.logs.iter().map(|log| LogCopy::plan(log, &source, &known).segments.len());
+            let segments = source.logs.logs.iter().map(|log| LogCopy::plan(log, &source, &target).segments.len());
             (missing.clone(), segments.sum::<usize>())
         } else {
             let copier = BackupCopier { from: &from, to: &to, recipients: &recipients, histories: &histories };
@@ -124,14 +125,14 @@ impl Operation for BackupCopyOperation {
             copies
         };
 
-        let lost = source.list_unreadable(&known);
+        let lost = source.list_unreadable(&target);
         if !dry_run && !lost.is_empty() {
             return Err(CopyIncomplete { lost, copied: copied.len(), from: source.location }.into());
         }
 
         let (verb, done) = if dry_run { ("would copy", "to copy") } else { ("saved", "copied") };
         let mut lines: Vec<_> = copied.iter().map(|backup| format!("{verb} {}", backup.path.display())).collect();
-        lines.push(format!("backups {done}: {}; already there: {}", copied.len(), valid - missing.len()));
+        lines.push(format!("backups {done}: {}; already there: {}", copied.len(), valid_count - missing.len()));
         if !source.logs.logs.is_empty() {
             lines.push(format!("segments of the change log {done}: {segments}"));
         }
@@ -140,7 +141,7 @@ impl Operation for BackupCopyOperation {
         Ok(BackupCopyReport {
             summary: lines.join("\n"),
             copied: copied.iter().map(build_row).collect(),
-            present: (valid - missing.len()).try_into().unwrap_or(i64::MAX),
+            present: (valid_count - missing.len()).try_into().unwrap_or(i64::MAX),
             segments: segments.try_into().unwrap_or(i64::MAX),
             took: start.elapsed().into(),
             changed: !dry_run && copied.len() + segments + markers.len() > 0,

@@ -173,7 +173,9 @@ impl Operation for BackupList {
             }
         };
 
-        let future = select_past(ctx, &mut catalog, (at, revision), now);
+        let future = select_past(ctx, &mut catalog, at, revision, now);
+        warn_of_problems(ctx, &catalog);
+
         let mut rows = if is_limited {
             find_newest(ctx, &catalog.snapshots.backups, check).await?
         } else {
@@ -181,20 +183,21 @@ impl Operation for BackupList {
         };
         rows.extend(other_rows);
 
-        add_change_logs(ctx, &mut catalog, &mut rows, check && !is_limited).await?;
-        if check && !is_limited && rows.is_empty() {
+        let checks_all = check && !is_limited;
+        add_change_logs(ctx, &mut catalog, &mut rows, checks_all).await?;
+        if checks_all && rows.is_empty() {
             ctx.warn(format!("{} has no backup, so nothing was checked", catalog.location));
         }
         Ok(rows)
     }
 }
 
-/// Keeps the backups up to a time or revision in a catalog, and warns of those that do not count. Returns those from
-/// the future.
+/// Keeps the backups up to a time or revision in a catalog. Warns of those from the future, and returns them.
 fn select_past(
     ctx: &CallContext<'_>,
     catalog: &mut BackupCatalog,
-    (at, revision): (Option<UtcTimestamp>, Option<i64>),
+    at: Option<UtcTimestamp>,
+    revision: Option<i64>,
     now: DateTime<Utc>,
 ) -> Vec<BackupFile> {
     let snapshots = &mut catalog.snapshots;
@@ -212,7 +215,11 @@ fn select_past(
             && revision.is_none_or(|last| backup.metadata.revision.0 <= last)
     };
     snapshots.backups.retain(is_within);
+    future
+}
 
+/// Warns of lost revisions, of gaps, and of the files that do not count as backups.
+fn warn_of_problems(ctx: &CallContext<'_>, catalog: &BackupCatalog) {
     let snapshots = &catalog.snapshots;
     let clusters: BTreeSet<_> = snapshots.backups.iter().map(|backup| backup.metadata.cluster_id).collect();
     for cluster in clusters {
@@ -231,7 +238,6 @@ fn select_past(
     for file in snapshots.incomplete.iter().filter(|file| !file.is_abandoned) {
         warn_unusable(ctx, &file.path, "it has no metadata file yet; a run is in progress, or was killed");
     }
-    future
 }
 
 async fn list_all(
@@ -243,11 +249,14 @@ async fn list_all(
     let past = catalog.snapshots.backups.iter().map(|backup| (backup, None));
     let mut rows = Vec::new();
     for (backup, remark) in past.chain(future.iter().map(|backup| (backup, Some(IN_FUTURE)))) {
-        let found = if check { find_problem(ctx, backup).await? } else { Some(None) };
-        // A `backup run` may delete some while all are read.
-        let Some(wrong) = found else { continue };
+        let mut problem = None;
+        if check {
+            // A `backup run` may delete some while all are read.
+            let Some(checked) = find_problem(ctx, backup).await? else { continue };
+            problem = checked;
+        }
 
-        let verdict = if let Some(problem) = &wrong {
+        let verdict = if let Some(problem) = &problem {
             warn_unusable(ctx, &backup.path, problem);
             BackupCheckVerdict::Corrupt
         } else if !backup.metadata.verified {
@@ -261,7 +270,7 @@ async fn list_all(
 
         rows.push(BackupRow {
             verdict: check.then_some(verdict),
-            error: wrong.or(remark.map(str::to_owned)),
+            error: problem.or(remark.map(str::to_owned)),
             ..build_row(backup)
         });
     }
@@ -291,6 +300,7 @@ async fn add_change_logs(
         }
     }
 
+    // The row of a base snapshot shows how far its change log reaches.
     for row in rows.iter_mut() {
         let route = logs.iter().find_map(|log| log.find_route(PastLimit::End, Some(&file_name(row.path.as_ref()))));
         (row.restorable_to, row.restorable_revision) = route.map(|route| (route.dated, route.revision)).unzip();

@@ -160,7 +160,7 @@ impl Operation for BackupRun {
             if let Some(member) = &args.member {
                 view.select_member(member)?;
             }
-            return replay_run(replay, location.path(), rules, (args.dry_run, ctx.predicts_result));
+            return replay_run(ctx, replay, location.path(), rules, args.dry_run);
         }
 
         let locations = list_locations(ctx, location, &args.also)?;
@@ -180,9 +180,10 @@ impl Operation for BackupRun {
 
         // The rules of a run for another location must not expire the copies of the profile's backups.
         let profile = ctx.require_settings()?;
-        let only_pruned = locations
-            .first()
-            .filter(|first| args.also.is_empty() && profile.backups.is_some() && !first.is_of_profile(profile));
+        let mut only_pruned = None;
+        if args.also.is_empty() && profile.backups.is_some() {
+            only_pruned = locations.first().filter(|first| !first.is_of_profile(profile));
+        }
 
         let difference = describe_differing(ctx, &view).await;
         if let Some(difference) = &difference {
@@ -210,12 +211,7 @@ impl Operation for BackupRun {
             report.verdict = BackupVerdict::Warning;
         }
         if args.dry_run && ctx.predicts_result {
-            let planned = plan_backup(&view, job.member)?;
-            let size = view.statuses().map(|status| status.db_size.unsigned_abs()).max().map(ByteSize::new);
-            let mut rows = locations.iter().map(|location| {
-                let path = location.path().join("dry-run.db").to_string_lossy().into_owned();
-                BackupRow { path, size, ..build_row(&planned) }
-            });
+            let mut rows = job.predict_rows(&locations)?.into_iter();
             report.saved = rows.next();
             report.copies = rows.collect();
         }
@@ -284,8 +280,15 @@ struct SnapshotJob<'j> {
 struct SavedBackups {
     snapshot: Option<CheckedSnapshot>,
     backups: Vec<BackupFile>,
-    /// The location that got the snapshot first, with what it holds, and the new backup there.
-    source: Option<(BackupRepository, BackupCatalog, BackupFile)>,
+    first: Option<FirstLocation>,
+}
+
+/// The location that got the snapshot first. The others get copies from it.
+struct FirstLocation {
+    repository: BackupRepository,
+    catalog: BackupCatalog,
+    /// The new backup there.
+    backup: BackupFile,
 }
 
 impl SnapshotJob<'_> {
@@ -303,6 +306,19 @@ impl SnapshotJob<'_> {
         Ok(catalog)
     }
 
+    /// Returns the row that the new backup would have in each location.
+    fn predict_rows(&self, locations: &[BackupLocation]) -> Result<Vec<BackupRow>> {
+        let planned = plan_backup(self.view, self.member)?;
+        let size = self.view.statuses().map(|status| status.db_size.unsigned_abs()).max().map(ByteSize::new);
+
+        let mut rows = Vec::new();
+        for location in locations {
+            let path = location.path().join("dry-run.db").to_string_lossy().into_owned();
+            rows.push(BackupRow { path, size, ..build_row(&planned) });
+        }
+        Ok(rows)
+    }
+
     async fn plan(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<Vec<RetentionOutcome>> {
         let planned = plan_backup(self.view, self.member)?;
         let mut outcomes = Vec::new();
@@ -317,7 +333,7 @@ impl SnapshotJob<'_> {
             if let Some(first) = &first {
                 let markers = list_missing_markers(first, &catalog, &HistoryMap::default());
                 catalog.snapshots.accepted.extend(markers);
-                self.plan_copy_expiry(ctx, (first, &catalog), &planned)?;
+                self.plan_copy_expiry(ctx, first, &catalog, &planned)?;
             } else if locations.len() > 1 {
                 first = Some(repository.read_catalog_if_any().await?);
             }
@@ -336,7 +352,8 @@ impl SnapshotJob<'_> {
     fn plan_copy_expiry(
         &self,
         ctx: &CallContext<'_>,
-        (from, to): (&BackupCatalog, &BackupCatalog),
+        from: &BackupCatalog,
+        to: &BackupCatalog,
         planned: &BackupFile,
     ) -> Result<()> {
         let [source, copy] = [from, to].map(|catalog| catalog.find_log(catalog.guess_history(planned)?));
@@ -403,13 +420,13 @@ impl SnapshotJob<'_> {
 
         let mut histories = HistoryMap::default();
         let live = LiveCluster::new(ctx.require_cluster()?, self.view, EventReader::Backup);
-        let (backup, snapshot) = match (&mut saved.snapshot, &saved.source) {
+        let (backup, snapshot) = match (&mut saved.snapshot, &saved.first) {
             // An earlier location has the snapshot already, so this one gets a copy.
-            (Some(snapshot), Some((_, source, first))) => {
-                let new = NewBackup { backup: first, content: snapshot.path(), live: &live };
-                histories = HistoryMap::build(ctx, (source, &catalog), Some(new)).await;
-                repository.write_markers(&list_missing_markers(source, &catalog, &histories)).await?;
-                snapshot.metadata.lineage.clone_from(&first.metadata.lineage);
+            (Some(snapshot), Some(first)) => {
+                let new = NewBackup { backup: &first.backup, content: snapshot.path(), live: &live };
+                histories = HistoryMap::build(ctx, (&first.catalog, &catalog), Some(new)).await;
+                repository.write_markers(&list_missing_markers(&first.catalog, &catalog, &histories)).await?;
+                snapshot.metadata.lineage.clone_from(&first.backup.metadata.lineage);
                 histories.apply_to_backup(&mut snapshot.metadata);
                 (target.add_snapshot(ctx, snapshot).await?, &*snapshot)
             }
@@ -417,7 +434,7 @@ impl SnapshotJob<'_> {
                 let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: None };
                 let (backup, snapshot) = target.save_from_cluster(ctx, (self.view, self.member), &finder).await?;
                 catalog.snapshots.backups.insert(0, backup.clone());
-                saved.source = Some((repository.clone(), catalog, backup.clone()));
+                saved.first = Some(FirstLocation { repository: repository.clone(), catalog, backup: backup.clone() });
                 (backup, &*slot.insert(snapshot))
             }
         };
@@ -430,7 +447,8 @@ impl SnapshotJob<'_> {
         }
         drop(target);
 
-        if let Some((from, source, first)) = &saved.source
+        // The change log is copied even if the retention rules have failed.
+        if let Some(FirstLocation { repository: from, catalog: source, backup: first }) = &saved.first
             && from.location != *location
         {
             let unused = source.logs.logs.iter().flat_map(|log| log.list_unused());
@@ -484,10 +502,11 @@ struct BackupIncomplete {
 
 /// Adds a backup to a recording, and deletes the expired ones there.
 fn replay_run(
+    ctx: &CallContext<'_>,
     replay: &Replay,
     directory: &Path,
     rules: RetentionRules,
-    (dry_run, predicts): (bool, bool),
+    dry_run: bool,
 ) -> Result<BackupReport> {
     let (mut contents, now) = recorded::read_backups(replay)?;
     let newest = recorded::predict_backup(replay, directory, now);
@@ -518,7 +537,8 @@ fn replay_run(
     };
 
     let summary = if dry_run { summarize_run(&report, 0) } else { report.summary.clone() };
-    Ok(BackupReport { summary, saved: (!dry_run || predicts).then(|| build_row(&newest)), ..report })
+    let shows_backup = !dry_run || ctx.predicts_result;
+    Ok(BackupReport { summary, saved: shows_backup.then(|| build_row(&newest)), ..report })
 }
 
 fn summarize_run(report: &BackupReport, locked: usize) -> String {

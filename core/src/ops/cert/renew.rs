@@ -202,9 +202,9 @@ async fn plan_renewal(ctx: &CallContext<'_>, args: &Args, cluster: &mut ClusterF
 
     let reloaded: Vec<_> = plan.steps.iter().filter_map(|step| step.action.target_member()).collect();
     let mut replaced = cluster.replaced.iter().flat_map(|placed| &placed.file.certificates);
-    let ends_outage = replaced.any(|old| !old.is_valid_at(cluster.facts.now))
-        || !reloaded.is_empty()
-        || ctx.resume_state().is_some() && !view.has_quorum();
+    let replaces_invalid = replaced.any(|old| !old.is_valid_at(cluster.facts.now));
+    let resumes_without_quorum = ctx.resume_state().is_some() && !view.has_quorum();
+    let ends_outage = replaces_invalid || !reloaded.is_empty() || resumes_without_quorum;
     plan.steps.push(cluster.plan_check(ctx.require_cluster()?, &names, &reloaded, ends_outage));
 
     for member in &members {

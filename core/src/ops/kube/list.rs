@@ -185,7 +185,10 @@ impl Operation for KubeList {
                         if filter.left > 0 {
                             view::read_keys(image, query.to_file_query(None), |page| {
                                 let rows = filter.select_rows(page.into_iter().map(KeyValue::from));
-                                (rows.is_empty() || send_page(rows)) && filter.left > 0
+                                if !rows.is_empty() && !send_page(rows) {
+                                    return false;
+                                }
+                                filter.left > 0
                             })?;
                         }
                     }
@@ -206,11 +209,13 @@ impl Operation for KubeList {
 }
 
 async fn read_rows(cluster: &Arc<Cluster>, request: &ScopeRequest, mut sink: ObjectRowSink) -> Result<()> {
+    // All queries read the revision of the first one.
     let mut revision = request.revision;
     for mut query in sink.filter.scope.build_queries(sink.filter.namespace.as_deref(), request) {
         query.revision = revision;
         match read_keys(cluster, query, None, &mut sink).await {
             Ok(read) => revision = read.0,
+            // The sink ends the read with an error at the limit.
             Err(_) if sink.filter.left == 0 => break,
             Err(error) => return Err(name_revision_argument(error)),
         }
@@ -375,8 +380,12 @@ fn group_by_dir(scope: &ObjectScope) -> KeyGrouping {
     KeyGrouping { separator: b"/".to_vec(), depth: usize::MAX, below }
 }
 
-/// Kind and namespace of a group.
-type GroupName = (Option<String>, Option<String>);
+/// What the objects of a group have in common.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct GroupName {
+    kind: Option<String>,
+    namespace: Option<String>,
+}
 
 #[derive(Default)]
 struct GroupUsage {
@@ -408,45 +417,48 @@ fn name_group(scope: &ObjectScope, directory: &PrefixUsage, by: Option<ObjectGro
     let kind = || escape_word(&name_of_resource(object.resource));
     let namespace = || object.namespace.map(escape_word);
     Some(match by {
-        None => (Some(kind()), namespace()),
-        Some(ObjectGrouping::Kind) => (Some(kind()), None),
-        Some(ObjectGrouping::Namespace) => (None, namespace()),
+        None => GroupName { kind: Some(kind()), namespace: namespace() },
+        Some(ObjectGrouping::Kind) => GroupName { kind: Some(kind()), namespace: None },
+        Some(ObjectGrouping::Namespace) => GroupName { kind: None, namespace: namespace() },
     })
 }
 
 /// Adds the keys beyond the number of prefixes that are counted separately.
 fn add_remaining(groups: &mut BTreeMap<GroupName, GroupUsage>, usage: &StoreUsage) {
     if let Some(rest) = &usage.rest {
-        groups.entry((None, None)).or_default().add(rest);
+        groups.entry(GroupName::default()).or_default().add(rest);
     }
+}
+
+/// Names an object with its kind and its namespace, unless its group has them in its name.
+fn name_within_group(object: &ObjectKey<'_>, group: &GroupName) -> String {
+    let mut parts = Vec::new();
+    if group.kind.is_none() {
+        parts.push(name_of_resource(object.resource));
+    }
+    if group.namespace.is_none()
+        && let Some(namespace) = object.namespace
+    {
+        parts.push(namespace.to_owned());
+    }
+    parts.push(object.name.to_owned());
+    escape_word(&parts.join("/"))
 }
 
 fn build_row(
     scope: &ObjectScope,
-    (kind, namespace): GroupName,
+    name: GroupName,
     GroupUsage { usage, largest }: GroupUsage,
     is_file: bool,
 ) -> KubernetesUsageRow {
     let largest_size = largest.as_ref().map(|largest| ByteSize::new(largest.size));
     let key = largest.and_then(|largest| largest.key).unwrap_or_default();
     let object = scope.prefixes.iter().find_map(|prefix| ObjectKey::parse_below(prefix, &key));
-    let largest_name = object.map(|object| {
-        let mut parts = Vec::new();
-        if kind.is_none() {
-            parts.push(name_of_resource(object.resource));
-        }
-        if namespace.is_none()
-            && let Some(own_namespace) = object.namespace
-        {
-            parts.push(own_namespace.to_owned());
-        }
-        parts.push(object.name.to_owned());
-        escape_word(&parts.join("/"))
-    });
+    let largest_name = object.map(|object| name_within_group(&object, &name));
 
     KubernetesUsageRow {
-        kind,
-        namespace,
+        kind: name.kind,
+        namespace: name.namespace,
         objects: to_signed(usage.live_keys),
         size: ByteSize::new(usage.live_bytes),
         old_revisions: is_file.then(|| to_signed(usage.old_rows)),

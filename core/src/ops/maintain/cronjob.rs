@@ -69,12 +69,8 @@ pub(super) async fn print_cronjob(
         pod.directories.insert(directory.to_owned());
     }
 
-    let stores = pod.add_stores(&profile, ctx.caller_dirs())?;
-    let profiles = toml::Table::from_iter([(name.clone(), pod.table.clone().into())]);
-    let tables = [("profiles", profiles), ("stores", stores)].into_iter().filter(|(_, table)| !table.is_empty());
-    let config = toml::to_string(&BTreeMap::from_iter(tables)).map_err(Error::internal)?;
-
-    let flag = format!("--profile={name}");
+    let config = pod.build_config(&name, &profile, ctx.caller_dirs())?;
+    let profile_flag = format!("--profile={name}");
     let step = match pod.files.iter().find(|file| !file.exists()) {
         Some(file) => {
             let why = format!(
@@ -83,28 +79,30 @@ pub(super) async fn print_cronjob(
             );
             MaintainStep::new("dry run", Skipped, why, Instant::now())
         }
-        None => try_config(ctx, &config, flag.clone()).await?,
+        None => try_config(ctx, &config, profile_flag.clone()).await?,
     };
 
-    let object = name_object(&name);
+    let object_name = name_object(&name);
     let image = args.image.clone().unwrap_or(concat!("etcdsh:", env!("CARGO_PKG_VERSION")).to_owned());
-    let words =
-        ["maintain", &flag, "--fail-on", "error"].map(str::to_owned).into_iter().chain(list_metrics_flags(args));
-    let cronjob = build_cronjob(&object, &schedule, &pod.build_spec(&object, &image, words, "Never"));
-    let mut objects = vec![build_config_map(&object, &config), cronjob];
+    let words = ["maintain", &profile_flag, "--fail-on", "error"]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(list_metrics_flags(args));
+    let cronjob = build_cronjob(&object_name, &schedule, &pod.build_spec(&object_name, &image, words, "Never"));
+    let mut objects = vec![build_config_map(&object_name, &config), cronjob];
 
     let mut notes = Vec::new();
     if has_follow {
-        let mut spec =
-            pod.build_spec(&object, &image, ["backup", "follow", &flag].map(str::to_owned).into_iter(), "Always");
+        let follow_words = ["backup", "follow", &profile_flag].map(str::to_owned).into_iter();
+        let mut spec = pod.build_spec(&object_name, &image, follow_words, "Always");
         if !profile.backups.as_deref().is_some_and(is_bucket_url) {
             notes.push(bind_to_node(&mut spec));
         }
-        objects.push(build_follow_deployment(&object, &spec));
+        objects.push(build_follow_deployment(&object_name, &spec));
     }
     if !pod.stores.is_empty() {
         notes.push(format!(
-            "create the Secret {object} in kube-system: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from it"
+            "create the Secret {object_name} in kube-system: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from it"
         ));
     }
 
@@ -228,35 +226,49 @@ impl PodProfile {
             pod.add_setting("endpoints", Vec::from_iter(profile.endpoints.iter().map(Endpoint::to_string)));
         }
 
-        let backups = profile.backups.clone().unwrap_or_else(|| DEFAULT_BACKUPS.into());
-        pod.directories.insert(STATE_DIR.into());
-        for location in [&backups].into_iter().chain(&profile.backups_also) {
-            if is_bucket_url(location) {
-                pod.stores.push(location.clone());
-            } else {
-                pod.directories.insert(location.clone());
-            }
-        }
-
-        pod.add_setting("backups", backups.display().to_string());
-        pod.add_setting(
-            "backups_also",
-            Vec::from_iter(profile.backups_also.iter().map(|copy| copy.display().to_string())),
-        );
-        pod.add_setting("encrypt_to", profile.encrypt_to.clone());
-        if profile.compress {
-            pod.add_setting("compress", true);
-        }
-        pod.files.extend(profile.encrypt_to.iter().filter(|key| key.starts_with('/')).map(PathBuf::from));
-        if let Some(path) = &profile.identity
-            && path.exists()
-        {
-            pod.add_file("identity", path);
-        }
-
+        pod.add_backup_settings(profile);
         let metrics = profile.metrics.iter().map(|(member, url)| (member.clone(), url.to_string().into()));
         pod.add_setting("metrics", toml::Table::from_iter(metrics));
         Ok(pod)
+    }
+
+    /// Adds where and how backups are stored, with the directories and the keys that this needs.
+    fn add_backup_settings(&mut self, profile: &Profile) {
+        let backups = profile.backups.clone().unwrap_or_else(|| DEFAULT_BACKUPS.into());
+        self.directories.insert(STATE_DIR.into());
+        for location in [&backups].into_iter().chain(&profile.backups_also) {
+            if is_bucket_url(location) {
+                self.stores.push(location.clone());
+            } else {
+                self.directories.insert(location.clone());
+            }
+        }
+
+        self.add_setting("backups", backups.display().to_string());
+        self.add_setting(
+            "backups_also",
+            Vec::from_iter(profile.backups_also.iter().map(|copy| copy.display().to_string())),
+        );
+        self.add_setting("encrypt_to", profile.encrypt_to.clone());
+        if profile.compress {
+            self.add_setting("compress", true);
+        }
+
+        // A recipient is a public key, or the path of a file of them.
+        self.files.extend(profile.encrypt_to.iter().filter(|key| key.starts_with('/')).map(PathBuf::from));
+        if let Some(path) = &profile.identity
+            && path.exists()
+        {
+            self.add_file("identity", path);
+        }
+    }
+
+    /// Adds the object storage settings, and returns the text of the pod's `config.toml`.
+    fn build_config(&mut self, name: &str, profile: &Profile, dirs: &CallerDirs) -> Result<String> {
+        let stores = self.add_stores(profile, dirs)?;
+        let profiles = toml::Table::from_iter([(name.to_owned(), self.table.clone().into())]);
+        let tables = [("profiles", profiles), ("stores", stores)].into_iter().filter(|(_, table)| !table.is_empty());
+        toml::to_string(&BTreeMap::from_iter(tables)).map_err(Error::internal)
     }
 
     /// Adds the `maintain` table, from which `backup follow` also takes its retention rules.

@@ -254,11 +254,8 @@ impl ServiceSetup {
                 variables.push(("HOME", home.display().to_string()));
             }
 
-            let has_etcd = |directory: &&PathBuf| {
-                directory.join("etcd").is_file() || (directory.is_dir() && !dirs.programs.contains(directory))
-            };
-            let directories: Vec<_> =
-                dirs.etcd.iter().filter(has_etcd).map(|directory| directory.display().to_string()).collect();
+            let with_etcd = dirs.etcd.iter().filter(|directory| may_have_etcd(dirs, directory));
+            let directories: Vec<_> = with_etcd.map(|directory| directory.display().to_string()).collect();
             if !directories.is_empty() {
                 variables.push(("ETCDSH_ETCD_DIR", directories.join(":")));
             }
@@ -320,6 +317,13 @@ impl ServiceSetup {
         let start = vec![format!("ExecStart={command}")];
         fill_unit(template, &[("ExecStart=", start), ("Environment=", variables.collect()), ("StateDirectory=", user)])
     }
+}
+
+/// Returns true if a service should look for etcd in a directory. One on the caller's search path must have the binary.
+fn may_have_etcd(dirs: &CallerDirs, directory: &Path) -> bool {
+    let is_on_search_path = dirs.programs.iter().any(|listed| listed.as_path() == directory);
+    let is_dedicated = directory.is_dir() && !is_on_search_path;
+    is_dedicated || directory.join("etcd").is_file()
 }
 
 /// Replaces the first line of a unit, and the lines with these prefixes.
@@ -403,28 +407,34 @@ pub(super) async fn try_command(ctx: &CallContext<'_>, mut etcdsh: Command, flag
     let start = Instant::now();
     let output = run_program(ctx, etcdsh.arg("maintain").args(flags).args(["--dry-run", "-o", "json"])).await?;
 
-    let refuse = |why: &str, remedy: &str| {
-        let advice = "a service does not inherit your environment variables, and must be able to read the files that \
-                      the profile refers to";
-        refuse_install(format!("nothing was installed, because the dry run failed: {why}"), remedy).with_help(advice)
-    };
     let Ok(report) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else {
-        return Err(refuse(&join_error_lines(&output), "fix the error, and repeat the installation"));
+        return Err(refuse_after_dry_run(&join_error_lines(&output), "fix the error, and repeat the installation"));
     };
 
-    let read = |row: &serde_json::Value, name: &str| {
-        row.get(name).and_then(|text| text.as_str()).unwrap_or_default().to_owned()
-    };
-    let mut open = report.get("open").and_then(|open| open.as_array()).into_iter().flatten();
-    let steps = report.get("steps").and_then(|steps| steps.as_array()).into_iter().flatten();
-    let failed: Vec<_> = steps
-        .filter(|step| read(step, "outcome") == "failed")
-        .map(|step| format!("{}_failed", read(step, "step")))
-        .collect();
-    match open.find(|problem| failed.contains(&read(problem, "code"))) {
-        Some(problem) => Err(refuse(&read(problem, "message"), &read(problem, "remedy"))),
-        None => Ok(MaintainStep::new("dry run", Done, read(&report, "summary"), start)),
+    match find_step_failure(&report) {
+        Some(problem) => Err(refuse_after_dry_run(text_field(problem, "message"), text_field(problem, "remedy"))),
+        None => Ok(MaintainStep::new("dry run", Done, text_field(&report, "summary"), start)),
     }
+}
+
+fn refuse_after_dry_run(why: &str, remedy: &str) -> Error {
+    let advice = "a service does not inherit your environment variables, and must be able to read the files that \
+                  the profile refers to";
+    refuse_install(format!("nothing was installed, because the dry run failed: {why}"), remedy).with_help(advice)
+}
+
+/// Finds the problem of a failed step in a report of `maintain`. Its code is `STEP_failed`.
+fn find_step_failure(report: &serde_json::Value) -> Option<&serde_json::Value> {
+    let steps = report.get("steps")?.as_array()?;
+    let failed = steps.iter().filter(|step| text_field(step, "outcome") == "failed");
+    let codes: Vec<_> = failed.map(|step| format!("{}_failed", text_field(step, "step"))).collect();
+
+    let problems = report.get("open")?.as_array()?;
+    problems.iter().find(|problem| codes.iter().any(|code| code == text_field(problem, "code")))
+}
+
+fn text_field<'r>(row: &'r serde_json::Value, name: &str) -> &'r str {
+    row.get(name).and_then(|text| text.as_str()).unwrap_or_default()
 }
 
 async fn verify_units(ctx: &CallContext<'_>, files: &[(String, String)]) -> Result<MaintainStep> {

@@ -39,6 +39,12 @@ const HARMLESS_FOR_DEFRAG: [FindingCode; 6] = [
 /// The outcome of a part, with its detail.
 type PartOutcome = (StepOutcome, String);
 
+/// The result of a check of a stored backup, with its description.
+enum StoredBackupState {
+    Valid(String),
+    Corrupt(String),
+}
+
 /// One run of `maintain`.
 pub(super) struct MaintenanceRun<'r> {
     /// A context with the settings of the cluster.
@@ -84,11 +90,10 @@ impl<'r> MaintenanceRun<'r> {
 
     /// Warns that the run holds no lock in the cluster. At worst this causes a duplicate backup: changes have their own
     /// lock.
-    pub(super) fn warn_of_missing_lock<T>(&self, reason: &str) -> Option<T> {
+    pub(super) fn warn_of_missing_lock(&self, reason: &str) {
         self.notes.borrow_mut().push(format!(
             "the maintenance lock was not acquired, so another host may have run at the same time: {reason}"
         ));
-        None
     }
 
     /// Runs all parts. The backup comes first: nothing delays it, and `doctor` then checks it too.
@@ -102,7 +107,7 @@ impl<'r> MaintenanceRun<'r> {
             Ok((cluster, view)) => self.save_backup(cluster, view).await,
             Err(error) => (self.fail_backup(error), None),
         };
-        let is_planned = self.is_dry && outcome.0 != Failed;
+        let is_backup_planned = self.is_dry && outcome.0 != Failed;
         self.add_step("backup", outcome, start);
 
         let start = self.begin_step()?;
@@ -112,18 +117,18 @@ impl<'r> MaintenanceRun<'r> {
         // A backup also counts if only its copy has failed.
         let saved = saved.or_else(|| newest.filter(|newest| newest.time >= begun).cloned());
         self.changed = !self.is_dry && saved.is_some();
-        let took = start.elapsed().into();
+        let doctor_took = start.elapsed().into();
 
         let start = self.begin_step()?;
-        let has_backup = saved.is_some() || is_planned;
+        let has_backup = saved.is_some() || is_backup_planned;
         let defrag = self.defragment(cluster.ok().map(|(cluster, _)| cluster), &exam, has_backup).await;
         if defrag.0 == Done {
             exam = self.examine_cluster().await;
         }
 
         // The findings are added only now, because the defragmentation may have resolved some.
-        let (outcome, detail) = self.add_findings(exam, is_planned);
-        self.steps.push(MaintainStep { step: "doctor".to_owned(), outcome, detail, took });
+        let (outcome, detail) = self.add_findings(exam, is_backup_planned);
+        self.steps.push(MaintainStep { step: "doctor".to_owned(), outcome, detail, took: doctor_took });
         self.add_step("defrag", defrag, start);
 
         let start = self.begin_step()?;
@@ -209,6 +214,22 @@ impl<'r> MaintenanceRun<'r> {
         }
     }
 
+    /// Returns the arguments for `backup run`.
+    fn build_backup_args(&self, cluster: &Cluster, view: &ClusterView) -> Record {
+        let mut args: Record =
+            [("dry_run", self.is_dry.into()), ("compress", cluster.profile().compress.into())].into_iter().collect();
+
+        // A member without a quorum may be behind the others, so no older backup is deleted.
+        if let Some(member) = find_member_without_quorum(view) {
+            args.insert("member", member.to_string());
+        } else {
+            for (name, count) in self.rules.list_keep_rules() {
+                args.insert(name, count);
+            }
+        }
+        args
+    }
+
     async fn save_backup(&mut self, cluster: &Arc<Cluster>, view: &ClusterView) -> (PartOutcome, Option<ValidBackup>) {
         if cluster.profile().backups.is_none() {
             let remedy = "set `backups` in the profile, or pass `--backups`";
@@ -227,17 +248,7 @@ impl<'r> MaintenanceRun<'r> {
             return (self.fail_backup(&refusal), None);
         }
 
-        let mut args: Record =
-            [("dry_run", self.is_dry.into()), ("compress", cluster.profile().compress.into())].into_iter().collect();
-        // A member without a quorum may be behind the others, so no older backup is deleted.
-        if let Some(member) = find_member_without_quorum(view) {
-            args.insert("member", member.to_string());
-        } else {
-            for (name, count) in self.rules.list_keep_rules() {
-                args.insert(name, count);
-            }
-        }
-
+        let args = self.build_backup_args(cluster, view);
         let earlier_notes = self.notes.borrow().len();
         let report = match self.call_operation::<BackupRun>(Some(cluster), args).await {
             Ok(report) => report,
@@ -259,9 +270,10 @@ impl<'r> MaintenanceRun<'r> {
 
         self.found.checked.extend([codes::BACKUP_FAILED, codes::BACKUP_WARNING]);
         // The earlier backups are gone, as with a share that is no longer mounted.
-        let is_alone =
-            self.state.last_backup.is_some() && kept + removed == 1 && self.notes.borrow().len() > earlier_notes;
-        if report.verdict != BackupVerdict::Done || is_alone {
+        let is_only_backup = self.state.last_backup.is_some() && kept + removed == 1;
+        let has_warned = self.notes.borrow().len() > earlier_notes;
+        let has_lost_backups = is_only_backup && has_warned;
+        if report.verdict != BackupVerdict::Done || has_lost_backups {
             let message = self.notes.borrow().get(earlier_notes..).unwrap_or_default().join("; ");
             self.found.add_problem(
                 Severity::Warning,
@@ -307,10 +319,12 @@ impl<'r> MaintenanceRun<'r> {
 
         // The findings about an unreachable cluster cannot be ignored.
         let is_ignored = |code| facts.is_some() && self.rules.ignore.contains(&code);
+        findings.retain(|found| found.severity != Severity::Info && !is_ignored(found.code));
         // The run reports the failure of its own backup.
-        let is_resolved = |code| code == FindingCode::LAST_BACKUP_FAILED || is_backup_planned && is_about_backups(code);
-        findings
-            .retain(|found| found.severity != Severity::Info && !is_ignored(found.code) && !is_resolved(found.code));
+        findings.retain(|found| found.code != FindingCode::LAST_BACKUP_FAILED);
+        if is_backup_planned {
+            findings.retain(|found| !is_about_backups(found.code));
+        }
 
         let errors = findings.iter().filter(|found| found.severity == Severity::Error).count();
         let detail = format!("errors: {errors}, warnings: {}", findings.len() - errors);
@@ -320,6 +334,7 @@ impl<'r> MaintenanceRun<'r> {
         (Done, detail)
     }
 
+    /// Defragments the members that match the rule, if the cluster is healthy and has a new backup.
     async fn defragment(
         &mut self,
         cluster: Option<Arc<Cluster>>,
@@ -334,12 +349,7 @@ impl<'r> MaintenanceRun<'r> {
             return (Skipped, "the cluster could not be checked".to_owned());
         };
 
-        let blocks_defrag = |found: &&ClusterFinding| {
-            found.severity == Severity::Error
-                && !HARMLESS_FOR_DEFRAG.contains(&found.code)
-                && !is_about_backups(found.code)
-        };
-        if let Some(found) = findings.iter().filter(blocks_defrag).min_by_key(|found| found.code) {
+        if let Some(found) = findings.iter().filter(|found| blocks_defrag(found)).min_by_key(|found| found.code) {
             return (Skipped, format!("the cluster is unhealthy: {}", found.code));
         }
         if !has_backup {
@@ -402,12 +412,12 @@ impl<'r> MaintenanceRun<'r> {
 
         let (method, checked) = self.check_stored_backup(saved).await;
         let outcome = match checked {
-            Ok(Ok(detail)) => {
+            Ok(StoredBackupState::Valid(detail)) => {
                 self.found.checked.push(codes::DRILL_FAILED);
                 self.state.last_proof = Some(BackupVerification { time: now, method: method.to_owned() });
                 (Done, detail)
             }
-            Ok(Err(corruption)) => {
+            Ok(StoredBackupState::Corrupt(corruption)) => {
                 let remedy = format!(
                     "run `snapshot verify {}` for details, and check the disk that holds the backups",
                     quote_argument(&saved.path)
@@ -427,56 +437,61 @@ impl<'r> MaintenanceRun<'r> {
         (method, outcome)
     }
 
-    /// Returns the method and its result: a description of the success, or of the corruption.
-    async fn check_stored_backup(&self, saved: &ValidBackup) -> (&'static str, Result<Result<String, String>>) {
+    /// Runs a drill. Without the private key, it compares the checksum instead, and without etcd it verifies the file.
+    /// Returns the method and its result.
+    async fn check_stored_backup(&self, saved: &ValidBackup) -> (&'static str, Result<StoredBackupState>) {
         let file: Record = [("file", saved.path.as_str().into())].into_iter().collect();
-        // The identities of other profiles are tried too.
-        let has_identity = self.ctx.require_settings().is_ok_and(|profile| profile.identity.is_some());
         let mut args = file.clone();
         args.insert("etcd", self.rules.etcd.clone().map_or(Value::Null, Value::Text));
 
-        match self.call_operation::<SnapshotDrill>(None, args).await {
-            Err(error)
-                if error.code() == codes::IDENTITY_MISSING
-                    || (error.code() == codes::IDENTITY_WRONG && !has_identity) =>
-            {
-                ("checksum", self.compare_checksum(saved).await)
-            }
+        match self.run_drill(args).await {
+            Err(error) if self.lacks_private_key(&error) => ("checksum", self.compare_checksum(saved).await),
             Err(error) if error.code() == codes::ETCD_NOT_FOUND && self.rules.etcd.is_none() => {
-                let report = self.call_operation::<SnapshotVerify>(None, file).await;
-                let result = report.map(|report| {
-                    match report.findings.into_iter().find(|finding| finding.severity.0 == Severity::Error) {
-                        Some(corruption) => Err(corruption.message),
-                        None => Ok(format!("`snapshot verify` found no corruption; the drill was skipped: {error}")),
-                    }
-                });
-                ("verify", result)
+                ("verify", self.verify_without_drill(file, &error).await)
             }
-            report => {
-                let result = report.map(|report| match report.checks.iter().find(|check| check.ok != Some(true)) {
-                    Some(check) => Err(format!("the restored cluster failed the {} check", check.check)),
-                    None => Ok(format!(
-                        "etcd {} served the restored data after {}",
-                        report.etcd,
-                        report.recovery.to_words()
-                    )),
-                });
-                ("drill", result)
-            }
+            drilled => ("drill", drilled),
         }
     }
 
+    /// Returns true if an error means that no private key is configured for a backup.
+    fn lacks_private_key(&self, error: &Error) -> bool {
+        // The identities of other profiles are tried too.
+        let has_identity = self.ctx.require_settings().is_ok_and(|profile| profile.identity.is_some());
+        let has_only_other_keys = error.code() == codes::IDENTITY_WRONG && !has_identity;
+        error.code() == codes::IDENTITY_MISSING || has_only_other_keys
+    }
+
+    async fn run_drill(&self, args: Record) -> Result<StoredBackupState> {
+        let report = self.call_operation::<SnapshotDrill>(None, args).await?;
+        if let Some(check) = report.checks.iter().find(|check| check.ok != Some(true)) {
+            return Ok(StoredBackupState::Corrupt(format!("the restored cluster failed the {} check", check.check)));
+        }
+
+        let detail = format!("etcd {} served the restored data after {}", report.etcd, report.recovery.to_words());
+        Ok(StoredBackupState::Valid(detail))
+    }
+
+    /// Runs `snapshot verify` in place of a drill that this error has prevented.
+    async fn verify_without_drill(&self, args: Record, error: &Error) -> Result<StoredBackupState> {
+        let report = self.call_operation::<SnapshotVerify>(None, args).await?;
+        if let Some(corruption) = report.findings.into_iter().find(|finding| finding.severity.0 == Severity::Error) {
+            return Ok(StoredBackupState::Corrupt(corruption.message));
+        }
+        Ok(StoredBackupState::Valid(format!("`snapshot verify` found no corruption; the drill was skipped: {error}")))
+    }
+
     /// Verifies the checksum of a backup that this host cannot decrypt.
-    async fn compare_checksum(&self, saved: &ValidBackup) -> Result<Result<String, String>> {
+    async fn compare_checksum(&self, saved: &ValidBackup) -> Result<StoredBackupState> {
         let args = [("check", true.into()), ("at", Value::Time(saved.time.0))];
         let rows = self.call_operation::<BackupList>(None, args.into_iter().collect()).await?;
-        Ok(if rows.iter().any(|row| row.path == saved.path && row.error.is_none()) {
-            Ok("the checksum of the stored file matches; the backup was not decrypted or restored, because this host \
-                has no private key for it"
-                .to_owned())
-        } else {
-            Err("the checksum of the stored file does not match the one recorded when it was saved".to_owned())
-        })
+        if !rows.iter().any(|row| row.path == saved.path && row.error.is_none()) {
+            let detail = "the checksum of the stored file does not match the one recorded when it was saved";
+            return Ok(StoredBackupState::Corrupt(detail.to_owned()));
+        }
+
+        let detail = "the checksum of the stored file matches; the backup was not decrypted or restored, because this \
+                      host has no private key for it";
+        Ok(StoredBackupState::Valid(detail.to_owned()))
     }
 }
 
@@ -485,6 +500,13 @@ fn find_newest_backup(exam: &Result<ClusterExamination>) -> Option<&ValidBackup>
         BackupFacts::Listed { valid, .. } => valid.first(),
         _ => None,
     }
+}
+
+/// Returns whether a finding makes the cluster too unhealthy for a defragmentation.
+fn blocks_defrag(finding: &ClusterFinding) -> bool {
+    finding.severity == Severity::Error
+        && !HARMLESS_FOR_DEFRAG.contains(&finding.code)
+        && !is_about_backups(finding.code)
 }
 
 /// Returns whether a new backup resolves a finding.

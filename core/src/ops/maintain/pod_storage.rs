@@ -7,8 +7,16 @@ use etcdsh_client::profile::{CredentialSource, ObjectStorageSettings, Profile, f
 use super::install::refuse_install;
 use crate::ops::prelude::*;
 
-const CONFIG_FILE: (&str, &str) = ("AWS_CONFIG_FILE", "~/.aws/config");
-const CREDENTIALS_FILE: (&str, &str) = ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials");
+/// A file of the AWS tools.
+struct AwsFile {
+    /// The variable that overrides its path.
+    variable: &'static str,
+    default_path: &'static str,
+}
+
+const CONFIG_FILE: AwsFile = AwsFile { variable: "AWS_CONFIG_FILE", default_path: "~/.aws/config" };
+const CREDENTIALS_FILE: AwsFile =
+    AwsFile { variable: "AWS_SHARED_CREDENTIALS_FILE", default_path: "~/.aws/credentials" };
 /// The variables that a pod reads from its Secret.
 const KEY_VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
@@ -18,9 +26,9 @@ const KEY_VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", 
 /// The settings are invalid, or depend on a profile in `~/.aws`.
 pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) -> Result<ObjectStorageSettings> {
     let variable = |names: &[&str]| names.iter().find_map(|name| dirs.variables.read(name));
-    let own = find_object_storage_settings(url, Some(profile), dirs)?;
+    let configured = find_object_storage_settings(url, Some(profile), dirs)?;
     let aws_profile = variable(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]).filter(|name| name != "default");
-    if let Some(name) = own.aws_profile.clone().or(aws_profile) {
+    if let Some(name) = configured.aws_profile.clone().or(aws_profile) {
         return Err(refuse_install(
             format!("{} uses the AWS profile {}, but a pod has no ~/.aws", url.display(), escape_word(&name)),
             "remove aws_profile and AWS_PROFILE, set endpoint and region in the profile's [store] table, and export \
@@ -29,11 +37,13 @@ pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) 
     }
 
     let settings = ObjectStorageSettings {
-        endpoint: own.endpoint.or_else(|| variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])),
-        region: own.region.or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])),
-        cacert: own.cacert.or_else(|| variable(&["AWS_CA_BUNDLE"]).map(|path| dirs.absolute_path(&path))),
-        allow_http: own.allow_http || variable(&["AWS_ALLOW_HTTP"]).is_some_and(|text| text == "true"),
-        ..own
+        endpoint: configured
+            .endpoint
+            .or_else(|| variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])),
+        region: configured.region.or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"])),
+        cacert: configured.cacert.or_else(|| variable(&["AWS_CA_BUNDLE"]).map(|path| dirs.absolute_path(&path))),
+        allow_http: configured.allow_http || variable(&["AWS_ALLOW_HTTP"]).is_some_and(|text| text == "true"),
+        ..configured
     };
 
     check_default_aws_profile(&settings, dirs)?;
@@ -79,8 +89,8 @@ fn list_default_names(text: &str) -> Vec<String> {
     names
 }
 
-fn locate_aws_file((variable, default): (&str, &str), dirs: &CallerDirs) -> PathBuf {
-    dirs.absolute_path(dirs.variables.read(variable).as_deref().unwrap_or(default))
+fn locate_aws_file(file: AwsFile, dirs: &CallerDirs) -> PathBuf {
+    dirs.absolute_path(dirs.variables.read(file.variable).as_deref().unwrap_or(file.default_path))
 }
 
 /// Returns the variables that stand in for the Secret in a dry run: the caller's access keys, or the file with them.
@@ -88,7 +98,7 @@ pub(super) fn list_key_variables(dirs: &CallerDirs) -> Vec<(&'static str, String
     let mut variables: Vec<_> =
         KEY_VARIABLES.into_iter().filter_map(|name| Some((name, dirs.variables.read(name)?))).collect();
     if variables.is_empty() {
-        variables.push((CREDENTIALS_FILE.0, locate_aws_file(CREDENTIALS_FILE, dirs).display().to_string()));
+        variables.push((CREDENTIALS_FILE.variable, locate_aws_file(CREDENTIALS_FILE, dirs).display().to_string()));
     }
     variables
 }

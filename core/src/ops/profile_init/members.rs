@@ -90,7 +90,7 @@ pub(super) fn describe_member(
                 entry = Some(HostDraft { member: member.name.clone(), comment, settings });
             }
         }
-        HostFinding::Found(found) => entry = describe_found(survey, member, found, &mut row),
+        HostFinding::Found(found) => (row, entry) = describe_found(survey, member, found),
     }
 
     let namesakes = survey.members.iter().filter(|(other, _)| member.has_started() && other.name == member.name);
@@ -102,16 +102,20 @@ pub(super) fn describe_member(
     (row, entry)
 }
 
+/// Returns the row of a member whose host runs an etcd, and its entry if a driver can manage that etcd.
 fn describe_found(
     survey: &ClusterSurvey,
     member: &Member,
     ExaminedEtcd { etcd, endpoint, known }: &ExaminedEtcd,
-    row: &mut InitMemberRow,
-) -> Option<HostDraft> {
+) -> (InitMemberRow, Option<HostDraft>) {
     let name = if member.has_started() { &member.name } else { etcd.name() };
-    row.name = escape_word(name);
-    row.host = etcd.ssh_destination().map(str::to_owned);
-    row.endpoint.clone_from(endpoint);
+    let mut row = InitMemberRow {
+        name: escape_word(name),
+        endpoint: endpoint.clone(),
+        host: etcd.ssh_destination().map(str::to_owned),
+        state: HostCheck::Unmanaged,
+        error: None,
+    };
 
     let settings = list_settings(etcd, member, etcd.ssh_destination(), etcd.needs_sudo());
     if let Some(other) = known
@@ -125,20 +129,12 @@ fn describe_found(
             row.endpoint = None;
             row.error =
                 Some(format!("{problem}, so the profile omits it; if the member has moved, name all nodes in `--ssh`"));
-            return None;
+            return (row, None);
         }
         row.error = Some(format!("{problem}, as after a start without data; see `cluster recover --dry-run`"));
     } else if settings.is_some() {
         row.state = HostCheck::Verified;
-        let configured: Vec<_> = etcd.peer_urls().iter().map(ToString::to_string).collect();
-        if !etcd.has_peer_url(member)
-            && let Some(url) = list_routable(&configured).next()
-        {
-            let stored = escape_word(&member.peer_urls.join(","));
-            row.error = Some(format!(
-                "its host is configured with the peer URL {url}, but the cluster and this profile have {stored}"
-            ));
-        }
+        row.error = describe_other_peer_url(etcd, member);
     } else if let EtcdStarter::Caller { .. } = etcd.starter {
         row.error = Some("no unit or static pod starts it; add it under `hosts` with the command driver".to_owned());
     } else if let EtcdStarter::K3s { .. } = etcd.starter {
@@ -151,7 +147,20 @@ fn describe_found(
         row.error = Some("its data directory is not mounted from the host, so a restart loses it; run `snapshot save FILE`, and then mount a volume there".to_owned());
     }
 
-    Some(HostDraft { member: name.to_owned(), comment: None, settings: settings? })
+    let entry = settings.map(|settings| HostDraft { member: name.to_owned(), comment: None, settings });
+    (row, entry)
+}
+
+/// Returns a warning if a host is configured with another peer URL than the cluster has for its member.
+fn describe_other_peer_url(etcd: &FoundEtcd, member: &Member) -> Option<String> {
+    if etcd.has_peer_url(member) {
+        return None;
+    }
+
+    let configured: Vec<_> = etcd.peer_urls().iter().map(ToString::to_string).collect();
+    let url = list_routable(&configured).next()?;
+    let stored = escape_word(&member.peer_urls.join(","));
+    Some(format!("its host is configured with the peer URL {url}, but the cluster and this profile have {stored}"))
 }
 
 fn list_settings(etcd: &FoundEtcd, member: &Member, host: Option<&str>, needs_sudo: bool) -> Option<SettingList> {

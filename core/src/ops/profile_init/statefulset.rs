@@ -62,21 +62,7 @@ pub(super) async fn draft_profile(
     };
     check_forwardable(first)?;
 
-    let mut members = Vec::new();
-    for pod in &pods {
-        let (state, error) = match objects.find_pod(pod.name()) {
-            Some(existing) => (HostCheck::Verified, existing.describe_problem()),
-            None => (HostCheck::Unmanaged, Some("its pod is missing".to_owned())),
-        };
-        members.push(InitMemberRow {
-            name: pod.name_member().to_owned(),
-            endpoint: Some(choose_endpoint(&objects, pod)?),
-            host: Some(pod.name().to_owned()),
-            state,
-            error,
-        });
-    }
-
+    let members = pods.iter().map(|pod| build_member_row(&objects, pod)).collect::<Result<Vec<_>>>()?;
     let endpoints: Vec<_> = members.iter().filter_map(|row| Some(row.endpoint.as_ref()?.to_string())).collect();
     let mut settings = list_flag_settings(ctx.require_settings()?);
     settings.insert(0, ("endpoints", endpoints.into()));
@@ -95,6 +81,7 @@ pub(super) async fn draft_profile(
     let hosts = pods.iter().map(describe_host).collect();
     let draft = ProfileDraft { name: target.name.clone(), is_default: false, settings, common, hosts };
 
+    // The draft is tested as the profile that it would become.
     let mut profile = draft.edit_file(&target.file)?.resolve_profile(ctx.caller_dirs())?;
     add_given_password(ctx, &mut profile)?;
     let advice = describe_obstacle(&profile, &objects, first).into_iter().collect();
@@ -106,6 +93,20 @@ pub(super) async fn draft_profile(
         format!("{problem}; for other credentials, repeat the command with `--force`, and with `--tls-secret` or `--password-secret`")
     });
     Ok(TestedProfile { draft, members, connected, is_omitted: false, advice, tls: None })
+}
+
+fn build_member_row(objects: &SetObjects, pod: &EtcdPod) -> Result<InitMemberRow> {
+    let (state, error) = match objects.find_pod(pod.name()) {
+        Some(existing) => (HostCheck::Verified, existing.describe_problem()),
+        None => (HostCheck::Unmanaged, Some("its pod is missing".to_owned())),
+    };
+    Ok(InitMemberRow {
+        name: pod.name_member().to_owned(),
+        endpoint: Some(choose_endpoint(objects, pod)?),
+        host: Some(pod.name().to_owned()),
+        state,
+        error,
+    })
 }
 
 async fn warn_of_missing_replicas(ctx: &CallContext<'_>, profile: &Profile) {

@@ -104,41 +104,45 @@ impl MemberSearch<'_> {
             }
 
             let (cluster_id, mut best) = choose_members(&first, &examined);
-            let find_visit = |member: &Member| {
-                visited.iter().find(|(known, _)| known.peer_urls == member.peer_urls && known.name == member.name)
-            };
-            unvisited = best.iter().filter(|member| find_visit(member).is_none()).cloned().collect();
+            unvisited = best.iter().filter(|member| find_visit(&visited, member).is_none()).cloned().collect();
             if unvisited.is_empty() {
                 best.sort_by(Member::compare_by_name);
-                let members =
-                    best.iter().filter_map(|member| Some((member.clone(), find_visit(member)?.1.clone()))).collect();
+                let mut members = Vec::new();
+                for member in best {
+                    if let Some(finding) = find_visit(&visited, &member) {
+                        members.push((member, finding.clone()));
+                    }
+                }
                 return Ok(ClusterSurvey { cluster_id, members });
             }
             listed = best;
         }
     }
 
+    /// Looks for the etcd of a member on the nodes that were examined already, and then at its own addresses.
     async fn find_host(&self, member: &Member, all: &[Member], first: &ExaminedEtcd) -> Result<HostFinding> {
         // Members without --name all have the same name.
         let namesakes =
             first.known.iter().flat_map(|known| &known.members).filter(|other| other.name == member.name).count();
-        // Another member may have got this one's old address.
-        let is_other =
-            |etcd: &FoundEtcd| etcd.name() != member.name && all.iter().any(|other| other.name == etcd.name());
-        let has_url = |etcd: &FoundEtcd| etcd.has_peer_url(member) && !is_other(etcd);
-        let is_same = |etcd: &FoundEtcd| is_member(etcd, member) && !is_other(etcd);
+        let has_unique_name = namesakes < 2;
+        let has_url = |etcd: &FoundEtcd| etcd.has_peer_url(member) && !is_other_member(etcd, member, all);
+        let is_only_match = |etcd: &FoundEtcd| has_unique_name && is_member(etcd, member, all);
 
-        if has_url(self.first) || (is_same(self.first) && namesakes < 2) {
+        if has_url(self.first) || is_only_match(self.first) {
             return Ok(HostFinding::Found(Box::new(first.clone())));
         }
 
         // A node that the user has named may have another address than the member list has for it.
         let by_url = self.nodes.iter().flat_map(|node| &node.etcds).find(|etcd| has_url(etcd));
         let mut named = self.nodes.iter().skip(1).flat_map(|node| &node.etcds);
-        if let Some(etcd) = by_url.or_else(|| named.find(|etcd| namesakes < 2 && is_same(etcd))) {
+        if let Some(etcd) = by_url.or_else(|| named.find(|etcd| is_only_match(etcd))) {
             return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
         }
+        self.visit_addresses(member, all).await
+    }
 
+    /// Examines the first host in the URLs of a member that ssh can reach.
+    async fn visit_addresses(&self, member: &Member, all: &[Member]) -> Result<HostFinding> {
         let user = self.ssh_user.map(|user| format!("{user}@")).unwrap_or_default();
         let urls = list_routable(&member.peer_urls).chain(list_routable(&member.client_urls));
         let mut hosts: Vec<_> =
@@ -155,12 +159,12 @@ impl MemberSearch<'_> {
                 }
             };
 
-            let etcds = node.etcds.iter().filter(|etcd| is_same(etcd));
+            let etcds = node.etcds.iter().filter(|etcd| is_member(etcd, member, all));
             if let Some(etcd) = etcds.max_by_key(|etcd| (etcd.has_peer_url(member), etcd.name() == member.name)) {
                 return Ok(HostFinding::Found(Box::new(self.examine_etcd(etcd).await?)));
             }
             return Ok(match node.choose(None) {
-                Ok(other) if is_other(other) => HostFinding::Missing {
+                Ok(other) if is_other_member(other, member, all) => HostFinding::Missing {
                     host: Some(host),
                     problem: format!("that host now runs {}", escape_word(other.name())),
                 },
@@ -207,9 +211,26 @@ pub(super) async fn ask_endpoint(
     cluster.node(endpoint)?.list_unchecked_members(cluster.call_deadline()).await
 }
 
+/// Returns what an earlier search has found for a member with the same name and peer URLs.
+fn find_visit<'v>(visited: &'v [(Member, HostFinding)], member: &Member) -> Option<&'v HostFinding> {
+    let (_, finding) =
+        visited.iter().find(|(known, _)| known.peer_urls == member.peer_urls && known.name == member.name)?;
+    Some(finding)
+}
+
+/// Returns true if an etcd has the name of another member, which may have got this one's old address.
+fn is_other_member(etcd: &FoundEtcd, member: &Member, all: &[Member]) -> bool {
+    etcd.name() != member.name && all.iter().any(|other| other.name == etcd.name())
+}
+
 /// etcd reads the peer URLs in its settings only at its first start, so they may be outdated.
-fn is_member(etcd: &FoundEtcd, member: &Member) -> bool {
-    etcd.has_peer_url(member) || (etcd.problem.is_none() && etcd.name() == member.name)
+fn is_member(etcd: &FoundEtcd, member: &Member, all: &[Member]) -> bool {
+    if is_other_member(etcd, member, all) {
+        return false;
+    }
+
+    let has_name = etcd.problem.is_none() && etcd.name() == member.name;
+    etcd.has_peer_url(member) || has_name
 }
 
 /// Chooses the newest member list of the cluster to which the first etcd belongs. If no disk has one, the longest

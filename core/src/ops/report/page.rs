@@ -28,6 +28,7 @@ const MAX_PREFIXES: usize = 12;
 const MAX_ROWS: usize = 10;
 /// The number of characters of a prefix that are shown.
 const MAX_PREFIX_LENGTH: usize = 120;
+const NANOS_PER_DAY: i64 = 86_400_000_000_000;
 
 /// Returns true if a file begins like a report.
 pub(super) fn is_own_page(head: &[u8]) -> bool {
@@ -188,30 +189,39 @@ fn render_findings(findings: &[DoctorRow], options: &str) -> Markup {
     }
 }
 
-fn render_members(members: &[(HealthRow, Option<StatusRow>)], options: &str) -> Markup {
-    let name = |row: &HealthRow| render_name(&row.name.clone().unwrap_or_else(|| row.member_id.to_string()));
-    let render_row = |(row, status): &(HealthRow, Option<StatusRow>)| {
-        let status = status.as_ref();
-        let quota =
-            status.and_then(|status| Some(format!("{:.0} % of {}", status.quota_usage?.0 * 100.0, status.db_quota?)));
-        [
-            name(row),
-            render_word(row.verdict.word()),
-            render_value(Some(row.role)),
-            render_value(status.and_then(|status| status.version.as_ref())),
-            render_value(status.and_then(|status| status.db_size)),
-            render_value(status.and_then(|status| status.db_free)),
-            render_value(quota),
-            render_value(status.and_then(|status| status.lag)),
-            html! { @if let Some(endpoint) = &row.endpoint { (endpoint) } },
-        ]
-    };
+fn render_member_name(row: &HealthRow) -> Markup {
+    render_name(&row.name.clone().unwrap_or_else(|| row.member_id.to_string()))
+}
 
+fn describe_quota_usage(status: &StatusRow) -> Option<String> {
+    let usage = status.quota_usage?;
+    let quota = status.db_quota?;
+    Some(format!("{:.0} % of {}", usage.0 * 100.0, quota))
+}
+
+fn render_member_row(row: &HealthRow, status: Option<&StatusRow>) -> [Markup; 9] {
+    [
+        render_member_name(row),
+        render_word(row.verdict.word()),
+        render_value(Some(row.role)),
+        render_value(status.and_then(|status| status.version.as_ref())),
+        render_value(status.and_then(|status| status.db_size)),
+        render_value(status.and_then(|status| status.db_free)),
+        render_value(status.and_then(describe_quota_usage)),
+        render_value(status.and_then(|status| status.lag)),
+        html! { @if let Some(endpoint) = &row.endpoint { (endpoint) } },
+    ]
+}
+
+fn render_members(members: &[(HealthRow, Option<StatusRow>)], options: &str) -> Markup {
+    let rows = members.iter().map(|(row, status)| render_member_row(row, status.as_ref()));
     let titles = ["Member", "Health", "Role", "Version", "Database", "Free", "Quota", "Lag", "Endpoint"];
     html! {
-        (render_table(titles, members.iter().map(render_row)))
+        (render_table(titles, rows))
         @for (row, _) in members {
-            @if let Some(error) = &row.error { p.note { (name(row)) ": " (render_message(error, options)) } }
+            @if let Some(error) = &row.error {
+                p.note { (render_member_name(row)) ": " (render_message(error, options)) }
+            }
         }
     }
 }
@@ -245,10 +255,12 @@ fn sum_prefixes(rows: &[UsageRow]) -> PrefixSums {
     }
 }
 
-fn render_space(prefixes: &[UsageRow]) -> Markup {
-    let PrefixSums { keys, size: total, .. } = sum_prefixes(prefixes);
-    let percent = |size: i64| ShareOfWhole::of(size, total).map_or(0.0, |share| share.0 * 100.0);
+fn to_percent(part: i64, whole: i64) -> f64 {
+    ShareOfWhole::of(part, whole).map_or(0.0, |share| share.0 * 100.0)
+}
 
+/// Returns the label and the sums of each row of the table. The smallest prefixes share a row, if there are several.
+fn group_prefixes(prefixes: &[UsageRow]) -> Vec<(Markup, PrefixSums)> {
     let shown = if prefixes.len() > MAX_PREFIXES + 1 { MAX_PREFIXES } else { prefixes.len() };
     let (large, small) = prefixes.split_at(shown);
     let mut groups: Vec<_> =
@@ -256,25 +268,31 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
     if !small.is_empty() {
         groups.push((html! { (small.len()) " others" }, sum_prefixes(small)));
     }
+    groups
+}
 
+fn render_space(prefixes: &[UsageRow]) -> Markup {
+    let PrefixSums { keys, size: total, .. } = sum_prefixes(prefixes);
+    let groups = group_prefixes(prefixes);
+
+    // Each group has a bar and a row, whose colour is that of the CSS class with its number.
     let mut bars = Vec::new();
+    let mut rows = Vec::new();
     let mut start = 0;
-    for (number, (_, sums)) in groups.iter().enumerate() {
-        let left = format!("{:.2}%", percent(start));
-        let width = format!("{:.2}%", percent(sums.size));
+    for (number, (label, sums)) in groups.iter().enumerate() {
+        let left = format!("{:.2}%", to_percent(start, total));
+        let width = format!("{:.2}%", to_percent(sums.size, total));
         bars.push(html! { rect class={ "c" (number) } x=(left) width=(width) height="100%" {} });
         start += sums.size;
-    }
 
-    let render_row = |(number, (prefix, sums)): (usize, &(Markup, PrefixSums))| {
-        [
-            html! { span class={ "swatch c" (number) } {} (prefix) },
+        rows.push([
+            html! { span class={ "swatch c" (number) } {} (label) },
             render_value(Some(ByteSize(sums.size))),
-            render_value(Some(format!("{:.1} %", percent(sums.size)))),
+            render_value(Some(format!("{:.1} %", to_percent(sums.size, total)))),
             render_value(Some(sums.keys)),
             render_value(sums.growth.map(format_change)),
-        ]
-    };
+        ]);
+    }
 
     html! {
         p { "Keys: " (keys) ". Total size of their latest revisions: " (ByteSize(total)) "." }
@@ -282,7 +300,7 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
             svg.shares role="img" aria-label="The share of each prefix, as in the table below" {
                 @for bar in &bars { (bar) }
             }
-            (render_table(["Prefix", "Size", "Share", "Keys", "Growth"], groups.iter().enumerate().map(render_row)))
+            (render_table(["Prefix", "Size", "Share", "Keys", "Growth"], rows.into_iter()))
         }
         @if let Some(since) = prefixes.iter().find_map(|row| row.growth_since) {
             p.note { "Growth is measured since " (format_minutes(since.0)) "." }
@@ -291,12 +309,18 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
 }
 
 fn render_growth(facts: &ClusterFacts, options: &str) -> Markup {
-    let samples = facts
-        .earlier_runs
-        .iter()
-        .filter_map(|run| Some((run.time, run.members.values().map(|member| member.db_in_use).max()?)));
-    let current = facts.view.members.iter().filter_map(|member| Some(member.known_status()?.db_in_use)).max();
-    let points: Vec<(i64, i64)> = samples.chain(current.map(|size| (facts.now.0, size))).collect();
+    // Each point is a time, and the largest size in use among the members.
+    let mut points: Vec<(i64, i64)> = Vec::new();
+    for run in facts.earlier_runs.iter() {
+        if let Some(size) = run.members.values().map(|member| member.db_in_use).max() {
+            points.push((run.time, size));
+        }
+    }
+    let statuses = facts.view.members.iter().filter_map(|member| member.known_status());
+    if let Some(size) = statuses.map(|status| status.db_in_use).max() {
+        points.push((facts.now.0, size));
+    }
+
     let [(start, first), .., (end, last)] = points.as_slice() else {
         let note = "No earlier database size is recorded on this host. Each report and each run of `doctor` records \
                     the size, at most once an hour.";
@@ -304,9 +328,9 @@ fn render_growth(facts: &ClusterFacts, options: &str) -> Markup {
     };
 
     let highest = points.iter().map(|(_, size)| *size).max().unwrap_or_default();
-    let scale = |part, whole| ShareOfWhole::of(part, whole).map_or(0.0, |share| share.0 * 100.0);
+    // The y axis of SVG points down.
     let format_point = |(time, size): &(i64, i64)| {
-        format!("{:.2},{:.2}", scale(time - start, end - start), 100.0 - scale(*size, highest))
+        format!("{:.2},{:.2}", to_percent(time - start, end - start), 100.0 - to_percent(*size, highest))
     };
     let line = points.iter().map(format_point).join(" ");
 
@@ -331,9 +355,9 @@ fn describe_growth(first: i64, last: i64, elapsed: ElapsedTime) -> String {
     format!("The database size in use changed from {from} to {to} in {elapsed}: {}.", format_change(last - first))
 }
 
-fn render_certificates(facts: &ClusterFacts) -> Markup {
+/// Lists the certificates with who uses them, in the order in which they expire.
+fn list_certificates(facts: &ClusterFacts) -> Vec<(Markup, &CertificateFacts)> {
     let mut all: Vec<(Markup, &CertificateFacts)> = Vec::new();
-    let mut unread = Vec::new();
     for (member, known) in facts.each_member() {
         let name = render_name(&member.member.display_name());
         let ports = [("client", known.client_port.iter().flatten().next()), ("peer", known.peer_certificates())];
@@ -344,11 +368,6 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
                 all.push((html! { (name) ", " (port) " port" }, leaf));
             }
         }
-
-        let has_tls = member.member.client_urls.iter().any(|url| url.starts_with("https"));
-        if has_tls && !matches!(known.client_port, Some(Ok(_))) {
-            unread.push(name);
-        }
     }
 
     if let Some(own) = facts.own_certificates.first() {
@@ -358,22 +377,35 @@ fn render_certificates(facts: &ClusterFacts) -> Markup {
         all.push((html! { "CA" }, authority));
     }
     all.sort_by_key(|(_, certificate)| certificate.not_after);
+    all
+}
 
-    let render_row = |(owner, certificate): &(Markup, &CertificateFacts)| {
-        let days = certificate.not_after.0.saturating_sub(facts.now.0) / 86_400_000_000_000;
-        let left = if certificate.not_after < facts.now {
-            html! { span.word.bad { "expired" } }
-        } else {
-            render_value(Some(days))
-        };
-        let end = render_value(Some(format_minutes(certificate.not_after.0)));
-        [owner.clone(), render_name(&certificate.subject), render_name(&certificate.issuer), end, left]
+fn render_certificate_row(owner: &Markup, certificate: &CertificateFacts, facts: &ClusterFacts) -> [Markup; 5] {
+    let days_left = if certificate.not_after < facts.now {
+        html! { span.word.bad { "expired" } }
+    } else {
+        render_value(Some(certificate.not_after.0.saturating_sub(facts.now.0) / NANOS_PER_DAY))
     };
+    let end = render_value(Some(format_minutes(certificate.not_after.0)));
+    [owner.clone(), render_name(&certificate.subject), render_name(&certificate.issuer), end, days_left]
+}
+
+fn render_certificates(facts: &ClusterFacts) -> Markup {
+    let all = list_certificates(facts);
+    let rows = all.iter().map(|(owner, certificate)| render_certificate_row(owner, certificate, facts));
+
+    let mut unread = Vec::new();
+    for (member, known) in facts.each_member() {
+        let has_tls = member.member.client_urls.iter().any(|url| url.starts_with("https"));
+        if has_tls && !matches!(known.client_port, Some(Ok(_))) {
+            unread.push(render_name(&member.member.display_name()));
+        }
+    }
 
     html! {
         @if all.is_empty() && unread.is_empty() { p.note { "No certificates were found." } }
         @if !all.is_empty() {
-            (render_table(["Used by", "Subject", "Issuer", "Valid until", "Days left"], all.iter().map(render_row)))
+            (render_table(["Used by", "Subject", "Issuer", "Valid until", "Days left"], rows))
         }
         @for name in unread { p.note { "The certificate on the client port of " (name) " could not be read." } }
     }
