@@ -107,19 +107,13 @@ impl ColumnOrder {
         let measured = measure_columns(&records, columns);
         let index_width = (rows.len() - 1).to_string().len();
         let rate = |order: &[&MeasuredColumn]| rate_order(order, index_width, styles);
-        let improve = |mut order| {
-            while let Some(better) = find_better_order(Vec::as_slice(&order), &rate) {
-                order = better;
-            }
-            order
-        };
 
-        let mut order = improve(measured.iter().collect());
+        let mut order = improve_order(measured.iter().collect(), &rate);
         // From the natural order, the search can miss that several columns have to make room for the problem.
         if rate(&order) >= HIDDEN_PROBLEM {
             let mut by_need = order.clone();
             by_need.sort_by_key(|column| (column.hidden_cost < HIDDEN_CAUSE, column.index));
-            order = std::cmp::min_by_key(order, improve(by_need), |order| rate(order));
+            order = std::cmp::min_by_key(order, improve_order(by_need, &rate), |order| rate(order));
         }
 
         ColumnOrder(order.iter().map(|column| column.name).collect())
@@ -132,7 +126,8 @@ impl ColumnOrder {
         let mut ranked = Vec::new();
         for column in columns {
             let is_empty = record.get(column.name).is_none_or(is_empty);
-            let is_detail = column.role == ColumnRole::Detail || column.role == ColumnRole::Fallback && !follows_empty;
+            let is_needless_fallback = column.role == ColumnRole::Fallback && !follows_empty;
+            let is_detail = column.role == ColumnRole::Detail || is_needless_fallback;
             follows_empty = is_empty;
             ranked.push((FieldRank::of(column, is_empty, is_detail), column));
         }
@@ -229,11 +224,16 @@ pub fn is_findings_table(columns: &[Column]) -> bool {
 
 /// Returns whether a column says by itself how a call has ended.
 pub fn is_answer(column: &Column) -> bool {
-    column.name == "summary" || column.role == ColumnRole::Verdict && !matches!(column.kind, Kind::List(_))
+    let is_single_verdict = column.role == ColumnRole::Verdict && !matches!(column.kind, Kind::List(_));
+    column.name == "summary" || is_single_verdict
 }
 
 fn is_empty(value: &Value) -> bool {
-    value.is_nothing() || !matches!(value, Value::Binary { .. }) && value.is_empty()
+    match value {
+        Value::Nothing { .. } => true,
+        Value::Binary { .. } => false,
+        other => other.is_empty(),
+    }
 }
 
 /// Measures the columns, and returns them in their natural order.
@@ -246,9 +246,8 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
     let mut measured = Vec::new();
     for (position, column) in columns.iter().enumerate() {
         let cells = || rows.iter().filter_map(|row| row.get(column.name));
-        let [folded, expanded] = [false, true].map(|expands| {
-            cells().map(|cell| measure_cell(cell, expands, &config)).fold(CellSize::default(), CellSize::cover)
-        });
+        let folded = cells().map(|cell| measure_folded(cell, &config)).fold(CellSize::default(), CellSize::cover);
+        let expanded = cells().map(|cell| measure_expanded(cell, &config)).fold(CellSize::default(), CellSize::cover);
         let group = if cells().all(is_empty) {
             ColumnGroup::Empty
         } else if expanded.width >= LONG_TEXT || expanded.lines > 1 {
@@ -259,10 +258,10 @@ fn measure_columns(rows: &[&Record], columns: &'static [Column]) -> Vec<Measured
             ColumnGroup::Short
         };
 
-        let is_problem = column.kind == Kind::Message
-            && group != ColumnGroup::Empty
-            && !(column.name == "message" && has_remedy)
-            && !has_problem;
+        // The first column with messages is the problem. In findings, the remedy matters more than the message.
+        let has_messages = column.kind == Kind::Message && group != ColumnGroup::Empty;
+        let yields_to_remedy = column.name == "message" && has_remedy;
+        let is_problem = has_messages && !yields_to_remedy && !has_problem;
         has_problem |= is_problem;
 
         let hidden_cost =
@@ -317,29 +316,55 @@ fn rate_hiding(column: &Column, position: usize, rows: &[&Record], is_problem: b
     }
 }
 
-fn measure_cell(value: &Value, expands: bool, config: &Config) -> CellSize {
-    let measure_text = |text: &str| {
-        let start = text.get(..text.floor_char_boundary(MAX_MEASURED)).unwrap_or(text);
-        let width = start.lines().map(|line| line.chars().count()).max().unwrap_or_default();
-        CellSize { width, lines: start.lines().count().max(1) }
-    };
-    let measure_box = |cells: &mut dyn Iterator<Item = (usize, &Value)>| {
-        cells.take(MEASURED_ROWS).fold(CellSize { width: 0, lines: 2 }, |size, (name_width, cell)| {
-            let CellSize { width, lines } = measure_cell(cell, true, config);
-            CellSize { width: size.width.max(name_width + width + 2 * FRAME + 1), lines: size.lines + lines }
-        })
-    };
-
+/// Measures a cell in which a list or a record is only named by its type.
+fn measure_folded(value: &Value, config: &Config) -> CellSize {
     match value {
         Value::String { val, .. } => measure_text(val),
         Value::Binary { val, .. } if val.len() > MAX_MEASURED => CellSize { width: MAX_MEASURED, lines: 1 },
         Value::Float { val, .. } => measure_text(&format!("{val:.2}")),
-        Value::List { vals, .. } if expands && !vals.is_empty() => measure_box(&mut vals.iter().map(|item| (1, item))),
-        Value::Record { val, .. } if expands && !val.is_empty() => {
-            measure_box(&mut val.iter().map(|(name, field)| (name.len(), field)))
-        }
         other => measure_text(&other.to_abbreviated_string(config)),
     }
+}
+
+/// Measures a cell in which a list or a record is drawn as a nested table.
+fn measure_expanded(value: &Value, config: &Config) -> CellSize {
+    match value {
+        // The label of an item is its index.
+        Value::List { vals, .. } if !vals.is_empty() => measure_nested(vals.iter().map(|item| (1, item)), config),
+        Value::Record { val, .. } if !val.is_empty() => {
+            measure_nested(val.iter().map(|(name, field)| (name.len(), field)), config)
+        }
+        other => measure_folded(other, config),
+    }
+}
+
+/// Measures a nested table, given the width of the label and the value of each row.
+fn measure_nested<'v>(rows: impl Iterator<Item = (usize, &'v Value)>, config: &Config) -> CellSize {
+    // The upper and the lower border take a line each.
+    let mut size = CellSize { width: 0, lines: 2 };
+    for (label_width, value) in rows.take(MEASURED_ROWS) {
+        let cell = measure_expanded(value, config);
+        size.width = size.width.max(label_width + cell.width + 2 * FRAME + 1);
+        size.lines += cell.lines;
+    }
+    size
+}
+
+fn measure_text(text: &str) -> CellSize {
+    let start = text.get(..text.floor_char_boundary(MAX_MEASURED)).unwrap_or(text);
+    let width = start.lines().map(|line| line.chars().count()).max().unwrap_or_default();
+    CellSize { width, lines: start.lines().count().max(1) }
+}
+
+/// Moves columns for as long as that lowers the cost.
+fn improve_order<'c>(
+    mut order: Vec<&'c MeasuredColumn>,
+    rate: &impl Fn(&[&MeasuredColumn]) -> usize,
+) -> Vec<&'c MeasuredColumn> {
+    while let Some(better) = find_better_order(&order, rate) {
+        order = better;
+    }
+    order
 }
 
 /// Returns the best neighbouring order, if it is an improvement. If lines still wrap, two moves are tried at once: any
@@ -361,16 +386,16 @@ fn find_better_order<'c>(
         return None;
     }
 
-    let short = order.iter().rposition(|column| column.group < ColumnGroup::Long).map_or(0, |last| last + 1);
+    let short_end = order.iter().rposition(|column| column.group < ColumnGroup::Long).map_or(0, |last| last + 1);
     let demote_column = |index: usize| {
         let mut start = order.to_vec();
-        start.get_mut(index..short)?.rotate_left(1);
+        start.get_mut(index..short_end)?.rotate_left(1);
         Some(start)
     };
     let starts: Vec<_> = if order.len() <= FEW_COLUMNS {
         list_similar_orders(order).collect()
     } else {
-        (1..short).filter_map(demote_column).collect()
+        (1..short_end).filter_map(demote_column).collect()
     };
 
     let (_, better) = starts.iter().filter_map(|start| find_best(start)).min_by_key(|(lower, _)| *lower)?;
@@ -391,14 +416,14 @@ fn list_similar_orders<'c>(order: &[&'c MeasuredColumn]) -> impl Iterator<Item =
     });
 
     orders.filter(|order| {
-        order
-            .iter()
-            .skip_while(|column| column.group != ColumnGroup::Empty)
-            .all(|later| later.group >= ColumnGroup::Long)
-            && order.iter().skip_while(|column| !column.is_bulk).all(|later| later.group != ColumnGroup::Short)
+        let mut from_first_empty = order.iter().skip_while(|column| column.group != ColumnGroup::Empty);
+        let mut from_first_bulk = order.iter().skip_while(|column| !column.is_bulk);
+        from_first_empty.all(|column| column.group >= ColumnGroup::Long)
+            && from_first_bulk.all(|column| column.group != ColumnGroup::Short)
     })
 }
 
+/// Returns the cost of an order: its distance from the natural one, and what the styles wrap and hide.
 fn rate_order(order: &[&MeasuredColumn], index_width: usize, styles: &[TableStyle]) -> usize {
     let distance: usize = order.iter().enumerate().map(|(index, column)| index.abs_diff(column.index)).sum();
     // The first column identifies the row.
@@ -415,23 +440,23 @@ fn rate_layout(order: &[&MeasuredColumn], index_width: usize, style: TableStyle)
         TableStyle::Expanded(width) => (fit_expanded(order, width.saturating_sub(1 + index_width + FRAME)), true),
     };
 
-    let mut wrapped = 0;
-    let mut other = 0;
+    let mut wrap_cost = 0;
+    let mut header_cost = 0;
     for (column, width) in order.iter().zip(&widths) {
         let size = if expands { column.expanded } else { column.folded };
         let count_lines = |natural: usize| natural.div_ceil((*width).max(1)).max(1);
-        let line = if column.is_problem { FURTHER_LINE_OF_PROBLEM } else { FURTHER_LINE };
+        let line_cost = if column.is_problem { FURTHER_LINE_OF_PROBLEM } else { FURTHER_LINE };
 
-        wrapped += (size.lines * count_lines(size.width)).saturating_sub(1) * line;
-        other += (count_lines(column.name.len()) - 1) * FURTHER_LINE_OF_HEADER;
-        other += usize::from(column.group == ColumnGroup::Empty) * SHOWN_EMPTY;
+        wrap_cost += (size.lines * count_lines(size.width)).saturating_sub(1) * line_cost;
+        header_cost += (count_lines(column.name.len()) - 1) * FURTHER_LINE_OF_HEADER;
+        header_cost += usize::from(column.group == ColumnGroup::Empty) * SHOWN_EMPTY;
     }
 
     // Rows that take several lines anyway have no reason to hide the problem.
     let rate_hidden = |column: &&MeasuredColumn| {
-        if column.is_problem && wrapped > 0 { HIDDEN_SUBJECT } else { column.hidden_cost }
+        if column.is_problem && wrap_cost > 0 { HIDDEN_SUBJECT } else { column.hidden_cost }
     };
-    wrapped + other + order.iter().skip(widths.len()).map(rate_hidden).sum::<usize>()
+    wrap_cost + header_cost + order.iter().skip(widths.len()).map(rate_hidden).sum::<usize>()
 }
 
 /// Predicts the widths of the columns that `table` shows in this width.
@@ -443,6 +468,7 @@ fn fit_folded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
         widths.push(width);
     }
 
+    // The first of the remaining columns is wrapped, if there is enough room for it and for what follows.
     match natural.collect::<Vec<_>>()[..] {
         [] => {}
         [_] if room >= MIN_WRAPPED => widths.push(room - FRAME),
@@ -469,6 +495,7 @@ fn fit_expanded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
     let mut widths = Vec::new();
     for (index, column) in order.iter().enumerate() {
         if room <= FRAME {
+            // Columns are dropped until the ellipsis fits.
             while room < ELLIPSIS - 1
                 && let Some(width) = widths.pop()
             {
@@ -482,8 +509,8 @@ fn fit_expanded(order: &[&MeasuredColumn], mut room: usize) -> Vec<usize> {
             2 => FRAME + 1,
             _ => ELLIPSIS,
         };
-        let most = if room - FRAME > reserved { room - FRAME - reserved } else { room - FRAME };
-        let width = column.expanded.width.max(column.name.len()).min(most);
+        let max_width = if room - FRAME > reserved { room - FRAME - reserved } else { room - FRAME };
+        let width = column.expanded.width.max(column.name.len()).min(max_width);
 
         room -= width + FRAME;
         widths.push(width);

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use etcdsh_core::args::{DRY_RUN, Kind};
@@ -110,7 +110,7 @@ impl OperationCommand {
         } else {
             None
         };
-        let assumed = matches!(&source, Some(DataSource::Cluster(profile)) if profile.assumed);
+        let is_cluster_assumed = matches!(&source, Some(DataSource::Cluster(profile)) if profile.assumed);
         piped.select_member(plugin.driver()?, source.as_ref(), &shell.dirs, &cancel)?;
 
         let notices = ProgressOutput::new();
@@ -121,6 +121,7 @@ impl OperationCommand {
             warn(message);
         }
 
+        // An operation such as `lock` runs the user's own work. Either of them ends when the other is stopped.
         let has_command = self.entry.all_params().any(|param| param.name == COMMAND_PARAM);
         let on_signal = has_command.then(|| cancel.clone());
         let closures: Vec<ClosureFn<'_>> =
@@ -156,7 +157,7 @@ impl OperationCommand {
 
         let answer = piped.run_operation(run, warn);
         notices.clear_line();
-        let lacks_cluster = |error: &Error| assumed && error.send_state() == Some(SendState::Never);
+        let lacks_cluster = |error: &Error| is_cluster_assumed && error.send_state() == Some(SendState::Never);
         let answer =
             answer.map_err(|error| if lacks_cluster(&error) { shell.with_config_help(error) } else { error })?;
 
@@ -201,21 +202,7 @@ fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
     let shell = getppid()?;
     let programs = Arc::new(ProcessTree::watch(shell));
     let tracked = Arc::downgrade(&programs);
-    let mut terminate = Some(Signal::TERM);
-
-    // Ctrl-C may end a program and not its children, which could not be found afterwards.
-    std::thread::spawn(move || {
-        let mut interrupted = None;
-        while let Some(programs) = tracked.upgrade() {
-            // The programs may have got the Ctrl-C too, and SIGTERM would end their cleanup.
-            let is_due =
-                cancel.is_cancelled() && interrupted.get_or_insert_with(Instant::now).elapsed() > TERMINATION_GRACE;
-            programs.signal_running(if is_due { terminate.take() } else { None });
-
-            drop(programs);
-            std::thread::park_timeout(std::time::Duration::from_millis(200));
-        }
-    });
+    std::thread::spawn(move || track_programs(&tracked, &cancel));
 
     Some(Arc::new(move |how| {
         if how == ClosureStop::Interrupt {
@@ -226,6 +213,26 @@ fn prepare_stop(cancel: CancelToken) -> Option<StopFn> {
 
         programs.signal_running(Some(if how == ClosureStop::Kill { Signal::KILL } else { Signal::TERM }));
     }))
+}
+
+/// Keeps track of a closure's programs until its call ends, and sends them one SIGTERM if they outlast a Ctrl-C.
+///
+/// Ctrl-C may end a program and not its children, which could not be found afterwards.
+fn track_programs(tracked: &Weak<ProcessTree>, cancel: &CancelToken) {
+    let mut pending_signal = Some(Signal::TERM);
+    let mut interrupted_at: Option<Instant> = None;
+    while let Some(programs) = tracked.upgrade() {
+        if interrupted_at.is_none() && cancel.is_cancelled() {
+            interrupted_at = Some(Instant::now());
+        }
+
+        // The programs may have got the Ctrl-C too, and SIGTERM would end their cleanup.
+        let is_due = interrupted_at.is_some_and(|time| time.elapsed() > TERMINATION_GRACE);
+        programs.signal_running(if is_due { pending_signal.take() } else { None });
+
+        drop(programs);
+        std::thread::park_timeout(std::time::Duration::from_millis(200));
+    }
 }
 
 /// Wraps a closure as a callback for core. The closure gets the record as its parameter and as its input.

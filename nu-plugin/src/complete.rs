@@ -12,7 +12,7 @@ use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::member::Member;
 use etcdsh_core::observe::local_history::runs::{RunRecord, list_selectable};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::profile::{self, ConnectionSettings};
+use etcdsh_core::profile::{self, ConnectionSettings, Profile};
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::{Cluster, ReadConsistency, list_next_level};
 use etcdsh_core::sandbox::{MemberRow, Sandbox};
@@ -88,18 +88,20 @@ pub fn suggest_values(
     param: &Param,
 ) -> Option<Vec<DynamicSuggestion>> {
     let word = TypedWord::find(request);
-    let mut suggestions = list_values(plugin, engine, (entry, param), &request.call, &word.item)?;
-    // Nushell keeps the suggestions that begin with the whole argument.
+    let lookup = ValueLookup { plugin, engine, call: &request.call, deadline: Instant::now() + LOOKUP_TIMEOUT };
+    let mut suggestions = lookup.list_values(entry, param, &word.item)?;
     suggestions.retain(|suggestion| !word.earlier.contains(&suggestion.value));
 
-    let to_argument = |suggestion: &DynamicSuggestion, start: &String| DynamicSuggestion {
-        value: format!("{start}{}", suggestion.value),
-        append_whitespace: suggestion.append_whitespace && start.is_empty(),
-        ..suggestion.clone()
-    };
+    // Nushell keeps the suggestions that begin with the whole argument.
     let mut arguments = Vec::new();
     for start in &word.starts {
-        arguments.extend(suggestions.iter().map(|suggestion| to_argument(suggestion, start)));
+        for suggestion in &suggestions {
+            arguments.push(DynamicSuggestion {
+                value: format!("{start}{}", suggestion.value),
+                append_whitespace: suggestion.append_whitespace && start.is_empty(),
+                ..suggestion.clone()
+            });
+        }
     }
     Some(arguments)
 }
@@ -117,28 +119,8 @@ impl TypedWord {
     fn find(request: &DynamicCompletionCall) -> Self {
         let is_at_cursor = |value: &&Expression| (value.span.start..=value.span.end).contains(&request.pos);
         let argument = request.call.arguments.iter().filter_map(Argument::expr).find(is_at_cursor);
-        // Older releases add a letter at the cursor.
-        let to_text = |value: Option<&Expression>| {
-            let mut text = value
-                .and_then(literal_value)
-                .and_then(|literal| literal.as_text().map(str::to_owned))
-                .unwrap_or_default();
-            if request.strip {
-                text.pop();
-            }
-            text
-        };
-
         let Some(Expr::List(items)) = argument.map(|value| &value.expr) else {
-            // A list without its closing bracket is parsed as a string.
-            let text = to_text(argument);
-            let end = match text.rfind(['[', ' ', ',']) {
-                Some(separator) if text.starts_with('[') => separator + 1,
-                _ => 0,
-            };
-            let (start, item) = text.split_at(end);
-            let earlier = start.split(['[', ' ', ',']).map(str::to_owned).collect();
-            return TypedWord { starts: vec![start.to_owned()], earlier, item: item.to_owned() };
+            return TypedWord::from_text(&read_typed_text(request, argument));
         };
 
         let before =
@@ -150,86 +132,137 @@ impl TypedWord {
         };
         let mut starts = [" ", ", "].map(spell).to_vec();
         starts.dedup();
-        TypedWord { starts, earlier, item: to_text(items.iter().map(ListItem::expr).find(is_at_cursor)) }
+
+        let item = read_typed_text(request, items.iter().map(ListItem::expr).find(is_at_cursor));
+        TypedWord { starts, earlier, item }
+    }
+
+    /// Reads a single value, or a list without its closing bracket, which Nushell parses as a string.
+    fn from_text(text: &str) -> Self {
+        let item_start = match text.rfind(['[', ' ', ',']) {
+            Some(separator) if text.starts_with('[') => separator + 1,
+            _ => 0,
+        };
+
+        let (start, item) = text.split_at(item_start);
+        let earlier = start.split(['[', ' ', ',']).map(str::to_owned).collect();
+        TypedWord { starts: vec![start.to_owned()], earlier, item: item.to_owned() }
     }
 }
 
-fn list_values(
-    plugin: &EtcdPlugin,
-    engine: &EngineInterface,
-    (entry, param): (&CatalogueEntry, &Param),
-    call: &Call,
-    begun: &str,
-) -> Option<Vec<DynamicSuggestion>> {
-    let deadline = Instant::now() + LOOKUP_TIMEOUT;
-    let has_caller = plugin.nushell.answers_during_completion();
-    let open_shell = || if has_caller { CallerShell::new(engine).ok() } else { Some(CallerShell::from_process()) };
-    let find_profile = || {
-        let flags = typed_settings(call)?;
-        // The environment of the process may select another cluster than that of the caller.
-        if !has_caller && flags.get("profile").is_none() && flags.get("endpoints").is_none() {
-            return None;
+/// Returns the text of the expression at the cursor. It is empty unless that is a literal string.
+fn read_typed_text(request: &DynamicCompletionCall, expression: Option<&Expression>) -> String {
+    let Some(literal) = expression.and_then(literal_value) else { return String::new() };
+    let mut text = literal.as_text().unwrap_or_default().to_owned();
+
+    // Older releases add a letter at the cursor.
+    if request.strip {
+        text.pop();
+    }
+    text
+}
+
+/// Finds the possible values of an argument. Its methods return `None` if something is not available.
+struct ValueLookup<'a> {
+    plugin: &'a EtcdPlugin,
+    engine: &'a EngineInterface,
+    /// The command as far as it is typed.
+    call: &'a Call,
+    deadline: Instant,
+}
+
+impl ValueLookup<'_> {
+    fn list_values(&self, entry: &CatalogueEntry, param: &Param, begun: &str) -> Option<Vec<DynamicSuggestion>> {
+        if let Some((_, operation)) = entry.spec.listed_by.iter().find(|(name, _)| *name == param.name) {
+            return self.list_with_operation(operation);
         }
 
-        match open_shell()?.resolve_source(flags).ok()?.without_discovery() {
-            DataSource::Cluster(profile) => Some(profile),
+        let reads_file = self.call.named_iter().any(|(flag, ..)| flag.item == "db");
+        let item_kind = if let Kind::List(item) = param.kind { *item } else { param.kind };
+        match item_kind {
+            Kind::Choice(words) => {
+                let offered = words.iter().filter(|word| is_word_offered(entry.spec.name, param.name, word));
+                Some(offered.map(|word| new_suggestion(word, None)).collect())
+            }
+            Kind::Profile => {
+                let shell = self.open_shell()?;
+                Some(suggest_names(profile::profile_names(shell.plugin_config().ok()?.as_ref(), &shell.dirs).ok()?))
+            }
+            Kind::Sandbox => Some(suggest_names(Sandbox::list_names(&self.open_shell()?.dirs))),
+            Kind::Run { open } => {
+                let suggest = |run: RunRecord| new_suggestion(&run.id, Some(run.state.word().to_owned()));
+                Some(list_selectable(&self.open_shell()?.dirs.state, open).map(suggest).collect())
+            }
+            Kind::SandboxMember => {
+                let sandbox = Sandbox::with_name(&self.open_shell()?.dirs, &sandbox_name(entry, self.call)?).ok()?;
+                let suggest = |row: MemberRow| new_suggestion(&row.name, Some(row.state.word().to_owned()));
+                Some(sandbox.member_rows().ok()?.into_iter().map(suggest).collect())
+            }
+            Kind::Member => self.list_members(),
+            Kind::KeyBytes if param.name != "value" && !reads_file => self.list_keys(begun),
             _ => None,
         }
-    };
+    }
 
-    if let Some((_, operation)) = entry.spec.listed_by.iter().find(|(name, _)| *name == param.name) {
-        let source = DataSource::Cluster(find_profile()?.with_timeout(LOOKUP_TIMEOUT));
-        let dirs = open_shell()?.dirs;
+    /// Runs an operation such as `user list`, and suggests its first column.
+    fn list_with_operation(&self, operation: &str) -> Option<Vec<DynamicSuggestion>> {
+        let source = DataSource::Cluster(self.resolve_profile()?.with_timeout(LOOKUP_TIMEOUT));
+        let dirs = self.open_shell()?.dirs;
         let call =
             OperationCall { source: Some(source), ..OperationCall::new(find_entry(operation)?, Record::new(), &dirs) };
 
-        let Ok(OperationOutput::Value(Value::List(rows))) = plugin.driver().ok()?.run_call(call) else { return None };
+        let Ok(OperationOutput::Value(Value::List(rows))) = self.plugin.driver().ok()?.run_call(call) else {
+            return None;
+        };
         let names = rows.iter().filter_map(|row| row.as_record()?.iter().next()?.1.as_text());
-        return Some(names.map(|name| new_suggestion(name, None)).collect());
+        Some(names.map(|name| new_suggestion(name, None)).collect())
     }
 
-    let item_kind = if let Kind::List(item) = param.kind { *item } else { param.kind };
-    match item_kind {
-        Kind::Choice(words) => {
-            let offered = words.iter().filter(|word| is_word_offered(entry.spec.name, param.name, word));
-            Some(offered.map(|word| new_suggestion(word, None)).collect())
-        }
-        Kind::Profile => {
-            let shell = open_shell()?;
-            Some(suggest_names(profile::profile_names(shell.plugin_config().ok()?.as_ref(), &shell.dirs).ok()?))
-        }
-        Kind::Sandbox => Some(suggest_names(Sandbox::list_names(&open_shell()?.dirs))),
-        Kind::Run { open } => {
-            let run = |run: RunRecord| new_suggestion(&run.id, Some(run.state.word().to_owned()));
-            Some(list_selectable(&open_shell()?.dirs.state, open).map(run).collect())
-        }
-        Kind::SandboxMember => {
-            let sandbox = Sandbox::with_name(&open_shell()?.dirs, &sandbox_name(entry, call)?).ok()?;
-            let row = |row: MemberRow| new_suggestion(&row.name, Some(row.state.word().to_owned()));
-            Some(sandbox.member_rows().ok()?.into_iter().map(row).collect())
-        }
-        Kind::Member => {
-            let driver = plugin.driver().ok()?;
-            let cluster = driver.get_or_connect(find_profile()?).ok()?;
-            let ask = |cluster: &Cluster| {
-                let found = driver.block_on(cluster.list_members(ReadConsistency::Serializable, deadline));
-                found.ok().map(|list| list.members)
-            };
+    fn list_members(&self) -> Option<Vec<DynamicSuggestion>> {
+        let driver = self.plugin.driver().ok()?;
+        let cluster = driver.get_or_connect(self.resolve_profile()?).ok()?;
 
-            Some(suggest_members(&plugin.member_cache().get_or_fetch(cluster, ask)))
-        }
-        Kind::KeyBytes if param.name != "value" && !call.named_iter().any(|(flag, ..)| flag.item == "db") => {
-            let driver = plugin.driver().ok()?;
-            let cluster = driver.get_or_connect(find_profile()?).ok()?;
-            let (keys, _) = driver.block_on(list_next_level(&cluster, begun.as_bytes(), deadline, deadline));
+        let members = self.plugin.member_cache().get_or_fetch(cluster, |cluster| {
+            let found = driver.block_on(cluster.list_members(ReadConsistency::Serializable, self.deadline));
+            found.ok().map(|list| list.members)
+        });
+        Some(suggest_members(&members))
+    }
 
-            let suggest = |key: String| DynamicSuggestion {
-                append_whitespace: !key.ends_with('/'),
-                ..new_suggestion(&key, None)
-            };
-            Some(keys.into_iter().flat_map(String::from_utf8).map(suggest).collect())
+    /// Suggests the keys that begin with the typed text, up to their next slash.
+    fn list_keys(&self, begun: &str) -> Option<Vec<DynamicSuggestion>> {
+        let driver = self.plugin.driver().ok()?;
+        let cluster = driver.get_or_connect(self.resolve_profile()?).ok()?;
+        let (keys, _) = driver.block_on(list_next_level(&cluster, begun.as_bytes(), self.deadline, self.deadline));
+
+        let suggest =
+            |key: String| DynamicSuggestion { append_whitespace: !key.ends_with('/'), ..new_suggestion(&key, None) };
+        Some(keys.into_iter().flat_map(String::from_utf8).map(suggest).collect())
+    }
+
+    /// Returns the caller's shell, or the plugin's own environment if Nushell cannot be asked during a completion.
+    fn open_shell(&self) -> Option<CallerShell<'_>> {
+        if self.plugin.nushell.answers_during_completion() {
+            CallerShell::new(self.engine).ok()
+        } else {
+            Some(CallerShell::from_process())
         }
-        _ => None,
+    }
+
+    /// Returns the profile of the cluster on which the command would run.
+    fn resolve_profile(&self) -> Option<Profile> {
+        let flags = typed_settings(self.call)?;
+
+        // The environment of the process may select another cluster than that of the caller.
+        let names_cluster = flags.get("profile").is_some() || flags.get("endpoints").is_some();
+        if !names_cluster && !self.plugin.nushell.answers_during_completion() {
+            return None;
+        }
+
+        match self.open_shell()?.resolve_source(flags).ok()?.without_discovery() {
+            DataSource::Cluster(profile) => Some(profile),
+            _ => None,
+        }
     }
 }
 

@@ -67,7 +67,12 @@ impl ResultDisplay {
             if !is_on_screen {
                 output.log_event(event);
             }
-        } else if !(self.has_hook && (is_on_screen || matches!(event, OperationEvent::ClusterCount { .. }))) {
+            return;
+        }
+
+        let is_in_result = is_on_screen || matches!(event, OperationEvent::ClusterCount { .. });
+        let is_shown_by_hook = self.has_hook && is_in_result;
+        if !is_shown_by_hook {
             output.show_event(event);
         }
     }

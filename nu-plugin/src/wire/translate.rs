@@ -1,5 +1,12 @@
 //! Translates messages between any Nushell and the version of our crates. The parts that differ between releases are
 //! those that the plugin never reads: metadata, ranges, cell paths, the content of closures, and most of a syntax tree.
+//!
+//! A part of a message is named by a path of field names and indexes. In this shortened message, `Call.0` is the ID 7,
+//! and `Call.1.Run.call.positional.0` is the value with the string `/a`:
+//!
+//! ```text
+//! {Call: [7, {Run: {name: "etcd get", call: {positional: [{String: {val: "/a"}}], named: []}, input: "Empty"}}]}
+//! ```
 
 use nu_plugin_protocol::{DynamicCompletionCall, GetCompletionInfo, PluginCall, PluginInput};
 use nu_protocol::ast::{Argument, Call, CellPath, Expr, Expression, ListItem};
@@ -53,6 +60,7 @@ pub(super) fn decode_input(message: &mut Tree) -> Result<PluginInput> {
 /// The message cannot be encoded.
 pub(super) fn unseal_closures(message: &impl Serialize) -> Result<Vec<u8>> {
     fn unseal(tree: &mut Tree) -> Result<()> {
+        // `simplify_value` has stored the original bytes of a closure as its only capture.
         match find(tree, "captures.0.1.Binary.val").and_then(Tree::as_slice) {
             Some(sealed) => *tree = parse_tree(sealed)?,
             None => change_at(tree, "*", &mut unseal)?,
