@@ -23,20 +23,22 @@ pub(crate) fn find_command<'l>(line: &'l str, scope: &Scope<'_>) -> Option<&'l s
     let (word, rest) = command.split_at(word_end);
     let rest = rest.trim_start();
 
-    let is_known = CATALOGUE.iter().any(|entry| entry.spec.name.split(' ').next() == Some(word))
-        || (SCRIPT_COMMANDS.contains(&word) && !rest.is_empty())
-        || (word == OPTIONS_COMMAND && rest.is_empty());
+    let is_operation = CATALOGUE.iter().any(|entry| entry.spec.name.split(' ').next() == Some(word));
+    let is_other_command = if rest.is_empty() { word == OPTIONS_COMMAND } else { SCRIPT_COMMANDS.contains(&word) };
+    if !is_operation && !is_other_command {
+        return None;
+    }
 
     let is_method = rest.strip_prefix('.').is_some_and(|method| split_name(method).1.starts_with('('));
     // In Rhai, a variable is followed by an operator.
     let has_argument = rest.starts_with("--") || !matches!(split_name(rest).0, "" | "in");
     let is_variable = scope.contains(word) && stripped.is_none() && !has_argument;
-    let is_statement = word == "import"
-        && stripped.is_none()
-        && (rest.is_empty() || rest.starts_with(['"', '`']) || rest.contains(" as ") || rest.ends_with(';'));
+    let fits_rhai_import =
+        rest.is_empty() || rest.starts_with(['"', '`']) || rest.contains(" as ") || rest.ends_with(';');
+    let is_statement = word == "import" && stripped.is_none() && fits_rhai_import;
     let is_rhai = is_variable || is_statement || is_method || rest.starts_with(['=', '(', '[', ';']);
 
-    if is_known && !is_rhai { Some(command) } else { None }
+    if is_rhai { None } else { Some(command) }
 }
 
 /// Splits the name of a variable from the start of a text. It is empty if there is none.
@@ -165,10 +167,7 @@ impl WordScanner<'_, '_> {
             return Ok(());
         }
 
-        // `health|jq` is a pipe, but the value in `put a b|c` is text.
-        while !(self.rest.starts_with([' ', '\t', '\n'])
-            || self.rest.starts_with(['|', '>']) && self.ends_operation(before))
-        {
+        while !self.is_at_word_end(before) {
             match self.take_char() {
                 None => break,
                 Some('\\') => match self.take_char().ok_or(WordsEnd::Unfinished(OPEN_ESCAPE))? {
@@ -185,12 +184,22 @@ impl WordScanner<'_, '_> {
         Ok(())
     }
 
+    fn is_at_word_end(&self, before: &[CliWord]) -> bool {
+        // `health|jq` is a pipe, but the value in `put a b|c` is text.
+        if self.rest.starts_with(['|', '>']) {
+            return self.ends_operation(before);
+        }
+        self.rest.starts_with([' ', '\t', '\n'])
+    }
+
+    /// Reports whether the words so far are exactly the name of an operation.
     fn ends_operation(&self, before: &[CliWord]) -> bool {
         let words: Vec<_> =
             before.iter().chain([&self.word]).map(|word| String::from_utf8_lossy(&word.bytes)).collect();
         find_entry(&words.join(" ")).is_some()
     }
 
+    /// Reads an object or array in JSON as one word. Returns false, and reads nothing, if the word is not meant as JSON.
     fn read_json(&mut self) -> Result<bool, WordsEnd> {
         if !self.rest.starts_with(['{', '[']) {
             return Ok(false);
@@ -198,19 +207,23 @@ impl WordScanner<'_, '_> {
 
         let mut values = serde_json::Deserializer::from_str(self.rest).into_iter::<serde::de::IgnoredAny>();
         let first_word = self.rest.split_whitespace().next().unwrap_or_default();
+        let is_lone_bracket = first_word.len() == 1;
+        let has_quotes = self.rest.contains('"');
+
         match (values.next(), self.rest.split_at(values.byte_offset())) {
             (Some(Ok(_)), (json, after)) if after.chars().next().is_none_or(char::is_whitespace) => {
                 self.word.bytes = json.into();
                 self.rest = after;
                 return Ok(true);
             }
-            (Some(Err(error)), _) if error.is_eof() && (first_word.len() == 1 || self.rest.contains('"')) => {
+            (Some(Err(error)), _) if error.is_eof() && (is_lone_bracket || has_quotes) => {
                 return Err(WordsEnd::Unfinished(BAD_JSON));
             }
             _ => {}
         }
 
-        let looks_like_json = first_word.contains('"') || (first_word.len() == 1 && self.rest.contains('"'));
+        // As an ordinary word, it would silently lose its quotes.
+        let looks_like_json = if is_lone_bracket { has_quotes } else { first_word.contains('"') };
         if looks_like_json { Err(WordsEnd::Invalid(BAD_JSON.to_owned())) } else { Ok(false) }
     }
 

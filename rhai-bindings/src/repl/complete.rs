@@ -266,42 +266,43 @@ impl CompletionState {
     fn complete_rhai(&self, typed: &str) -> Option<Completion> {
         let (start, items) = match cursor_context(typed) {
             CursorContext::Nowhere => return Some(Completion::default()),
-            CursorContext::Text { start, argument } => return self.complete_text(typed.split_at(start), argument),
+            CursorContext::Text { start, argument } => {
+                let (before, content) = typed.split_at(start);
+                return self.complete_text(before, content, argument);
+            }
             CursorContext::CallResult { start, .. } => (start, self.list_members(typed.split_at(start).0, None)),
             CursorContext::Method { start, receiver } => (start, self.list_members(typed.split_at(start).0, receiver)),
             CursorContext::Option { start, function } => (start, named_parameters(function).map(option_item).collect()),
-            CursorContext::Word { start, argument } => {
-                let mut items = Vec::new();
-                // A path or a key is completed part by part, inside its quotes.
-                if let Some(argument) = argument
-                    && let Some(wanted) = find_wanted(argument)
-                    && wanted.kind != Kind::KeyBytes
-                {
-                    let receiver = argument.receiver;
-                    let found =
-                        self.list_values(ValueCompletion { wanted, receiver, options: Record::new(), begun: b"" })?;
-                    items = CompletionItem::from_found(found, b"", "", |value| {
-                        Some(format!("\"{}\"", escape_string(value)?))
-                    });
-                }
-
-                items.extend(self.visible_names());
-                if matches!(typed.split_at(start).0.trim_end().chars().last(), None | Some('=')) {
-                    items.extend(operation_words());
-                }
-                (start, items)
-            }
+            CursorContext::Word { start, argument } => (start, self.list_words(typed.split_at(start).0, argument)?),
         };
 
         Some(Completion::fitting(typed.split_at(start).1, items))
     }
 
+    /// Returns what can stand in the place of a name: the quoted values of an argument, visible names, and commands.
+    fn list_words(&self, before: &str, argument: Option<ArgumentContext<'_>>) -> Option<Vec<CompletionItem>> {
+        let mut items = Vec::new();
+        // A path or a key is completed part by part, inside its quotes.
+        if let Some(argument) = argument
+            && let Some(wanted) = find_wanted(argument)
+            && wanted.kind != Kind::KeyBytes
+        {
+            let receiver = argument.receiver;
+            let found = self.list_values(ValueCompletion { wanted, receiver, options: Record::new(), begun: b"" })?;
+            items = CompletionItem::from_found(found, b"", "", |value| Some(format!("\"{}\"", escape_string(value)?)));
+        }
+
+        items.extend(self.visible_names());
+
+        let may_begin_command = matches!(before.trim_end().chars().last(), None | Some('='));
+        if may_begin_command {
+            items.extend(operation_words());
+        }
+        Some(items)
+    }
+
     /// Completes the content of a string: the value of a parameter, or a column of the rows that have this method.
-    fn complete_text(
-        &self,
-        (before, typed): (&str, &str),
-        argument: Option<ArgumentContext<'_>>,
-    ) -> Option<Completion> {
+    fn complete_text(&self, before: &str, typed: &str, argument: Option<ArgumentContext<'_>>) -> Option<Completion> {
         if let Some(row) = self.find_shape(before, |finder| finder.find_rows()) {
             return Some(Completion::fitting(typed.trim_start_matches('-'), to_items(row.list_fields())));
         }

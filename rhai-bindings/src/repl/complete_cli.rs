@@ -52,20 +52,14 @@ impl CompletionState {
         let found =
             clap_complete::engine::complete(&mut grammar, words, at, Some(&self.interpreter.session.setup.dirs.cwd));
 
-        let to_item = |candidate: clap_complete::CompletionCandidate| {
-            let value = candidate.get_value().as_encoded_bytes();
-            let word = match value.strip_prefix(b"~") {
-                Some(rest) => format!("~{}", quote_word(rest)),
-                None => quote_word(value),
-            };
-            CompletionItem::new(word, candidate.get_help().map(ToString::to_string).unwrap_or_default())
-        };
-        let mut items: Vec<_> = found.unwrap_or_default().into_iter().map(to_item).collect();
+        let mut items: Vec<_> = found.unwrap_or_default().into_iter().map(quote_candidate).collect();
 
         let asked = asked.lock().take();
         let is_option_name = begun.bytes.starts_with(b"-") && !begun.bytes.contains(&b'=');
-        if !is_option_name && let Some((wanted, length)) = asked {
-            let (option, item) = begun.bytes.split_at_checked(lossy_length.saturating_sub(length)).unwrap_or_default();
+        if !is_option_name && let Some((wanted, item_length)) = asked {
+            // In `--members=m1,m`, the item is the last `m`, and the text before it stays.
+            let (option, item) =
+                begun.bytes.split_at_checked(lossy_length.saturating_sub(item_length)).unwrap_or_default();
             let found = self.list_values(ValueCompletion { wanted, receiver: Some("etcd"), options, begun: item })?;
             // A value that begins with a dash would be read as an option.
             let write = |value: &[u8]| {
@@ -148,6 +142,16 @@ impl CompletionState {
 
         Some(Completion::fitting(rest, words.into_iter().map(|word| CompletionItem::new(word, ""))))
     }
+}
+
+/// Quotes a suggestion of the grammar as one word. A leading `~` stays as it is.
+fn quote_candidate(candidate: clap_complete::CompletionCandidate) -> CompletionItem {
+    let value = candidate.get_value().as_encoded_bytes();
+    let word = match value.strip_prefix(b"~") {
+        Some(rest) => format!("~{}", quote_word(rest)),
+        None => quote_word(value),
+    };
+    CompletionItem::new(word, candidate.get_help().map(ToString::to_string).unwrap_or_default())
 }
 
 /// Returns the first words of CLI commands.

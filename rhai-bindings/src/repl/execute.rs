@@ -1,4 +1,6 @@
 //! Runs Rhai code and CLI commands, and sends their results to their destination.
+//!
+//! An [`InputStop`] has no message: `fail`, `fail_with` and `report_failure` print the problem before they return it.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -9,7 +11,7 @@ use etcdsh_core::error::{Error, ErrorInfo};
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::units::escape_text;
 use etcdsh_core::value::Value;
-use rhai::{AST, Blob, Dynamic};
+use rhai::{AST, Blob, Dynamic, EvalAltResult};
 
 use super::cli_line::{SCRIPT_COMMANDS, expand_words, split_name};
 use super::input::Destination;
@@ -45,6 +47,20 @@ const ENDLESS_RESULT: &str = "this command streams rows until Ctrl-C, so it cann
 #[help("choose a cluster with .use PROFILE")]
 struct EtcdNotCluster;
 
+/// A value of Rhai that is ready to be written.
+struct PreparedValue {
+    data: ResultData<Box<EvalAltResult>>,
+    /// What `ans` keeps. Rows that are streamed to their destination are not kept.
+    kept: Option<Dynamic>,
+}
+
+/// A CLI command that the parser has accepted.
+struct AcceptedCommand {
+    /// The whole command line, with the name of the program.
+    words: Vec<OsString>,
+    matches: clap::ArgMatches,
+}
+
 /// Rhai.
 impl InteractiveShell<'_> {
     pub(super) fn run_rhai(&mut self, code: &str, destination: Destination<'_>) -> InputResult {
@@ -52,8 +68,10 @@ impl InteractiveShell<'_> {
         let code = self.parser().insert_calls(code);
         let compiled = self.interpreter.compile(SHELL_SOURCE, &self.place_below_typed(&code));
         self.add_typed(&code);
-        let value =
-            compiled.and_then(|script| self.evaluate(script)).or_else(|failure| self.report_failure(failure))?;
+        let value = match compiled.and_then(|script| self.evaluate(script)) {
+            Ok(value) => value,
+            Err(failure) => return self.report_failure(failure),
+        };
 
         if is_import(&code) {
             self.imports.push_str(code.trim().trim_end_matches(';'));
@@ -69,7 +87,9 @@ impl InteractiveShell<'_> {
             let help = format!("to write a file, begin its name with ./ as in > ./{path}");
             return self.fail(&format!("there is no variable named {}\n  = help: {help}", split_name(path).0));
         }
-        self.deliver_value(value, destination, target, code.trim() != "ans")
+
+        let is_new = code.trim() != "ans";
+        self.deliver_value(value, destination, target, is_new)
     }
 
     /// Writes a value of Rhai. If it is new, it becomes `ans`.
@@ -128,7 +148,7 @@ impl InteractiveShell<'_> {
         self.interpreter.sources.store_text(SHELL_SOURCE, &self.typed);
     }
 
-    /// Returns code with the line numbers that follow all earlier code.
+    /// Returns code with the line numbers that follow all earlier code. The line above it repeats the earlier imports.
     fn place_below_typed(&self, code: &str) -> String {
         match self.typed.lines().count().checked_sub(1) {
             Some(above) => format!("{}{}\n{code}", "\n".repeat(above), self.imports),
@@ -144,7 +164,6 @@ impl InteractiveShell<'_> {
         target: &mut ResultTarget,
     ) -> InputResult<Option<Dynamic>> {
         let _running = self.interpreter.session.interrupt.resume_evaluation();
-        let report = |error| self.report_failure(ScriptFailure::from_engine_error(SHELL_SOURCE, error));
         let rows = value.clone().try_cast::<Rows>();
         let format = self.choose_format(destination, rows.as_ref().is_some_and(Rows::is_live));
 
@@ -155,27 +174,9 @@ impl InteractiveShell<'_> {
             return Ok(Some(value));
         }
 
-        let (data, kept) = match rows {
-            Some(rows) if rows.is_live() && self.output.is_capturing() => return self.fail(ENDLESS_RESULT),
-            Some(rows) if rows.is_live() => {
-                target.skip_pager();
-                (ResultData::LiveRows(Box::new(rows.into_values())), None)
-            }
-            Some(rows) => {
-                let first = rows.take(MAX_STREAM_ROWS).or_else(report)?;
-                let values: Vec<_> = first.iter().map(from_dynamic_with_units).collect();
-                if first.len() == MAX_STREAM_ROWS && destination != Destination::Screen {
-                    (ResultData::Rows(Box::new(values.into_iter().map(Ok).chain(rows.into_values()))), None)
-                } else {
-                    if first.len() == MAX_STREAM_ROWS {
-                        target.set_footer(format!(
-                            "showing the first {MAX_STREAM_ROWS} rows; use a loop or .to_array() to read all rows"
-                        ));
-                    }
-                    (ResultData::Value(Value::List(values)), Some(Dynamic::from_array(first)))
-                }
-            }
-            None => (ResultData::Value(from_dynamic_with_units(&value)), Some(value)),
+        let PreparedValue { data, kept } = match rows {
+            Some(rows) => self.prepare_rows(rows, destination, target)?,
+            None => PreparedValue { data: ResultData::Value(from_dynamic_with_units(&value)), kept: Some(value) },
         };
 
         let writer = ResultWriter { format, layout: target.layout, columns: None, language: CommandLanguage::Rhai };
@@ -190,6 +191,43 @@ impl InteractiveShell<'_> {
         }
     }
 
+    /// Decides how much of a stream is written: the screen gets its first rows, and a pipe or a file gets all of them.
+    fn prepare_rows(
+        &self,
+        rows: Rows,
+        destination: Destination<'_>,
+        target: &mut ResultTarget,
+    ) -> InputResult<PreparedValue> {
+        if rows.is_live() {
+            if self.output.is_capturing() {
+                return self.fail(ENDLESS_RESULT);
+            }
+
+            target.skip_pager();
+            return Ok(PreparedValue { data: ResultData::LiveRows(Box::new(rows.into_values())), kept: None });
+        }
+
+        let first = match rows.take(MAX_STREAM_ROWS) {
+            Ok(first) => first,
+            Err(error) => return self.report_failure(ScriptFailure::from_engine_error(SHELL_SOURCE, error)),
+        };
+        let values: Vec<_> = first.iter().map(from_dynamic_with_units).collect();
+        let may_have_more = first.len() == MAX_STREAM_ROWS;
+
+        if may_have_more && destination != Destination::Screen {
+            let all_rows = values.into_iter().map(Ok).chain(rows.into_values());
+            return Ok(PreparedValue { data: ResultData::Rows(Box::new(all_rows)), kept: None });
+        }
+
+        if may_have_more {
+            target.set_footer(format!(
+                "showing the first {MAX_STREAM_ROWS} rows; use a loop or .to_array() to read all rows"
+            ));
+        }
+        Ok(PreparedValue { data: ResultData::Value(Value::List(values)), kept: Some(Dynamic::from_array(first)) })
+    }
+
+    /// Prints the failure of a script, and returns the error that ends the input.
     pub(super) fn report_failure<T>(&self, failure: ScriptFailure) -> InputResult<T> {
         let stop = if matches!(failure, ScriptFailure::Syntax { .. }) { InputStop::Misused } else { InputStop::Failed };
         match failure {
@@ -215,7 +253,11 @@ impl InteractiveShell<'_> {
             let definitions = self.scope.iter_raw().filter(|(known, ..)| *known == name).count();
             if definitions == 0 {
                 self.result_names.push(name);
-            } else if name != "ans" && (definitions > 1 || !self.result_names.contains(&name)) {
+            }
+
+            // The user has either shadowed the variable of the shell, or defined the name before the shell did.
+            let is_user_defined = definitions > 1 || !self.result_names.contains(&name);
+            if is_user_defined && name != "ans" {
                 return;
             }
 
@@ -258,16 +300,25 @@ impl InteractiveShell<'_> {
             return self.run_script_command(words);
         }
 
-        let (typed, matches) = self.parse_command(words.clone())?;
-        let Some(matches) = matches else { return Ok(()) };
-        let call = CliCall::from_matches(&matches).or_else(|error| self.fail_with(&error.into()))?;
-        check_dry_run(&typed).or_else(|error| self.fail_with(&error.into()))?;
+        let Some(accepted) = self.parse_command(words.clone())? else { return Ok(()) };
+        let call = match CliCall::from_matches(&accepted.matches) {
+            Ok(call) => call,
+            Err(error) => return self.fail_with(&error.into()),
+        };
+        if let Err(error) = check_dry_run(&accepted.words) {
+            return self.fail_with(&error.into());
+        }
+
         let Some(mut call) = call else {
             return self.run_script_command(words);
         };
         call.is_multi_cluster |= call.entry.spec.multi_cluster.is_some()
             && self.find_cluster().is_ok_and(|cluster| cluster.is_multi_cluster(&call.connection));
+        self.run_call(call, destination)
+    }
 
+    /// Runs the operation of a CLI command, and delivers its result.
+    fn run_call(&mut self, mut call: CliCall, destination: Destination<'_>) -> InputResult {
         // A change is not made if its result has nowhere to go.
         let mut target = self.open_target(destination)?;
         let session = self.interpreter.session.clone();
@@ -275,6 +326,7 @@ impl InteractiveShell<'_> {
         let runner = CliRunner { session: &session, output: &output, has_input: false };
 
         let running = session.interrupt.begin_evaluation();
+        // Forget the summary of an earlier command.
         output.take_summary();
         let source = || self.find_cluster()?.resolve_with_options(call.connection.clone());
         let result = output.show_late_members(&session, || runner.run(&call, source));
@@ -293,31 +345,44 @@ impl InteractiveShell<'_> {
         }
 
         match done {
-            Ok(()) => {}
-            Err(CliFailure::Output(error)) => self.check_write_error(&error)?,
-            Err(CliFailure::Unsuitable(problem)) => self.fail(problem)?,
-            Err(CliFailure::File(error)) => self.fail_with(&error)?,
-            Err(CliFailure::Operation(error)) => {
-                if let Some(known) = error.refused_plan().cloned().or_else(|| call.find_known_rows(&error)) {
-                    let _ = self.write_command_result(
-                        &runner,
-                        &mut call,
-                        OperationOutput::Value(known),
-                        destination,
-                        &mut target,
-                    );
+            Ok(()) => self.close_target(target),
+            Err(failure) => self.report_call_failure(&runner, &mut call, failure, destination, target),
+        }
+    }
+
+    /// Prints why a call has no complete result. A refused plan, or the rows that are known anyway, are written first.
+    fn report_call_failure(
+        &mut self,
+        runner: &CliRunner<'_>,
+        call: &mut CliCall,
+        failure: CliFailure,
+        destination: Destination<'_>,
+        mut target: ResultTarget,
+    ) -> InputResult {
+        match failure {
+            CliFailure::Output(error) => {
+                self.check_write_error(&error)?;
+                self.close_target(target)
+            }
+            CliFailure::Unsuitable(problem) => self.fail(problem),
+            CliFailure::File(error) => self.fail_with(&error),
+            CliFailure::Operation(error) => {
+                if let Some(partial) = error.refused_plan().cloned().or_else(|| call.find_known_rows(&error)) {
+                    // The operation's error matters more than a write error.
+                    let result = OperationOutput::Value(partial);
+                    let _ = self.write_command_result(runner, call, result, destination, &mut target);
                     let _ = self.close_target(target);
                 }
-                runner.report_error(&call, &error);
-                return Err(InputStop::Failed);
+
+                runner.report_error(call, &error);
+                Err(InputStop::Failed)
             }
         }
-        self.close_target(target)
     }
 
     /// Runs `run`, `check` or `test` as the binary does, on the cluster in the prompt.
     pub(super) fn run_script_command(&self, words: Vec<OsString>) -> InputResult {
-        let Some(matches) = self.parse_command(words)?.1 else { return Ok(()) };
+        let Some(AcceptedCommand { matches, .. }) = self.parse_command(words)? else { return Ok(()) };
         let args = CliArgs::from_arg_matches(&matches).or_else(|error| self.fail(&error.to_string()))?;
         let settings = self.find_cluster().or_else(|error| self.fail_with(&error))?.to_settings();
 
@@ -332,11 +397,11 @@ impl InteractiveShell<'_> {
         self.interpreter.refresh_etcd(&self.scope).try_cast::<Cluster>().ok_or_else(|| EtcdNotCluster.into())
     }
 
-    /// Returns the whole command line and its arguments. There are none if it asks for help, which is shown.
-    fn parse_command(&self, words: Vec<OsString>) -> InputResult<(Vec<OsString>, Option<clap::ArgMatches>)> {
-        let typed: Vec<OsString> = std::iter::once(PROGRAM.into()).chain(words).collect();
-        let error = match parse_words(&typed) {
-            Ok(matches) => return Ok((typed, Some(matches))),
+    /// Parses a CLI command. Returns `None` if it asks for help, which is shown.
+    fn parse_command(&self, args: Vec<OsString>) -> InputResult<Option<AcceptedCommand>> {
+        let words: Vec<OsString> = std::iter::once(PROGRAM.into()).chain(args).collect();
+        let error = match parse_words(&words) {
+            Ok(matches) => return Ok(Some(AcceptedCommand { words, matches })),
             Err(error) => error,
         };
 
@@ -344,7 +409,7 @@ impl InteractiveShell<'_> {
         let text = escape_text(error.render().to_string().trim_end());
         if error.kind() == ErrorKind::DisplayHelp {
             self.show_text(&text);
-            return Ok((typed, None));
+            return Ok(None);
         }
 
         let is_unknown = error.kind() == ErrorKind::InvalidSubcommand && !text.contains("tip:");
@@ -404,22 +469,9 @@ impl InteractiveShell<'_> {
             return Err(CliFailure::Unsuitable(ENDLESS_RESULT));
         }
 
+        let may_truncate = destination == Destination::Screen && !call.has_output;
         let data = match call.sort_result(result)? {
-            ResultData::Rows(mut rows) => {
-                let mut first: Vec<_> = rows.by_ref().take(MAX_STREAM_ROWS + 1).collect();
-                if first.len() > MAX_STREAM_ROWS && destination == Destination::Screen && !call.has_output {
-                    first.truncate(MAX_STREAM_ROWS);
-                    target.set_footer(format!(
-                        "showing the first {MAX_STREAM_ROWS} rows; use -o jsonl, a pipe or a file to get all rows"
-                    ));
-                }
-
-                if first.len() <= MAX_STREAM_ROWS && first.iter().all(Result::is_ok) {
-                    ResultData::Value(Value::List(first.into_iter().flatten().collect()))
-                } else {
-                    ResultData::Rows(Box::new(first.into_iter().chain(rows)))
-                }
-            }
+            ResultData::Rows(rows) => collect_first_rows(rows, may_truncate, target),
             data => data,
         };
 
@@ -434,4 +486,25 @@ impl InteractiveShell<'_> {
         target.format = call.output;
         runner.write_data(call, data, target.layout, target).map(drop)
     }
+}
+
+/// Turns a short or truncated stream into a list, which `ans` can keep. A longer or failing one stays a stream.
+fn collect_first_rows(
+    mut rows: Box<dyn Iterator<Item = Result<Value, Error>>>,
+    may_truncate: bool,
+    target: &mut ResultTarget,
+) -> ResultData<Error> {
+    // One row above the limit shows whether there are more.
+    let mut first: Vec<_> = rows.by_ref().take(MAX_STREAM_ROWS + 1).collect();
+    if first.len() > MAX_STREAM_ROWS && may_truncate {
+        first.truncate(MAX_STREAM_ROWS);
+        target.set_footer(format!(
+            "showing the first {MAX_STREAM_ROWS} rows; use -o jsonl, a pipe or a file to get all rows"
+        ));
+    }
+
+    if first.len() > MAX_STREAM_ROWS || first.iter().any(Result::is_err) {
+        return ResultData::Rows(Box::new(first.into_iter().chain(rows)));
+    }
+    ResultData::Value(Value::List(first.into_iter().flatten().collect()))
 }

@@ -136,8 +136,9 @@ impl InputParser<'_> {
     /// Decides what one input is.
     pub(super) fn parse(self, text: &str) -> ShellInput<'_> {
         let line = text.trim();
-        let is_comment =
-            line.starts_with("//") || (line.starts_with('#') && !line.trim_start_matches('#').starts_with(['{', '"']));
+        // In Rhai, `#{` begins a map, and `#"` a raw string.
+        let is_shell_comment = line.starts_with('#') && !line.trim_start_matches('#').starts_with(['{', '"']);
+        let is_comment = line.starts_with("//") || is_shell_comment;
         if line.is_empty() || (is_comment && !line.contains('\n')) {
             return ShellInput::Nothing;
         }
@@ -229,10 +230,15 @@ impl InputParser<'_> {
         }
 
         let is_rhai = self.scope.contains(name)
-            || PREDEFINED_VARIABLES.iter().any(|(known, _)| *known == name)
-            || self.engine.compile(format!("let {name};")).is_err()
+            || is_predefined(name)
+            || !self.can_declare(name)
             || function_names(self.engine).iter().any(|known| known == name);
         if is_rhai { None } else { Some(line) }
+    }
+
+    /// Reports whether a variable may have this name, which rules out keywords.
+    fn can_declare(self, name: &str) -> bool {
+        self.engine.compile(format!("let {name};")).is_ok()
     }
 
     /// Splits `let name = value;` into the value and the variable.
@@ -246,7 +252,7 @@ impl InputParser<'_> {
 
         let value = rest.trim_start().strip_prefix('=')?;
         let value = value.strip_suffix(';').unwrap_or(value).trim_start();
-        let is_name = rhai::is_valid_identifier(name) && self.engine.compile(format!("let {name};")).is_ok();
+        let is_name = rhai::is_valid_identifier(name) && self.can_declare(name);
         if !is_name || find_leading_operation(value).is_some() {
             return None;
         }
@@ -264,18 +270,19 @@ impl InputParser<'_> {
     /// Reports whether a text begins like a value of Rhai, and not like a path or a program.
     fn begins_rhai(self, text: &str) -> bool {
         let word = text.split_whitespace().next().unwrap_or_default();
-        match split_name(word) {
-            ("", _) => !word.starts_with(['/', '.', '~', '$']),
-            (name, rest) => {
-                self.scope.contains(name)
-                    || PREDEFINED_VARIABLES.iter().any(|(known, _)| *known == name)
-                    || (rest.is_empty() && Token::lookup_symbol_from_syntax(name).is_some())
-                    || rest.contains(['(', '['])
-                    || rest.contains("::")
-                    || (find_readable(name).is_some() && matches!(rest, ".len" | ".is_empty"))
-                    || text.get(name.len()..).is_some_and(|after| after.trim_start().starts_with('('))
-            }
+        let (name, rest) = split_name(word);
+        if name.is_empty() {
+            return !word.starts_with(['/', '.', '~', '$']);
         }
+        if self.scope.contains(name) || is_predefined(name) {
+            return true;
+        }
+
+        let is_keyword = rest.is_empty() && Token::lookup_symbol_from_syntax(name).is_some();
+        let has_rhai_syntax = rest.contains(['(', '[']) || rest.contains("::");
+        let is_result_size = matches!(rest, ".len" | ".is_empty") && find_readable(name).is_some();
+        let is_call = text.get(name.len()..).is_some_and(|after| after.trim_start().starts_with('('));
+        is_keyword || has_rhai_syntax || is_result_size || is_call
     }
 
     /// Splits a pipe or a file from a single expression, if what follows `|` or `>` cannot be an operand.
@@ -295,10 +302,23 @@ impl InputParser<'_> {
                 // Statements and closures have variables of their own.
                 TokenKind::Word if STATEMENT_WORDS.contains(&word) => break,
                 TokenKind::Mark(';') => break,
-                TokenKind::Mark('=') if !code.ends_with(['=', '!', '<', '>']) && !rest.starts_with("==") => break,
-                TokenKind::Mark('|' | '>') if code.ends_with(['|', '>']) || rest.starts_with(">=") => {}
-                TokenKind::Mark('|' | '>') if self.engine.compile(code).is_err() || code.trim().is_empty() => break,
+                TokenKind::Mark('=') => {
+                    let is_comparison = code.ends_with(['=', '!', '<', '>']) || rest.starts_with("==");
+                    if !is_comparison {
+                        break;
+                    }
+                }
                 TokenKind::Mark('|' | '>') => {
+                    let is_in_longer_operator = code.ends_with(['|', '>']) || rest.starts_with(">=");
+                    if is_in_longer_operator {
+                        continue;
+                    }
+
+                    let follows_expression = self.engine.compile(code).is_ok() && !code.trim().is_empty();
+                    if !follows_expression {
+                        break;
+                    }
+
                     let operand = rest.trim_start_matches(['|', '>']).trim_start();
                     let is_comment = operand.starts_with("//") || operand.starts_with("/*");
                     if !rest.starts_with("||") && !is_comment && !self.begins_rhai(operand) {
@@ -320,7 +340,10 @@ impl InputParser<'_> {
             Some(at) if is_binding => at + 1,
             _ => 0,
         };
-        let (before, value) = code.split_at(code.len() - code.split_at(start).1.trim_start().len());
+        let value = code.split_at(start).1.trim_start();
+        let (before, _) = code.split_at(code.len() - value.len());
+
+        // A name of several words is no valid Rhai, so it is replaced before the code is compiled.
         if let Some((entry, rest)) = find_leading_operation(value) {
             return self.insert_calls(&format!("{before}etcd.{}(){rest}", entry.spec.to_identifier()));
         }
@@ -328,7 +351,7 @@ impl InputParser<'_> {
         let Ok(script) = self.engine.compile(code) else { return code.to_owned() };
         let mut lines: Vec<String> = code.split('\n').map(str::to_owned).collect();
         // From the end, so that the positions of the other names stay valid.
-        for (line, column, name) in self.list_command_variables(&script).into_iter().rev() {
+        for VariableUse { line, column, name } in self.list_command_variables(&script).into_iter().rev() {
             let (Some(line), Some(column)) = (line, column) else { continue };
             if let Some(text) = lines.get_mut(line - 1)
                 && let Some((at, _)) = text.char_indices().nth(column - 1)
@@ -340,16 +363,21 @@ impl InputParser<'_> {
         lines.join("\n")
     }
 
-    /// Returns the line, column and name of each undefined variable that is named like an operation, in order.
-    fn list_command_variables(self, script: &AST) -> Vec<(Option<usize>, Option<usize>, rhai::ImmutableString)> {
+    /// Returns the uses of undefined variables that are named like an operation, in order.
+    fn list_command_variables(self, script: &AST) -> Vec<VariableUse> {
         let mut unknown = Vec::new();
         let mut declared = Vec::new();
         script.walk(&mut |path: &[ASTNode<'_>]| {
             match path.last() {
-                Some(ASTNode::Expr(Expr::Variable(variable, _, pos))) if variable.2.is_empty() => match variable.0 {
-                    None => unknown.push((pos.line(), pos.position(), variable.1.clone())),
-                    Some(_) => declared.push(variable.1.clone()),
-                },
+                Some(ASTNode::Expr(Expr::Variable(variable, _, pos))) if variable.2.is_empty() => {
+                    // Rhai knows the index of a variable only if the script declares it.
+                    let (index, name, ..) = &**variable;
+                    if index.is_some() {
+                        declared.push(name.clone());
+                    } else {
+                        unknown.push(VariableUse { line: pos.line(), column: pos.position(), name: name.clone() });
+                    }
+                }
                 Some(ASTNode::Stmt(Stmt::Var(parts, ..))) => declared.push(parts.0.name.clone()),
                 Some(ASTNode::Stmt(Stmt::Assignment(parts))) => {
                     if let Expr::Variable(variable, ..) = &parts.1.lhs {
@@ -361,13 +389,21 @@ impl InputParser<'_> {
             true
         });
 
-        unknown.retain(|(.., name)| {
+        unknown.retain(|VariableUse { name, .. }| {
             find_readable(name).is_some() && !self.scope.contains(name) && !declared.contains(name)
         });
         unknown.sort();
         unknown.dedup();
         unknown
     }
+}
+
+/// A place where code names a variable. Uses are ordered by their position.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VariableUse {
+    line: Option<usize>,
+    column: Option<usize>,
+    name: rhai::ImmutableString,
 }
 
 /// Words that begin a statement.
@@ -389,6 +425,10 @@ impl ShellInput<'_> {
             _ => false,
         }
     }
+}
+
+fn is_predefined(name: &str) -> bool {
+    PREDEFINED_VARIABLES.iter().any(|(predefined, _)| *predefined == name)
 }
 
 fn is_change(entry: &CatalogueEntry) -> bool {
@@ -465,16 +505,22 @@ fn is_continued(first: &str, code: &str, rest: &str) -> bool {
     }
 }
 
+/// Reports whether the unclosed string of a text may go on in the next line: it is raw, in backticks, or ends with `\`.
+fn can_string_continue(text: &str) -> bool {
+    if text.contains("#\"") {
+        return true;
+    }
+
+    let Some(last) = tokenize(text).pop() else { return false };
+    let quoted = text.get(last.range).unwrap_or_default();
+    last.open && (quoted.starts_with('`') || quoted.ends_with('\\'))
+}
+
+/// Reports whether a syntax error is at the end of a text, where a further line may correct it.
 fn is_error_at_end(text: &str, error: &ParseError) -> bool {
     match error.err_type() {
         ParseErrorType::UnexpectedEOF => return true,
-        ParseErrorType::BadInput(LexError::UnterminatedString) => {
-            let is_long = |quoted: &str| quoted.starts_with('`') || quoted.ends_with('\\');
-            return text.contains("#\"")
-                || tokenize(text)
-                    .last()
-                    .is_some_and(|token| token.open && text.get(token.range.clone()).is_some_and(is_long));
-        }
+        ParseErrorType::BadInput(LexError::UnterminatedString) => return can_string_continue(text),
         _ => {}
     }
 

@@ -46,7 +46,9 @@ enum TargetWriter {
     Stdout,
     File {
         file: File,
+        /// True until the first write has removed the old content.
         must_truncate: bool,
+        /// The path of a new file, which is removed again if nothing is written.
         created: Option<PathBuf>,
     },
     Pipe {
