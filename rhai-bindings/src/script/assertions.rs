@@ -31,60 +31,70 @@ enum TestError {
 
 /// Registers the functions.
 pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    let describe = |name: &str, params: &[&str], about: &str| {
-        FuncRegistration::new(name)
-            .with_params_info(params)
-            .with_comments([format!("/// {about}")])
-            .with_volatility(true)
-    };
+    register_assert(engine, session);
+    register_assert_eq(engine, session);
+    register_assert_throws(engine, session);
+    register_run_script(engine, session);
+}
+
+fn describe(name: &str, params: &[&str], about: &str) -> FuncRegistration {
+    FuncRegistration::new(name).with_params_info(params).with_comments([format!("/// {about}")]).with_volatility(true)
+}
+
+fn fail_assertion<T>(ctx: &NativeCallContext<'_>, session: &ScriptSession, problem: String) -> EngineResult<T> {
+    Err(to_engine_error(TestError::Assertion(problem).into(), session, Some(ctx)))
+}
+
+fn register_assert(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let about = "Fails with `assertion_failed` unless the condition is true.";
 
     let shared = Arc::clone(session);
-    let check = move |ctx: &NativeCallContext<'_>, problem: Option<String>| -> EngineResult<()> {
-        let Some(problem) = problem else { return Ok(()) };
-        Err(to_engine_error(TestError::Assertion(problem).into(), &shared, Some(ctx)))
-    };
-
-    let about = "Fails with `assertion_failed` unless the condition is true.";
-    let check_plain = check.clone();
-    let check_with_message = check.clone();
     describe("assert", &["condition: bool", "()"], about).register_into_engine(
         engine,
-        move |ctx: NativeCallContext<'_>, holds: bool| {
-            if holds { Ok(()) } else { check_plain(&ctx, Some(String::new())) }
+        move |ctx: NativeCallContext<'_>, holds: bool| -> EngineResult<()> {
+            if holds { Ok(()) } else { fail_assertion(&ctx, &shared, String::new()) }
         },
     );
+
+    let shared = Arc::clone(session);
     describe("assert", &["condition: bool", "message: any", "()"], about).register_into_engine(
         engine,
-        move |ctx: NativeCallContext<'_>, holds: bool, message: Dynamic| {
-            if holds { Ok(()) } else { check_with_message(&ctx, Some(message.to_string())) }
+        move |ctx: NativeCallContext<'_>, holds: bool, message: Dynamic| -> EngineResult<()> {
+            if holds { Ok(()) } else { fail_assertion(&ctx, &shared, message.to_string()) }
         },
     );
+}
 
+fn register_assert_eq(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let about = "Fails with `assertion_failed`, and shows both values, unless they are equal.";
-    let check_plain = check.clone();
-    let check_with_message = check.clone();
+
+    let shared = Arc::clone(session);
     describe("assert_eq", &["actual: any", "expected: any", "()"], about).register_into_engine(
         engine,
-        move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic| {
-            check_plain(&ctx, find_difference(&ctx, actual, expected)?)
-        },
-    );
-    describe("assert_eq", &["actual: any", "expected: any", "message: any", "()"], about).register_into_engine(
-        engine,
-        move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic, message: Dynamic| {
-            check_with_message(
-                &ctx,
-                find_difference(&ctx, actual, expected)?.map(|difference| format!("{message}: {difference}")),
-            )
+        move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic| -> EngineResult<()> {
+            let Some(difference) = find_difference(&ctx, actual, expected)? else { return Ok(()) };
+            fail_assertion(&ctx, &shared, difference)
         },
     );
 
+    let shared = Arc::clone(session);
+    describe("assert_eq", &["actual: any", "expected: any", "message: any", "()"], about).register_into_engine(
+        engine,
+        move |ctx: NativeCallContext<'_>, actual: Dynamic, expected: Dynamic, message: Dynamic| -> EngineResult<()> {
+            let Some(difference) = find_difference(&ctx, actual, expected)? else { return Ok(()) };
+            fail_assertion(&ctx, &shared, format!("{message}: {difference}"))
+        },
+    );
+}
+
+fn register_assert_throws(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let session = Arc::clone(session);
     let about = "Calls a closure, and returns what it throws. Fails unless it throws an error with this code, or a string that contains the code.";
     describe("assert_throws", &["code: string", "body: closure", "any"], about).register_into_engine(
         engine,
         move |ctx: NativeCallContext<'_>, code: &str, body: FnPtr| -> EngineResult<Dynamic> {
             let Err(error) = body.call_within_context::<Dynamic>(&ctx, ()) else {
-                return check(&ctx, Some(format!("expected {code}, but nothing was thrown"))).map(Dynamic::from);
+                return fail_assertion(&ctx, &session, format!("expected {code}, but nothing was thrown"));
             };
             match error.unwrap_inner() {
                 EvalAltResult::ErrorRuntime(thrown, _) if has_code(thrown, code) => Ok(thrown.clone()),
@@ -93,7 +103,9 @@ pub fn register_assertions(engine: &mut Engine, session: &Arc<ScriptSession>) {
             }
         },
     );
+}
 
+fn register_run_script(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let about = "In a test, runs a whole script on the test's cluster. The path is relative to the test file. Returns a map with \
                  `exit_code`, `output` (what the script printed) and `error` (the error report, or `()`).";
     let plain_session = Arc::clone(session);

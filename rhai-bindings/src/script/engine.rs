@@ -95,7 +95,8 @@ impl Interpreter {
 
     fn new_interpreter(session: Arc<ScriptSession>, documented: bool, set_up: impl FnOnce(&mut Engine)) -> Self {
         let mut engine = Engine::new();
-        let finished = Arc::new(OnceLock::new());
+        // Streams and deferred closures call back into the engine, which can be shared only after it is set up.
+        let finished_engine = Arc::new(OnceLock::new());
         let sources = Arc::new(SourceTexts::default());
         let predefined = Arc::new(PredefinedVariables::new(&session));
 
@@ -104,7 +105,7 @@ impl Interpreter {
 
         engine.register_type_with_name::<Cluster>("Cluster");
         operations::register_operations(&mut engine, CATALOGUE, documented);
-        stream::register_rows(&mut engine, &finished);
+        stream::register_rows(&mut engine, &finished_engine);
         tables::register_tables(&mut engine, &session);
         quantities::register_quantities(&mut engine, &session);
         script_io::register_io_functions(&mut engine, &session);
@@ -121,7 +122,7 @@ impl Interpreter {
 
         let deferred = Arc::<DeferredCalls>::default();
         let caught = Arc::<CaughtValues>::default();
-        deferred.register(&mut engine, &finished);
+        deferred.register(&mut engine, &finished_engine);
         caught.register_fields(&mut engine);
 
         engine.set_module_resolver(ScriptModuleResolver::new(&session.setup, Arc::clone(&sources)));
@@ -131,7 +132,7 @@ impl Interpreter {
         set_up(&mut engine);
 
         let engine = Arc::new(engine);
-        finished.get_or_init(|| Arc::downgrade(&engine));
+        finished_engine.get_or_init(|| Arc::downgrade(&engine));
         Interpreter { engine, session, sources, predefined, deferred }
     }
 

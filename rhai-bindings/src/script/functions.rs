@@ -85,31 +85,28 @@ fn register_connect(engine: &mut Engine, session: &Arc<ScriptSession>) {
 }
 
 fn register_open_db(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    let describe = |params: &[&str]| {
-        FuncRegistration::new("open_db")
-            .with_params_info(params)
-            .with_comments(["/// Returns a handle for a snapshot, or for the data directory of a stopped member. It has the same methods as a\n\
-                             /// cluster; operations that need a running cluster fail. The file is never changed.\n///\n\
-                             /// Option: `skip_hash_check` reads the file even if its SHA-256 checksum does not match.\n\
-                             /// Options: `at` or `revision` reads the data as of a point in time; `db` must be the location of a continuous backup.\n///\n\
-                             /// # Example\n/// ```rhai\n/// let db = open_db(\"backup.db\");\n/// print(db.member_list());\n/// ```"])
-            .with_volatility(true)
+    let shared = Arc::clone(session);
+    let without_options = move |ctx: NativeCallContext<'_>, db: Dynamic| -> EngineResult<Cluster> {
+        open_file(&shared, db, Map::new()).map_err(|error| to_engine_error(error, &shared, Some(&ctx)))
     };
+    describe_open_db(&["db: string", "Cluster"]).register_into_engine(engine, without_options);
 
     let shared = Arc::clone(session);
-    let call = move |ctx: &NativeCallContext<'_>, db: Dynamic, options: Map| -> EngineResult<Cluster> {
-        open_file(&shared, db, options).map_err(|error| to_engine_error(error, &shared, Some(ctx)))
+    let with_options = move |ctx: NativeCallContext<'_>, db: Dynamic, options: Map| -> EngineResult<Cluster> {
+        open_file(&shared, db, options).map_err(|error| to_engine_error(error, &shared, Some(&ctx)))
     };
+    describe_open_db(&["db: string", "options: map", "Cluster"]).register_into_engine(engine, with_options);
+}
 
-    let call_without_options = call.clone();
-    describe(&["db: string", "Cluster"])
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, db: Dynamic| {
-            call_without_options(&ctx, db, Map::new())
-        });
-    describe(&["db: string", "options: map", "Cluster"])
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, db: Dynamic, options: Map| {
-            call(&ctx, db, options)
-        });
+fn describe_open_db(params: &[&str]) -> FuncRegistration {
+    FuncRegistration::new("open_db")
+        .with_params_info(params)
+        .with_comments(["/// Returns a handle for a snapshot, or for the data directory of a stopped member. It has the same methods as a\n\
+                         /// cluster; operations that need a running cluster fail. The file is never changed.\n///\n\
+                         /// Option: `skip_hash_check` reads the file even if its SHA-256 checksum does not match.\n\
+                         /// Options: `at` or `revision` reads the data as of a point in time; `db` must be the location of a continuous backup.\n///\n\
+                         /// # Example\n/// ```rhai\n/// let db = open_db(\"backup.db\");\n/// print(db.member_list());\n/// ```"])
+        .with_volatility(true)
 }
 
 fn open_file(session: &Arc<ScriptSession>, db: Dynamic, options: Map) -> Result<Cluster> {

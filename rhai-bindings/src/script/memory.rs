@@ -44,18 +44,24 @@ pub fn watch_memory(session: &Arc<ScriptSession>) -> Option<Sender<()>> {
 
 pub(super) fn default_memory_limit() -> u64 {
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-    let find_unused = |(limit, used): (&str, &str)| {
-        let limit: u64 =
-            limits.lines().find_map(|line| line.strip_prefix(limit))?.split_whitespace().next()?.parse().ok()?;
-        Some(limit.saturating_sub(read_memory_field("/proc/self/status", used)?))
-    };
-    let of_process =
-        [("Max address space", "VmSize:"), ("Max data size", "VmData:")].into_iter().filter_map(find_unused);
-
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let free = of_process.chain(read_memory_field("/proc/meminfo", "MemAvailable:"));
-    let free = free.chain(find_free_in_cgroups(&groups, Path::new("/sys/fs/cgroup"))).min();
-    free.map_or(MAX_MEMORY, |free| MAX_MEMORY.min(free / MEMORY_DIVISOR))
+
+    let free_amounts = [
+        find_free_below_limit(&limits, "Max address space", "VmSize:"),
+        find_free_below_limit(&limits, "Max data size", "VmData:"),
+        read_memory_field("/proc/meminfo", "MemAvailable:"),
+        find_free_in_cgroups(&groups, Path::new("/sys/fs/cgroup")),
+    ];
+    let Some(free) = free_amounts.into_iter().flatten().min() else { return MAX_MEMORY };
+    MAX_MEMORY.min(free / MEMORY_DIVISOR)
+}
+
+/// Returns the memory that is left below one of the limits in `/proc/self/limits`, or `None` if it is unlimited.
+fn find_free_below_limit(limits: &str, limit_name: &str, usage_field: &str) -> Option<u64> {
+    let values = limits.lines().find_map(|line| line.strip_prefix(limit_name))?;
+    let soft_limit: u64 = values.split_whitespace().next()?.parse().ok()?;
+    let used = read_memory_field("/proc/self/status", usage_field)?;
+    Some(soft_limit.saturating_sub(used))
 }
 
 /// Returns the least memory that is left in the cgroups of the process and their parents. Their page cache counts as
@@ -66,20 +72,24 @@ fn find_free_in_cgroups(groups: &str, root: &Path) -> Option<u64> {
 
 /// Does the same for one line of `/proc/self/cgroup`.
 fn find_free_in_hierarchy(line: &str, root: &Path) -> Option<u64> {
+    // A line is `ID:CONTROLLERS:PATH`. With version 2 of cgroups, it names no controllers.
     let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-    let (root, limit, used) = match controllers {
+    let (root, limit_file, usage_field) = match controllers {
         "" => (root.to_owned(), "memory.max", "anon "),
         "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),
         _ => return None,
     };
 
-    let find_free = |group: &Path| {
-        let read = |file: &str| std::fs::read_to_string(root.join(group).join(file)).ok();
-        let used =
-            read("memory.stat").and_then(|text| text.lines().find_map(|line| line.strip_prefix(used)?.parse().ok()));
-        Some(read(limit)?.trim().parse::<u64>().ok()?.saturating_sub(used.unwrap_or(0)))
-    };
-    Path::new(path.trim_start_matches('/')).ancestors().filter_map(find_free).min()
+    let groups = Path::new(path.trim_start_matches('/')).ancestors();
+    groups.filter_map(|group| find_free_in_group(&root.join(group), limit_file, usage_field)).min()
+}
+
+fn find_free_in_group(directory: &Path, limit_file: &str, usage_field: &str) -> Option<u64> {
+    let statistics = std::fs::read_to_string(directory.join("memory.stat")).unwrap_or_default();
+    let used = statistics.lines().find_map(|line| line.strip_prefix(usage_field)?.parse::<u64>().ok());
+
+    let limit: u64 = std::fs::read_to_string(directory.join(limit_file)).ok()?.trim().parse().ok()?;
+    Some(limit.saturating_sub(used.unwrap_or(0)))
 }
 
 /// Reads a field of a file in `/proc`, converted from kilobytes to bytes.

@@ -26,51 +26,57 @@ pub(super) const DRY_RUN_TAG: i32 = 0x6574_0000;
 
 /// Registers the function.
 pub fn register_options(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    let describe = |params: &[&str]| {
-        FuncRegistration::new("options")
-            .with_params_info(params)
-            .with_comments([
-                "/// Parses the arguments of the script and returns a map. It has the positional arguments named in `words`, and the\n\
-                 /// options in `defaults`. All other arguments are refused.\n///\n\
-                 /// Users pass an option after the script as `--name VALUE` or `--name=VALUE`, or before it as `--set NAME=VALUE`.\n\
-                 /// On the command line, a `_` in the name may be written `-`. The default sets the type: `true` or `false` for a\n\
-                 /// switch (`--name` or `--name=false`), an integer, a float, or a string. Use `()` for an optional string.\n///\n\
-                 /// All positional arguments are required. If the last name ends in `...`, it takes all remaining arguments as an\n\
-                 /// array, which may be empty. The array includes options, except `--dry-run`, which still belongs to the script.\n\
-                 /// The argument `--` ends the options of the script.\n///\n\
-                 /// `--help` shows the comments at the top of the script, and each option with its trailing comment.\n///\n\
-                 /// # Example\n/// ```rhai\n\
-                 /// let params = options([\"dir\"], #{ keep: 0, wait: \"10min\", label: (), dry_run: false });\n\
-                 /// if params.dry_run { print(`would write to ${params.dir}`); }\n/// ```",
-            ])
-            .with_volatility(true)
-    };
+    let shared = Arc::clone(session);
+    let without_words =
+        move |ctx: NativeCallContext<'_>, defaults: Map| call_options(&shared, &ctx, Array::new(), defaults);
+    build_registration(&["defaults: map", "map"]).register_into_engine(engine, without_words);
 
     let shared = Arc::clone(session);
-    let call = move |ctx: &NativeCallContext<'_>, words: Array, defaults: Map| -> EngineResult<Map> {
-        shared.mark_arguments_read();
-        let parsed = parse_arguments(&shared.setup, words, defaults);
-        let mut parsed = parsed.map_err(|error| to_engine_error(error, &shared, Some(ctx)))?;
+    let with_words =
+        move |ctx: NativeCallContext<'_>, words: Array, defaults: Map| call_options(&shared, &ctx, words, defaults);
+    build_registration(&["words: array", "defaults: map", "map"]).register_into_engine(engine, with_words);
+}
 
-        let is_on = |value: &Dynamic| !matches!(value.to_string().as_str(), "" | "false" | "0");
-        shared.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
-        for (name, value) in &mut parsed {
-            if is_dry_run_flag(&flag_name(name)) {
-                value.set_tag(DRY_RUN_TAG);
-            }
+/// Describes one form of the function. The last of `params` is the type of its result.
+fn build_registration(params: &[&str]) -> FuncRegistration {
+    FuncRegistration::new("options")
+        .with_params_info(params)
+        .with_comments([
+            "/// Parses the arguments of the script and returns a map. It has the positional arguments named in `words`, and the\n\
+             /// options in `defaults`. All other arguments are refused.\n///\n\
+             /// Users pass an option after the script as `--name VALUE` or `--name=VALUE`, or before it as `--set NAME=VALUE`.\n\
+             /// On the command line, a `_` in the name may be written `-`. The default sets the type: `true` or `false` for a\n\
+             /// switch (`--name` or `--name=false`), an integer, a float, or a string. Use `()` for an optional string.\n///\n\
+             /// All positional arguments are required. If the last name ends in `...`, it takes all remaining arguments as an\n\
+             /// array, which may be empty. The array includes options, except `--dry-run`, which still belongs to the script.\n\
+             /// The argument `--` ends the options of the script.\n///\n\
+             /// `--help` shows the comments at the top of the script, and each option with its trailing comment.\n///\n\
+             /// # Example\n/// ```rhai\n\
+             /// let params = options([\"dir\"], #{ keep: 0, wait: \"10min\", label: (), dry_run: false });\n\
+             /// if params.dry_run { print(`would write to ${params.dir}`); }\n/// ```",
+        ])
+        .with_volatility(true)
+}
+
+/// Parses the arguments of the script, and tells the session whether they ask for a dry run.
+fn call_options(
+    session: &Arc<ScriptSession>,
+    ctx: &NativeCallContext<'_>,
+    words: Array,
+    defaults: Map,
+) -> EngineResult<Map> {
+    session.mark_arguments_read();
+    let parsed = parse_arguments(&session.setup, words, defaults);
+    let mut parsed = parsed.map_err(|error| to_engine_error(error, session, Some(ctx)))?;
+
+    let is_on = |value: &Dynamic| !matches!(value.to_string().as_str(), "" | "false" | "0");
+    session.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
+    for (name, value) in &mut parsed {
+        if is_dry_run_flag(&flag_name(name)) {
+            value.set_tag(DRY_RUN_TAG);
         }
-        Ok(parsed)
-    };
-
-    let call_without_words = call.clone();
-    describe(&["defaults: map", "map"])
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, defaults: Map| {
-            call_without_words(&ctx, Array::new(), defaults)
-        });
-    describe(&["words: array", "defaults: map", "map"])
-        .register_into_engine(engine, move |ctx: NativeCallContext<'_>, words: Array, defaults: Map| {
-            call(&ctx, words, defaults)
-        });
+    }
+    Ok(parsed)
 }
 
 /// Options and arguments that a script declares.
@@ -158,25 +164,32 @@ fn read_declaration(arguments: &[Dynamic]) -> Option<(Array, Map)> {
 /// Finds the words and defaults that a script passes to `options`, if they are written in the call or in a variable
 /// before it.
 fn find_declaration(script: &AST) -> Option<(Array, Map)> {
-    let resolve = |argument: &Expr| {
-        let declared = script.statements().iter().find_map(|statement| match (statement, argument) {
-            (Stmt::Var(var, ..), Expr::Variable(name, ..)) if var.0.name == name.1 => Some(&var.1),
-            _ => None,
-        });
-        declared.unwrap_or(argument).get_literal_value(None)
-    };
-
     let mut found = None;
     script.walk(&mut |path: &[ASTNode<'_>]| {
         if let Some(ASTNode::Expr(Expr::FnCall(call, _)) | ASTNode::Stmt(Stmt::FnCall(call, _))) = path.last()
             && call.name == "options"
         {
-            found =
-                call.args.iter().map(resolve).collect::<Option<Vec<_>>>().and_then(|values| read_declaration(&values));
+            let values: Option<Vec<_>> = call.args.iter().map(|argument| resolve_literal(script, argument)).collect();
+            found = values.and_then(|values| read_declaration(&values));
         }
         found.is_none()
     });
     found
+}
+
+/// Returns the value of an argument that is a literal, or a top-level variable that is declared with one.
+fn resolve_literal(script: &AST, argument: &Expr) -> Option<Dynamic> {
+    if let Expr::Variable(variable, ..) = argument {
+        for statement in script.statements() {
+            let Stmt::Var(declaration, ..) = statement else { continue };
+            let (declared, value, ..) = &**declaration;
+            if declared.name == variable.1 {
+                return value.get_literal_value(None);
+            }
+        }
+    }
+
+    argument.get_literal_value(None)
 }
 
 /// Returns the help of a script, if its arguments ask for it and the script has no use of its own for that word.
@@ -194,18 +207,26 @@ pub fn find_script_help(setup: &SessionSetup, script: &AST, text: &str) -> Optio
         return None;
     }
 
-    let lines = strip_shebang(text).lines().map(str::trim).skip_while(|line| line.is_empty());
-    let head = lines.map_while(|line| {
-        line.strip_prefix("//!").or_else(|| line.strip_prefix("//").filter(|rest| !rest.starts_with('/')))
-    });
-    let head: Vec<_> = head.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
-
     let name = script.source().unwrap_or_default();
     let usage = match declaration.and_then(|(words, defaults)| DeclaredOptions::from_script(words, defaults).ok()) {
         Some(declared) => declared.describe(name, text),
         None => format!("Usage: {name} [ARGS...]"),
     };
-    Some(format!("{}\n\n{usage}", head.join("\n")).trim().to_owned())
+    Some(format!("{}\n\n{usage}", read_head_comment(text)).trim().to_owned())
+}
+
+/// Returns the text of the comment at the top of a script. A `///` ends it, because that documents a function.
+fn read_head_comment(text: &str) -> String {
+    let mut head = Vec::new();
+    for line in strip_shebang(text).lines().map(str::trim).skip_while(|line| line.is_empty()) {
+        if line.starts_with("///") {
+            break;
+        }
+
+        let Some(comment) = line.strip_prefix("//!").or_else(|| line.strip_prefix("//")) else { break };
+        head.push(comment.strip_prefix(' ').unwrap_or(comment));
+    }
+    head.join("\n")
 }
 
 fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<Map> {
@@ -216,16 +237,16 @@ fn parse_arguments(setup: &SessionSetup, words: Array, defaults: Map) -> Result<
 
     let mut positional: Vec<&str> = Vec::new();
     let mut words = setup.args.iter().map(String::as_str);
-    let mut ended = false;
+    let mut have_options_ended = false;
     while let Some(word) = words.next() {
-        if ended {
+        if have_options_ended {
             positional.push(word);
             continue;
         }
 
         let in_rest = declared.rest.is_some() && positional.len() > declared.words.len();
         if word == "--" {
-            ended = true;
+            have_options_ended = true;
             // After the first word of a command, `--` belongs to the command.
             if in_rest {
                 positional.push(word);

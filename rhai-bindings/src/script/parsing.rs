@@ -21,9 +21,17 @@ const CHANGING_METHODS: &str = "dedup drain for_each retain sort sort_by";
 
 type Tokens = Vec<(Token, Position)>;
 
+/// One compilation of a script.
+struct ParsePass {
+    /// The tokens so far.
+    tokens: Tokens,
+    /// The suffixes to add to variables, by the numbers of their tokens.
+    suffixes: BTreeMap<usize, &'static str>,
+}
+
 thread_local! {
-    /// The tokens of the running pass so far, and the suffixes for some of them by their numbers.
-    static PASS: RefCell<Option<(Tokens, BTreeMap<usize, &'static str>)>> = const { RefCell::new(None) };
+    /// The running pass. The engine has one token callback for all compilations, which finds its state here.
+    static PASS: RefCell<Option<ParsePass>> = const { RefCell::new(None) };
 }
 
 /// Lets the passes see the tokens. It also refuses an integer that is too large: Rhai would read it as a float, and a
@@ -32,7 +40,7 @@ thread_local! {
 pub(super) fn watch_tokens(engine: &mut Engine) {
     engine.on_parse_token(|token, position, _| {
         let suffix = PASS.with_borrow_mut(|pass| {
-            let (tokens, suffixes) = pass.as_mut()?;
+            let ParsePass { tokens, suffixes } = pass.as_mut()?;
             tokens.push((token.clone(), position));
             suffixes.get(&(tokens.len() - 1)).copied()
         });
@@ -56,9 +64,9 @@ fn run_pass(
     text: &str,
     suffixes: BTreeMap<usize, &'static str>,
 ) -> Result<(AST, ScriptTokens), ParseError> {
-    PASS.set(Some((Vec::new(), suffixes)));
+    PASS.set(Some(ParsePass { tokens: Vec::new(), suffixes }));
     let ast = engine.compile(text);
-    let tokens = PASS.take().map(|(tokens, _)| tokens).unwrap_or_default();
+    let tokens = PASS.take().map(|pass| pass.tokens).unwrap_or_default();
     Ok((ast?, ScriptTokens::new(tokens)))
 }
 
@@ -71,12 +79,22 @@ pub(super) fn parse_script(engine: &Engine, text: &str) -> Result<(AST, ScriptTo
 pub(super) fn compile_script(engine: &Engine, text: &str) -> Result<AST, ParseError> {
     let (ast, tokens) = parse_script(engine, text)?;
 
-    let copies = tokens.list_captured_receivers(READING_METHODS).into_iter().map(|(at, _)| at);
-    let copies = copies.chain(tokens.list_deferred_loop_variables()).map(|at| (at, COPY_SUFFIX));
-    let suffixes: BTreeMap<_, _> =
-        copies.chain(tokens.list_caught().into_iter().map(|at| (at, CAUGHT_SUFFIX))).collect();
+    let mut suffixes = BTreeMap::new();
+    for (at, _) in tokens.list_captured_receivers(READING_METHODS) {
+        suffixes.insert(at, COPY_SUFFIX);
+    }
+    for at in tokens.list_deferred_loop_variables() {
+        suffixes.insert(at, COPY_SUFFIX);
+    }
+    for at in tokens.list_caught() {
+        suffixes.insert(at, CAUGHT_SUFFIX);
+    }
+    if suffixes.is_empty() {
+        return Ok(ast);
+    }
 
-    if suffixes.is_empty() { Ok(ast) } else { Ok(run_pass(engine, text, suffixes)?.0) }
+    let (renamed, _) = run_pass(engine, text, suffixes)?;
+    Ok(renamed)
 }
 
 /// Returns the name of a variable as the script has it.
@@ -158,19 +176,23 @@ impl ScriptTokens {
                 Token::Unit => at + 1,
                 Token::LeftParen | Token::LeftBracket | Token::QuestionBracket => {
                     let inside = self.find_inside(at);
-                    let closure = inside.clone().find(|at| matches!(self.get(*at), Token::Pipe | Token::Or));
-                    let method =
-                        self.find_name(at - 1).filter(|called| methods.split(' ').any(|known| known == *called));
-                    if method.is_some()
-                        && closure.is_some_and(|start| !self.list_uses(name, start..inside.end).is_empty())
+                    if let Some(method) = self.find_name(at - 1)
+                        && methods.split(' ').any(|known| known == method)
+                        && self.is_captured(name, inside.clone())
                     {
-                        return method;
+                        return Some(method);
                     }
                     inside.end + 1
                 }
                 _ => return None,
             };
         }
+    }
+
+    /// Reports whether the arguments of a call use a variable after the `|` or `||` that begins a closure.
+    fn is_captured(&self, name: &str, arguments: Range<usize>) -> bool {
+        let closure = arguments.clone().find(|at| matches!(self.get(*at), Token::Pipe | Token::Or));
+        closure.is_some_and(|start| !self.list_uses(name, start..arguments.end).is_empty())
     }
 
     /// Lists the variables that a method changes while its closure uses them, each with its position and that method.
@@ -196,33 +218,41 @@ impl ScriptTokens {
     fn list_deferred_loop_variables(&self) -> Vec<usize> {
         let mut found = Vec::new();
         for call in (0..self.tokens.len()).filter(|at| self.find_name(*at) == Some("defer")) {
-            for start in (0..call).filter(|at| *self.get(*at) == Token::For) {
-                let names = (start..call).take_while(|at| *self.get(*at) != Token::In);
-                // The body of the loop begins at the first brace outside other brackets.
-                let mut at = names.clone().last().unwrap_or(start);
-                while at < call && *self.get(at) != Token::LeftBrace {
-                    at = self.ends.get(&at).unwrap_or(&at) + 1;
-                }
-
-                if !self.find_inside(at).contains(&call) {
-                    continue;
-                }
-
-                for name in names.filter_map(|at| self.find_name(at)) {
-                    // A variable that the closure declares or changes cannot be a copy.
-                    let uses = self.list_uses(name, self.find_inside(call + 1));
-                    let is_written = |at: &usize| {
-                        matches!(self.get(at - 1), Token::Let | Token::Const | Token::For | Token::Pipe)
-                            || *self.get(at + 1) == Token::Equals
-                            || self.get(at + 1).get_base_op_from_assignment().is_some()
-                    };
-                    if !uses.iter().any(is_written) {
-                        found.extend(uses);
-                    }
+            for name in self.list_loop_variables_around(call) {
+                // A variable that the closure declares or changes cannot be a copy.
+                let uses = self.list_uses(name, self.find_inside(call + 1));
+                if !uses.iter().any(|at| self.is_written(*at)) {
+                    found.extend(uses);
                 }
             }
         }
         found
+    }
+
+    /// Lists the variables of the `for` loops whose bodies contain a call.
+    fn list_loop_variables_around(&self, call: usize) -> Vec<&str> {
+        let mut names = Vec::new();
+        for start in (0..call).filter(|at| *self.get(*at) == Token::For) {
+            let head = (start..call).take_while(|at| *self.get(*at) != Token::In);
+
+            // The body of the loop begins at the first brace outside other brackets.
+            let mut body = head.clone().last().unwrap_or(start);
+            while body < call && *self.get(body) != Token::LeftBrace {
+                body = self.ends.get(&body).unwrap_or(&body) + 1;
+            }
+
+            if self.find_inside(body).contains(&call) {
+                names.extend(head.filter_map(|at| self.find_name(at)));
+            }
+        }
+        names
+    }
+
+    /// Reports whether the variable at a token is declared or assigned there.
+    fn is_written(&self, at: usize) -> bool {
+        let is_declared = matches!(self.get(at - 1), Token::Let | Token::Const | Token::For | Token::Pipe);
+        let next = self.get(at + 1);
+        is_declared || *next == Token::Equals || next.get_base_op_from_assignment().is_some()
     }
 
     /// Finds the variable of each `catch`, and its uses. A thrown map stays as it is in a script that never asks for
@@ -235,9 +265,17 @@ impl ScriptTokens {
             return Vec::new();
         }
 
-        let catches =
-            (0..self.tokens.len()).filter(|at| *self.get(*at) == Token::Catch && *self.get(at + 1) == Token::LeftParen);
-        let list = |at: usize| Some(self.list_uses(self.find_name(at + 2)?, at..self.find_inside(at + 4).end));
-        catches.filter_map(list).flatten().collect()
+        let mut uses = Vec::new();
+        for at in 0..self.tokens.len() {
+            // The tokens are `catch`, `(`, the name, `)` and `{`.
+            if *self.get(at) == Token::Catch
+                && *self.get(at + 1) == Token::LeftParen
+                && let Some(name) = self.find_name(at + 2)
+            {
+                let body = self.find_inside(at + 4);
+                uses.extend(self.list_uses(name, at..body.end));
+            }
+        }
+        uses
     }
 }

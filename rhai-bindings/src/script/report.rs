@@ -265,33 +265,47 @@ fn underline_word(line: &str, column: usize) -> String {
     format!("{blanks}{}", "^".repeat(word.max(1)))
 }
 
-fn describe_thrown_error(interpreter: &Interpreter, mut source: String, mut error: EvalAltResult) -> FailureReport {
-    let mut frames = Vec::new();
-    let mut caller = None;
-    let mut inner = loop {
+/// The calls and imports that lead to an error.
+struct CallStack {
+    /// A description of each, the outermost first.
+    frames: Vec<String>,
+    /// The position of the innermost one.
+    caller: Option<SourcePosition>,
+    /// The script in which the error occurred.
+    source: String,
+}
+
+/// Separates an error from its call stack. Rhai wraps it once for each call or import that it passes.
+fn unwind_error(source: String, mut error: EvalAltResult) -> (EvalAltResult, CallStack) {
+    let mut stack = CallStack { frames: Vec::new(), caller: None, source };
+    loop {
         match error {
-            EvalAltResult::ErrorInFunctionCall(name, inside, next, position) => {
+            EvalAltResult::ErrorInFunctionCall(name, function_source, inner, position) => {
                 let name = if name.starts_with("anon$") { "a closure" } else { &name };
-                if let Some(place) = SourcePosition::new(&source, position) {
-                    frames.push(format!("{name}, called at {place}"));
-                    caller = Some(place);
+                if let Some(place) = SourcePosition::new(&stack.source, position) {
+                    stack.frames.push(format!("{name}, called at {place}"));
+                    stack.caller = Some(place);
                 }
-                if !inside.is_empty() {
-                    source = inside;
+                if !function_source.is_empty() {
+                    stack.source = function_source;
                 }
-                error = *next;
+                error = *inner;
             }
-            EvalAltResult::ErrorInModule(module, next, position) => {
-                if let Some(place) = SourcePosition::new(&source, position) {
-                    frames.push(format!("{module}, imported at {place}"));
-                    caller = Some(place);
+            EvalAltResult::ErrorInModule(module, inner, position) => {
+                if let Some(place) = SourcePosition::new(&stack.source, position) {
+                    stack.frames.push(format!("{module}, imported at {place}"));
+                    stack.caller = Some(place);
                 }
-                source = module;
-                error = *next;
+                stack.source = module;
+                error = *inner;
             }
-            other => break other,
+            innermost => return (innermost, stack),
         }
-    };
+    }
+}
+
+fn describe_thrown_error(interpreter: &Interpreter, script: String, error: EvalAltResult) -> FailureReport {
+    let (mut inner, CallStack { frames, caller, source }) = unwind_error(script, error);
 
     // Rhai names only the method that holds the lock, so the variable is looked up in the source.
     if let EvalAltResult::ErrorDataRace(what, Position::NONE) = &inner
@@ -304,7 +318,8 @@ fn describe_thrown_error(interpreter: &Interpreter, mut source: String, mut erro
 
     let mut report =
         FailureReport { place: SourcePosition::new(&source, inner.position()).or(caller), ..FailureReport::default() };
-    describe_engine_error(&mut report, &interpreter.engine, &mut inner, !frames.is_empty());
+    let in_function = !frames.is_empty();
+    describe_engine_error(&mut report, &interpreter.engine, &mut inner, in_function);
 
     let more = frames.len().saturating_sub(MAX_FRAMES);
     report.notes.extend(frames.into_iter().rev().take(MAX_FRAMES).map(|frame| ("in", frame)));
@@ -321,17 +336,9 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
         EvalAltResult::ErrorFunctionNotFound(signature, _) => describe_missing_function(report, engine, signature),
         EvalAltResult::ErrorVariableNotFound(name, _) => {
             report.headline = format!("there is no variable named {name}");
-            let predefined: Vec<_> = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).collect();
-            let operation = suggest_operation(name).and_then(|spec| find_entry(spec.name));
-            let help = match (find_similar_name(name, &predefined), operation) {
-                (Some(near), _) => format!("did you mean {near}?"),
-                (None, Some(entry)) => format!("did you mean the operation {}?", docs::call_usage(entry)),
-                (None, None) if in_function => {
-                    "a function sees only its parameters; pass the value, or use a closure".into()
-                }
-                (None, None) => return,
-            };
-            report.notes.push(("help", help));
+            if let Some(help) = suggest_variable(name, in_function) {
+                report.notes.push(("help", help));
+            }
         }
         EvalAltResult::ErrorPropertyNotFound(name, _) => {
             report.headline = format!("there is no field named {name}");
@@ -359,6 +366,21 @@ fn describe_engine_error(report: &mut FailureReport, engine: &Engine, error: &mu
             report.headline = other.to_string();
         }
     }
+}
+
+/// Returns the help for a variable that does not exist.
+fn suggest_variable(name: &str, in_function: bool) -> Option<String> {
+    let predefined: Vec<_> = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).collect();
+    if let Some(near) = find_similar_name(name, &predefined) {
+        return Some(format!("did you mean {near}?"));
+    }
+    if let Some(entry) = suggest_operation(name).and_then(|spec| find_entry(spec.name)) {
+        return Some(format!("did you mean the operation {}?", docs::call_usage(entry)));
+    }
+    if in_function {
+        return Some("a function sees only its parameters; pass the value, or use a closure".to_owned());
+    }
+    None
 }
 
 /// Shows how to call a method whose closure uses the receiver.
@@ -394,16 +416,14 @@ fn describe_thrown_map(report: &mut FailureReport, map: &Map) {
     let fields = JSON_FIELDS.iter().filter_map(|name| Some(((*name).to_owned(), to_json(map.get(*name)?))));
     report.thrown_fields = fields.collect();
 
-    let of_core = text("error").is_some_and(|kind| kind == ETCD_ERROR);
-    for (label, name) in [("code", "code"), ("member", "member"), ("endpoint", "endpoint"), ("help", "hint")] {
-        if (of_core || name == "hint")
-            && let Some(note) = text(name)
-        {
+    let is_of_core = text("error").is_some_and(|kind| kind == ETCD_ERROR);
+    let shown_fields: &[&'static str] =
+        if is_of_core { &["code", "member", "endpoint", "hint", "outcome"] } else { &["hint"] };
+    for &name in shown_fields {
+        if let Some(note) = text(name) {
+            let label = if name == "hint" { "help" } else { name };
             report.notes.push((label, note));
         }
-    }
-    if of_core && let Some(note) = text("outcome") {
-        report.notes.push(("outcome", note));
     }
 
     let causes = map.get("causes").and_then(|causes| causes.clone().into_typed_array::<String>().ok());
@@ -416,6 +436,7 @@ fn to_json(value: &Dynamic) -> Json {
     text.and_then(|text| serde_json::from_str(&text)).unwrap_or_default()
 }
 
+/// Describes a call that no function takes. Rhai writes its signature as in `get (Cluster, i64)`.
 fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signature: &str) {
     let (name, arguments) = signature.split_once(" (").unwrap_or((signature, ""));
     let arguments = arguments.strip_suffix(')').unwrap_or(arguments);
@@ -426,7 +447,8 @@ fn describe_missing_function(report: &mut FailureReport, engine: &Engine, signat
     }
 
     let arguments = arguments.split(", ").map(script_type_name).filter(|kind| *kind != "Cluster").join(", ");
-    if !on_cluster && name.starts_with(char::is_alphabetic) && (arguments == "()" || arguments.starts_with("(), ")) {
+    let on_missing_value = !on_cluster && (arguments == "()" || arguments.starts_with("(), "));
+    if on_missing_value && name.starts_with(char::is_alphabetic) {
         report.headline = format!("{name} was called on (), which stands for a missing value");
         report.notes.push(("help", "test for it with != () first".to_owned()));
         return;

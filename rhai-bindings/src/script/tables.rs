@@ -198,47 +198,79 @@ fn table(rows: &mut Dynamic, columns: Dynamic, fail: FailFn<'_>) -> EngineResult
     Ok(format_table(rows).into())
 }
 
-/// Registers the functions.
-pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
-    let array = ("array", TypeId::of::<Array>());
-    let stream = ("Rows", TypeId::of::<Rows>());
-    let map = ("map", TypeId::of::<Map>());
-    let names = ("columns: array", array.1);
-    let name = ("column: string", TypeId::of::<ImmutableString>());
+/// A function whose first parameter takes rows.
+struct TableFunction {
+    name: &'static str,
+    help: &'static str,
+    /// The type of the result, or `None` if it is that of the rows.
+    result: Option<&'static str>,
+    body: TableFn,
+}
 
-    let mut module = Module::new();
-    let mut add = |function: &str,
-                   help: &str,
-                   rows: (&str, TypeId),
-                   more: Option<(&str, TypeId)>,
-                   result: &str,
-                   body: TableFn| {
+const SELECT: TableFunction = TableFunction { name: "select", help: SELECT_HELP, result: None, body: select };
+const SORT_BY: TableFunction = TableFunction { name: "sort_by", help: SORT_HELP, result: Some("array"), body: sort_by };
+const TABLE: TableFunction = TableFunction { name: "table", help: TABLE_HELP, result: Some("string"), body: table };
+
+/// A parameter as the reference shows it, and its type in the engine.
+#[derive(Clone, Copy)]
+struct TableParam {
+    name: &'static str,
+    type_name: &'static str,
+    type_id: TypeId,
+}
+
+impl TableParam {
+    fn new<T: 'static>(name: &'static str, type_name: &'static str) -> Self {
+        TableParam { name, type_name, type_id: TypeId::of::<T>() }
+    }
+}
+
+impl TableFunction {
+    /// Registers the form of the function that has these parameters.
+    fn register(&self, module: &mut Module, session: &Arc<ScriptSession>, rows: TableParam, others: &[TableParam]) {
         let session = Arc::clone(session);
+        let body = self.body;
         let call = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
             let Some((rows, rest)) = args.split_first_mut() else { return Ok(Dynamic::UNIT) };
             let argument = rest.first().map_or(Dynamic::UNIT, |argument| argument.flatten_clone());
             body(rows, argument, &|bad| to_engine_error(bad.into(), &session, ctx.as_ref()))
         };
-        let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+        let function = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
 
-        let first = format!("rows: {}", rows.0);
-        let (labels, types): (Vec<&str>, Vec<TypeId>) = [(first.as_str(), rows.1)].into_iter().chain(more).unzip();
-        FuncRegistration::new(function)
+        let mut signature = Vec::new();
+        let mut types = Vec::new();
+        for param in std::iter::once(&rows).chain(others) {
+            signature.push(format!("{}: {}", param.name, param.type_name));
+            types.push(param.type_id);
+        }
+        signature.push(self.result.unwrap_or(rows.type_name).to_owned());
+
+        FuncRegistration::new(self.name)
             .in_global_namespace()
-            .with_params_info(labels.into_iter().chain([result]))
-            .with_comments([help])
-            .set_into_module_raw(&mut module, types, call);
-    };
+            .with_params_info(signature)
+            .with_comments([self.help])
+            .set_into_module_raw(module, types, function);
+    }
+}
 
+/// Registers the functions.
+pub fn register_tables(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    let array = TableParam::new::<Array>("rows", "array");
+    let stream = TableParam::new::<Rows>("rows", "Rows");
+    let map = TableParam::new::<Map>("rows", "map");
+    let columns = TableParam::new::<Array>("columns", "array");
+    let column = TableParam::new::<ImmutableString>("column", "string");
+
+    let mut module = Module::new();
     for rows in [array, stream, map] {
-        add("select", SELECT_HELP, rows, Some(names), rows.0, select);
-        add("select", SELECT_HELP, rows, Some(name), rows.0, select);
-        add("table", TABLE_HELP, rows, None, "string", table);
-        add("table", TABLE_HELP, rows, Some(names), "string", table);
-        add("table", TABLE_HELP, rows, Some(name), "string", table);
+        SELECT.register(&mut module, session, rows, &[columns]);
+        SELECT.register(&mut module, session, rows, &[column]);
+        TABLE.register(&mut module, session, rows, &[]);
+        TABLE.register(&mut module, session, rows, &[columns]);
+        TABLE.register(&mut module, session, rows, &[column]);
     }
     for rows in [array, stream] {
-        add("sort_by", SORT_HELP, rows, Some(name), "array", sort_by);
+        SORT_BY.register(&mut module, session, rows, &[column]);
     }
 
     engine.register_global_module(module.into());

@@ -31,46 +31,54 @@ pub(crate) struct ScannedToken {
 
 /// Splits a text into tokens, without whitespace.
 pub(crate) fn tokenize(text: &str) -> Vec<ScannedToken> {
-    let mut pieces = Vec::new();
-    let mut at = 0;
-    while let Some(rest) = text.get(at..).filter(|rest| !rest.is_empty()) {
-        let Some(first) = rest.chars().next() else { break };
-        let (kind, length, open) = next_token(rest, first);
-        if let Some(kind) = kind {
-            pieces.push(ScannedToken { kind, range: at..at + length, open });
-        }
-        at += length;
+    let mut tokens = Vec::new();
+    let mut rest = text.trim_start();
+    while let Some(first) = rest.chars().next() {
+        let start = text.len() - rest.len();
+        let (kind, TokenExtent { length, open }) = scan_token(rest, first);
+        tokens.push(ScannedToken { kind, range: start..start + length, open });
+        rest = rest.get(length..).unwrap_or_default().trim_start();
     }
-    pieces
+    tokens
 }
 
-fn next_token(rest: &str, first: char) -> (Option<TokenKind>, usize, bool) {
-    let length_of = |belongs: fn(char) -> bool| rest.find(|c| !belongs(c)).unwrap_or(rest.len());
+/// The length of a token in bytes, and whether the text ends before the token is closed.
+struct TokenExtent {
+    length: usize,
+    open: bool,
+}
+
+impl TokenExtent {
+    fn closed(length: usize) -> Self {
+        TokenExtent { length, open: false }
+    }
+}
+
+/// Scans the token at the start of `rest`, whose first character is `first`.
+fn scan_token(rest: &str, first: char) -> (TokenKind, TokenExtent) {
     match first {
-        c if c.is_whitespace() => (None, length_of(char::is_whitespace), false),
-        c if c.is_alphabetic() || c == '_' => {
-            (Some(TokenKind::Word), length_of(|c| c.is_alphanumeric() || c == '_'), false)
-        }
-        '0'..='9' => (Some(TokenKind::Number), length_of(|c| c.is_alphanumeric() || c == '_'), false),
-        '"' | '`' | '\'' => {
-            let (length, open) = string_length(rest, first);
-            (Some(TokenKind::Text), length, open)
-        }
+        letter if letter.is_alphabetic() || letter == '_' => (TokenKind::Word, measure_word(rest)),
+        '0'..='9' => (TokenKind::Number, measure_word(rest)),
+        '"' | '`' | '\'' => (TokenKind::Text, measure_string(rest, first)),
+        // The comment ends with its line, so it is not open.
         '/' if rest.starts_with("//") => {
-            let length = rest.find('\n').unwrap_or(rest.len());
-            // The comment ends with its line, so it is not open.
-            (Some(TokenKind::Comment), length, false)
+            (TokenKind::Comment, TokenExtent::closed(rest.find('\n').unwrap_or(rest.len())))
         }
         '/' if rest.starts_with("/*") => match rest.find("*/") {
-            Some(end) => (Some(TokenKind::Comment), end + 2, false),
-            None => (Some(TokenKind::Comment), rest.len(), true),
+            Some(end) => (TokenKind::Comment, TokenExtent::closed(end + 2)),
+            None => (TokenKind::Comment, TokenExtent { length: rest.len(), open: true }),
         },
-        other => (Some(TokenKind::Mark(other)), other.len_utf8(), false),
+        other => (TokenKind::Mark(other), TokenExtent::closed(other.len_utf8())),
     }
 }
 
-/// Returns the length of a string with its quotes, and true if it is not closed.
-fn string_length(rest: &str, quote: char) -> (usize, bool) {
+fn measure_word(rest: &str) -> TokenExtent {
+    let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_');
+    TokenExtent::closed(end.unwrap_or(rest.len()))
+}
+
+/// Measures a string with its quotes.
+fn measure_string(rest: &str, quote: char) -> TokenExtent {
     let mut escaped = false;
     for (at, character) in rest.char_indices().skip(1) {
         if escaped {
@@ -80,13 +88,13 @@ fn string_length(rest: &str, quote: char) -> (usize, bool) {
 
         match character {
             '\\' => escaped = true,
-            closing if closing == quote => return (at + closing.len_utf8(), false),
+            closing if closing == quote => return TokenExtent::closed(at + closing.len_utf8()),
             // Only strings in backticks may span lines.
-            '\n' if quote != '`' => return (at, false),
+            '\n' if quote != '`' => return TokenExtent::closed(at),
             _ => {}
         }
     }
-    (rest.len(), true)
+    TokenExtent { length: rest.len(), open: true }
 }
 
 /// Context of the cursor. `start` is the position where the completed word begins.
@@ -140,9 +148,9 @@ struct OpenBracket<'a> {
 
 /// Returns the context at the end of a text.
 pub(crate) fn cursor_context(text: &str) -> CursorContext<'_> {
-    let mut pieces = tokenize(text);
+    let mut tokens = tokenize(text);
     let end = text.len();
-    let (start, in_text) = match pieces.last() {
+    let (start, in_text) = match tokens.last() {
         Some(ScannedToken { kind: TokenKind::Comment, range, .. }) if range.end == end => {
             return CursorContext::Nowhere;
         }
@@ -154,26 +162,26 @@ pub(crate) fn cursor_context(text: &str) -> CursorContext<'_> {
 
     // The word being completed is not part of its own context.
     if in_text || start < end {
-        pieces.pop();
+        tokens.pop();
     }
 
-    let frames = open_brackets(text, &pieces);
+    let frames = open_brackets(text, &tokens);
     if in_text {
         return CursorContext::Text { start, argument: find_argument(&frames) };
     }
 
-    if let [chain @ .., ScannedToken { kind: TokenKind::Mark('.'), .. }] = pieces.as_slice()
-        && let Some((function, item)) = find_result_access(text, chain)
+    if let [chain @ .., ScannedToken { kind: TokenKind::Mark('.'), .. }] = tokens.as_slice()
+        && let Some(context) = find_result_access(text, chain, start)
     {
-        return CursorContext::CallResult { start, function, item };
+        return context;
     }
 
-    if let [.., before, ScannedToken { kind: TokenKind::Mark('.'), .. }] = pieces.as_slice() {
+    if let [.., before, ScannedToken { kind: TokenKind::Mark('.'), .. }] = tokens.as_slice() {
         // `a?.b` accesses a member too.
-        let before = if before.kind == TokenKind::Mark('?') { pieces.iter().rev().nth(2) } else { Some(before) };
-        let is_field = pieces.iter().rev().nth(2).is_some_and(|piece| piece.kind == TokenKind::Mark('.'));
+        let before = if before.kind == TokenKind::Mark('?') { tokens.iter().rev().nth(2) } else { Some(before) };
+        let is_field = tokens.iter().rev().nth(2).is_some_and(|token| token.kind == TokenKind::Mark('.'));
         let receiver = match before {
-            Some(piece) if piece.kind == TokenKind::Word && !is_field => text.get(piece.range.clone()),
+            Some(token) if token.kind == TokenKind::Word && !is_field => text.get(token.range.clone()),
             _ => None,
         };
         return CursorContext::Method { start, receiver };
@@ -187,8 +195,8 @@ pub(crate) fn cursor_context(text: &str) -> CursorContext<'_> {
     }
 }
 
-/// Returns the method whose result is accessed, and true if one item of the result is.
-fn find_result_access<'a>(text: &'a str, chain: &[ScannedToken]) -> Option<(&'a str, bool)> {
+/// Returns the context after a chain that ends with a method call, or with one item of its result.
+fn find_result_access<'a>(text: &'a str, chain: &[ScannedToken], start: usize) -> Option<CursorContext<'a>> {
     let chain = match chain {
         [before @ .., ScannedToken { kind: TokenKind::Mark('?'), .. }] => before,
         all => all,
@@ -203,40 +211,42 @@ fn find_result_access<'a>(text: &'a str, chain: &[ScannedToken]) -> Option<(&'a 
 
     match before_brackets(call)? {
         [.., ScannedToken { kind: TokenKind::Mark('.'), .. }, ScannedToken { kind: TokenKind::Word, range, .. }] => {
-            Some((text.get(range.clone())?, item))
+            let function = text.get(range.clone())?;
+            Some(CursorContext::CallResult { start, function, item })
         }
         _ => None,
     }
 }
 
 /// Returns the tokens before the brackets at the end of a text.
-pub(crate) fn before_brackets(pieces: &[ScannedToken]) -> Option<&[ScannedToken]> {
+pub(crate) fn before_brackets(tokens: &[ScannedToken]) -> Option<&[ScannedToken]> {
     let mut open = 0_usize;
-    for (at, piece) in pieces.iter().enumerate().rev() {
-        match piece.kind {
+    for (at, token) in tokens.iter().enumerate().rev() {
+        match token.kind {
             TokenKind::Mark(')' | ']' | '}') => open += 1,
             TokenKind::Mark('(' | '[' | '{') => open = open.checked_sub(1)?,
             _ => {}
         }
         if open == 0 {
-            return pieces.get(..at);
+            return tokens.get(..at);
         }
     }
     None
 }
 
-fn open_brackets<'a>(text: &'a str, pieces: &[ScannedToken]) -> Vec<OpenBracket<'a>> {
+/// Returns the brackets that are still open after the last token, the outermost first.
+fn open_brackets<'a>(text: &'a str, tokens: &[ScannedToken]) -> Vec<OpenBracket<'a>> {
     let mut frames: Vec<OpenBracket<'a>> = Vec::new();
-    for (at, piece) in pieces.iter().enumerate() {
-        let back = |steps: usize| at.checked_sub(steps).and_then(|at| pieces.get(at));
-        let has_mark_at = |steps, mark| back(steps).is_some_and(|piece| piece.kind == TokenKind::Mark(mark));
+    for (at, token) in tokens.iter().enumerate() {
+        let back = |steps: usize| at.checked_sub(steps).and_then(|at| tokens.get(at));
+        let has_mark_at = |steps, mark| back(steps).is_some_and(|token| token.kind == TokenKind::Mark(mark));
         let word_at = |steps| match back(steps) {
-            Some(piece) if piece.kind == TokenKind::Word => text.get(piece.range.clone()),
+            Some(token) if token.kind == TokenKind::Word => text.get(token.range.clone()),
             _ => None,
         };
         let word = word_at(1);
 
-        match piece.kind {
+        match token.kind {
             TokenKind::Mark(bracket @ ('(' | '[' | '{')) => frames.push(OpenBracket {
                 bracket,
                 function: if bracket == '(' { word } else { None },

@@ -128,15 +128,19 @@ impl WebhookUrl {
 
     /// Reports whether a URL is this one or below it.
     pub fn covers(&self, url: &WebhookUrl) -> bool {
-        let prefix = self.target.trim_end_matches('/');
-        let is_below = |rest: &str| {
-            // A server may read these as a step out of the allowed path.
-            let path = rest.split('?').next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
-            (rest.is_empty() || rest.starts_with(['/', '?'])) && (prefix.is_empty() || !path.contains(".."))
-        };
+        if (self.is_https, &self.host, self.port) != (url.is_https, &url.host, url.port) {
+            return false;
+        }
 
-        (self.is_https, &self.host, self.port) == (url.is_https, &url.host, url.port)
-            && url.target.strip_prefix(prefix).is_some_and(is_below)
+        let prefix = self.target.trim_end_matches('/');
+        let Some(rest) = url.target.strip_prefix(prefix) else { return false };
+        let is_at_boundary = rest.is_empty() || rest.starts_with(['/', '?']);
+
+        // A server may read two dots as a step out of the allowed path.
+        let path = rest.split('?').next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
+        let may_leave_prefix = !prefix.is_empty() && path.contains("..");
+
+        is_at_boundary && !may_leave_prefix
     }
 
     fn authority(&self) -> String {

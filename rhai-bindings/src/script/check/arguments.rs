@@ -33,6 +33,14 @@ struct NamedArgument<'a> {
     name_pos: Position,
 }
 
+/// The arguments of a call, divided into the positional ones and the fields of its map.
+struct SplitArguments<'c, 'a> {
+    positional: Vec<&'c TypedExpr<'a>>,
+    named: Vec<NamedArgument<'a>>,
+    /// The names that the map may have; `None` if they are not all known.
+    possible_names: Option<Vec<&'c str>>,
+}
+
 impl<'a> FlowChecker<'a> {
     pub(super) fn inspect_operation(&mut self, entry: &'static CatalogueEntry, site: &CallSite<'a>) {
         let args = site.args.get(1..).unwrap_or_default();
@@ -58,7 +66,8 @@ impl<'a> FlowChecker<'a> {
         for (name, columns) in CLOSURE_RECORDS {
             if let Some(closure) = given.iter().find(|argument| argument.name == *name) {
                 let record = ScriptType::from_kind(Kind::Record(columns), site.name);
-                self.inspect_closure(&closure.value, usize::from(*name != COMMAND_PARAM)..=1, site);
+                let min_params = if *name == COMMAND_PARAM { 0 } else { 1 };
+                self.inspect_closure(&closure.value, min_params..=1, site);
                 self.call_closure(&closure.value, &[&record], None);
             }
         }
@@ -172,14 +181,13 @@ impl<'a> FlowChecker<'a> {
         }
     }
 
-    /// Checks positional arguments and one map of named arguments, and returns those whose names are known.
-    fn inspect_arguments(
+    /// Finds the map of named arguments in a call. Returns `None` if it is a whole result, which is reported.
+    fn split_arguments<'c>(
         &mut self,
-        function: &'static str,
         params: ParamList,
-        args: &[TypedExpr<'a>],
+        args: &'c [TypedExpr<'a>],
         pos: Position,
-    ) -> Vec<NamedArgument<'a>> {
+    ) -> Option<SplitArguments<'c, 'a>> {
         let declared: Vec<_> = params.positional_params().collect();
         let takes_map =
             |at: usize| declared.get(at).is_some_and(|param| matches!(param.kind, Kind::Map | Kind::Record(_)));
@@ -189,9 +197,7 @@ impl<'a> FlowChecker<'a> {
         };
 
         let mut positional: Vec<_> = args.iter().collect();
-        let mut named = Vec::new();
-        // The names that the map of named arguments may have; `None` if they are not all known.
-        let mut may_have = Some(Vec::new());
+
         // The map may come before or after a closure.
         let map_at = args
             .iter()
@@ -206,22 +212,40 @@ impl<'a> FlowChecker<'a> {
                     Some("pass one of its fields, such as .name".to_owned()),
                     expr.start_position(),
                 );
-                return named;
+                return None;
             }
-            named = self.list_named_arguments(map, expr, pos);
-            may_have = match map.others {
+
+            let named = self.list_named_arguments(map, expr, pos);
+            let possible_names = match map.others {
                 None => Some(map.fields.keys().map(String::as_str).collect()),
                 Some(_) => None,
             };
-        } else if let Some(at) =
-            args.iter().enumerate().rposition(|(at, arg)| arg.value.name().is_none() && !takes_map(at))
-        {
-            // This may be the map of named arguments, or a positional argument.
-            if args.len() > declared.len() {
-                positional.remove(at);
-            }
-            may_have = None;
+            return Some(SplitArguments { positional, named, possible_names });
         }
+
+        // A value of an unknown type may be the map of named arguments, or a positional argument.
+        let unknown_at = args.iter().enumerate().rposition(|(at, arg)| arg.value.name().is_none() && !takes_map(at));
+        if let Some(at) = unknown_at
+            && args.len() > declared.len()
+        {
+            positional.remove(at);
+        }
+
+        let possible_names = if unknown_at.is_some() { None } else { Some(Vec::new()) };
+        Some(SplitArguments { positional, named: Vec::new(), possible_names })
+    }
+
+    /// Checks positional arguments and one map of named arguments, and returns those whose names are known.
+    fn inspect_arguments(
+        &mut self,
+        function: &'static str,
+        params: ParamList,
+        args: &[TypedExpr<'a>],
+        pos: Position,
+    ) -> Vec<NamedArgument<'a>> {
+        let Some(SplitArguments { positional, named, possible_names }) = self.split_arguments(params, args, pos) else {
+            return Vec::new();
+        };
 
         // Only the number and the names of the arguments are checked here.
         let names: Record = named.iter().map(|argument| (argument.name.clone(), Value::Null)).collect();
@@ -230,7 +254,8 @@ impl<'a> FlowChecker<'a> {
             return named;
         }
 
-        let by_position = declared.iter().zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
+        let declared = params.positional_params();
+        let by_position = declared.zip(positional).map(|(param, TypedExpr { expr, value })| NamedArgument {
             name: param.name.to_owned(),
             value: value.clone(),
             expr: Some(expr),
@@ -238,10 +263,13 @@ impl<'a> FlowChecker<'a> {
         });
         let given: Vec<_> = by_position.chain(named).collect();
 
-        let problems: Vec<_> = given
-            .iter()
-            .filter_map(|argument| Some((self.check_with_items(params, argument).err()?, argument)))
-            .collect();
+        let mut problems = Vec::new();
+        for argument in &given {
+            if let Err(bad) = self.check_with_items(params, argument) {
+                problems.push((bad, argument));
+            }
+        }
+
         let has_unknown = problems.iter().any(|(bad, _)| matches!(bad, BadArgument::Unknown { .. }));
         for (bad, argument) in problems {
             let problem_pos = match argument.expr {
@@ -251,7 +279,8 @@ impl<'a> FlowChecker<'a> {
             self.report_error(bad, problem_pos);
         }
 
-        if !has_unknown && let Some(mut names) = may_have {
+        // An unknown name may be a misspelling of the missing one.
+        if !has_unknown && let Some(mut names) = possible_names {
             names.extend(given.iter().map(|argument| argument.name.as_str()));
             if let Some(missing) = params.find_missing(&names) {
                 self.report_error(missing, pos);

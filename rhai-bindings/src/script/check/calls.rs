@@ -1,4 +1,6 @@
 //! Calls: whether the function exists and takes these arguments, and what it returns.
+//!
+//! A call yields a [`StepResult`]: the type of its result, and the new type of its receiver if it changes that.
 
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -239,6 +241,30 @@ fn describe_definition(function: &ScriptFunction) -> String {
     )
 }
 
+/// What a method of arrays or streams gives to its closure.
+struct ClosureInput<'t> {
+    /// The arguments, of which the closure may take fewer. An integer at the end is the index of the item.
+    passed: Vec<&'t ScriptType>,
+    this: Option<&'t ScriptType>,
+}
+
+impl<'t> ClosureInput<'t> {
+    fn for_method(method: &str, closure: &ScriptType, item: &'t ScriptType, accumulator: &'t ScriptType) -> Self {
+        let has_params = !matches!(closure, ScriptType::Closure(ClosureType { params: 0, .. }));
+        let (passed, this) = match method {
+            "for_each" => (vec![&INTEGER], Some(item)),
+            "reduce" | "reduce_rev" => (vec![accumulator, item, &INTEGER], None),
+            "sort" | "sort_by" | "order" | "order_by" | "dedup" => (vec![item, item], None),
+            "map" | "filter" | "find" | "find_map" | "some" | "all" | "retain" | "drain" | "index_of" => {
+                (vec![item, &INTEGER], if has_params { None } else { Some(item) })
+            }
+            "sum" | "min" | "max" | "group_by" => (vec![item], None),
+            _ => (Vec::new(), None),
+        };
+        ClosureInput { passed, this }
+    }
+}
+
 /// Functions of the engine.
 impl<'a> FlowChecker<'a> {
     /// Handles the functions that have special rules in the engine.
@@ -374,36 +400,28 @@ impl<'a> FlowChecker<'a> {
         let collect =
             |item: ScriptType| if is_stream { ScriptType::Rows(Rc::new(item)) } else { ScriptType::list_of(item) };
 
-        let mut answer = ScriptType::Any;
-        let mut changed = None;
+        let mut closure_result = ScriptType::Any;
+        let mut changed_item = None;
         if let Some(closure) = args.first().filter(|first| first.name().is_none_or(|name| name == "closure")) {
-            let has_params = !matches!(closure, ScriptType::Closure(ClosureType { params: 0, .. }));
-            let sum = self.call_closure(closure, &[], None).0.join(args.get(1).copied().unwrap_or(&ScriptType::Unit));
-            let (passed, this) = match site.name {
-                "for_each" => (vec![&INTEGER], Some(item)),
-                "reduce" | "reduce_rev" => (vec![&sum, item, &INTEGER], None),
-                "sort" | "sort_by" | "order" | "order_by" | "dedup" => (vec![item, item], None),
-                "map" | "filter" | "find" | "find_map" | "some" | "all" | "retain" | "drain" | "index_of" => {
-                    (vec![item, &INTEGER], if has_params { None } else { Some(item) })
-                }
-                "sum" | "min" | "max" | "group_by" => (vec![item], None),
-                _ => (Vec::new(), None),
-            };
+            // The accumulator of `reduce` holds the initial value, or an earlier result of the closure.
+            let initial = args.get(1).copied().unwrap_or(&ScriptType::Unit);
+            let accumulator = self.call_closure(closure, &[], None).0.join(initial);
 
+            let ClosureInput { passed, this } = ClosureInput::for_method(site.name, closure, item, &accumulator);
             if !passed.is_empty() {
                 self.inspect_closure(closure, 0..=passed.len(), site);
             }
-            (answer, changed) = self.call_closure(closure, &passed, this);
+            (closure_result, changed_item) = self.call_closure(closure, &passed, this);
 
             match site.name {
-                "reduce" | "reduce_rev" => return Some((sum, None)),
-                "map" => answer = self.use_value(answer, site.pos),
+                "reduce" | "reduce_rev" => return Some((accumulator, None)),
+                "map" => closure_result = self.use_value(closure_result, site.pos),
                 "filter" | "find" | "some" | "all" | "retain" | "drain"
                     if matches!(closure, ScriptType::Closure(_)) =>
                 {
-                    answer = self.use_value(answer, site.pos);
+                    closure_result = self.use_value(closure_result, site.pos);
                     self.expect_type(
-                        &answer,
+                        &closure_result,
                         &BOOLEAN,
                         &format!("the result of the closure passed to {}", site.name),
                         site.pos,
@@ -414,7 +432,7 @@ impl<'a> FlowChecker<'a> {
         }
 
         let result = match (site.name, args) {
-            ("map", _) => collect(answer),
+            ("map", _) => collect(closure_result),
             ("filter", _) => collect(item.clone()),
             ("group_by", _) => ScriptType::open_map(ScriptType::list_of(item.clone())),
             ("get" | "first" | "last" | "pop" | "shift" | "remove" | "find", _) => item.clone(),
@@ -430,7 +448,7 @@ impl<'a> FlowChecker<'a> {
             ("append" | "splice", [.., added]) => return Some((result.clone(), Some((*added).clone()))),
             _ => result.clone(),
         };
-        Some((result, changed.map(collect)))
+        Some((result, changed_item.map(collect)))
     }
 
     fn call_on_map(&mut self, site: &CallSite<'a>, map: &MapType, args: &[&ScriptType]) -> Option<StepResult> {

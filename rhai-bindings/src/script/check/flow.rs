@@ -175,33 +175,45 @@ impl<'a> FlowChecker<'a> {
     fn walk_until_stable(&mut self) {
         self.walks = 0;
         loop {
-            let called = self.called.len() + self.traps.unguarded.len();
+            let reached_before = self.count_reached_functions();
             self.has_grown = false;
             self.walks += 1;
             self.findings.clear();
 
             for (index, script) in self.scripts.iter().enumerate().rev() {
-                self.script = script;
-                self.script_index = index;
-                self.is_running = true;
-                self.traps.is_guarded = false;
-                self.walk_block(&script.statements);
-                if let Some(last) = script.statements.last() {
-                    self.inspect_last_statement(last);
-                }
-
-                let is_library = index + 1 < self.scripts.len();
-                for function in script.functions.iter().filter(|function| !function.is_closure()) {
-                    self.is_running =
-                        self.called.contains(&address_of(function)) || (!is_library && script.statements.is_empty());
-                    self.traps.is_guarded = !self.traps.unguarded.contains(&address_of(function));
-                    self.walk_function(function, 0);
-                }
+                self.walk_script(script, index);
             }
 
-            if !self.has_grown && called == self.called.len() + self.traps.unguarded.len() {
+            if !self.has_grown && self.count_reached_functions() == reached_before {
                 return;
             }
+        }
+    }
+
+    /// Counts the functions that a run is known to reach, plus those that a dry run reaches.
+    fn count_reached_functions(&self) -> usize {
+        self.called.len() + self.traps.unguarded.len()
+    }
+
+    /// Walks the top level of a script, and then its functions.
+    fn walk_script(&mut self, script: &'a ParsedScript, index: usize) {
+        self.script = script;
+        self.script_index = index;
+        self.is_running = true;
+        self.traps.is_guarded = false;
+
+        self.walk_block(&script.statements);
+        if let Some(last) = script.statements.last() {
+            self.inspect_last_statement(last);
+        }
+
+        // If the checked script has nothing but functions, all of them count as called.
+        let is_imported = index + 1 < self.scripts.len();
+        let are_all_called = !is_imported && script.statements.is_empty();
+        for function in script.functions.iter().filter(|function| !function.is_closure()) {
+            self.is_running = are_all_called || self.called.contains(&address_of(function));
+            self.traps.is_guarded = !self.traps.unguarded.contains(&address_of(function));
+            self.walk_function(function, 0);
         }
     }
 
@@ -209,6 +221,7 @@ impl<'a> FlowChecker<'a> {
         self.slots.get(&slot).cloned().unwrap_or_default()
     }
 
+    /// Widens the type of a slot so that it includes a value.
     pub(super) fn store(&mut self, slot: ValueSlot, value: &ScriptType) {
         let stored = self.slots.entry(slot).or_default();
         let joined = stored.join(value);
@@ -381,40 +394,24 @@ impl<'a> FlowChecker<'a> {
             Stmt::FnCall(call, pos) => return self.walk_call(call, *pos),
             Stmt::Block(block) => return self.walk_block(block.statements()),
             Stmt::Switch(parts, pos) => return self.walk_switch(&parts.0, &parts.1, *pos),
-            Stmt::If(flow, _) => {
-                self.walk_condition(&flow.expr);
-                let was_guarded = self.traps.is_guarded;
-                self.traps.is_guarded |= mentions_dry_run(&flow.expr);
-                let result = self.walk_block(flow.body.statements()).join(&self.walk_block(flow.branch.statements()));
-                self.traps.is_guarded = was_guarded;
-                return result;
-            }
+            Stmt::If(flow, _) => return self.walk_if(flow),
             Stmt::While(flow, _) | Stmt::Do(flow, ..) => {
                 self.walk_condition(&flow.expr);
                 return self.walk_loop(flow);
             }
             Stmt::For(parts, _) => return self.walk_for(&parts.0, parts.1.as_ref(), &parts.2),
             Stmt::TryCatch(flow, _) => return self.walk_try(flow),
-            Stmt::Var(var, ..) => {
-                // A closure in a variable may be one of a change, which a dry run does not call.
-                let was_guarded = self.traps.is_guarded;
-                self.traps.is_guarded |= matches!(var.1, Expr::Stmt(_) | Expr::DynamicConstant(..));
-                let value = self.read_value(&var.1);
-                self.traps.is_guarded = was_guarded;
-
-                self.note_assignment(ValueSlot::Variable(address_of(statement)), &var.1);
-                // Elsewhere `exit` may stand for a value, as in `found ?? exit(1)`.
-                if matches!(&var.1, Expr::FnCall(call, _) if call.name == "exit" && value == ScriptType::Never) {
-                    self.use_value(ScriptType::Nothing(Some("exit".into())), var.1.position());
-                }
-                self.declare(&var.0.name, address_of(statement), &value);
-            }
+            Stmt::Var(var, ..) => self.walk_declaration(&var.0.name, address_of(statement), &var.1),
             Stmt::Assignment(parts) => {
-                let value = TypedExpr { expr: &parts.1.rhs, value: self.read_value(&parts.1.rhs) };
-                if let Some(slot) = self.find_slot(&parts.1.lhs) {
-                    self.note_assignment(slot, &parts.1.rhs);
+                let (assignment, sides) = &**parts;
+                let value = TypedExpr { expr: &sides.rhs, value: self.read_value(&sides.rhs) };
+                if let Some(slot) = self.find_slot(&sides.lhs) {
+                    self.note_assignment(slot, &sides.rhs);
                 }
-                self.walk_assignment(&parts.1.lhs, parts.0.get_op_assignment_info().map(|info| info.5), value);
+
+                // For `+=`, this is `+`.
+                let operator = assignment.get_op_assignment_info().map(|info| info.5);
+                self.walk_assignment(&sides.lhs, operator, value);
             }
             Stmt::BreakLoop(value, ..) => {
                 let value = value.as_ref().map(|value| self.walk_expression(value)).unwrap_or_default();
@@ -437,6 +434,32 @@ impl<'a> FlowChecker<'a> {
             _ => {}
         }
         ScriptType::Nothing(None)
+    }
+
+    fn walk_if(&mut self, flow: &'a FlowControl) -> ScriptType {
+        self.walk_condition(&flow.expr);
+
+        let was_guarded = self.traps.is_guarded;
+        self.traps.is_guarded |= mentions_dry_run(&flow.expr);
+        let result = self.walk_block(flow.body.statements()).join(&self.walk_block(flow.branch.statements()));
+        self.traps.is_guarded = was_guarded;
+        result
+    }
+
+    /// Walks `let name = initial`.
+    fn walk_declaration(&mut self, name: &'a str, declaration: usize, initial: &'a Expr) {
+        // A closure in a variable may be one of a change, which a dry run does not call.
+        let was_guarded = self.traps.is_guarded;
+        self.traps.is_guarded |= matches!(initial, Expr::Stmt(_) | Expr::DynamicConstant(..));
+        let value = self.read_value(initial);
+        self.traps.is_guarded = was_guarded;
+
+        self.note_assignment(ValueSlot::Variable(declaration), initial);
+        // Elsewhere `exit` may stand for a value, as in `found ?? exit(1)`.
+        if matches!(initial, Expr::FnCall(call, _) if call.name == "exit" && value == ScriptType::Never) {
+            self.use_value(ScriptType::Nothing(Some("exit".into())), initial.position());
+        }
+        self.declare(name, declaration, &value);
     }
 
     fn walk_loop(&mut self, flow: &'a FlowControl) -> ScriptType {

@@ -15,8 +15,12 @@ const MAX_LISTED_WORDS: usize = 12;
 /// The sample of a time.
 const TIME: &str = "2026-01-01T00:00:00Z";
 
-/// The problem and the help of an operator or conversion that fails.
-type SampleFailure = (String, Option<String>);
+/// Why an operator or a conversion fails on samples.
+struct SampleFailure {
+    /// The message of the error. There is none if no function takes these types.
+    problem: Option<String>,
+    help: Option<String>,
+}
 
 /// Returns values that represent a type; none if the type is not certain.
 fn list_samples(value: &ScriptType) -> Vec<Dynamic> {
@@ -61,10 +65,14 @@ fn find_group(value: &ScriptType) -> Option<&'static str> {
 
 impl<'a> FlowChecker<'a> {
     pub(super) fn walk_operator(&mut self, call: &'a FnCallExpr, pos: Position) -> ScriptType {
-        let is_test = matches!(call.name.as_str(), "==" | "!=") && call.args.iter().any(Expr::is_unit);
-        let mut read =
-            |expr| TypedExpr { expr, value: if is_test { self.walk_expression(expr) } else { self.read_value(expr) } };
-        let args: Vec<_> = call.args.iter().map(&mut read).collect();
+        // A comparison with `()` may take the result of a function that returns nothing.
+        let tests_for_unit = matches!(call.name.as_str(), "==" | "!=") && call.args.iter().any(Expr::is_unit);
+        let mut args = Vec::new();
+        for expr in call.args.iter() {
+            let value = if tests_for_unit { self.walk_expression(expr) } else { self.read_value(expr) };
+            args.push(TypedExpr { expr, value });
+        }
+
         if let [left, right] = args.as_slice() {
             self.inspect_numbers(&call.name, left, right, pos);
         }
@@ -126,16 +134,19 @@ impl<'a> FlowChecker<'a> {
         let left = &left.value;
         let right = &right.value;
         match (operator, left, right) {
-            ("+", ScriptType::List(_), ScriptType::List(_)) => return left.join(right),
-            ("+", ScriptType::Map(map), ScriptType::Map(_)) => return merge_maps(map, right),
-            (_, ScriptType::Never, _) | (_, _, ScriptType::Never) => return ScriptType::Never,
-            ("+", ScriptType::Text(TextType::Name | TextType::Choice(_)), _) => return TEXT,
+            ("+", ScriptType::List(_), ScriptType::List(_)) => left.join(right),
+            ("+", ScriptType::Map(map), ScriptType::Map(_)) => merge_maps(map, right),
+            (_, ScriptType::Never, _) | (_, _, ScriptType::Never) => ScriptType::Never,
+            ("+", ScriptType::Text(TextType::Name | TextType::Choice(_)), _) => TEXT,
             ("+", ScriptType::Text(TextType::KeyBytes), _) | ("+", _, ScriptType::Text(TextType::KeyBytes)) => {
-                return ScriptType::Any;
+                ScriptType::Any
             }
-            _ => {}
+            _ => self.apply_to_samples(operator, left, right, pos),
         }
+    }
 
+    /// Returns the type that an operator yields for samples of two types. It is a mistake only if all samples fail.
+    fn apply_to_samples(&mut self, operator: &str, left: &ScriptType, right: &ScriptType, pos: Position) -> ScriptType {
         let lefts = list_samples(left);
         let rights = list_samples(right);
         if lefts.is_empty() || rights.is_empty() {
@@ -158,7 +169,7 @@ impl<'a> FlowChecker<'a> {
             }
         }
 
-        if !has_worked && let Some((problem, help)) = failure {
+        if !has_worked && let Some(SampleFailure { problem, help }) = failure {
             self.report(ErrorCode::TYPE_MISMATCH, reword_problem(problem, operator, left, right), help, pos);
         }
         result
@@ -172,11 +183,12 @@ impl<'a> FlowChecker<'a> {
 
         match self.interpreter.engine.eval_expression_with_scope(&mut scope, expression).map_err(|error| *error) {
             Ok(value) => Ok(Some(value)),
-            Err(EvalAltResult::ErrorFunctionNotFound(..)) => Err((String::new(), None)),
+            Err(EvalAltResult::ErrorFunctionNotFound(..)) => Err(SampleFailure { problem: None, help: None }),
             Err(EvalAltResult::ErrorRuntime(error, _)) => {
                 let error = error.try_cast::<Map>().unwrap_or_default();
                 let text = |name: &str| error.get(name).filter(|text| text.is_string()).map(ToString::to_string);
-                Err((text("message").unwrap_or_default(), text("hint")))
+                let problem = text("message").filter(|message| !message.is_empty());
+                Err(SampleFailure { problem, help: text("hint") })
             }
             Err(_) => Ok(None),
         }
@@ -184,8 +196,8 @@ impl<'a> FlowChecker<'a> {
 
     /// Checks a string literal in a call such as `parse_duration("1d")`.
     pub(super) fn inspect_conversion(&mut self, function: &str, text: &Dynamic, pos: Position) {
-        if let Err((problem, help)) = self.evaluate_sample(&format!("{function}(a)"), text, text) {
-            self.report(ErrorCode::INVALID_ARGUMENT, problem, help, pos);
+        if let Err(SampleFailure { problem, help }) = self.evaluate_sample(&format!("{function}(a)"), text, text) {
+            self.report(ErrorCode::INVALID_ARGUMENT, problem.unwrap_or_default(), help, pos);
         }
     }
 
@@ -313,12 +325,6 @@ impl<'a> FlowChecker<'a> {
     /// Finds the strings in the cases of a `switch`. The syntax tree has only their hashes, so the source is searched
     /// for strings with these hashes.
     fn find_case_words(&self, cases: &SwitchCasesCollection, switch: Position) -> Vec<(String, Position)> {
-        let is_case = |word: &str| {
-            let sample = self.interpreter.engine.compile(format!("switch 0 {{ {word:?} => 0 }}"));
-            matches!(sample.as_ref().map(|sample| sample.statements()), Ok([Stmt::Switch(sample, _)])
-                if sample.1.cases.keys().all(|hash| cases.cases.contains_key(hash)))
-        };
-
         let last_line = cases.expressions.iter().filter_map(|case| case.rhs.start_position().line()).max();
         let (Some(first_line), Some(last_line)) = (switch.line(), last_line) else { return Vec::new() };
 
@@ -330,7 +336,7 @@ impl<'a> FlowChecker<'a> {
                 let Some((word, rest)) = after.get(1..).and_then(|after| after.split_once('"')) else { continue };
                 let ends_case = rest.trim().is_empty()
                     || ["=>", "|", "if ", "//"].iter().any(|end| rest.trim_start().starts_with(end));
-                if ends_case && words.iter().all(|(known, _)| known != word) && is_case(word) {
+                if ends_case && words.iter().all(|(known, _)| known != word) && self.is_case(word, cases) {
                     let short = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
                     words.push((word.to_owned(), Position::new(short(number), short(before.chars().count() + 1))));
                 }
@@ -338,17 +344,24 @@ impl<'a> FlowChecker<'a> {
         }
         words
     }
+
+    /// Reports whether a string is one of the cases. Compiling a `switch` with only this case yields its hash.
+    fn is_case(&self, word: &str, cases: &SwitchCasesCollection) -> bool {
+        let Ok(sample) = self.interpreter.engine.compile(format!("switch 0 {{ {word:?} => 0 }}")) else { return false };
+        let [Stmt::Switch(switch, _)] = sample.statements() else { return false };
+        switch.1.cases.keys().all(|hash| cases.cases.contains_key(hash))
+    }
 }
 
 /// Turns the problem of an operator with samples into one about the types of its operands.
-fn reword_problem(problem: String, operator: &str, left: &ScriptType, right: &ScriptType) -> String {
-    if problem.is_empty() {
+fn reword_problem(problem: Option<String>, operator: &str, left: &ScriptType, right: &ScriptType) -> String {
+    let Some(problem) = problem else {
         return format!(
             "the operator {operator} does not accept the types ({}, {})",
             left.name().unwrap_or_default(),
             right.name().unwrap_or_default()
         );
-    }
+    };
 
     // The message would quote the sample of a string that is not written in the script.
     let sampled_text = [left, right]

@@ -77,6 +77,24 @@ fn find_last_name(expr: &Expr) -> Option<&str> {
     }
 }
 
+fn is_ordering(operator: &str) -> bool {
+    matches!(operator, "<" | "<=" | ">" | ">=")
+}
+
+/// Reports whether an operand must have a fraction: it is compared with one, or multiplied to get a percentage.
+fn needs_fraction(operator: &str, operand: &Expr, other: &ScriptType) -> bool {
+    if operator == "*" {
+        let is_hundred = matches!(other, ScriptType::Int(Some(100), _) | ScriptType::Float(Some(100.0)));
+        // Rounding down to a multiple divides by a number that is written too.
+        let is_rounding = matches!(operand, Expr::FnCall(call, _) if call.args.last().is_some_and(Expr::is_constant));
+        return is_hundred && !is_rounding;
+    }
+
+    let is_comparison = is_ordering(operator) || operator == "==";
+    let is_fraction = matches!(*other, ScriptType::Float(number) if number.is_none_or(|number| number.fract() != 0.0));
+    is_comparison && is_fraction
+}
+
 /// Returns the problem and the help if an operator gets a result of an operation and a literal that cannot be meant.
 fn find_wrong_literal(
     operator: &str,
@@ -84,7 +102,7 @@ fn find_wrong_literal(
     literal: &ScriptType,
 ) -> Option<(ErrorCode, &'static str, &'static str)> {
     let name = find_last_name(result.expr)?;
-    let is_order = matches!(operator, "<" | "<=" | ">" | ">=");
+    let is_order = is_ordering(operator);
     let is_share = || {
         CATALOGUE
             .iter()
@@ -153,7 +171,6 @@ impl<'a> FlowChecker<'a> {
         right: &TypedExpr<'a>,
         pos: Position,
     ) {
-        let is_order = matches!(operator, "<" | "<=" | ">" | ">=");
         if let ("/", ScriptType::Int(..), ScriptType::Int(..)) = (operator, &left.value, &right.value) {
             self.traps.quotients.insert(pos);
         } else if operator == "/" {
@@ -165,13 +182,7 @@ impl<'a> FlowChecker<'a> {
                 self.report(code, problem.to_owned(), Some(help.to_owned()), pos);
             }
 
-            let is_fraction =
-                matches!(other.value, ScriptType::Float(number) if number.is_none_or(|number| number.fract() != 0.0));
-            // Rounding down to a multiple divides by a number that is written too.
-            let is_percentage = matches!(other.value, ScriptType::Int(Some(100), _) | ScriptType::Float(Some(100.0)))
-                && !matches!(one.expr, Expr::FnCall(call, _) if call.args.last().is_some_and(Expr::is_constant));
-            let needs_fraction = (is_fraction && (is_order || operator == "==")) || (is_percentage && operator == "*");
-            if needs_fraction && self.is_quotient(one.expr) {
+            if needs_fraction(operator, one.expr, &other.value) && self.is_quotient(one.expr) {
                 let help = "convert one operand of the division with .to_float()".to_owned();
                 self.report(
                     ErrorCode::INTEGER_DIVISION,
@@ -182,7 +193,7 @@ impl<'a> FlowChecker<'a> {
             }
 
             let is_number = matches!(other.value, ScriptType::Int(_, None) | ScriptType::Float(_));
-            if is_order && is_number && one.value == ScriptType::Text(TextType::KeyBytes) {
+            if is_ordering(operator) && is_number && one.value == ScriptType::Text(TextType::KeyBytes) {
                 let help = "convert it first with .to_int() or .to_float()".to_owned();
                 self.report(
                     ErrorCode::STRING_AS_NUMBER,
@@ -221,6 +232,16 @@ impl<'a> FlowChecker<'a> {
         line.chars().nth(pos.position()?.checked_sub(1)?)
     }
 
+    /// Reports whether the text after a `${` is meant as Rhai: it begins with a variable of the script or with a call.
+    fn is_interpolation(&self, text: &str) -> bool {
+        let name = text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+        let rest = text.get(name.len()..).unwrap_or_default();
+
+        let is_variable = self.has_variable(name) || name == "etcd";
+        let is_call = !name.is_empty() && rest.starts_with('(');
+        rest.contains('}') && (is_variable || is_call)
+    }
+
     /// Checks a string, or a part of one between its `${}`.
     pub(super) fn inspect_quotes(&mut self, text: &str, start: Position) {
         if !text.contains(['$', '\\']) {
@@ -228,22 +249,13 @@ impl<'a> FlowChecker<'a> {
         }
 
         let quote = self.find_character(start);
-        let names_variable = |after: &str| {
-            let name = after.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-            let rest = after.get(name.len()..).unwrap_or_default();
-            rest.contains('}')
-                && (self.has_variable(name) || name == "etcd" || rest.starts_with('(') && !name.is_empty())
-        };
+        let has_escape = text.contains("\\n") || text.contains("\\t");
 
         let (problem, help) = match quote {
-            Some('"') if text.split("${").skip(1).any(names_variable) => {
+            Some('"') if text.split("${").skip(1).any(|after| self.is_interpolation(after)) => {
                 ("${…} stays as it is between double quotes", "write the string between backticks")
             }
-            Some('`')
-                if !self.traps.has_own_escapes
-                    && (text.contains("\\n") || text.contains("\\t"))
-                    && !text.contains(['"', '[']) =>
-            {
+            Some('`') if !self.traps.has_own_escapes && has_escape && !text.contains(['"', '[']) => {
                 ("\\n and \\t stay as they are between backticks", "add them in double quotes: `…` + \"\\n\"")
             }
             _ => return,
@@ -254,6 +266,7 @@ impl<'a> FlowChecker<'a> {
     /// Checks a statement whose value is not used.
     pub(super) fn inspect_unused(&mut self, statement: &'a Stmt, depth: usize) {
         let call = find_call(statement);
+        // The value of a function, a branch or a block is that of its last statement, which is then unused too.
         let last: Vec<&Stmt> = match (statement, call) {
             (Stmt::Expr(expr), None) => return self.inspect_unread_verdict(expr),
             (_, Some((_, pos))) if self.traps.checked_runs.contains(&(self.script_index, pos)) => return,
