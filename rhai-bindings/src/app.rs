@@ -188,23 +188,24 @@ fn run_command(
 
     // The line editor needs a terminal that can move its cursor.
     let terminal = io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb;
-    let shell = terminal && matches!(&command, ParsedCommand::Program(cli) if cli.command.is_none());
+    let is_interactive = terminal && matches!(&command, ParsedCommand::Program(cli) if cli.command.is_none());
 
     let interrupt = Arc::new(InterruptState::default());
-    let received = signals::handle_signals(Arc::clone(&interrupt), shell, exit_process);
+    let received = signals::handle_signals(Arc::clone(&interrupt), is_interactive, exit_process);
     let received = received.map_err(|error| format!("cannot install the signal handlers: {error}"))?;
 
-    let app = CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: shell, recording: None };
+    let app =
+        CommandRunner { output: Arc::clone(output), interrupt, received, has_shell: is_interactive, recording: None };
     match command {
         ParsedCommand::Operation(call) => {
             app.with_recording(&call.connection.clone(), |app| Ok(app.run_operation(*call)))
         }
-        ParsedCommand::Program(cli) => app.run_program(*cli, shell),
+        ParsedCommand::Program(cli) => app.run_program(*cli, is_interactive),
     }
 }
 
 impl CommandRunner {
-    fn run_program(&self, mut cli: CliArgs, shell: bool) -> Result<i32, String> {
+    fn run_program(&self, mut cli: CliArgs, is_interactive: bool) -> Result<i32, String> {
         let runs_scripts = matches!(
             cli.command,
             None | Some(CliCommand::Run { .. } | CliCommand::Check { .. } | CliCommand::Test { .. })
@@ -226,7 +227,9 @@ impl CommandRunner {
             return Err("--skip-hash-check requires --db, because it applies only to a database file".to_owned());
         }
 
-        self.with_recording(&connection.clone(), |app| app.run_subcommand(cli.command, cli.allow, connection, shell))
+        self.with_recording(&connection.clone(), |app| {
+            app.run_subcommand(cli.command, cli.allow, connection, is_interactive)
+        })
     }
 
     /// Runs `work`, on the recording of `--replay` if that flag is set.
@@ -263,7 +266,7 @@ impl CommandRunner {
         command: Option<CliCommand>,
         granted: AllowFlag,
         connection: Record,
-        shell: bool,
+        is_interactive: bool,
     ) -> Result<i32, String> {
         match command {
             Some(CliCommand::Test { options, allow, .. }) => {
@@ -302,18 +305,7 @@ impl CommandRunner {
 
                 Ok(self.run_script(connection, job))
             }
-            None if shell => {
-                let session = self.open_session(self.session_setup(connection, GrantedCapabilities::all()));
-                let run_program = |mut cli: CliArgs, settings| {
-                    let own = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
-                    cli.connection.0 = if selects_source(&own) { own } else { merge_settings(settings, own) };
-                    self.run_program(cli, false)
-                };
-
-                let ended =
-                    repl::run(Interpreter::new(session), Arc::clone(&self.output), &self.received, &run_program);
-                ended.map_err(|error| format!("cannot use the terminal: {error}"))
-            }
+            None if is_interactive => self.run_shell(connection),
             None => {
                 let (source, text) = read_script("-")?;
                 let mut job = ScriptJob::new(&source, text, granted.to_capabilities());
@@ -321,6 +313,21 @@ impl CommandRunner {
                 Ok(self.run_script(connection, job))
             }
         }
+    }
+
+    /// Runs the interactive shell, and returns its exit code.
+    fn run_shell(&self, connection: Record) -> Result<i32, String> {
+        let session = self.open_session(self.session_setup(connection, GrantedCapabilities::all()));
+
+        // At the prompt, `run`, `check` and `test` use the shell's cluster, unless their options select another one.
+        let run_program = |mut cli: CliArgs, settings| {
+            let options = cli.command.as_mut().map(CliCommand::take_connection).unwrap_or_default();
+            cli.connection.0 = if selects_source(&options) { options } else { merge_settings(settings, options) };
+            self.run_program(cli, false)
+        };
+
+        let ended = repl::run(Interpreter::new(session), Arc::clone(&self.output), &self.received, &run_program);
+        ended.map_err(|error| format!("cannot use the terminal: {error}"))
     }
 
     /// Runs an operation and returns the exit code.
@@ -353,17 +360,28 @@ impl CommandRunner {
                 self.received.exit_code()
             }
             Ok(code) => code,
-            Err(CliFailure::Output(error)) => self.report_write_error(&error),
-            Err(CliFailure::File(error)) => {
-                runner.report_error(&call, &error);
+            Err(failure) => self.report_call_failure(&runner, &call, failure),
+        };
+
+        // The process ends now. Dropping the runtime would take longer than many operations.
+        std::mem::forget(session);
+        code
+    }
+
+    /// Reports why an operation has no complete result, and returns the exit code.
+    fn report_call_failure(&self, runner: &CliRunner<'_>, call: &CliCall, failure: CliFailure) -> i32 {
+        match failure {
+            CliFailure::Output(error) => self.report_write_error(&error),
+            CliFailure::File(error) => {
+                runner.report_error(call, &error);
                 if call.output == OutputFormat::Nagios { NagiosState::Unknown.exit_code() } else { EXIT_FAILURE }
             }
-            Err(CliFailure::Operation(error)) if error.code() == codes::OUTPUT_CLOSED => EXIT_BROKEN_PIPE,
-            Err(CliFailure::Unsuitable(problem)) => {
+            CliFailure::Operation(error) if error.code() == codes::OUTPUT_CLOSED => EXIT_BROKEN_PIPE,
+            CliFailure::Unsuitable(problem) => {
                 self.output.write_problem(problem);
                 EXIT_USAGE
             }
-            Err(CliFailure::Operation(error)) => {
+            CliFailure::Operation(error) => {
                 let code = if self.interrupt.is_cancelled() {
                     self.output.mark_echoed_keys();
                     self.received.exit_code()
@@ -373,15 +391,11 @@ impl CommandRunner {
                     EXIT_FAILURE
                 };
 
-                let code = runner.write_monitored_failure(&call, &error).unwrap_or(code);
-                runner.report_error(&call, &error);
+                let code = runner.write_monitored_failure(call, &error).unwrap_or(code);
+                runner.report_error(call, &error);
                 code
             }
-        };
-
-        // The process ends now. Dropping the runtime would take longer than many operations.
-        std::mem::forget(session);
-        code
+        }
     }
 }
 

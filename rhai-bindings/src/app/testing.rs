@@ -1,7 +1,7 @@
 //! `etcdsh test`: runs the functions `test_…` of scripts, each with its own engine, state directory and cluster.
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::render::cli_syntax::translate_text;
 use crate::script::assertions::collect_lines;
 use crate::script::engine::{Interpreter, ScriptFailure};
 use crate::script::report::FailureReport;
-use crate::script::session::{GrantedCapabilities, ScriptSession};
+use crate::script::session::{GrantedCapabilities, ScriptSession, SessionSetup};
 use crate::script::simulation::{SimulatedCluster, Simulation, run_on_sandbox};
 use crate::script::stop_reason::StopReason;
 
@@ -166,18 +166,18 @@ impl CommandRunner {
         Ok(if failed == 0 { 0 } else { EXIT_FAILURE })
     }
 
-    /// Runs a test. The error is the report of its failure.
-    fn run_test(
+    /// Returns the setup of a test: it has its own directories and no environment, and its output goes to `printed`.
+    fn build_test_setup(
         &self,
         setting: &TestSetting<'_>,
         test: &ScriptTest,
+        directory: &Path,
         printed: &Arc<Mutex<String>>,
-    ) -> Result<(), String> {
-        let directory = super::create_private_temp_dir()?;
+    ) -> SessionSetup {
         let mut setup = self.session_setup(Record::new(), setting.capabilities.clone());
-        setup.dirs.state = directory.path().join("state");
-        setup.dirs.config = directory.path().join("config");
-        setup.dirs.system_config = directory.path().join("system.toml");
+        setup.dirs.state = directory.join("state");
+        setup.dirs.config = directory.join("config");
+        setup.dirs.system_config = directory.join("system.toml");
         setup.env = Box::new(|_| None);
         setup.script_path = Some(test.source.clone());
         setup.print = collect_lines(printed);
@@ -189,13 +189,25 @@ impl CommandRunner {
                 let _ = write_line(&escape_text(&format!("warning: {message}")));
             }
         });
+        setup
+    }
+
+    /// Runs a test. The error is the report of its failure.
+    fn run_test(
+        &self,
+        setting: &TestSetting<'_>,
+        test: &ScriptTest,
+        printed: &Arc<Mutex<String>>,
+    ) -> Result<(), String> {
+        let directory = super::create_private_temp_dir()?;
+        let setup = self.build_test_setup(setting, test, directory.path(), printed);
 
         let cluster = match &setting.cluster {
             SimulatedCluster::Recording(replay, path) => SimulatedCluster::Recording(replay.fork(), path.clone()),
             other => other.clone(),
         };
         let session = ScriptSession::new(setup, Arc::clone(&self.interrupt));
-        let start = if let SimulatedCluster::Sandbox(args) = &cluster { args.clone() } else { Record::new() };
+        let start_args = if let SimulatedCluster::Sandbox(args) = &cluster { args.clone() } else { Record::new() };
         let simulation = Simulation::new(cluster, true, collect_lines(printed));
         session.begin_simulation(Arc::clone(&simulation), true);
         let interpreter = Interpreter::new(Arc::clone(&session));
@@ -208,14 +220,12 @@ impl CommandRunner {
             done.map_err(|error| format(&FailureReport::from_core_error(&error, &translate_text)))
         };
 
-        let mut outcome = on_sandbox("sandbox start", start, self.interrupt.stop_token()).and_then(|()| {
-            call_test(&interpreter, test).map_err(|failure| {
-                let exited = FailureReport::from_message("the test called exit before it finished").with_help(
-                    "to test a script that calls exit, use run_script(path) and check the exit_code of the result",
-                );
-                format(&interpreter.describe_failure(failure).unwrap_or(exited))
-            })
-        });
+        let mut outcome = on_sandbox("sandbox start", start_args, self.interrupt.stop_token());
+        if outcome.is_ok()
+            && let Err(failure) = call_test(&interpreter, test)
+        {
+            outcome = Err(format(&describe_test_failure(&interpreter, failure)));
+        }
 
         // All sandboxes are stopped, also after a failure. The first error is reported.
         let others = simulation.list_others().into_iter().map(|name| [("name", name.into())].into_iter().collect());
@@ -225,6 +235,16 @@ impl CommandRunner {
         }
         outcome
     }
+}
+
+/// Describes why a test has failed. Unlike a script, a test may not end itself.
+fn describe_test_failure(interpreter: &Interpreter, failure: ScriptFailure) -> FailureReport {
+    if let Some(report) = interpreter.describe_failure(failure) {
+        return report;
+    }
+
+    let help = "to test a script that calls exit, use run_script(path) and check the exit_code of the result";
+    FailureReport::from_message("the test called exit before it finished").with_help(help)
 }
 
 /// Calls a test. The top level of its script is the procedure itself, so only the imports and constants there run.

@@ -62,6 +62,14 @@ pub enum CliFailure {
     Unsuitable(&'static str),
 }
 
+/// How one destination gets a result. The output file of a call and its log differ in this.
+#[derive(Clone, Copy)]
+pub(super) struct OutputMode {
+    pub(super) format: OutputFormat,
+    /// True if a result without news or problems is not written.
+    pub(super) is_quiet: bool,
+}
+
 impl CliRunner<'_> {
     /// Puts standard input and output in place of `-`.
     ///
@@ -107,6 +115,7 @@ impl CliRunner<'_> {
             command.check_program(self.session)?;
         }
 
+        // While the scope lasts, the operation can interrupt the user's command.
         let (_scope, stop_closure) = call.command.as_ref().map(|_| self.session.interrupt.begin_scope()).unzip();
         let mut closures: Vec<ClosureFn<'_>> = Vec::new();
         for template in &call.templates {
@@ -143,12 +152,8 @@ impl CliRunner<'_> {
                     call.readings.add_reading(reading);
                 }
 
-                // The multi-cluster overview already begins with a summary, and monitoring formats have their own.
-                let has_summary =
-                    call.is_multi_cluster && (call.is_human_readable(call.output) || call.output.is_for_monitoring());
-                let is_repeated = has_summary && matches!(event, OperationEvent::ClusterCount { .. });
-                let is_on_screen = call.screen.keep(event) && call.is_human_readable(call.output) && !call.json_events;
-                if (!call.quiet && !is_repeated && !is_on_screen) || matches!(event, OperationEvent::Warning { .. }) {
+                let is_kept_for_screen = call.screen.keep(event);
+                if call.shows_event(event, is_kept_for_screen) {
                     show_event(&event.map_messages(|text| call.streams.hide_copy(text)));
                 }
             },
@@ -199,18 +204,23 @@ impl CliRunner<'_> {
 
         match data {
             ResultData::Value(value) if call.is_monitored() => self.write_monitored(call, value, layout, out),
-            data => self.write_formatted(call, (call.output, call.quiet), data, layout, out),
+            data => {
+                let mode = OutputMode { format: call.output, is_quiet: call.quiet };
+                self.write_formatted(call, mode, data, layout, out)
+            }
         }
     }
 
+    /// Writes a result as its screen, as a note that it is empty, or as data. Returns its exit code.
     pub(super) fn write_formatted(
         &self,
         call: &CliCall,
-        (format, is_quiet): (OutputFormat, bool),
+        mode: OutputMode,
         data: ResultData<Error>,
         mut layout: TextLayout,
         out: &mut dyn Write,
     ) -> std::result::Result<i32, CliFailure> {
+        let OutputMode { format, is_quiet } = mode;
         let chosen = call.columns;
         let is_table = matches!(format, OutputFormat::Table | OutputFormat::Wide);
         let select = move |row: Result<Value>| row.map(|row| select_columns(row, chosen));
@@ -221,10 +231,7 @@ impl CliRunner<'_> {
         let (data, code) = match data {
             ResultData::Value(value) => {
                 let code = call.choose_exit_code(&value);
-                if is_quiet
-                    && !has_news(&value).unwrap_or(code >= EXIT_WARNING)
-                    && !(call.is_multi_cluster && has_failure(&value))
-                {
+                if is_quiet && !call.needs_attention(&value, code) {
                     return Ok(code);
                 }
 
@@ -297,6 +304,7 @@ impl CliRunner<'_> {
         let done = writer.write(&mut out, data);
         // Rows before an error are part of the result.
         let flushed = out.flush();
+        // Dropping the writer itself would try a failed write again.
         drop(out.into_parts());
 
         match done {
@@ -324,6 +332,27 @@ impl CliRunner<'_> {
 }
 
 impl CliCall {
+    /// Reports whether an event is printed when it arrives. A warning always is.
+    fn shows_event(&self, event: &OperationEvent, is_kept_for_screen: bool) -> bool {
+        if matches!(event, OperationEvent::Warning { .. }) {
+            return true;
+        }
+
+        // The multi-cluster overview already begins with a summary, and monitoring formats have their own.
+        let is_human_readable = self.is_human_readable(self.output);
+        let has_summary = self.is_multi_cluster && (is_human_readable || self.output.is_for_monitoring());
+        let is_repeated = has_summary && matches!(event, OperationEvent::ClusterCount { .. });
+        let is_on_screen = is_kept_for_screen && is_human_readable && !self.json_events;
+
+        !self.quiet && !is_repeated && !is_on_screen
+    }
+
+    /// Reports whether a result is written in spite of `--quiet`.
+    fn needs_attention(&self, value: &Value, exit_code: i32) -> bool {
+        let has_failed_cluster = self.is_multi_cluster && has_failure(value);
+        has_news(value).unwrap_or(exit_code >= EXIT_WARNING) || has_failed_cluster
+    }
+
     /// Returns the exit code for a complete result: that of its worst verdict, or 1 if there is none because nothing
     /// was found. With multiple clusters, a failure on one of them ranks above a warning and below an error.
     pub(super) fn choose_exit_code(&self, value: &Value) -> i32 {
@@ -419,6 +448,7 @@ impl CliCall {
 
 /// Sorts rows by columns. Empty cells come last in both directions.
 fn sort_rows(rows: &mut [Value], columns: &[String]) {
+    // The sort is stable, so the column that is sorted last has priority.
     for column in columns.iter().rev() {
         let is_descending = column.starts_with('-');
         let name = column.strip_prefix('-').unwrap_or(column);

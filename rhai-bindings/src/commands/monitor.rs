@@ -15,7 +15,7 @@ use etcdsh_core::value::Value;
 use parking_lot::Mutex;
 
 use super::call::{CliCall, FailLevel};
-use super::execute::{CliFailure, CliRunner};
+use super::execute::{CliFailure, CliRunner, OutputMode};
 use crate::render::result_output::{OutputFormat, ResultData};
 
 /// Measurements that a call reports about its clusters in addition to its result.
@@ -52,7 +52,8 @@ impl CliRunner<'_> {
             if has_news(&value).is_some() {
                 let for_log = TextLayout { width: None, colour: false, ..layout };
                 let data = ResultData::Value(value.clone());
-                self.write_formatted(call, (OutputFormat::Table, call.quiet), data, for_log, &mut io::stderr())?;
+                let mode = OutputMode { format: OutputFormat::Table, is_quiet: call.quiet };
+                self.write_formatted(call, mode, data, for_log, &mut io::stderr())?;
             }
 
             let (code, formatted) = self.format_outcome(call, Ok(&value));
@@ -60,7 +61,8 @@ impl CliRunner<'_> {
             code.unwrap_or_else(|| call.choose_exit_code(&value))
         } else {
             let for_file = TextLayout { width: None, colour: false, ..layout };
-            self.write_formatted(call, (call.output, false), ResultData::Value(value), for_file, &mut text)?
+            let mode = OutputMode { format: call.output, is_quiet: false };
+            self.write_formatted(call, mode, ResultData::Value(value), for_file, &mut text)?
         };
 
         self.deliver_text(call, &text, out)?;

@@ -83,6 +83,7 @@ impl OwnCommand {
                 kill.run_until_cancelled(wait_for_cleanup(&mut child)).await;
             }
 
+            // SIGTERM is sent once. Later rounds only check whether a process is left.
             let mut signal = Some(Signal::TERM);
             let all_ended = async {
                 while processes.signal_running(signal.take()) {
