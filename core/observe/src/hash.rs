@@ -113,28 +113,13 @@ pub async fn compare_members(
             return Ok(compare_hashes(&view, None, &[]));
         };
 
-        let answers = async {
-            let mut answers = Vec::new();
-            // Hashing blocks the writes of a member (hashByRev in etcd's mvcc/kvstore.go), so the members hash one at a
-            // time.
-            for member in view.voters().filter(|member| member.known_status().is_some()) {
-                let at = point.revision_for(member.member.id);
-                let hash = if hasher.may_ask(cluster, &view, member).await {
-                    request_hash(cluster, member, at, Instant::now() + timeout).await
-                } else {
-                    hasher.hash_snapshot(ctx, member, at).await
-                };
-                let id = member.member.id;
-                let answer = hash.map_err(MemberFailure::from).and_then(|hash| check_responding_member(id, hash));
-                answers.push(HashResult { id, answer });
-            }
-            answers
-        };
+        let answers = hash_voters(ctx, cluster, &view, &point, timeout, hasher);
         let what = format!("every member has hashed revision {}", point.revision);
         let answers = await_response(ctx, &what, "each member reads its whole database", answers).await;
 
         let is_last = tries >= MAX_ATTEMPTS || Instant::now() + pause >= deadline || !point.lacking.is_empty();
-        if is_last || (point.behind.is_empty() && !should_retry(&answers, point.revision, revision.is_some())) {
+        let may_improve = !point.behind.is_empty() || should_retry(&answers, point.revision, revision.is_some());
+        if is_last || !may_improve {
             return match find_common_error(&answers, revision.is_some()) {
                 Some(refusal) => Err(name_revision_argument(refusal.clone().into())),
                 None => Ok(compare_hashes(&view, Some(&point), &answers)),
@@ -147,6 +132,31 @@ pub async fn compare_members(
         pause *= 2;
         view = observe_cluster(cluster, ObserveDepth::Status).await?;
     }
+}
+
+/// Hashes the voters that respond, one at a time, because hashing blocks the writes of a member (`hashByRev` in etcd's
+/// mvcc/kvstore.go).
+async fn hash_voters(
+    ctx: &CallContext<'_>,
+    cluster: &Arc<Cluster>,
+    view: &ClusterView,
+    point: &CommonPoint,
+    timeout: Duration,
+    hasher: &MemberHasher,
+) -> Vec<HashResult> {
+    let mut answers = Vec::new();
+    for member in view.voters().filter(|member| member.known_status().is_some()) {
+        let id = member.member.id;
+        let at = point.revision_for(id);
+        let hash = if hasher.may_ask(cluster, view, member).await {
+            request_hash(cluster, member, at, Instant::now() + timeout).await
+        } else {
+            hasher.hash_snapshot(ctx, member, at).await
+        };
+        let answer = hash.map_err(MemberFailure::from).and_then(|hash| check_responding_member(id, hash));
+        answers.push(HashResult { id, answer });
+    }
+    answers
 }
 
 /// The name of the following result in a recording.
@@ -394,35 +404,71 @@ fn collect_hashes<'v>(view: &'v ClusterView, answers: &[HashResult]) -> Vec<Hash
     view.voters().filter_map(|voter| Some(HashedVoter { voter, hash: *find_hash(voter.member.id)? })).collect()
 }
 
+/// What voters with the same data have in common.
+#[derive(Clone, Copy, PartialEq)]
+struct DataFingerprint {
+    /// The newest revision of a voter that lacks writes.
+    ends_at: Option<Revision>,
+    compacted: Option<Revision>,
+    hash: u32,
+}
+
+impl HashedVoter<'_> {
+    fn fingerprint(&self, point: &CommonPoint) -> DataFingerprint {
+        DataFingerprint {
+            ends_at: point.newest_of(self.voter.member.id),
+            compacted: self.hash.compact_revision,
+            hash: self.hash.hash,
+        }
+    }
+}
+
+/// Names the voters that are shown to differ from the usual data; none unless a majority has those.
+fn list_outvoted(
+    view: &ClusterView,
+    point: &CommonPoint,
+    hashed: &[HashedVoter<'_>],
+    usual: DataFingerprint,
+) -> Vec<String> {
+    if hashed.iter().filter(|one| one.fingerprint(point) == usual).count() < view.quorum_size() {
+        return Vec::new();
+    }
+
+    let mut outvoted = Vec::new();
+    for voter in view.voters() {
+        let id = voter.member.id;
+        if voter.known_status().is_none() || point.behind.contains(&id) {
+            continue;
+        }
+
+        // Voters that lack writes were queried at different times, so different revisions alone prove no difference.
+        let only_one_lacks_writes = point.newest_of(id).is_some() != usual.ends_at.is_some();
+        let fingerprint = hashed.iter().find(|one| one.voter.member.id == id).map(|one| one.fingerprint(point));
+        let has_other_hash = fingerprint.is_some_and(|own| {
+            own.ends_at == usual.ends_at && own.compacted == usual.compacted && own.hash != usual.hash
+        });
+        if only_one_lacks_writes || has_other_hash {
+            outvoted.push(voter.member.display_name());
+        }
+    }
+    outvoted
+}
+
 /// Reports voters that applied every committed entry and still lack writes. They are hashed at their newest revision,
 /// so that a majority of such voters is found too.
 fn report_lost_writes(view: &ClusterView, point: &CommonPoint, answers: &[HashResult]) -> HashReport {
     let newest = |voter: &MemberView| point.newest_of(voter.member.id);
     let hashed = collect_hashes(view, answers);
-    let classify = |one: &HashedVoter<'_>| (newest(one.voter), one.hash.compact_revision, one.hash.hash);
-    let usual = find_most_frequent(&hashed, classify);
-    let has_majority = hashed.iter().filter(|one| Some(classify(one)) == usual).count() >= view.quorum_size();
-
-    // Voters that lack writes were queried at different times, so different revisions alone do not prove a difference.
-    let differs = |voter: &&MemberView| {
-        let Some((usual_newest, compacted, hash)) = usual else { return false };
-        let own = hashed.iter().find(|one| one.voter.member.id == voter.member.id);
-        newest(voter).is_some() != usual_newest.is_some()
-            || own.is_some_and(|one| {
-                (newest(voter), one.hash.compact_revision) == (usual_newest, compacted) && one.hash.hash != hash
-            })
-    };
-    let is_asked = |voter: &&MemberView| voter.known_status().is_some() && !point.behind.contains(&voter.member.id);
-    let minority: Vec<_> = if has_majority {
-        view.voters().filter(is_asked).filter(differs).map(|voter| voter.member.display_name()).collect()
-    } else {
-        Vec::new()
+    let usual = find_most_frequent(&hashed, |one| one.fingerprint(point));
+    let minority = match usual {
+        Some(usual) => list_outvoted(view, point, &hashed, usual),
+        None => Vec::new(),
     };
 
     let lacking = view.voters().filter_map(|voter| Some((voter.member.display_name(), newest(voter)?)));
     let lacking = lacking.map(|(label, newest)| format!("{label} (newest revision {newest})")).join(", ");
     let names = minority.join(", ");
-    let majority_lacks_writes = matches!(usual, Some((Some(_), ..)));
+    let majority_lacks_writes = usual.is_some_and(|usual| usual.ends_at.is_some());
     let whose = if minority.is_empty() {
         "no majority of the voters has the same data, so the incorrect members cannot be identified".to_owned()
     } else if majority_lacks_writes {
@@ -498,9 +544,12 @@ fn describe_difference(same: &str, others: &str, majority: bool) -> String {
 /// Servers of 3.5 and later return the hash that they computed during the compaction, or another one if they were
 /// restarted since.
 fn is_compacted_to_newest(answers: &[HashResult], revision: Option<Revision>) -> bool {
+    if !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED)) {
+        return true;
+    }
+
     let is_at_edge = |hash: &StoreHash| hash.compact_revision.is_some() && hash.compact_revision >= revision;
-    let none = !answers.is_empty() && answers.iter().all(|asked| has_error_code(asked, codes::COMPACTED));
-    none || (has_unlike_revisions(answers, revision) && answers.iter().flat_map(|asked| &asked.answer).any(is_at_edge))
+    has_unlike_revisions(answers, revision) && answers.iter().flat_map(|asked| &asked.answer).any(is_at_edge)
 }
 
 fn describe_compacted_store(revision: Option<Revision>) -> String {

@@ -1,30 +1,29 @@
 //! Observation of a cluster. No other core module asks members about their health. All members are asked at once, so
 //! one that does not respond delays no other.
 
-use std::collections::BTreeMap;
+mod revisions;
+mod split_cluster;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_base::error::{ErrorInfo, Result, SendState};
-use etcdsh_base::id::{MemberId, Revision};
+use etcdsh_base::error::{Result, SendState};
+use etcdsh_base::id::MemberId;
 use etcdsh_base::member::{ClusterMembership, Member};
 use etcdsh_base::wait::sleep;
-use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{Alarm, AlarmKind, Cluster, Node, ReadConsistency, StatusResponse, StrayServer};
 use futures_util::future::{join, join_all};
-use itertools::Itertools;
 
+pub use self::revisions::compare_statuses;
+pub(crate) use self::revisions::{find_different_data, find_lasting_difference};
+use self::split_cluster::{check_one_process_per_id, check_one_quorum};
 use crate::call::context::CallContext;
 use crate::diagnosis::evidence::add_peer_evidence;
-use crate::diagnosis::metrics::MemberMetrics;
 use crate::prediction::predict_members;
-use crate::view::{ClusterView, DataComparison, MemberFailure, MemberResponse, MemberView, PeerEvidence};
-
-/// The time for two leaders to confirm their member lists.
-const SECOND_QUORUM_TIME: DefaultLimit = DefaultLimit::from_secs(1);
+use crate::view::{ClusterView, MemberFailure, MemberResponse, MemberView, PeerEvidence};
 
 /// The amount of data to request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,20 +144,7 @@ fn mark_stray(view: &mut MemberView, StrayServer { endpoint, cluster_id, .. }: S
 async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<(ClusterView, Vec<EndpointResponse>)> {
     let deadline = cluster.call_deadline();
     let remembered = cluster.known_members();
-    let quick = async {
-        if remembered.is_empty() {
-            let list = cluster.list_members(ReadConsistency::Serializable, deadline).await?;
-            let answers = ask_all(cluster, &list.members, depth, deadline).await;
-            return Ok::<_, etcdsh_base::Error>((list, answers));
-        }
-
-        let list = cluster.list_members(ReadConsistency::Serializable, deadline);
-        let (list, mut answers) = join(list, ask_all(cluster, &remembered, depth, deadline)).await;
-        let list = list?;
-        // A former member that hangs may have used up the time.
-        ask_changed_members(cluster, &remembered, &list, &mut answers, depth, cluster.call_deadline()).await;
-        Ok((list, answers))
-    };
+    let quick = list_and_ask(cluster, &remembered, depth, deadline);
     let (quick, confirmed) = join(quick, cluster.list_members(ReadConsistency::Linearizable, deadline)).await;
     let (mut list, mut answers) = quick?;
 
@@ -189,102 +175,25 @@ async fn observe_current(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<
     Ok((view, answers))
 }
 
-/// Checks that the given endpoints that respond as one member are one process. Members that have each bootstrapped a
-/// cluster with the same settings have the same IDs.
-async fn check_one_process_per_id(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), SharedMemberId> {
-    let given = answers.iter().filter(|answer| cluster.seed_endpoints().contains(&answer.endpoint));
-    let given: Vec<_> =
-        given.filter_map(|answer| Some((answer.status.as_ref().ok()?.member_id, &answer.endpoint))).collect();
-    let shared = given.iter().filter(|(id, _)| given.iter().filter(|(other, _)| id == other).count() > 1);
-
-    let identify = shared.map(async |(id, endpoint)| {
-        let node = cluster.node(endpoint).ok()?;
-        let pages = cluster.page_node(endpoint).ok()?;
-        let deadline = cluster.call_deadline();
-        let (list, page) = join(
-            node.list_members(ReadConsistency::Serializable, deadline),
-            pages.read_http_page("/metrics", deadline),
-        )
-        .await;
-
-        // A load balancer may send each request to another member.
-        let metrics = MemberMetrics::parse(&page.ok()?.text);
-        if metrics.samples("etcd_server_id").first()?.label("server_id").parse() != Ok(*id) {
-            return None;
-        }
-        let own = list.ok().and_then(|list| list.members.into_iter().find(|member| member.id == *id));
-        Some((*id, *endpoint, metrics.value("process_start_time_seconds")?, own.map(|member| member.client_urls)))
-    });
-
-    let found: Vec<_> = join_all(identify).await.into_iter().flatten().collect();
-    for (id, _, start, urls) in &found {
-        let same_id = || found.iter().filter(|(other, ..)| other == id);
-        // Linux derives the start time from the boot time in whole seconds, which moves with the clock.
-        let is_same_start = |other: f64| [0.0, 1.0].iter().any(|step| ((other - start).abs() - step).abs() < 0.005);
-        let has_other_urls = |other: &Option<Vec<String>>| other.is_some() && urls.is_some() && other != urls;
-        if same_id().any(|(.., other_start, other_urls)| !is_same_start(*other_start) || has_other_urls(other_urls)) {
-            let endpoints = same_id().map(|(_, endpoint, ..)| endpoint.to_string()).join(", ");
-            return Err(SharedMemberId { id: *id, endpoints });
-        }
-    }
-    Ok(())
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("separate etcd processes have the same member ID, {id}, so they are not one cluster: {endpoints}")]
-#[info(code = "cluster_mismatch")]
-#[help(
-    "each one was probably first started on its own, with the same settings, and has its own data. With `hosts` from `profile init`, \
-     `cluster recover --dry-run` shows what each one holds, and how to join them"
-)]
-struct SharedMemberId {
-    id: MemberId,
-    endpoints: String,
-}
-
-/// Checks that members with different leaders are only in an election. Otherwise each side confirms a member list of
-/// its own.
-async fn check_one_quorum(cluster: &Arc<Cluster>, answers: &[EndpointResponse]) -> Result<(), TwoQuorums> {
-    let sides = answers.iter().filter_map(|answer| Some((answer.status.as_ref().ok()?.leader?, &answer.endpoint)));
-    let sides: BTreeMap<_, _> = sides.collect();
-    if sides.len() < 2 {
-        return Ok(());
+/// Reads the serializable member list, and asks its members. Remembered members are asked without waiting for it.
+async fn list_and_ask(
+    cluster: &Arc<Cluster>,
+    remembered: &[Member],
+    depth: ObserveDepth,
+    deadline: Instant,
+) -> Result<(ClusterMembership, Vec<EndpointResponse>)> {
+    if remembered.is_empty() {
+        let list = cluster.list_members(ReadConsistency::Serializable, deadline).await?;
+        let answers = ask_all(cluster, &list.members, depth, deadline).await;
+        return Ok((list, answers));
     }
 
-    // A leader that is cut off confirms nothing, and must not delay the observation for long.
-    let deadline = cluster.quick_deadline(SECOND_QUORUM_TIME);
-    let read_list = async |endpoint: &Endpoint| {
-        Some(cluster.node(endpoint).ok()?.list_members(ReadConsistency::Linearizable, deadline).await.ok()?.members)
-    };
-
-    let pairs = sides.iter().flat_map(|one| sides.iter().map(move |other| (one, other)));
-    let found = pairs.filter(|(one, other)| one != other).map(async |((_, one), (leader, other))| {
-        let has_leader = |members: &Vec<Member>| members.iter().any(|member| member.id == *leader);
-        // In this order, a leader that was just removed is in neither list.
-        let first = read_list(one).await.filter(|members| !has_leader(members))?;
-        let second = read_list(other).await.filter(has_leader)?;
-        let describe = |endpoint: &Endpoint, members: Vec<Member>| {
-            format!("{endpoint} lists {}", members.iter().map(Member::command_name).join(", "))
-        };
-        Some(TwoQuorums { one: describe(one, first), other: describe(other, second) })
-    });
-
-    match join_all(found).await.into_iter().flatten().next() {
-        Some(quorums) => Err(quorums),
-        None => Ok(()),
-    }
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("two clusters with the same ID are serving, each with its own leader: {one}; {other}")]
-#[info(code = "cluster_mismatch")]
-#[help(
-    "a member has probably started on a disk from before the cluster grew; stop the side with the outdated list. With `hosts` from \
-     `profile init`, `cluster recover --dry-run` shows what each side holds, and how to join them"
-)]
-struct TwoQuorums {
-    one: String,
-    other: String,
+    let list = cluster.list_members(ReadConsistency::Serializable, deadline);
+    let (list, mut answers) = join(list, ask_all(cluster, remembered, depth, deadline)).await;
+    let list = list?;
+    // A former member that hangs may have used up the time.
+    ask_changed_members(cluster, remembered, &list, &mut answers, depth, cluster.call_deadline()).await;
+    Ok((list, answers))
 }
 
 /// Asks the members that are new or changed in the newer list.
@@ -504,90 +413,11 @@ pub fn parse_alarm(text: &str) -> Option<Alarm> {
     Some(Alarm { member_id: MemberId(member_id), kind })
 }
 
-/// Time between two samples of the members' revisions.
-const SECOND_SAMPLE_DELAY: Duration = Duration::from_millis(200);
-
-/// Compares the members' data, as far as their status shows it. A second sample is taken only if the first one shows a
-/// difference.
-pub async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) -> Option<DataComparison> {
-    find_different_data(view)?;
-
-    let later = if let Some(replay) = ctx.replay() {
-        replay.lock().facts.newest_view().clone()
-    } else {
-        sleep(SECOND_SAMPLE_DELAY).await;
-        match observe_members(ctx, ObserveDepth::Status).await {
-            Ok(later) => later,
-            Err(error) => {
-                ctx.warn(format!(
-                    "the members' data may differ, but a second sample failed: {}",
-                    error.to_single_line()
-                ));
-                return None;
-            }
-        }
-    };
-
-    let differing = find_lasting_difference(view, &later);
-    if differing.is_empty() {
-        return None;
-    }
-    let reason = "the member's data differs from that of the other members; run `hash` to compare the data, and \
-         `doctor` for details"
-        .to_owned();
-    Some(DataComparison { differing, reason, is_undecided: false })
-}
-
-/// Returns the members that have applied the same entry but differ in their revision. A single sample may catch a
-/// member between two steps, so a second sample has to confirm the difference.
-pub(crate) fn find_different_data(view: &ClusterView) -> Option<Vec<(MemberId, Revision)>> {
-    let known: Vec<_> = view.statuses().filter(|status| !status.is_bare()).collect();
-    let group = known.iter().find_map(|status| {
-        let alike: Vec<_> =
-            known.iter().filter(|other| other.raft_applied_index == status.raft_applied_index).collect();
-        alike.iter().any(|other| other.revision != status.revision).then_some(alike)
-    })?;
-    Some(group.into_iter().map(|status| (status.member_id, status.revision)).collect())
-}
-
-/// Returns by how many revisions members differ from others that have applied the same entry.
-fn list_offsets(view: &ClusterView) -> Vec<(MemberId, i64)> {
-    let group = find_different_data(view).unwrap_or_default();
-    let mut offsets = Vec::new();
-    for (id, revision) in &group {
-        for (_, other) in &group {
-            if revision != other {
-                offsets.push((*id, revision.0 - other.0));
-            }
-        }
-    }
-    offsets
-}
-
-/// Returns the members that differ from the majority, or all if there is none. Both samples must agree on the member,
-/// and on the number of revisions: it stays the same, unless the members were only read between two steps.
-pub(crate) fn find_lasting_difference(first: &ClusterView, later: &ClusterView) -> Vec<MemberId> {
-    let list_minority = |view: &ClusterView| -> Vec<MemberId> {
-        let group = find_different_data(view).unwrap_or_default();
-        let count = |revision: Revision| group.iter().filter(|(_, other)| *other == revision).count();
-        let is_minority = |(_, revision): &&(MemberId, Revision)| count(*revision) * 2 <= group.len();
-        group.iter().filter(is_minority).map(|(id, _)| *id).collect()
-    };
-
-    let before = list_minority(first);
-    let offsets = list_offsets(first);
-    let is_lasting = |id: &MemberId| {
-        before.contains(id) && list_offsets(later).iter().any(|now| now.0 == *id && offsets.contains(now))
-    };
-    list_minority(later).into_iter().filter(is_lasting).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use rstest::rstest;
 
     use super::*;
-    use crate::fixtures::{build_view, build_voters};
 
     #[test]
     fn member_without_a_client_url_is_starting() {
@@ -605,28 +435,5 @@ mod tests {
     #[case("memberID:x alarm:NOSPACE", None)]
     fn alarms_are_read_from_status(#[case] text: &str, #[case] expected: Option<(u64, AlarmKind)>) {
         assert_eq!(parse_alarm(text).map(|alarm| (alarm.member_id.0, alarm.kind)), expected);
-    }
-
-    fn view(states: [(i64, i64); 3]) -> ClusterView {
-        let mut voters = build_voters(3);
-        for (voter, (index, revision)) in voters.iter_mut().zip(states) {
-            if let Some(Ok(status)) = &mut voter.status {
-                (status.raft_applied_index, status.revision) = (index, Revision(revision));
-            }
-        }
-        build_view(voters)
-    }
-
-    #[test]
-    fn members_at_the_same_entry_have_the_same_revision() {
-        assert_eq!(find_different_data(&view([(10, 3), (10, 3), (9, 2)])), None);
-        let differing = view([(10, 2), (10, 3), (10, 3)]);
-        assert_eq!(find_different_data(&differing).unwrap().len(), 3);
-        assert_eq!(find_lasting_difference(&differing, &view([(12, 3), (12, 4), (12, 4)])), [MemberId(1)]);
-        assert_eq!(find_lasting_difference(&differing, &view([(12, 4), (12, 4), (12, 4)])), []);
-        assert_eq!(find_lasting_difference(&differing, &view([(12, 4), (12, 5), (11, 4)])).len(), 1);
-        // Under load, both samples may catch the same member between two steps.
-        assert_eq!(find_lasting_difference(&differing, &view([(12, 6), (12, 5), (12, 5)])), []);
-        assert_eq!(find_lasting_difference(&differing, &view([(12, 2), (12, 5), (12, 5)])), []);
     }
 }

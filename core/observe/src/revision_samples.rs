@@ -34,8 +34,14 @@ struct RevisionSample {
     time: i64,
     revision: i64,
     term: i64,
-    /// The system's boot id and its uptime in nanoseconds. Setting the clock does not change them.
-    uptime: Option<(String, i64)>,
+    uptime: Option<SystemUptime>,
+}
+
+/// The time since a boot of this host. Setting the clock does not change it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SystemUptime {
+    boot_id: String,
+    nanoseconds: i64,
 }
 
 impl RevisionSample {
@@ -51,18 +57,24 @@ impl RevisionSample {
     }
 
     fn format_line(&self) -> String {
-        let RevisionSample { time, revision, term, uptime: ran } = self;
-        let ran = ran.as_ref().map(|(boot, for_ns)| format!(" {boot} {for_ns}")).unwrap_or_default();
-        format!("{} {revision} {term}{ran}", format_rfc3339(*time))
+        let RevisionSample { time, revision, term, uptime } = self;
+        let uptime = match uptime {
+            Some(SystemUptime { boot_id, nanoseconds }) => format!(" {boot_id} {nanoseconds}"),
+            None => String::new(),
+        };
+        format!("{} {revision} {term}{uptime}", format_rfc3339(*time))
     }
 
     /// Parses a line. Older versions wrote only time and revision.
     fn parse_line(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split(' ').collect();
         let number = |at: usize| words.get(at)?.parse::<i64>().ok();
-        let ran = words.get(3).map(|boot| (*boot).to_owned()).zip(number(4));
+        let uptime = match (words.get(3), number(4)) {
+            (Some(&boot_id), Some(nanoseconds)) => Some(SystemUptime { boot_id: boot_id.to_owned(), nanoseconds }),
+            _ => None,
+        };
         let time = parse_time(&Value::from(*words.first()?))?;
-        Some(RevisionSample { time, revision: number(1)?, term: number(2).unwrap_or(0), uptime: ran })
+        Some(RevisionSample { time, revision: number(1)?, term: number(2).unwrap_or(0), uptime })
     }
 
     /// Returns whether this sample can be a later state of the same cluster as `earlier`.
@@ -71,13 +83,14 @@ impl RevisionSample {
     }
 }
 
-/// Returns the system's boot id and its uptime in nanoseconds, if the system reports them.
-fn read_uptime() -> Option<(String, i64)> {
+/// Returns the uptime, if the system reports it.
+fn read_uptime() -> Option<SystemUptime> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
     let seconds: f64 = uptime.split(' ').next()?.parse().ok()?;
     let span = Duration::try_from_secs_f64(seconds).ok()?;
-    Some((boot.trim().to_owned(), i64::try_from(span.as_nanos()).ok()?))
+    let nanoseconds = i64::try_from(span.as_nanos()).ok()?;
+    Some(SystemUptime { boot_id: boot.trim().to_owned(), nanoseconds })
 }
 
 fn samples_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
@@ -112,23 +125,27 @@ fn find_current_samples<'w>(written: &'w [RevisionSample], now: &RevisionSample)
     written.get(breaks.last().unwrap_or(0)..).unwrap_or_default()
 }
 
+/// Returns the time of a sample by the clock of the last sample of its boot, because the clock may have been set since.
+fn correct_time(sample: &RevisionSample, current_samples: &[RevisionSample], now: &RevisionSample) -> i64 {
+    let Some(uptime) = &sample.uptime else { return sample.time };
+
+    for last in current_samples.iter().chain([now]).rev() {
+        if let Some(last_uptime) = &last.uptime
+            && last_uptime.boot_id == uptime.boot_id
+        {
+            let boot_time = last.time - last_uptime.nanoseconds;
+            return boot_time + uptime.nanoseconds;
+        }
+    }
+    sample.time
+}
+
 /// Returns the samples with plausible times, in the order in which they were written.
 fn filter_plausible(current_samples: &[RevisionSample], now: &RevisionSample) -> Vec<RevisionSample> {
-    // The last sample of a boot has the best clock: it may have been set since boot.
-    let find_boot_time = |boot: &String| {
-        let mut of_boot =
-            current_samples.iter().chain([now]).filter_map(|sample| Some((sample.time, sample.uptime.as_ref()?)));
-        of_boot.rfind(|(_, (known, _))| known == boot).map(|(time, (_, ran))| time - ran)
-    };
-    let corrected_time = |sample: &RevisionSample| match &sample.uptime {
-        Some((boot, ran)) => find_boot_time(boot).map_or(sample.time, |start| start + ran),
-        None => sample.time,
-    };
-
     let mut latest = i64::MIN;
     let mut plausible = Vec::new();
     for sample in current_samples {
-        let time = corrected_time(sample);
+        let time = correct_time(sample, current_samples, now);
         // Samples from a clock that was ahead lie after the current time, those from one that was behind lie before an
         // earlier sample.
         if latest <= time && time <= now.time {
@@ -216,31 +233,34 @@ pub fn find_time_of(dirs: &CallerDirs, cluster: ClusterId, revision: Revision) -
 /// Returns the newest recorded revision, and its time, of these clusters and of all clusters restored from them on this
 /// host. A source is named as in [`record_restore`].
 pub fn find_newest_revision(dirs: &CallerDirs, of: Vec<String>) -> Option<(UtcTimestamp, Revision)> {
-    let find_newest = |of: String| {
-        let own = of.parse().map(|cluster| read_samples(dirs, cluster)).unwrap_or_default();
-        let own = own.into_iter().map(|sample| (sample.revision, sample.time));
-        own.chain(restored_clusters(dirs, &of).into_iter().map(|(_, revision, time)| (revision, time))).max()
-    };
+    let mut recorded = Vec::new();
+    for source in descendants(dirs, of) {
+        // A source that is a snapshot has no samples.
+        if let Ok(cluster) = source.parse() {
+            recorded.extend(read_samples(dirs, cluster).into_iter().map(|sample| (sample.revision, sample.time)));
+        }
+        recorded.extend(read_restores(dirs, &source).into_iter().map(|restore| (restore.first_revision, restore.time)));
+    }
 
-    let newest = descendants(dirs, of).into_iter().filter_map(find_newest).max();
-    newest.map(|(revision, time)| (UtcTimestamp(time), Revision(revision)))
+    let (revision, time) = recorded.into_iter().max()?;
+    Some((UtcTimestamp(time), Revision(revision)))
 }
 
 /// Returns the first revision of a cluster that was restored on this host from one of these sources or their
 /// descendants.
 pub fn find_first_revision(dirs: &CallerDirs, of: Vec<String>, cluster: ClusterId) -> Option<Revision> {
-    let restored = descendants(dirs, of).into_iter().flat_map(|of| restored_clusters(dirs, &of));
-    restored.filter(|(id, ..)| *id == cluster.to_string()).map(|(_, revision, _)| Revision(revision)).max()
+    let restores = descendants(dirs, of).into_iter().flat_map(|source| read_restores(dirs, &source));
+    restores.filter(|restore| restore.cluster == cluster).map(|restore| Revision(restore.first_revision)).max()
 }
 
 /// Returns these sources and the IDs of all clusters restored from them, directly or indirectly.
 pub fn descendants(dirs: &CallerDirs, of: Vec<String>) -> Vec<String> {
-    let mut left = of;
+    let mut pending = of;
     let mut visited = Vec::new();
-    while let Some(of) = left.pop() {
-        if !visited.contains(&of) {
-            left.extend(restored_clusters(dirs, &of).into_iter().map(|(id, ..)| id));
-            visited.push(of);
+    while let Some(source) = pending.pop() {
+        if !visited.contains(&source) {
+            pending.extend(read_restores(dirs, &source).into_iter().map(|restore| restore.cluster.to_string()));
+            visited.push(source);
         }
     }
     visited
@@ -280,15 +300,25 @@ fn restored_clusters_file(dirs: &CallerDirs, source: &str) -> LineFile {
     LineFile::new(dirs, &format!("{source}.heirs.txt"))
 }
 
-/// Reads the clusters that were restored from a source: id, first revision, and time of the restore.
-fn restored_clusters(dirs: &CallerDirs, of: &str) -> Vec<(String, i64, i64)> {
-    let parse_line = |line: &str| {
+/// A line that [`record_restore`] has written.
+struct RecordedRestore {
+    time: i64,
+    first_revision: i64,
+    cluster: ClusterId,
+}
+
+impl RecordedRestore {
+    fn parse_line(line: &str) -> Option<Self> {
         let mut words = line.split(' ');
         let time = parse_time(&Value::from(words.next()?))?;
-        let revision = words.next()?.parse().ok()?;
-        Some((words.next()?.parse::<ClusterId>().ok()?.to_string(), revision, time))
-    };
-    restored_clusters_file(dirs, of).read_lines(parse_line)
+        let first_revision = words.next()?.parse().ok()?;
+        let cluster = words.next()?.parse().ok()?;
+        Some(RecordedRestore { time, first_revision, cluster })
+    }
+}
+
+fn read_restores(dirs: &CallerDirs, source: &str) -> Vec<RecordedRestore> {
+    restored_clusters_file(dirs, source).read_lines(RecordedRestore::parse_line)
 }
 
 /// The gap between a sample and the requested time at which the user is warned.
@@ -412,7 +442,7 @@ mod tests {
     }
 
     fn line(hours: i64, revision: i64, ran: Option<(&str, i64)>) -> String {
-        let ran = ran.map(|(boot, hours)| (boot.to_owned(), hours * HOUR));
+        let ran = ran.map(|(boot, hours)| SystemUptime { boot_id: boot.to_owned(), nanoseconds: hours * HOUR });
         RevisionSample { time: at(hours), revision, term: 2, uptime: ran }.format_line() + "\n"
     }
 

@@ -1,207 +1,27 @@
 //! The state of a cluster at one point in time, without connections. All methods are pure, and so is the prediction of
 //! a step's effect. Unknown values count as bad.
 
-use std::time::Duration;
+mod hosts;
+mod member;
+mod predict;
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
+use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_base::member::{ClusterMembership, Member, MemberRef};
 use etcdsh_base::version::Version;
 use etcdsh_client::rpc::{Alarm, AlarmKind, StatusResponse};
-use etcdsh_host::{DataOwner, HostProcessState, HostView};
+use etcdsh_host::{DataOwner, HostProcessState};
 use itertools::Itertools;
 
+pub use self::hosts::{HostAccess, HostObservation};
+pub use self::member::{
+    MemberFailure, MemberResponse, MemberRole, MemberVerdict, MemberView, PeerEvidence, shorten_failure,
+};
 use crate::inputs::PlanInputs;
 use crate::members::collect_alarms;
 use crate::state::ClusterAdvice;
-
-/// A member and its responses.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct MemberView {
-    /// The member, as in the member list.
-    pub member: Member,
-    /// The endpoint that was asked; none if the member has never started.
-    pub endpoint: Option<Endpoint>,
-    /// Its status; `None` if it could not be asked.
-    pub status: Option<MemberResponse<StatusResponse>>,
-    /// The result of a serializable read; `None` if it was not tried.
-    pub serializable: Option<MemberResponse<()>>,
-    /// The result of a linearizable read; `None` if it was not tried. Learners serve none.
-    pub linearizable: Option<MemberResponse<()>>,
-    /// The duration of the slowest response.
-    pub latency: Option<Duration>,
-    /// The evidence of the other members, if it does not respond.
-    pub evidence: PeerEvidence,
-}
-
-impl MemberView {
-    /// Returns a member that was not asked.
-    pub fn unasked(member: Member) -> Self {
-        let evidence = PeerEvidence::None;
-        MemberView {
-            member,
-            endpoint: None,
-            status: None,
-            serializable: None,
-            linearizable: None,
-            latency: None,
-            evidence,
-        }
-    }
-
-    /// Returns the status, if it is known.
-    pub fn known_status(&self) -> Option<&StatusResponse> {
-        self.status.as_ref().and_then(|status| status.as_ref().ok())
-    }
-
-    /// Returns its first failed response.
-    pub fn first_failure(&self) -> Option<&MemberFailure> {
-        let status = self.status.as_ref().and_then(|answer| answer.as_ref().err());
-        let reads = [&self.serializable, &self.linearizable];
-        status.or_else(|| reads.into_iter().find_map(|answer| answer.as_ref().and_then(|result| result.as_ref().err())))
-    }
-
-    /// Returns the size of its database and its quota. The given quota is used if the server does not report one, as
-    /// before 3.6.
-    pub fn size_and_quota(&self, quota: Option<i64>) -> Option<(i64, i64)> {
-        self.known_status().and_then(|status| Some((status.db_size, status.db_quota.or(quota)?)))
-    }
-
-    pub fn etcd_version(&self) -> Option<Version> {
-        self.known_status().and_then(|status| Version::parse(&status.version))
-    }
-
-    /// Returns whether it serves all requests of its role: linearizable reads for a voter, serializable reads for a
-    /// learner.
-    pub fn is_serving(&self) -> bool {
-        let is_ok = |answer: &Option<MemberResponse<()>>| matches!(answer, Some(Ok(())));
-        let reads = if self.member.is_learner { is_ok(&self.serializable) } else { is_ok(&self.linearizable) };
-        self.known_status().is_some_and(|status| status.leader.is_some()) && reads
-    }
-
-    fn assess_with_alarms(&self, alarms: &[Alarm]) -> MemberVerdict {
-        match self.status.as_ref() {
-            None => MemberVerdict::Unstarted,
-            Some(Err(failure)) => match failure.code {
-                codes::UNREACHABLE | codes::DNS => MemberVerdict::Down,
-                codes::FORWARD_FAILED => MemberVerdict::NotReached,
-                codes::TIMEOUT | codes::HANDSHAKE_TIMEOUT | codes::CONNECT_TIMEOUT => MemberVerdict::Unresponsive,
-                _ => MemberVerdict::Degraded,
-            },
-            Some(Ok(_)) if self.is_serving() && alarms.iter().all(|alarm| alarm.member_id != self.member.id) => {
-                MemberVerdict::Healthy
-            }
-            Some(Ok(_)) => MemberVerdict::Degraded,
-        }
-    }
-}
-
-/// The evidence that an unreachable member is running.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum PeerEvidence {
-    /// Nothing shows that it runs.
-    None,
-    /// It may run: the cluster has a quorum, and its links cannot be read.
-    Possible,
-    /// A member of the quorum has a link to it.
-    Linked,
-}
-
-/// The failure of a request to a member.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, ErrorInfo, serde::Serialize, serde::Deserialize)]
-#[error("{message}")]
-#[info(code = *code, sent = *sent)]
-#[help(help.clone())]
-pub struct MemberFailure {
-    #[serde(deserialize_with = "read_code")]
-    pub code: CodeWord,
-    /// The error with its causes, in one line.
-    pub message: String,
-    /// The advice for the user.
-    pub help: Option<String>,
-    /// The stage that the request reached: not sent, sent without a response, or answered.
-    pub sent: SendState,
-}
-
-/// With a plain reference, serde would borrow from the file.
-type CodeWord = &'static str;
-
-/// Codes are static. A recording has a few, which stay in memory.
-fn read_code<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<CodeWord, D::Error> {
-    <String as serde::Deserialize>::deserialize(deserializer).map(|code| &*code.leak())
-}
-
-/// The response of a member to one request.
-pub type MemberResponse<T> = Result<T, MemberFailure>;
-
-impl MemberFailure {
-    /// Builds a failure that is known without a request.
-    pub fn without_request(code: &'static str, message: &str) -> Self {
-        MemberFailure { code, message: message.to_owned(), help: None, sent: SendState::Never }
-    }
-
-    pub(crate) fn rejects_user(&self) -> bool {
-        matches!(self.code, codes::UNAUTHENTICATED | codes::PERMISSION_DENIED)
-    }
-}
-
-/// Shortens the message of a failure for the row of its member: without the member's endpoint, and the number of a
-/// system error.
-pub fn shorten_failure(member: &MemberView, message: &str) -> String {
-    let own = member.endpoint.as_ref().and_then(|endpoint| message.strip_prefix(&format!("{endpoint}: ")));
-    let cause = own.unwrap_or(message);
-
-    if let Some((before, rest)) = cause.split_once(" (os error ")
-        && let Some((_, after)) = rest.split_once(')')
-    {
-        return format!("{before}{after}");
-    }
-    cause.to_owned()
-}
-
-impl From<Error> for MemberFailure {
-    fn from(error: Error) -> Self {
-        let sent = error.send_state().unwrap_or(SendState::Answered);
-        MemberFailure { code: error.code(), message: error.to_single_line(), help: error.help(), sent }
-    }
-}
-
-etcdsh_base::choice! {
-    /// The role of a member.
-    pub enum MemberRole {
-        /// The member is the leader.
-        Leader = "leader",
-        /// The member is a voter other than the leader.
-        Follower = "follower",
-        /// The member is a learner.
-        Learner = "learner",
-        /// The member has never started.
-        Unstarted = "unstarted",
-        /// The member's role is unknown.
-        Unknown = "unknown",
-    }
-}
-
-etcdsh_base::choice! {
-    /// The health of a member.
-    pub enum MemberVerdict {
-        /// The member serves all requests of its role, knows its leader, and has no alarm.
-        Healthy = "healthy",
-        /// The member responds, but fails requests, has no leader, or has an alarm.
-        Degraded = "degraded",
-        /// The member is running, but does not respond in time.
-        Unresponsive = "unresponsive",
-        /// Nothing is listening at the member's endpoint.
-        Down = "down",
-        /// The member is in the member list, but has never started.
-        Unstarted = "unstarted",
-        /// The member is not reachable from this host, but nothing shows that it has failed.
-        NotReached = "not_reached",
-    }
-}
 
 /// The observed state of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -251,18 +71,16 @@ impl ClusterView {
     pub fn unconfirmed(cluster_id: ClusterId, mut members: Vec<MemberView>) -> Self {
         members.sort_by(|a, b| a.member.compare_by_name(&b.member));
         let alarms = collect_alarms(&members);
-        let hosting = HostAccess::None;
-        let inputs = PlanInputs::default();
         ClusterView {
             cluster_id,
             confirmed: false,
             members,
             alarms,
-            hosting,
+            hosting: HostAccess::None,
             replaced_endpoints: Vec::new(),
             diagnosis: None,
             diagnosis_failure: None,
-            inputs,
+            inputs: PlanInputs::default(),
         }
     }
 
@@ -324,21 +142,19 @@ impl ClusterView {
     /// They may be starting, or have lost their leader. Members that hang are excluded, because the observation already
     /// waited for them.
     pub fn list_starting(&self) -> Vec<String> {
-        let has_process = |member: &MemberView| {
-            self.hosting
-                .find_host(&member.member.name)
-                .is_some_and(|host| host.view.process == HostProcessState::Running)
-        };
-        let is_running = |member: &MemberView| {
-            member.known_status().is_some()
-                || (has_process(member) && self.assess_member(member) != MemberVerdict::Unresponsive)
-        };
-        let is_starting = |member: &&MemberView| !member.is_serving() && is_running(member);
-
+        let is_starting = |member: &&MemberView| !member.is_serving() && self.runs_without_hanging(member);
         if self.voters().filter(|member| member.is_serving() || is_starting(member)).count() < self.quorum_size() {
             return Vec::new();
         }
         self.members.iter().filter(is_starting).map(|member| member.member.display_name()).collect()
+    }
+
+    fn runs_without_hanging(&self, member: &MemberView) -> bool {
+        if member.known_status().is_some() {
+            return true;
+        }
+        self.process_state(&member.member.name) == Some(HostProcessState::Running)
+            && self.assess_member(member) != MemberVerdict::Unresponsive
     }
 
     /// Returns the number of further voters that may fail; none without a quorum.
@@ -435,11 +251,10 @@ impl ClusterView {
     /// Returns the newest revision that all voters with a leader have. If none has a leader, all responding voters
     /// count.
     pub fn common_revision(&self) -> Option<Revision> {
-        let find_lowest = |needs_leader: bool| {
-            let known = self.voters().filter_map(MemberView::known_status);
-            known.filter(|status| !needs_leader || status.leader.is_some()).map(|status| status.revision).min()
-        };
-        find_lowest(true).or_else(|| find_lowest(false)).filter(|revision| revision.0 > 0)
+        let statuses = || self.voters().filter_map(MemberView::known_status);
+        let with_leader = statuses().filter(|status| status.leader.is_some()).map(|status| status.revision).min();
+        let lowest = with_leader.or_else(|| statuses().map(|status| status.revision).min());
+        lowest.filter(|revision| revision.0 > 0)
     }
 
     /// Returns the oldest known version of a member.
@@ -494,28 +309,7 @@ impl ClusterView {
         let is_waiting = |member: &&MemberView| !member.member.has_started() && (learner || !member.member.is_learner);
         self.members.iter().filter(is_waiting).find(|member| same_urls(&member.member.peer_urls, peer_urls))
     }
-}
 
-/// Returns whether two lists have the same URLs, in any order.
-pub fn same_urls(a: &[String], b: &[String]) -> bool {
-    let sort_urls = |urls: &[String]| {
-        let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
-        urls.sort();
-        urls
-    };
-    sort_urls(a) == sort_urls(b)
-}
-
-/// Returns the quorum for a number of voters.
-pub fn quorum_of(voters: usize) -> usize {
-    voters / 2 + 1
-}
-
-pub fn to_i64(number: usize) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
-}
-
-impl ClusterView {
     /// Returns the status of each member that reported one.
     pub fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
         self.members.iter().filter_map(MemberView::known_status)
@@ -561,130 +355,21 @@ impl ClusterView {
     }
 }
 
-/// The parts from which actions make their predictions.
-impl ClusterView {
-    pub fn get_mut(&mut self, id: MemberId) -> Option<&mut MemberView> {
-        self.members.iter_mut().find(|member| member.member.id == id)
-    }
-
-    pub fn statuses_mut(&mut self) -> impl Iterator<Item = &mut StatusResponse> {
-        self.members.iter_mut().filter_map(|member| member.status.as_mut()?.as_mut().ok())
-    }
-
-    pub fn hosts_mut(&mut self) -> impl Iterator<Item = &mut HostView> {
-        let hosts = if let HostAccess::Drivers(hosts) = &mut self.hosting { hosts.as_mut_slice() } else { &mut [] };
-        hosts.iter_mut().map(|host| &mut host.view)
-    }
-
-    /// Returns the cluster after all responding members have caught up.
-    #[must_use]
-    pub fn predict_caught_up(&self) -> ClusterView {
-        let mut next = self.clone();
-        let newest = self.statuses().map(|status| status.raft_index).max();
-        for status in next.statuses_mut() {
-            status.raft_applied_index = newest.unwrap_or_default();
-        }
-        next
-    }
-
-    /// Returns the cluster while a member is down.
-    #[must_use]
-    pub fn predict_without(&self, id: MemberId) -> ClusterView {
-        let mut next = self.clone();
-        if let Some(member) = next.get_mut(id) {
-            let gone = MemberFailure::without_request(codes::UNREACHABLE, "the member is stopped");
-            member.serializable = Some(Err(gone.clone()));
-            member.linearizable = Some(Err(gone.clone()));
-            member.status = Some(Err(gone));
-            member.evidence = PeerEvidence::None;
-        }
-        next.replace_leader(id);
-        next
-    }
-
-    /// Marks a member as serving, with the status of the leader.
-    pub fn mark_serving(&mut self, id: MemberId) {
-        if let Some(leader) = self.leader().and_then(MemberView::known_status).cloned()
-            && let Some(member) = self.get_mut(id)
-        {
-            member.status = Some(Ok(StatusResponse { member_id: id, is_learner: member.member.is_learner, ..leader }));
-            member.serializable = Some(Ok(()));
-            member.linearizable = if member.member.is_learner { None } else { Some(Ok(())) };
-        }
-    }
-
-    /// Replaces a leader that is down. The remaining voters elect another one if they have a quorum, but which one is
-    /// unknown.
-    pub fn replace_leader(&mut self, id: MemberId) {
-        let next =
-            self.voters().find(|member| member.member.id != id && member.is_serving()).map(|member| member.member.id);
-        for status in self.statuses_mut().filter(|status| status.leader == Some(id)) {
-            status.leader = next;
-        }
-    }
+/// Returns whether two lists have the same URLs, in any order.
+pub fn same_urls(a: &[String], b: &[String]) -> bool {
+    let sort_urls = |urls: &[String]| {
+        let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
+        urls.sort();
+        urls
+    };
+    sort_urls(a) == sort_urls(b)
 }
 
-/// The access to the members' hosts.
-#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum HostAccess {
-    #[default]
-    None,
-    /// The caller's closure. The state of the hosts is unknown.
-    Closure,
-    /// The drivers in the profile, for some or all members.
-    Drivers(Vec<HostObservation>),
+/// Returns the quorum for a number of voters.
+pub fn quorum_of(voters: usize) -> usize {
+    voters / 2 + 1
 }
 
-/// The observed state of a member's host.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct HostObservation {
-    /// The process and its data.
-    pub view: HostView,
-    /// The member's peer URLs, if the host knows them.
-    pub peer_urls: Option<Vec<String>>,
-    /// The description of the host, for messages.
-    pub about: String,
-    /// True if the host cannot pass start settings, so that a new member gets a join WAL.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub joins_by_wal: bool,
-    /// True if the host responds, but lacks the unit, the manifest or the program of etcd.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_etcd: bool,
-}
-
-impl HostObservation {
-    pub fn has_peer_urls(&self, member: &Member) -> bool {
-        self.peer_urls.as_ref().is_some_and(|urls| same_urls(urls, &member.peer_urls))
-    }
-}
-
-impl HostAccess {
-    /// Returns the observed host of a member.
-    pub fn find_host(&self, name: &str) -> Option<&HostObservation> {
-        match self {
-            HostAccess::Drivers(hosts) => hosts.iter().find(|host| host.view.name == name),
-            HostAccess::None | HostAccess::Closure => None,
-        }
-    }
-
-    /// Returns whether the state of a member's process is known, if a driver reports it.
-    pub fn knows_process(&self, name: &str) -> bool {
-        self.find_host(name).is_none_or(|host| host.view.process != HostProcessState::Unknown)
-    }
-
-    pub fn joins_by_wal(&self, name: &str) -> bool {
-        self.find_host(name).is_some_and(|host| host.joins_by_wal)
-    }
-
-    /// Returns whether a host can only start a member with its WAL, and is not seen to have that.
-    pub fn lacks_join_wal(&self, name: &str, id: MemberId) -> bool {
-        let is_own = |data: &DataOwner| matches!(data, DataOwner::Member { member, .. } if *member == id);
-        self.find_host(name).is_some_and(|host| host.joins_by_wal && !is_own(&host.view.data))
-    }
-
-    /// Returns whether a member can be started and stopped.
-    pub fn can_control(&self, name: &str) -> bool {
-        *self == HostAccess::Closure || self.find_host(name).is_some()
-    }
+pub fn to_i64(number: usize) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -3,6 +3,7 @@
 
 mod backups;
 mod certificates;
+mod disk_speed;
 mod load;
 mod lost_data;
 mod members;
@@ -151,7 +152,7 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         add("peer ports", format!("peer ports were not checked for {missing}"), remedy);
     }
 
-    let quiet: Vec<_> = responding.iter().filter(|(_, known)| storage::has_too_few_writes(facts, known)).collect();
+    let quiet: Vec<_> = responding.iter().filter(|(_, known)| disk_speed::has_too_few_writes(facts, known)).collect();
     if !quiet.is_empty() {
         let names = quiet.iter().map(|(member, _)| member.member.display_name()).join(", ");
         let message =

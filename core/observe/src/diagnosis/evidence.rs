@@ -165,7 +165,7 @@ pub fn weigh_links(view: &mut ClusterView, links: Option<&[MemberId]>) {
 async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<MemberId>> {
     let leader = view.leader().map(|leader| leader.member.id);
     let witness = list_witnesses(view).min_by_key(|member| Some(member.member.id) != leader)?;
-    let node = super::facts::metrics_node(cluster, witness)?;
+    let node = super::facts::metrics_source::metrics_node(cluster, witness)?;
     let read = async || {
         let deadline = cluster.quick_deadline(LINKS_TIMEOUT);
         Some(MemberMetrics::parse(&node.read_http_page("/metrics", deadline).await.ok()?.text))

@@ -170,17 +170,14 @@ pub fn new_finding(
 
 impl<Code> Finding<Code> {
     pub fn new(severity: Severity, code: Code, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let message = message.into();
-        let remedy = remedy.into();
-        let evidence = Record::new();
         Finding {
             severity,
             code,
             member: None,
             position: String::new(),
-            message,
-            remedy,
-            evidence,
+            message: message.into(),
+            remedy: remedy.into(),
+            evidence: Record::new(),
             source: None,
             member_id: None,
             refusal: None,
@@ -209,6 +206,13 @@ impl<Code> Finding<Code> {
 }
 
 impl ClusterFinding {
+    /// Returns true if another finding reports the same problem for a member, possibly with other figures.
+    fn is_like(&self, other: &ClusterFinding) -> bool {
+        (other.code, other.severity, &other.remedy) == (self.code, self.severity, &self.remedy)
+            && other.member.is_some()
+            && other.evidence.get("state") == self.evidence.get("state")
+    }
+
     fn into_row(self) -> DoctorRow {
         DoctorRow {
             severity: self.severity,
@@ -226,20 +230,16 @@ impl ClusterFinding {
 pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRow> {
     let mut merged: Vec<ClusterFinding> = Vec::new();
     for finding in &findings {
-        let is_same = |other: &&ClusterFinding| {
-            (other.code, other.severity, &other.remedy) == (finding.code, finding.severity, &finding.remedy)
-                && other.member.is_some()
-                && other.evidence.get("state") == finding.evidence.get("state")
-        };
-        let alike: Vec<&ClusterFinding> = findings.iter().filter(is_same).collect();
+        let alike: Vec<&ClusterFinding> = findings.iter().filter(|other| finding.is_like(other)).collect();
 
         // The version of a member that is down is not known.
-        let is_shared = alike.len() >= members
-            || [FindingCode::VERSION_FAULTY, FindingCode::VERSION_UNSUPPORTED].contains(&finding.code)
-                && alike.iter().all(|other| other.message == finding.message);
+        let is_same_version = [FindingCode::VERSION_FAULTY, FindingCode::VERSION_UNSUPPORTED].contains(&finding.code)
+            && alike.iter().all(|other| other.message == finding.message);
+        let is_shared = alike.len() >= members || is_same_version;
         if finding.member.is_none() || members < 2 || alike.len() < 2 || !is_shared {
             merged.push(finding.clone());
         } else if alike.first().is_some_and(|first| std::ptr::eq(*first, finding)) {
+            // The first finding of a group stands for all of it.
             merged.push(merge_findings(finding, &alike, members));
         }
     }
@@ -253,9 +253,11 @@ pub fn build_rows(findings: Vec<ClusterFinding>, members: usize) -> Vec<DoctorRo
 fn shorten_repeated_recovery(findings: &mut [ClusterFinding]) {
     let mut described: Vec<(String, FindingCode)> = Vec::new();
     for finding in findings.iter_mut().filter(|finding| finding.remedy.contains("`cluster recover")) {
-        if let Some((_, code)) = described.iter().find(|(remedy, code)| {
-            *remedy == finding.remedy || *code == FindingCode::NO_QUORUM && finding.remedy == RECOVER_ADVICE
-        }) {
+        let is_general = finding.remedy == RECOVER_ADVICE;
+        let earlier = described
+            .iter()
+            .find(|(remedy, code)| *remedy == finding.remedy || (is_general && *code == FindingCode::NO_QUORUM));
+        if let Some((_, code)) = earlier {
             finding.remedy = format!("see {code} above for `cluster recover`");
         } else if finding.member.is_none() {
             described.push((finding.remedy.clone(), finding.code));
@@ -298,8 +300,10 @@ pub fn add_conditions(view: &ClusterView, remedy: &str) -> String {
     completed
 }
 
+/// Returns the first precondition of a command that the cluster does not meet.
 fn find_condition(view: &ClusterView, command: &str) -> Option<&'static str> {
     let is_command = |names: &[&str]| names.iter().any(|name| command.starts_with(name));
+    // The voters that the command does not name.
     let list_others =
         || view.voters().filter(|member| !command.split(' ').any(|word| word == member.member.command_name()));
     let is_full =

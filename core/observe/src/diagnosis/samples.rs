@@ -51,9 +51,12 @@ pub struct SampledMember {
 
 impl SampledMember {
     /// Returns the stored durations, if the member still runs the same process.
-    pub(crate) fn histogram_of(&self, metrics: &MemberMetrics, is_fsync: bool) -> Option<LatencyHistogram> {
+    pub(crate) fn histogram_of(&self, metrics: &MemberMetrics, file: WrittenFile) -> Option<LatencyHistogram> {
         let is_same = self.started.is_some() && self.started == metrics.value("process_start_time_seconds");
-        let buckets = if is_fsync { &self.fsync } else { &self.commit };
+        let buckets = match file {
+            WrittenFile::Wal => &self.fsync,
+            WrittenFile::Database => &self.commit,
+        };
         if !is_same || buckets.is_empty() {
             return None;
         }
@@ -68,7 +71,30 @@ impl SampledMember {
 /// The name of the histogram of writes to the WAL.
 pub(crate) const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 /// The name of the histogram of writes to the database.
-pub(crate) const COMMIT: &str = "etcd_disk_backend_commit_duration_seconds";
+const COMMIT: &str = "etcd_disk_backend_commit_duration_seconds";
+
+/// A file for which etcd measures the duration of writes.
+#[derive(Clone, Copy)]
+pub(crate) enum WrittenFile {
+    Wal,
+    Database,
+}
+
+impl WrittenFile {
+    pub(crate) fn histogram_name(self) -> &'static str {
+        match self {
+            WrittenFile::Wal => FSYNC,
+            WrittenFile::Database => COMMIT,
+        }
+    }
+}
+
+/// The values that only grow during the life of a cluster.
+pub(crate) struct ClusterCounters {
+    pub(crate) time: i64,
+    pub(crate) revision: i64,
+    pub(crate) term: i64,
+}
 
 fn locate_samples_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
     LineFile::new(dirs, &format!("{cluster}.visits.jsonl"))
@@ -76,8 +102,8 @@ fn locate_samples_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
 
 /// Reads the samples of earlier runs, the oldest first. Samples from before the cluster was recreated with the same ID
 /// are skipped, as are those with a time in the future.
-pub(crate) fn read_doctor_samples(dirs: &CallerDirs, cluster: ClusterId, now: (i64, i64, i64)) -> Vec<DoctorSample> {
-    let (time, revision, term) = now;
+pub(crate) fn read_doctor_samples(dirs: &CallerDirs, cluster: ClusterId, now: ClusterCounters) -> Vec<DoctorSample> {
+    let ClusterCounters { time, revision, term } = now;
     let is_earlier = |sample: &DoctorSample| {
         sample.form <= SAMPLE_FORMAT && sample.time < time && sample.revision <= revision && sample.term <= term
     };

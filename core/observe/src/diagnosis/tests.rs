@@ -365,8 +365,8 @@ fn every_code_is_documented() {
 fn samples_of_10ea7a7_are_read() {
     let mut dirs = etcdsh_base::caller_dirs::CallerDirs::from_env("/".into(), |_| None);
     dirs.state = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/stored/10ea7a7/state").into();
-    let earlier_runs =
-        super::samples::read_doctor_samples(&dirs, "a8851d0ee819d26f".parse().unwrap(), (i64::MAX, 3, 2));
+    let now = super::samples::ClusterCounters { time: i64::MAX, revision: 3, term: 2 };
+    let earlier_runs = super::samples::read_doctor_samples(&dirs, "a8851d0ee819d26f".parse().unwrap(), now);
     let member = &earlier_runs[0].members["299c956c570afa7"];
     assert_eq!((earlier_runs[0].members.len(), member.db_in_use, member.fsync[0]), (3, 16384, (0.001, 6.0)));
 }

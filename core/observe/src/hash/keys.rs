@@ -57,20 +57,28 @@ pub async fn compare_keys(
     revision: Option<Revision>,
     report: HashReport,
 ) -> Result<HashReport> {
-    let responding = view
-        .voters()
-        .filter_map(|voter| Some((voter.member.display_name(), voter.endpoint.as_ref()?, voter.known_status()?)));
-    let responding: Vec<_> = responding.collect();
-    let common = responding.iter().map(|(.., status)| status.revision).min();
+    let mut responding = Vec::new();
+    let mut revisions = Vec::new();
+    for voter in view.voters() {
+        if let Some(endpoint) = &voter.endpoint
+            && let Some(status) = voter.known_status()
+        {
+            responding.push((voter.member.display_name(), endpoint));
+            revisions.push(status.revision);
+        }
+    }
+
+    let common = revisions.into_iter().min();
     let revision = if responding.len() > 1 { revision.or(common) } else { None };
     let Some(revision) = revision else {
         let reason = format!("{}; no keys were compared, because fewer than two voters respond", report.reason);
         return Ok(HashReport { reason, ..report });
     };
 
+    // Each read feeds a cursor through a channel for one page, so no member gets far ahead of the comparison.
     let mut reads = Vec::new();
     let mut cursors = Vec::new();
-    for (member, endpoint, _) in responding {
+    for (member, endpoint) in responding {
         let node = cluster.node(endpoint)?;
         let (sender, pages) = channel(1);
         cursors.push(KeyCursor { member: member.clone(), pages, page: Vec::new().into_iter().peekable() });
@@ -84,6 +92,7 @@ pub async fn compare_keys(
     let compared = try_join(try_join_all(reads), async { Ok(merge_keys(&mut cursors).await) });
     let (_, keys) = await_response(ctx, "all keys are compared", "each member sends all its keys", compared).await?;
 
+    // Each key that differs has one row for each member.
     let count = keys.len() / cursors.len();
     Ok(HashReport {
         verdict: if count > 0 { DataConsistency::Divergent } else { report.verdict },
@@ -199,8 +208,12 @@ pub async fn compare_data(
     let hashes: BTreeSet<_> = rows().map(|row| if row.comparable { row.hash } else { None }).collect();
     let is_cached = cached.contains(&true) && report.revision == newest;
     let is_unproven = report.verdict == DataConsistency::NotComparable && (hashes.len() > 1 || hashes.contains(&None));
-    let needs_keys = is_cached || is_unproven && fallback == KeyFallback::IfUnproven;
-    if !needs_keys || !are_asked || voters().count() < 2 || rows().any(|row| row.lacks_revision) {
+    let needs_keys = match fallback {
+        KeyFallback::IfCached => is_cached,
+        KeyFallback::IfUnproven => is_cached || is_unproven,
+    };
+    let can_use_keys = are_asked && voters().count() >= 2 && !rows().any(|row| row.lacks_revision);
+    if !needs_keys || !can_use_keys {
         return Ok(report);
     }
     Ok(Box::pin(decide_by_keys(ctx, cluster, view, report, hasher)).await)
@@ -265,19 +278,8 @@ async fn decide_by_keys(
     let undecided = HashReport { verdict: DataConsistency::NotComparable, reason, ..report.clone() };
 
     match compare_keys_in_turn(ctx, cluster, view, undecided, hasher).await {
-        Ok(by_keys) if by_keys.verdict == DataConsistency::Divergent => {
-            let voters = view.voters().filter(|voter| voter.known_status().is_some());
-            let names: Vec<_> = voters.map(|voter| voter.member.display_name()).collect();
-            let (majority, minority): (Vec<_>, Vec<_>) = names.iter().cloned().partition(|one| {
-                names.iter().filter(|other| by_keys.has_same_keys(one, other) == Some(true)).count()
-                    >= view.quorum_size()
-            });
-            if majority.is_empty() {
-                return HashReport { minority: Vec::new(), ..by_keys };
-            }
-            let difference = describe_difference(&majority.join(", "), &minority.join(", "), true);
-            HashReport { minority, reason: format!("{difference}; {}", by_keys.reason), ..by_keys }
-        }
+        Ok(by_keys) if by_keys.verdict == DataConsistency::Divergent => add_minority(view, by_keys),
+        // Neither equal keys nor a failed read refute different hashes.
         _ if report.verdict == DataConsistency::Divergent => report,
         Ok(by_keys) => {
             let reason = format!("{}; the current keys and values are equal", report.reason);
@@ -295,6 +297,21 @@ async fn decide_by_keys(
             HashReport { verdict: DataConsistency::NotComparable, reason, members, ..report }
         }
     }
+}
+
+/// Names the voters whose keys differ from those of a majority, if there is one.
+fn add_minority(view: &ClusterView, by_keys: HashReport) -> HashReport {
+    let voters = view.voters().filter(|voter| voter.known_status().is_some());
+    let names: Vec<_> = voters.map(|voter| voter.member.display_name()).collect();
+    let (majority, minority): (Vec<_>, Vec<_>) = names.iter().cloned().partition(|one| {
+        names.iter().filter(|other| by_keys.has_same_keys(one, other) == Some(true)).count() >= view.quorum_size()
+    });
+    if majority.is_empty() {
+        return HashReport { minority: Vec::new(), ..by_keys };
+    }
+
+    let difference = describe_difference(&majority.join(", "), &minority.join(", "), true);
+    HashReport { minority, reason: format!("{difference}; {}", by_keys.reason), ..by_keys }
 }
 
 impl HashReport {

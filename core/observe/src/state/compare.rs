@@ -140,7 +140,8 @@ impl DataProber<'_> {
             let Some(path) = self.find_database(one_at) else { continue };
             for &(other_at, other, other_facts) in &all {
                 let is_disk = self.find_database(other_at).is_some();
-                if is_disk && other_at <= one_at || probes.is_same(&one.name, &other.name).is_some() {
+                let is_pair_visited = is_disk && other_at <= one_at;
+                if is_pair_visited || probes.is_same(&one.name, &other.name).is_some() {
                     continue;
                 }
 
@@ -151,11 +152,10 @@ impl DataProber<'_> {
                 let mut is_same = twins.find_map(|twin| probes.is_same(&one.name, &twin.name));
                 // A hash at the lower revision would not show that. The logs of two quorums are known to differ, and
                 // are compared later.
-                if is_disk
-                    && !(one.has_own_quorum || other.has_own_quorum)
-                    && (facts.has_more_from_fewer_entries(other_facts)
-                        || other_facts.has_more_from_fewer_entries(facts))
-                {
+                let has_own_quorum = one.has_own_quorum || other.has_own_quorum;
+                let has_more_from_fewer =
+                    facts.has_more_from_fewer_entries(other_facts) || other_facts.has_more_from_fewer_entries(facts);
+                if is_disk && !has_own_quorum && has_more_from_fewer {
                     is_same = Some(false);
                 }
 
@@ -185,14 +185,16 @@ impl DataProber<'_> {
         }
         let view = member.view.as_ref()?;
         if self.hasher.may_ask(self.ctx.require_cluster().ok()?, &evidence.view, view).await {
-            return self.compare_with_hash(own, view).await;
+            let (path, facts) = own;
+            return self.compare_with_hash(path, facts, view).await;
         }
 
         let snapshot = self.hasher.load_snapshot(self.ctx, view).await.ok()?;
         compare_files(self.ctx, [own, (&snapshot.path, snapshot.facts.as_ref().ok()?)]).await
     }
 
-    async fn compare_with_hash(&self, (path, facts): (&Path, &DatabaseFacts), member: &MemberView) -> Option<bool> {
+    /// Compares a database with a serving member, at the newest revision that both have.
+    async fn compare_with_hash(&self, path: &Path, facts: &DatabaseFacts, member: &MemberView) -> Option<bool> {
         let revision = facts.revision.min(member.known_status()?.revision);
         let cluster = self.ctx.require_cluster().ok()?;
         let node = cluster.node(member.endpoint.as_ref()?).ok()?;
@@ -232,7 +234,8 @@ impl DataProber<'_> {
                 let older = keys.len();
                 let lacking = count_lacking_keys(self.ctx, path, keys).await.unwrap_or(0);
                 // A single one among others may be a changed name.
-                if lacking > 1 || lacking == 1 && older == 1 {
+                let lacks_only_key = lacking == 1 && older == 1;
+                if lacking > 1 || lacks_only_key {
                     probes.lacking_keys.insert(member.name.clone());
                 }
             }
@@ -243,21 +246,10 @@ impl DataProber<'_> {
         let cluster = self.ctx.require_cluster().ok()?;
         if !self.hasher.may_ask(cluster, view, member).await {
             let snapshot = self.hasher.load_snapshot(self.ctx, member).await.ok()?;
-            let sample = |image: &BoltFile| {
-                let mut keys = BTreeMap::new();
-                for_each_row(image, None, |_, row, pair| {
-                    if row.is_tombstone {
-                        keys.remove(pair.key);
-                    } else if keys.len() < usize::from(SAMPLED_KEYS) {
-                        keys.insert(pair.key.to_vec(), pair.created);
-                    }
-                    true
-                })?;
-                Ok(keys.into_iter().map(|(key, created)| (created, key)).collect())
-            };
-            return read_file(self.ctx, "file", &snapshot.path, sample).await.ok();
+            return sample_file_keys(self.ctx, &snapshot.path).await.ok();
         }
 
+        // A range from a zero byte to a zero byte means all keys.
         let query = RangeQuery {
             key: vec![0],
             end: vec![0],
@@ -290,7 +282,7 @@ impl DataProber<'_> {
                     && let Some(path) = other_files.database.as_deref()
                     && let Some(wal) = files.wal.as_deref()
                 {
-                    let found = match has_unlogged_put(self.ctx, path, (wal, copy)).await {
+                    let found = match has_unlogged_put(self.ctx, path, wal, copy).await {
                         Ok(false) => continue,
                         Ok(true) => Ok(()),
                         Err(error) => Err(error.to_single_line()),
@@ -305,6 +297,23 @@ impl DataProber<'_> {
 
 /// Keys, each after the revision that has created it.
 type CreatedKeys = BTreeSet<(i64, Vec<u8>)>;
+
+/// Reads a limited number of the keys that exist in a database.
+async fn sample_file_keys(ctx: &CallContext<'_>, path: &Path) -> Result<CreatedKeys> {
+    let sample = |image: &BoltFile| {
+        let mut keys = BTreeMap::new();
+        for_each_row(image, None, |_, row, pair| {
+            if row.is_tombstone {
+                keys.remove(pair.key);
+            } else if keys.len() < usize::from(SAMPLED_KEYS) {
+                keys.insert(pair.key.to_vec(), pair.created);
+            }
+            true
+        })?;
+        Ok(keys.into_iter().map(|(key, created)| (created, key)).collect())
+    };
+    read_file(ctx, "file", path, sample).await
+}
 
 async fn count_lacking_keys(ctx: &CallContext<'_>, path: &Path, mut lacking: CreatedKeys) -> Result<usize> {
     let revisions: BTreeSet<_> = lacking.iter().map(|(created, _)| *created).collect();

@@ -156,6 +156,7 @@ async fn gather_once(
         Box::pin(reader.read(view, &hosts, profile)).await
     };
 
+    // The first choice is a guess from the owners of the disks. Their contents may then point to another cluster.
     let preferred = ctx.require_cluster()?.profile().cluster_id;
     let lineage =
         read_lineage(ctx.caller_dirs(), hosts.iter().filter_map(find_owner).map(|owner| owner.cluster).collect());
@@ -206,7 +207,8 @@ async fn observe_after_election(ctx: &CallContext<'_>, hosts: &[HostObservation]
     if error.code() == codes::UNAUTHENTICATED && may_serve {
         return Err(error);
     }
-    let may_hide_quorum = may_serve && !is_no_response(&error) || error.code() == codes::GRPC_PROXY;
+    let may_be_rejected = may_serve && !is_no_response(&error);
+    let may_hide_quorum = may_be_rejected || error.code() == codes::GRPC_PROXY;
     if may_hide_quorum && let Some(cause) = find_endpoint_error(cluster, may_serve).await {
         return Err(cause);
     }
@@ -219,11 +221,18 @@ async fn observe_after_election(ctx: &CallContext<'_>, hosts: &[HostObservation]
 /// hides the quorum that a recovery brings back. The error of all endpoints together has only one of their codes.
 async fn find_endpoint_error(cluster: &Cluster, may_serve: bool) -> Option<Error> {
     let answers = ask_endpoints(cluster, std::iter::empty()).await;
-    let is_no_voter =
-        |code| code == codes::GRPC_PROXY || may_serve && [codes::NOT_ETCD, codes::NOT_FOR_LEARNERS].contains(&code);
+    let is_no_voter = |code: &str| match code {
+        codes::GRPC_PROXY => true,
+        codes::NOT_ETCD | codes::NOT_FOR_LEARNERS => may_serve,
+        _ => false,
+    };
     let has_no_voter = answers.iter().all(|(_, answer)| answer.as_ref().is_err_and(|error| is_no_voter(error.code())));
+
     let mut errors = answers.into_iter().filter_map(|(_, answer)| answer.err());
-    errors.find(|error| has_no_voter || may_serve && is_tls_failure(error.code()))
+    if has_no_voter {
+        return errors.next();
+    }
+    errors.find(|error| may_serve && is_tls_failure(error.code()))
 }
 
 /// Asks each endpoint of the profile for its cluster, except those of some members.
@@ -245,9 +254,11 @@ pub async fn ask_endpoints(
 pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result<GatheredEvidence> {
     let profile = ctx.require_cluster()?.profile();
     let drivers = MemberDriver::list_in_profile(profile, ctx.caller_dirs()).unwrap_or_default();
-    let is_replaced =
-        || read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id).is_some();
-    let is_suspect = has_few_hosts(view, drivers.len()) || !drivers.is_empty() && is_replaced();
+    let is_replaced = || {
+        !drivers.is_empty()
+            && read_lineage(ctx.caller_dirs(), vec![view.cluster_id]).find_successor(view.cluster_id).is_some()
+    };
+    let is_suspect = has_few_hosts(view, drivers.len()) || is_replaced();
     let all_serve = view.members.iter().all(|member| member.is_serving() || view.is_not_reached(member));
 
     let host_limit = profile.limits.for_request().max(profile.limits.at_least(QUICK_TIME));
@@ -276,29 +287,31 @@ pub async fn gather_quickly(ctx: &CallContext<'_>, view: &ClusterView) -> Result
         }
     }
 
-    // A disk or a port that takes all of its own time must leave some for the rest.
-    let limit = profile.limits.at_least(QUICK_COPY_TIME) * 3 / 2;
-    let read = async |hosts: &[HostObservation]| {
-        let reader = FactReader {
-            ctx,
-            depth: EvidenceDepth::Quick,
-            source: None,
-            hasher: MemberHasher::new(NeededMember::Skip),
-        };
-        let read = Box::pin(reader.read(view.clone(), hosts, read_profile_facts(ctx, view.cluster_id)?));
-        tokio::time::timeout(limit, read).await.map_err(|_| DiagnosisTimedOut { limit: limit.into() })?
-    };
-
-    let gathered = match read(&hosts).await {
+    let gathered = match read_quickly(ctx, view, &hosts).await {
         // Without any evidence, such a cluster would pass the check.
         Err(error) if is_suspect => {
             let unknown: Vec<_> =
                 drivers.iter().map(|driver| describe_unknown_host(driver, error.to_single_line())).collect();
-            read(&unknown).await
+            read_quickly(ctx, view, &unknown).await
         }
         gathered => gathered,
     };
     Ok(GatheredEvidence { late_hosts, ..gathered? })
+}
+
+/// Reads the facts for a check, within a time limit.
+async fn read_quickly(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    hosts: &[HostObservation],
+) -> Result<GatheredEvidence> {
+    // A disk or a port that takes all of its own time must leave some for the rest.
+    let limit = ctx.require_cluster()?.profile().limits.at_least(QUICK_COPY_TIME) * 3 / 2;
+
+    let reader =
+        FactReader { ctx, depth: EvidenceDepth::Quick, source: None, hasher: MemberHasher::new(NeededMember::Skip) };
+    let read = Box::pin(reader.read(view.clone(), hosts, read_profile_facts(ctx, view.cluster_id)?));
+    tokio::time::timeout(limit, read).await.map_err(|_| DiagnosisTimedOut { limit: limit.into() })?
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -84,25 +84,8 @@ fn match_hosts(
         }
     }
 
-    for member in &mut members {
-        if let Some(Err(problem)) = facts.probes.lacking_put.get(&member.name) {
-            member.disk = Err(problem.clone());
-        }
-        if let Some(problem) = facts.probes.corrupt.get(&member.name)
-            && let Some(copy) = member.copy()
-        {
-            member.disk = Ok(Some(DataCopy::new(Err(problem.clone()), copy.log.clone())));
-        }
-    }
-
-    let mut comparisons = BTreeMap::new();
-    for (a, one) in members.iter().enumerate() {
-        for (b, other) in members.iter().enumerate().skip(a + 1) {
-            if let Some(is_same) = facts.probes.is_same(&one.name, &other.name) {
-                comparisons.insert((a, b), is_same);
-            }
-        }
-    }
+    add_disk_problems(facts, &mut members);
+    let comparisons = index_comparisons(facts, &members);
 
     view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts) };
     let mut evidence = ClusterEvidence {
@@ -116,6 +99,33 @@ fn match_hosts(
     };
     evidence.mark_own_quorums();
     evidence
+}
+
+/// Adds the problems that were found only when the members' data were compared.
+fn add_disk_problems(facts: &RecoveryFacts, members: &mut [MemberEvidence]) {
+    for member in members {
+        if let Some(Err(problem)) = facts.probes.lacking_put.get(&member.name) {
+            member.disk = Err(problem.clone());
+        }
+        if let Some(problem) = facts.probes.corrupt.get(&member.name)
+            && let Some(copy) = member.copy()
+        {
+            member.disk = Ok(Some(DataCopy::new(Err(problem.clone()), copy.log.clone())));
+        }
+    }
+}
+
+/// Returns whether each compared pair of members has the same data, by their positions, the lower one first.
+fn index_comparisons(facts: &RecoveryFacts, members: &[MemberEvidence]) -> BTreeMap<(usize, usize), bool> {
+    let mut comparisons = BTreeMap::new();
+    for (a, one) in members.iter().enumerate() {
+        for (b, other) in members.iter().enumerate().skip(a + 1) {
+            if let Some(is_same) = facts.probes.is_same(&one.name, &other.name) {
+                comparisons.insert((a, b), is_same);
+            }
+        }
+    }
+    comparisons
 }
 
 /// Returns the peer URLs of a host, if its member is listed with others. Settings with the listed ones show that the
@@ -252,7 +262,8 @@ fn rename_by_peer_urls(view: &mut ClusterView, hosts: &[HostObservation]) {
     for host in hosts.iter().filter(|host| find_member(&view.members, host).is_none()).collect::<Vec<_>>() {
         let has_data = |member: &Member| find_owner(host).is_some_and(|owner| owner.member == member.id);
         let has_own_host = |member: &Member| hosts.iter().any(|other| other.view.name == member.name);
-        let is_misnamed = |member: &Member| view.shares_name(member) || has_data(member) && !has_own_host(member);
+        let belongs_here = |member: &Member| has_data(member) && !has_own_host(member);
+        let is_misnamed = |member: &Member| view.shares_name(member) || belongs_here(member);
 
         let at =
             view.members.iter().position(|listed| host.has_peer_urls(&listed.member) && is_misnamed(&listed.member));

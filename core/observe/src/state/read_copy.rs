@@ -82,6 +82,7 @@ async fn read_own_database(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Re
     }
 }
 
+/// Reads the copy of a member's disk. Returns none if it has no data.
 pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result<Option<DataCopy>> {
     if files.database.is_none() && files.wal.is_none() {
         return Ok(None);
@@ -113,24 +114,35 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
     }
 
     // etcd also creates one in place of a missing database, before it learns that the WAL is not enough.
-    if (log.start > 0 || log.is_restored) && database.as_ref().is_ok_and(|facts| facts.is_unused && facts.applied == 0)
-    {
+    let is_log_partial = log.start > 0 || log.is_restored;
+    if is_log_partial && database.as_ref().is_ok_and(|facts| facts.is_unused && facts.applied == 0) {
         database = Err("the file is empty, and the WAL has only the later writes".to_owned());
     }
 
-    // The database and the WAL may be of different clusters. A member that has just joined does not have itself in its
-    // database yet.
-    let is_foreign = |database: &DatabaseFacts| {
-        let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
-        let mut known =
-            log.owner.iter().map(|owner| owner.member).chain(log.changes.iter().map(|(_, change)| change.member));
-        log.owner.is_some() && !log.changes.is_empty() && !database.members.is_empty() && !known.any(has_member)
-    };
-    if database.as_ref().is_ok_and(is_foreign) {
+    if database.as_ref().is_ok_and(|facts| is_of_other_cluster(facts, &log)) {
         database = Err("it belongs to another cluster than the WAL".to_owned());
     }
 
     let mut copy = DataCopy::new(database, log);
+    raise_commit_index(ctx, files, &mut copy).await?;
+    check_database_ahead_of_log(ctx, files, &mut copy).await?;
+    Ok(Some(copy))
+}
+
+/// Returns true if a database has none of the members that a WAL names. The owner alone would not tell: a member that
+/// has just joined does not have itself in its database yet.
+fn is_of_other_cluster(database: &DatabaseFacts, log: &RaftLog) -> bool {
+    let Some(owner) = &log.owner else { return false };
+    if log.changes.is_empty() || database.members.is_empty() {
+        return false;
+    }
+
+    let has_member = |id: MemberId| database.members.iter().any(|member| member.id == id);
+    !has_member(owner.member) && !log.changes.iter().any(|(_, change)| has_member(change.member))
+}
+
+/// Counts a lease change in the tail of the WAL as committed, if a database without a term has applied it.
+async fn raise_commit_index(ctx: &CallContext<'_>, files: &DiskCopy, copy: &mut DataCopy) -> Result<()> {
     if let Ok(facts) = &copy.database
         && let Some(path) = files.database.as_deref()
         && let Some(wal) = files.wal.clone()
@@ -142,7 +154,12 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
         let applied = read_file(ctx, "file", path, move |image| find_applied_lease_change(&wal, after, image)).await?;
         copy.log.commit = copy.log.commit.max(applied.unwrap_or(0));
     }
+    Ok(())
+}
 
+/// Checks that a database that is ahead of its WAL has the last writes of that WAL. Otherwise the database is marked as
+/// unusable, or the WAL as another history.
+async fn check_database_ahead_of_log(ctx: &CallContext<'_>, files: &DiskCopy, copy: &mut DataCopy) -> Result<()> {
     if let Ok(facts) = &copy.database
         && let Some(path) = files.database.as_deref()
         && let Some(wal) = files.wal.as_deref()
@@ -151,27 +168,28 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
         && let Some(first) = copy.log.list_writes().take(COMPARED_WRITES).last()
     {
         // A cluster that is restored or bootstrapped again counts its entries from 1, and may have the same IDs.
-        let (found, missing) = count_puts_in_database(ctx, path, (wal, first)).await?;
+        let PutCounts { found, missing } = count_puts_in_database(ctx, path, wal, first).await?;
         let log_alone = DataCopy::new(
             Err("it is ahead of the WAL, but lacks its writes; it may be a backup from before them".to_owned()),
             copy.log.clone(),
         );
         if found == 0 && missing > 0 && facts.compacted.is_none() {
-            copy = log_alone;
+            *copy = log_alone;
         } else if copy.log.is_restored && (found == 0 || missing > 0) {
             // A compaction may have removed them, so the operator decides.
             copy.later_log = Some(Box::new(DataCopy { is_other_history: true, ..log_alone }));
         }
     }
-    Ok(Some(copy))
+    Ok(())
+}
+
+struct PutCounts {
+    found: usize,
+    missing: usize,
 }
 
 /// Counts the puts of a WAL, from an entry on, that a database has and that it lacks.
-async fn count_puts_in_database(
-    ctx: &CallContext<'_>,
-    path: &Path,
-    (wal, first): (&Path, u64),
-) -> Result<(usize, usize)> {
+async fn count_puts_in_database(ctx: &CallContext<'_>, path: &Path, wal: &Path, first: u64) -> Result<PutCounts> {
     let wal = wal.to_owned();
     let count = move |image: &BoltFile| {
         let requests = read_store_requests(&wal, first - 1)?;
@@ -186,21 +204,20 @@ async fn count_puts_in_database(
         })?;
 
         let found = puts.values().filter(|is_found| is_found.get()).count();
-        Ok((found, puts.len() - found))
+        Ok(PutCounts { found, missing: puts.len() - found })
     };
     read_file(ctx, "file", path, count).await
 }
 
 /// Returns true if one of the last puts of a database is shown to be missing in a copy, whose WAL is in `wal`.
-pub(super) async fn has_unlogged_put(
-    ctx: &CallContext<'_>,
-    path: &Path,
-    (wal, copy): (&Path, &DataCopy),
-) -> Result<bool> {
+pub(super) async fn has_unlogged_put(ctx: &CallContext<'_>, path: &Path, wal: &Path, copy: &DataCopy) -> Result<bool> {
     let wal = wal.to_owned();
-    let base = copy.database.as_ref().ok().map(|database| (database.applied, database.revision.0, COMPARED_WRITES));
-    // Without a database, only the newest put is known to be in the WAL, if that has any.
-    let (after, revision, count) = base.unwrap_or((copy.log.start, 0, 1));
+    let has_database = copy.database.is_ok();
+    let (after, revision, count) = match &copy.database {
+        Ok(database) => (database.applied, database.revision.0, COMPARED_WRITES),
+        // Without a database, only the newest put is known to be in the WAL, if that has any.
+        Err(_) => (copy.log.start, 0, 1),
+    };
 
     let search = move |image: &BoltFile| {
         let requests = read_store_requests(&wal, after)?;
@@ -213,7 +230,7 @@ pub(super) async fn has_unlogged_put(
             true
         })?;
 
-        let can_tell = base.is_some() || requests.iter().any(|request| list_puts(request).next().is_some());
+        let can_tell = has_database || requests.iter().any(|request| list_puts(request).next().is_some());
         Ok(can_tell && last.iter().any(|(key, value)| !requests.iter().any(|request| may_put(request, key, value))))
     };
     read_file(ctx, "file", path, search).await

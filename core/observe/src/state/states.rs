@@ -99,6 +99,34 @@ impl std::ops::Deref for DiagnosedMember<'_> {
 }
 
 impl<'e> DiagnosedMember<'e> {
+    /// Diagnoses a member before the copies of the data are compared. `is_wal_missing` says that no member has a WAL.
+    fn new(
+        evidence: &ClusterEvidence,
+        at: usize,
+        member: &'e MemberEvidence,
+        choice: DataChoice<'_>,
+        is_wal_missing: bool,
+    ) -> Self {
+        let is_lost = choice.lost.contains(&member.name);
+        let mut basis = None;
+        let (state, reason) = if is_lost {
+            let held = member.copy().map(|copy| format!(", so its data ({}) is not used", copy.describe()));
+            (MemberState::Unknown, format!("it was declared lost{}", held.unwrap_or_default()))
+        } else if is_wal_missing && member.may_have_wal_elsewhere {
+            (MemberState::Unknown, "it has no WAL in its data directory, so the profile may lack `wal_dir`".to_owned())
+        } else if let Some(found) = judge_data(evidence, member, choice.source == Some(&member.name)) {
+            found
+        } else {
+            let (state, reason, found_basis) = judge_process(evidence, member);
+            basis = found_basis;
+            add_supervisor(member, (state, reason))
+        };
+
+        let counts = !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !is_lost;
+        let copy = if counts { member.copy() } else { None };
+        DiagnosedMember { evidence: member, state, reason, basis, at, copy }
+    }
+
     /// Returns its data, if a cluster could be built from its database.
     pub fn valid_copy(&self) -> Option<&'e DataCopy> {
         self.copy.filter(|copy| copy.database.is_ok() && self.state != MemberState::Diverged)
@@ -165,44 +193,25 @@ pub struct ClusterDiagnosis<'e> {
 
 impl<'e> ClusterDiagnosis<'e> {
     /// Diagnoses all members.
-    pub fn new(evidence: &'e ClusterEvidence, DataChoice { source, lost, served_as }: DataChoice<'_>) -> Self {
+    pub fn new(evidence: &'e ClusterEvidence, choice: DataChoice<'_>) -> Self {
         // The WAL of another member shows that the profile is right about its place.
-        let is_wal_missing = source.is_none()
+        let is_wal_missing = choice.source.is_none()
             && evidence.members.iter().all(|member| member.copy().is_none_or(|copy| copy.log.owner.is_none()));
-        let diagnose = |(at, member): (usize, &'e MemberEvidence)| {
-            let is_lost = lost.contains(&member.name);
-            let mut basis = None;
-            let (state, reason) = if is_lost {
-                let held = member.copy().map(|copy| format!(", so its data ({}) is not used", copy.describe()));
-                (MemberState::Unknown, format!("it was declared lost{}", held.unwrap_or_default()))
-            } else if is_wal_missing && member.may_have_wal_elsewhere {
-                (
-                    MemberState::Unknown,
-                    "it has no WAL in its data directory, so the profile may lack `wal_dir`".to_owned(),
-                )
-            } else if let Some(found) = judge_data(evidence, member, source == Some(&member.name)) {
-                found
-            } else {
-                let (state, reason, found_basis) = judge_process(evidence, member);
-                basis = found_basis;
-                add_supervisor(member, (state, reason))
-            };
-
-            let counts = !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !is_lost;
-            let copy = if counts { member.copy() } else { None };
-            DiagnosedMember { evidence: member, state, reason, basis, at, copy }
-        };
-        let members = evidence.members.iter().enumerate().map(diagnose).collect();
+        let mut members = Vec::new();
+        for (at, member) in evidence.members.iter().enumerate() {
+            members.push(DiagnosedMember::new(evidence, at, member, choice, is_wal_missing));
+        }
         let mut diagnosis =
             ClusterDiagnosis { evidence, members, best: None, conflict: None, served_as: None, given_up: Vec::new() };
 
         let blocked: Vec<_> = diagnosis.members.iter().filter(|member| member.state.is_blocked()).cloned().collect();
-        let source = source.and_then(|name| evidence.find(name));
+        let source = choice.source.and_then(|name| evidence.find(name));
         diagnosis.prefer_later_logs();
         if let Some(source) = source {
-            diagnosis.follow_source(source, served_as);
+            diagnosis.follow_source(source, choice.served_as);
         }
 
+        // Mixed histories are searched first, because the copy of a diverged member is no longer valid.
         let mixed = diagnosis.find_mixed_histories();
         diagnosis.find_diverged();
         diagnosis.conflict = mixed.or_else(|| diagnosis.find_difference()).or_else(|| diagnosis.choose_best());
@@ -234,14 +243,15 @@ impl<'e> ClusterDiagnosis<'e> {
         let valid: Vec<_> = self.list_valid().map(|(member, copy)| (member.at, copy)).collect();
 
         for member in &mut self.members {
-            let Some(own) = member.copy.filter(|copy| copy.later_log.as_ref().is_some_and(|log| !log.is_other_history))
-            else {
+            let Some(own) = member.copy else { continue };
+            if own.later_log.as_ref().is_none_or(|log| log.is_other_history) {
                 continue;
-            };
+            }
+
+            let (_, own_index) = own.position();
             let has_more = |(at, other): &(usize, &DataCopy)| {
-                other.position().1 > own.position().1
-                    && other.covers(own)
-                    && evidence.is_same(*at, member.at) != Some(false)
+                let (_, other_index) = other.position();
+                other_index > own_index && other.covers(own) && evidence.is_same(*at, member.at) != Some(false)
             };
             if valid.iter().any(has_more) {
                 member.copy = member.log_copy();
@@ -253,7 +263,7 @@ impl<'e> ClusterDiagnosis<'e> {
     /// writes that it lacks.
     fn follow_source(&mut self, source: usize, served_as: Option<MemberId>) {
         let Some(chosen) = self.members.get(source).cloned() else { return };
-        let Some(own) = chosen.copy else { return };
+        let Some(kept) = chosen.copy else { return };
         let evidence = self.evidence;
         let name = &chosen.name;
         self.served_as =
@@ -261,11 +271,13 @@ impl<'e> ClusterDiagnosis<'e> {
 
         for member in self.members.iter_mut().filter(|member| member.at != source) {
             let Some(copy) = member.copy else { continue };
-            let is_newer = !(own.covers(copy) || member.is_serving && chosen.is_serving);
-            let cannot_continue =
-                self.served_as.is_some() || !copy.covers(own) || copy.database.is_err() && !copy.continues(own);
-            let serves_without_source = member.is_serving && !chosen.is_serving && !copy.covers(own);
-            let is_other_history = is_newer && cannot_continue || serves_without_source;
+            let serve_together = member.is_serving && chosen.is_serving;
+            let is_newer = !kept.covers(copy) && !serve_together;
+            let is_detached_log = copy.database.is_err() && !copy.continues(kept);
+            let cannot_continue = self.served_as.is_some() || !copy.covers(kept) || is_detached_log;
+            let has_unusable_writes = is_newer && cannot_continue;
+            let serves_without_source = member.is_serving && !chosen.is_serving && !copy.covers(kept);
+            let is_other_history = has_unusable_writes || serves_without_source;
 
             if is_other_history {
                 member.condemn(MemberState::StaleData, format!("its history differs from that of {name}"));
@@ -276,8 +288,8 @@ impl<'e> ClusterDiagnosis<'e> {
             } else if evidence.is_same(source, member.at) == Some(false) {
                 member.set_state(MemberState::Diverged, format!("its data differs from that of {name}"));
                 // Its later writes are kept only if they can be applied to the chosen data.
-                member.copy = member.copy.filter(|copy| copy.continues(own));
-            } else if member.state.is_blocked() && !own.may_replace(copy, DiscardPurpose::Start) {
+                member.copy = member.copy.filter(|copy| copy.continues(kept));
+            } else if member.state.is_blocked() && !kept.may_replace(copy, DiscardPurpose::Start) {
                 member.copy = None;
             }
         }
@@ -395,15 +407,16 @@ impl<'e> ClusterDiagnosis<'e> {
     /// Finds a member with the data of another cluster, unless that is known to hold nothing. A host that `joins`
     /// counts as a member.
     pub fn find_other_cluster(&self, joins: impl Fn(&str) -> bool) -> Option<DataConflict> {
-        let holds_data = |member: &&DiagnosedMember<'_>| {
-            member.state == MemberState::OtherCluster
-                && member.has_host
-                && (member.view.is_some()
-                    || joins(&member.name)
-                    || member.is_superseded && member.process == ProcessFact::Running)
-                && !member.copy().is_some_and(DataCopy::holds_nothing)
-        };
-        let others: Vec<_> = self.members.iter().filter(holds_data).map(|member| member.at).collect();
+        let mut others = Vec::new();
+        for member in self.members.iter().filter(|member| member.state == MemberState::OtherCluster && member.has_host)
+        {
+            let is_member = member.view.is_some() || joins(&member.name);
+            let runs_replaced_cluster = member.is_superseded && member.process == ProcessFact::Running;
+            let is_empty = member.copy().is_some_and(DataCopy::holds_nothing);
+            if (is_member || runs_replaced_cluster) && !is_empty {
+                others.push(member.at);
+            }
+        }
         if others.is_empty() {
             return None;
         }
@@ -415,64 +428,75 @@ impl<'e> ClusterDiagnosis<'e> {
 
     /// Chooses the best copy, and finds the members that cannot follow it.
     fn choose_best(&mut self) -> Option<DataConflict> {
-        let members = self.members.clone();
-        let valid = members.iter().filter_map(|member| Some((member, member.valid_copy()?)));
-        let rank = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| {
-            (!member.has_own_quorum, copy.position(), member.state.can_run(), member.is_voter())
-        };
-        let serving = valid.clone().filter(|(member, _)| member.is_serving).max_by_key(rank);
-        let covers_all =
-            |(_, copy): &(&DiagnosedMember<'_>, &DataCopy)| valid.clone().all(|(_, other)| copy.covers(other));
-        let Some((best, own)) = serving.or_else(|| valid.clone().filter(covers_all).max_by_key(rank)) else {
-            let members: Vec<_> = valid.clone().map(|(member, _)| member.at).collect();
+        let Some((best, kept)) = self.find_best_candidate() else {
+            let members: Vec<_> = self.list_valid().map(|(member, _)| member.at).collect();
             if members.is_empty() {
                 return None;
             }
             return Some(self.build_conflict(RefusalCode::HistoriesDiffer, TWO_HISTORIES.to_owned(), members));
         };
+        let best = best.clone();
+        self.best = Some(best.at);
 
-        // The writes in the WAL of a bad database are not lost if they can be applied to the best one.
-        let is_left_out = |member: &&DiagnosedMember<'_>| {
-            let Some(copy) = member.copy else { return false };
-            if best.is_serving {
-                !member.is_serving && !own.may_replace(copy, DiscardPurpose::Replace)
-            } else {
-                copy.database.is_ok() && !own.may_replace(copy, DiscardPurpose::Rebuild)
-            }
+        let conflict = self.find_missing_writes(&best, kept);
+        if conflict.is_none() {
+            self.condemn_outdated(&best, kept);
+        }
+        conflict
+    }
+
+    /// Finds the best valid copy among the serving members, or else among those that have all committed writes.
+    fn find_best_candidate(&self) -> Option<(&DiagnosedMember<'e>, &'e DataCopy)> {
+        let rank = |(member, copy): &(&DiagnosedMember<'_>, &DataCopy)| {
+            (!member.has_own_quorum, copy.position(), member.state.can_run(), member.is_voter())
         };
-        let name = best.name.clone();
-        let at = best.at;
-        let is_serving = best.is_serving;
-        let mut newer: Vec<_> = self.members.iter().filter(is_left_out).map(|member| member.at).collect();
-        self.best = Some(at);
+        let covers_all = |copy: &DataCopy| self.list_valid().all(|(_, other)| copy.covers(other));
+
+        let serving = self.list_valid().filter(|(member, _)| member.is_serving).max_by_key(rank);
+        serving.or_else(|| self.list_valid().filter(|(_, copy)| covers_all(copy)).max_by_key(rank))
+    }
+
+    /// Finds the members with writes that would be lost if only the copy of the best member is kept.
+    fn find_missing_writes(&self, best: &DiagnosedMember<'_>, kept: &DataCopy) -> Option<DataConflict> {
+        let mut members = Vec::new();
+        let mut is_forked = false;
+        for member in &self.members {
+            let Some(copy) = member.copy else { continue };
+            let is_left_out = if best.is_serving {
+                !member.is_serving && !kept.may_replace(copy, DiscardPurpose::Replace)
+            } else {
+                // The writes in the WAL of a bad database are not lost if they can be applied to the best one.
+                copy.database.is_ok() && !kept.may_replace(copy, DiscardPurpose::Rebuild)
+            };
+            if is_left_out {
+                members.push(member.at);
+                is_forked |= kept.compare(copy) == Coverage::Forked;
+            }
+        }
+        if members.is_empty() {
+            return None;
+        }
+        members.push(best.at);
 
         // A copy that a majority has outvoted is not among the valid ones, and may still be one of two histories.
-        let is_apart = |at: &usize| {
-            members.get(*at).and_then(|member| member.copy).is_some_and(|copy| own.compare(copy) == Coverage::Forked)
-        };
-        if !is_serving && newer.iter().any(is_apart) {
-            return Some(self.build_conflict(
-                RefusalCode::HistoriesDiffer,
-                TWO_HISTORIES.to_owned(),
-                [newer, vec![at]].concat(),
-            ));
+        if is_forked && !best.is_serving {
+            return Some(self.build_conflict(RefusalCode::HistoriesDiffer, TWO_HISTORIES.to_owned(), members));
         }
 
-        if !newer.is_empty() {
-            let who = if is_serving { "the quorum that is serving" } else { "the majority of the voters" };
-            // etcd 3.4 can have a write in its database that --force-new-cluster has cut from its WAL.
-            let lacks = if self.members.iter().any(|member| member.has_own_quorum) { "may lack" } else { "lacks" };
-            newer.push(at);
-            return Some(self.build_conflict(
-                RefusalCode::WritesMissing,
-                format!("{who} {lacks} writes that another disk has"),
-                newer,
-            ));
-        }
+        let who = if best.is_serving { "the quorum that is serving" } else { "the majority of the voters" };
+        // etcd 3.4 can have a write in its database that --force-new-cluster has cut from its WAL.
+        let lacks = if self.members.iter().any(|member| member.has_own_quorum) { "may lack" } else { "lacks" };
+        let problem = format!("{who} {lacks} writes that another disk has");
+        Some(self.build_conflict(RefusalCode::WritesMissing, problem, members))
+    }
 
+    /// Marks the members that do not serve, and cannot follow the copy of the best member.
+    fn condemn_outdated(&mut self, best: &DiagnosedMember<'_>, kept: &DataCopy) {
+        let name = &best.name;
         for member in self.members.iter_mut().filter(|member| !member.is_serving) {
             // A member beside a quorum may be ahead of it by an entry that is not committed yet.
-            let is_behind = |copy: &DataCopy| if is_serving { own.contradicts(copy) } else { own.excludes(copy) };
+            let is_behind =
+                |copy: &DataCopy| if best.is_serving { kept.contradicts(copy) } else { kept.excludes(copy) };
             if member.state != MemberState::Unknown && member.valid_copy().is_some_and(is_behind) {
                 member.condemn(
                     MemberState::StaleData,
@@ -480,7 +504,6 @@ impl<'e> ClusterDiagnosis<'e> {
                 );
             }
         }
-        None
     }
 
     /// Finds a member with a corrupt or outdated database whose WAL has writes that the best copy lacks, and cannot get
@@ -504,16 +527,17 @@ impl<'e> ClusterDiagnosis<'e> {
         let logs = || self.members.iter().filter_map(DiagnosedMember::log_copy).filter(|copy| !copy.holds_nothing());
         let mut found = Vec::new();
         for member in self.members.iter().filter(|member| source.is_none_or(|name| name == member.name)) {
+            let Some(own) = member.log_copy() else { continue };
+            let has_only_log = own.database.is_err() && own.log.problem.is_none();
+            let had_data = own.log.start > 0 || own.log.is_restored || own.log.list_writes().next().is_some();
+            if !has_only_log || !had_data {
+                continue;
+            }
+
             // The WAL of no other member is applied, so only one from an earlier term may have a tail of its own.
-            let has_all = |own: &DataCopy, other: &DataCopy| {
-                own.covers_tail(other) || own.covers(other) && own.position() > other.position()
-            };
-            if let Some(own) = member.log_copy()
-                && own.database.is_err()
-                && own.log.problem.is_none()
-                && (own.log.start > 0 || own.log.is_restored || own.log.list_writes().next().is_some())
-                && (source.is_some() || logs().all(|other| has_all(own, other)))
-            {
+            let has_all =
+                |other: &DataCopy| own.covers_tail(other) || (own.covers(other) && own.position() > other.position());
+            if source.is_some() || logs().all(has_all) {
                 found.push(member);
             }
         }

@@ -73,20 +73,10 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
         ),
     };
 
-    let describe_ends = |ends: &[ValidBackup], severity| {
-        let first = ends.first()?;
-        let finding = if ends.iter().any(|end| end.lacks_revisions) {
-            describe_incomplete(ends, &status.complete, &commands, severity)
-        } else {
-            describe_abandoned(ends, &commands, severity)
-        };
-        Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))
-    };
-
     let is_ahead = |end: &&ValidBackup| status.is_log_ahead && end.time <= facts.now && end.revision > current;
     let log_ahead = status.fullest.as_ref().filter(is_ahead).map(|end| (end, current));
     let Some((highest, later)) = find_higher_backup(facts, valid, current).or(log_ahead) else {
-        return describe_ends(&status.abandoned, Warning);
+        return describe_ends(&status.abandoned, &status.complete, &commands, Warning);
     };
 
     // After several losses, the highest revision may be that of a cluster that began empty.
@@ -97,7 +87,7 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
         {
             ends.push(fullest.clone());
         }
-        return describe_ends(&ends, Error);
+        return describe_ends(&ends, &status.complete, &commands, Error);
     }
 
     // A backup shows only what one member had, and a member that has lost rows can be behind the others, or ahead of
@@ -112,7 +102,7 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
     let finding = if highest.lacks_revisions {
         describe_incomplete(std::slice::from_ref(highest), &status.complete, &commands, Error)
     } else {
-        describe_lower_revision(facts, (highest, later), is_proven, &commands)
+        describe_lower_revision(facts, highest, later, is_proven, &commands)
     };
     Some(
         finding
@@ -120,6 +110,22 @@ fn compare_with_backups(facts: &ClusterFacts, current: Revision) -> Option<Clust
             .with_evidence("revision", later.0)
             .with_evidence("revision_before", highest.revision.0),
     )
+}
+
+/// Reports the last states of the histories that the cluster is not shown to continue, if there are any.
+fn describe_ends(
+    ends: &[ValidBackup],
+    complete: &[ValidBackup],
+    commands: &BackupCommands,
+    severity: Severity,
+) -> Option<ClusterFinding> {
+    let first = ends.first()?;
+    let finding = if ends.iter().any(|end| end.lacks_revisions) {
+        describe_incomplete(ends, complete, commands, severity)
+    } else {
+        describe_abandoned(ends, commands, severity)
+    };
+    Some(finding.with_evidence("backup", first.path.as_str()).with_evidence("revision_before", first.revision.0))
 }
 
 fn list_states(states: &[ValidBackup]) -> String {
@@ -183,7 +189,8 @@ fn describe_incomplete(
 /// Reports a complete state with a higher revision than a later one. Only the cluster's own revision proves a loss.
 fn describe_lower_revision(
     facts: &ClusterFacts,
-    (highest, later): (&ValidBackup, Revision),
+    highest: &ValidBackup,
+    later: Revision,
     is_proven: bool,
     BackupCommands { backup_run, accept }: &BackupCommands,
 ) -> ClusterFinding {

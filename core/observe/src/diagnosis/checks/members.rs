@@ -15,7 +15,7 @@ use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, findi
 use crate::refusal::MAX_LAG;
 use crate::state::{MemberState, RECOVER_ADVICE};
 use crate::unreachable_cluster::has_running_quorum;
-use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
+use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence, to_i64};
 
 finding_codes! {
     10 NO_QUORUM,
@@ -56,6 +56,12 @@ fn check_members(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     }
 }
 
+/// Counts the voters that take part in the quorum. One with a refused certificate still votes.
+fn count_voting(view: &ClusterView) -> usize {
+    let refused = view.voters().filter(|voter| has_refused_certificate(voter)).count();
+    view.working_voters().max(view.healthy_voters() + refused)
+}
+
 fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let view = facts.newest_view();
     let voters = view.voters().count();
@@ -79,17 +85,11 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         return;
     }
 
-    // A member with a refused certificate still votes.
-    let count_voting = |view: &ClusterView| {
-        view.working_voters()
-            .max(view.healthy_voters() + view.voters().filter(|voter| has_refused_certificate(voter)).count())
-    };
     // A busy member may miss the short time limit of the second sample.
     let healthy = count_voting(view).max(count_voting(&facts.view));
     let has_quorum = |view: &ClusterView| view.confirmed && count_voting(view) >= quorum;
     let add_numbers = |finding: ClusterFinding| {
-        let count = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
-        finding.with_evidence("voters", count(voters)).with_evidence("healthy", count(healthy))
+        finding.with_evidence("voters", to_i64(voters)).with_evidence("healthy", to_i64(healthy))
     };
 
     if !has_quorum(view) && !has_quorum(&facts.view) {
@@ -155,6 +155,7 @@ fn may_serve_others(facts: &ClusterFacts) -> bool {
     view.members.iter().all(|member| member.known_status().is_none()) && has_running_quorum(view) && !is_explained
 }
 
+/// Reports the most specific reason why a member is not healthy. `causes` are the findings so far.
 fn check_health(
     facts: &ClusterFacts,
     member: &MemberView,

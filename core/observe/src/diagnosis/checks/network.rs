@@ -3,7 +3,7 @@
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::id::MemberId;
-use etcdsh_base::severity::Severity::{Error, Info, Warning};
+use etcdsh_base::severity::Severity::{self, Error, Info, Warning};
 use etcdsh_base::units::{ElapsedTime, escape_word};
 use etcdsh_client::profile::{HostOrigin, Profile};
 use etcdsh_host::discovery::NAME_A_CLUSTER;
@@ -17,7 +17,7 @@ use crate::diagnosis::metrics::ROUND_TRIP;
 use crate::refusal::RefusalCode;
 use crate::state::{RECOVER_ADVICE, SetFaultKind};
 use crate::unreachable_cluster::{NO_RESPONSE_CODES, TIMEOUT_CODES};
-use crate::view::MemberView;
+use crate::view::{MemberView, to_i64};
 
 finding_codes! {
     30 FOREIGN_CLUSTER,
@@ -51,29 +51,8 @@ fn check_addresses(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, profile: &Profile) -> ClusterFinding {
     let why = error.to_single_line();
     if has_queried_all {
-        let remedy = if profile.can_control_hosts() {
-            "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
-        } else if error.code() == codes::HANDSHAKE_TIMEOUT {
-            "the members may be running: etcd does not respond until it has a quorum. Check the peer certificates with `cert list`, and \
-                 read the logs; with `hosts` from `profile init`, `doctor` does that"
-        } else if error.code() == codes::TIMEOUT {
-            "the members may be running: etcd accepts connections but does not respond until it has a quorum. Read their logs, and check \
-                 that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
-        } else {
-            "check the endpoints with `profile show`, and run `cluster recover --dry-run` before you start any member: it shows how to \
-                 check the disks with `snapshot verify`, and which members to start"
-        };
-        let hint = if TIMEOUT_CODES.contains(&error.code()) {
-            "; a slow connection needs a longer `--timeout` or `--connect-timeout`"
-        } else {
-            ""
-        };
-        return ClusterFinding::new(
-            Error,
-            FindingCode::NO_QUORUM,
-            format!("no member responds: {why}"),
-            format!("{remedy}{hint}"),
-        );
+        let remedy = suggest_for_silent_cluster(error, profile);
+        return ClusterFinding::new(Error, FindingCode::NO_QUORUM, format!("no member responds: {why}"), remedy);
     }
 
     if profile.assumed {
@@ -96,6 +75,30 @@ pub fn diagnose_no_response(error: &etcdsh_base::Error, has_queried_all: bool, p
     ClusterFinding::new(Error, FindingCode::ENDPOINT_UNREACHABLE, message, remedy)
 }
 
+/// Suggests what to do if all members were queried, and none responds.
+fn suggest_for_silent_cluster(error: &etcdsh_base::Error, profile: &Profile) -> String {
+    let remedy = if profile.can_control_hosts() {
+        "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
+    } else if error.code() == codes::HANDSHAKE_TIMEOUT {
+        "the members may be running: etcd does not respond until it has a quorum. Check the peer certificates with `cert list`, and \
+                 read the logs; with `hosts` from `profile init`, `doctor` does that"
+    } else if error.code() == codes::TIMEOUT {
+        "the members may be running: etcd accepts connections but does not respond until it has a quorum. Read their logs, and check \
+                 that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
+    } else {
+        "check the endpoints with `profile show`, and run `cluster recover --dry-run` before you start any member: it shows how to \
+                 check the disks with `snapshot verify`, and which members to start"
+    };
+
+    let hint = if TIMEOUT_CODES.contains(&error.code()) {
+        "; a slow connection needs a longer `--timeout` or `--connect-timeout`"
+    } else {
+        ""
+    };
+    format!("{remedy}{hint}")
+}
+
+/// Reports the configured endpoints that belong to another cluster, or do not respond.
 fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let has_good_one = facts.endpoints.iter().any(|(_, failure)| failure.is_none());
     let has_response = facts.view.members.iter().any(|member| member.known_status().is_some());
@@ -106,10 +109,10 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let Some(failure) = failure else { continue };
         // A member that fails has a finding of its own.
         let owner = facts.view.members.iter().find(|member| member.endpoint.as_ref() == Some(endpoint));
-        let is_reported = is_local_member_down && endpoint.is_loopback()
-            || owner.is_some_and(|owner| {
-                owner.known_status().is_some() || (has_good_one && !facts.view.is_not_reached(owner))
-            });
+        let is_reported_as_local = is_local_member_down && endpoint.is_loopback();
+        let does_owner_respond = owner.is_some_and(|owner| owner.known_status().is_some());
+        let is_owner_reported = has_good_one && owner.is_some_and(|owner| !facts.view.is_not_reached(owner));
+        let is_reported = is_reported_as_local || does_owner_respond || is_owner_reported;
 
         if failure.code == codes::CLUSTER_MISMATCH && owner.is_none() {
             let message = format!("writes to {endpoint} do not reach this cluster: {}", failure.message);
@@ -117,27 +120,32 @@ fn check_own_endpoints(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             found.push(ClusterFinding::new(Error, FindingCode::FOREIGN_CLUSTER, message, remedy));
         } else if NO_RESPONSE_CODES.contains(&failure.code) && has_response && !is_reported {
             let message = format!("a configured endpoint does not respond: {}", failure.message);
-            let recovery = if facts.has_hosts { facts.view.suggest_recovery(None) } else { RECOVER_ADVICE.to_owned() };
-            let outside_pods =
-                facts.view.list_set_faults().iter().find(|fault| fault.kind == SetFaultKind::OutsidePods);
-            let remedy = if owner.is_none()
-                && let Some(fault) = outside_pods
-            {
-                fault.remedy.clone()
-            } else if owner.is_none()
-                && let Some(command) = &facts.init_command
-            {
-                format!(
-                    "if its member is gone for good, update the profile with `{command}`. If that host should be a member, {recovery}"
-                )
-            } else {
-                format!(
-                    "if that host should be a member, {recovery}. Otherwise use the client URLs that `member list` shows as endpoints"
-                )
-            };
+            let remedy = suggest_for_silent_endpoint(facts, owner);
             let finding = ClusterFinding::new(Warning, FindingCode::ENDPOINT_UNREACHABLE, message, remedy);
             found.push(finding.with_evidence("endpoint", endpoint.to_string()));
         }
+    }
+}
+
+/// Suggests what to do about a configured endpoint that does not respond. `owner` is the member at that endpoint.
+fn suggest_for_silent_endpoint(facts: &ClusterFacts, owner: Option<&MemberView>) -> String {
+    let recovery = if facts.has_hosts { facts.view.suggest_recovery(None) } else { RECOVER_ADVICE.to_owned() };
+    let outside_pods = facts.view.list_set_faults().iter().find(|fault| fault.kind == SetFaultKind::OutsidePods);
+
+    if owner.is_none()
+        && let Some(fault) = outside_pods
+    {
+        fault.remedy.clone()
+    } else if owner.is_none()
+        && let Some(command) = &facts.init_command
+    {
+        format!(
+            "if its member is gone for good, update the profile with `{command}`. If that host should be a member, {recovery}"
+        )
+    } else {
+        format!(
+            "if that host should be a member, {recovery}. Otherwise use the client URLs that `member list` shows as endpoints"
+        )
     }
 }
 
@@ -158,33 +166,46 @@ fn check_reach(facts: &ClusterFacts) -> Option<ClusterFinding> {
 }
 
 fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let name = member.member.command_name();
-    let listed = escape_word(&member.member.peer_urls.join(","));
-
-    let (severity, url) = match known.peer_port.as_ref()? {
-        PeerPort::OtherScheme(url) => {
-            let scheme = if url.uses_tls() { "https" } else { "http" };
-            let message = format!(
-                "the member advertises {listed}, but its peer port uses {scheme}; after a restart, other members cannot connect to it"
-            );
-            let remedy = if facts.view.accepts_writes() {
-                format!(
-                    "advertise the scheme that the port uses with `member update {name} --peer-urls {url}{}`",
-                    allow_scheme(facts, member, url)
-                )
-            } else {
-                format!("start the member with --listen-peer-urls that match {listed}")
-            };
-            let finding = ClusterFinding::new(Error, FindingCode::PEER_SCHEME_DIFFERS, message, remedy);
-            return Some(finding.refuse_plans(RefusalCode::PeerSchemeDiffers, RefusedPlans::NewLinks));
-        }
-        PeerPort::Moved(url) => (Error, format!("{url}{}", allow_scheme(facts, member, url))),
+    match known.peer_port.as_ref()? {
+        PeerPort::OtherScheme(url) => Some(describe_other_scheme(facts, member, url)),
+        PeerPort::Moved(url) => Some(describe_closed_port(facts, member, Some(url))),
         PeerPort::Failed(failure)
             if failure.code == codes::UNREACHABLE && should_be_reachable(facts, member, known) =>
         {
-            (Warning, "URL".to_owned())
+            Some(describe_closed_port(facts, member, None))
         }
-        _ => return None,
+        _ => None,
+    }
+}
+
+/// Describes a peer port that accepts connections only as `url`.
+fn describe_other_scheme(facts: &ClusterFacts, member: &MemberView, url: &Endpoint) -> ClusterFinding {
+    let name = member.member.command_name();
+    let listed = escape_word(&member.member.peer_urls.join(","));
+    let scheme = if url.uses_tls() { "https" } else { "http" };
+
+    let message = format!(
+        "the member advertises {listed}, but its peer port uses {scheme}; after a restart, other members cannot connect to it"
+    );
+    let remedy = if facts.view.accepts_writes() {
+        format!(
+            "advertise the scheme that the port uses with `member update {name} --peer-urls {url}{}`",
+            allow_scheme(facts, member, url)
+        )
+    } else {
+        format!("start the member with --listen-peer-urls that match {listed}")
+    };
+    let finding = ClusterFinding::new(Error, FindingCode::PEER_SCHEME_DIFFERS, message, remedy);
+    finding.refuse_plans(RefusalCode::PeerSchemeDiffers, RefusedPlans::NewLinks)
+}
+
+/// Describes a peer URL at which nothing is listening. That is an error if the port was found at another address.
+fn describe_closed_port(facts: &ClusterFacts, member: &MemberView, moved_to: Option<&Endpoint>) -> ClusterFinding {
+    let name = member.member.command_name();
+    let listed = escape_word(&member.member.peer_urls.join(","));
+    let (severity, url) = match moved_to {
+        Some(url) => (Error, format!("{url}{}", allow_scheme(facts, member, url))),
+        None => (Warning, "URL".to_owned()),
     };
 
     let message = format!(
@@ -196,7 +217,7 @@ fn check_peer_port(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
         facts.view.suggest_recovery(None)
     };
     let finding = ClusterFinding::new(severity, FindingCode::PEER_URL_UNREACHABLE, message, remedy);
-    Some(finding.refuse_plans(RefusalCode::PeerUrlUnreachable, RefusedPlans::Joins))
+    finding.refuse_plans(RefusalCode::PeerUrlUnreachable, RefusedPlans::Joins)
 }
 
 /// Returns whether a peer port should be open to this host. Often only members may connect to it.
@@ -207,9 +228,9 @@ fn should_be_reachable(facts: &ClusterFacts, member: &MemberView, known: &Member
     // A member that stops during the check closes its peer port.
     let has_stopped = facts.find_later(member.member.id).is_some_and(|later| later.known_status().is_none());
 
-    !has_stopped
-        && member.is_reached_directly()
-        && (facts.members.iter().any(is_open) || (facts.members.len() == 1 && !is_meant))
+    let is_alone_with_other_url = facts.members.len() == 1 && !is_meant;
+    let expects_open_port = facts.members.iter().any(is_open) || is_alone_with_other_url;
+    !has_stopped && member.is_reached_directly() && expects_open_port
 }
 
 /// Returns the option that `member update` needs for the first peer URL with a scheme.
@@ -366,6 +387,27 @@ const QUARTER: i64 = 900_000_000_000;
 /// The counter of the leaders that a member has seen since its start.
 const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 
+/// The unplanned elections in a time span that ends now.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ElectionCount {
+    elections: i64,
+    /// In nanoseconds.
+    span: i64,
+}
+
+impl ElectionCount {
+    /// Subtracts the elections that this host has caused from those that were seen since a time.
+    fn since(facts: &ClusterFacts, time: i64, seen: i64) -> Self {
+        let planned = facts.own_elections.iter().filter(|at| **at >= time).count();
+        ElectionCount { elections: seen - to_i64(planned), span: facts.now.0 - time }
+    }
+
+    fn is_too_high(&self) -> bool {
+        let quarters = i64::max(1, self.span / QUARTER);
+        self.elections >= MAX_ELECTIONS * quarters
+    }
+}
+
 /// Counts elections by the Raft term. Those that this host caused, by a restart or a transfer of the leadership, do not
 /// count.
 fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
@@ -375,14 +417,12 @@ fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let changes = facts.members.iter().filter_map(|known| known.newest_metrics()?.value(LEADER_CHANGES));
     let most = changes.map(to_integer).max().unwrap_or(i64::MAX);
 
-    let count = |(time, term): &(i64, i64)| {
-        let own = facts.own_elections.iter().filter(|at| *at >= time).count();
-        let elections = most.min(current_term - term) - i64::try_from(own).unwrap_or(i64::MAX);
-        let quarters = i64::max(1, (facts.now.0 - time) / QUARTER);
-        (elections >= MAX_ELECTIONS * quarters).then_some((elections, facts.now.0 - time))
-    };
-    let from_terms = facts.terms.iter().find_map(count);
-    let (elections, span) = from_terms.or_else(|| count_from_start(facts))?;
+    let from_terms = facts
+        .terms
+        .iter()
+        .map(|&(time, term)| ElectionCount::since(facts, time, most.min(current_term - term)))
+        .find(ElectionCount::is_too_high);
+    let ElectionCount { elections, span } = from_terms.or_else(|| count_from_start(facts))?;
 
     let message = format!("the leader changed {elections} times in {}", ElapsedTime(span).to_words());
     let remedy = "check the other findings for slow disks, slow networks and high CPU usage; `change list` shows planned restarts";
@@ -393,16 +433,14 @@ fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
 }
 
 /// Counts elections since the start of a member that has run for a short time, if no earlier term is known.
-fn count_from_start(facts: &ClusterFacts) -> Option<(i64, i64)> {
+fn count_from_start(facts: &ClusterFacts) -> Option<ElectionCount> {
     let counts = facts.members.iter().filter_map(MemberFacts::newest_metrics).filter_map(|metrics| {
         let uptime = to_integer(metrics.uptime(facts.now_seconds())? * 1e9);
         // Every member counts one leader change at startup.
         let seen = to_integer(metrics.value(LEADER_CHANGES)?) - 1;
-        let own = facts.own_elections.iter().filter(|at| **at >= facts.now.0 - uptime).count();
-        Some((seen - i64::try_from(own).unwrap_or(i64::MAX), uptime))
+        Some(ElectionCount::since(facts, facts.now.0 - uptime, seen))
     });
-    let count_quarters = |uptime: i64| i64::max(1, uptime / QUARTER);
-    counts.filter(|(seen, uptime)| *seen >= MAX_ELECTIONS * count_quarters(*uptime)).max()
+    counts.filter(ElectionCount::is_too_high).max()
 }
 
 fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
@@ -415,29 +453,31 @@ fn check_clocks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         .filter(|(_, offset)| offset.abs() > 1.0)
         .collect();
 
-    let describe = |offset: f64| {
-        let direction = if offset > 0.0 { "ahead of" } else { "behind" };
-        (
-            if offset.abs() > 60.0 { Warning } else { Info },
-            ElapsedTime(to_integer(offset.abs() * 1e9)).to_words(),
-            direction,
-        )
-    };
     let remedy =
         "synchronize the clock with chrony or another NTP client; certificate validation depends on the correct time";
 
-    if !off.is_empty() && off.len() == known.len() && known.len() > 1 {
-        let Some((_, offset)) = off.first() else { return };
-        let (severity, span, direction) = describe(-offset);
-        let message = format!("the local clock is {span} {direction} the clocks of all members");
+    // If all members differ from this host, its own clock is the suspect.
+    if off.len() == known.len()
+        && let [(_, offset), _, ..] = off.as_slice()
+    {
+        let (severity, distance) = assess_offset(-offset);
+        let message = format!("the local clock is {distance} the clocks of all members");
         found.push(ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy));
         return;
     }
 
     for (member, offset) in off {
-        let (severity, span, direction) = describe(offset);
-        let message = format!("the member's clock is {span} {direction} the local clock");
+        let (severity, distance) = assess_offset(offset);
+        let message = format!("the member's clock is {distance} the local clock");
         let finding = ClusterFinding::new(severity, FindingCode::CLOCK_OFF, message, remedy);
         found.push(finding.for_member(member).with_evidence("seconds", offset));
     }
+}
+
+/// Returns the severity of a clock's offset in seconds, and its size and direction in words.
+fn assess_offset(offset: f64) -> (Severity, String) {
+    let severity = if offset.abs() > 60.0 { Warning } else { Info };
+    let span = ElapsedTime(to_integer(offset.abs() * 1e9)).to_words();
+    let direction = if offset > 0.0 { "ahead of" } else { "behind" };
+    (severity, format!("{span} {direction}"))
 }

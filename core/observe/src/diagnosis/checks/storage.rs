@@ -1,23 +1,21 @@
 //! Storage checks: data differences between members, alarms, the quota, the history and the disks.
 
-use std::cmp::Reverse;
-
 use etcdsh_base::id::MemberId;
-use etcdsh_base::severity::Severity::{self, Error, Info, Warning};
+use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, quote_argument};
 use etcdsh_base::value::Value;
 use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::DiskFacts;
 use itertools::Itertools;
 
+use super::disk_speed::check_speed;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes, is_nearly_full};
-use crate::diagnosis::metrics::LatencyHistogram;
-use crate::diagnosis::samples::{COMMIT, DoctorSample, FSYNC};
+use crate::diagnosis::samples::DoctorSample;
 use crate::members::{find_different_data, find_lasting_difference};
 use crate::refusal::CORRUPT_ADVICE;
 use crate::state::MemberState;
-use crate::view::{ClusterView, MemberView};
+use crate::view::MemberView;
 
 finding_codes! {
     40 DATA_DIFFERS,
@@ -44,13 +42,14 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 fn check_data(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_revisions(facts));
 
-    let is_diverged = |member: &MemberView| {
-        facts.view.has_different_data(member.member.id)
-            || member.is_serving() && facts.view.member_state(member) == MemberState::Diverged
-    };
-    for member in facts.view.members.iter().filter(|member| is_diverged(member)) {
-        let message = "the member's data differs from that of the other members";
-        found.push(ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY).for_member(member));
+    for member in &facts.view.members {
+        let serves_diverged = member.is_serving() && facts.view.member_state(member) == MemberState::Diverged;
+        if serves_diverged || facts.view.has_different_data(member.member.id) {
+            let message = "the member's data differs from that of the other members";
+            found.push(
+                ClusterFinding::new(Error, FindingCode::DATA_DIFFERS, message, REPLACE_MINORITY).for_member(member),
+            );
+        }
     }
 
     found.extend(check_lists(facts));
@@ -83,24 +82,25 @@ fn check_revisions(facts: &ClusterFacts) -> Option<ClusterFinding> {
     Some(finding)
 }
 
+/// Describes the first member list of a sample that differs from that of the first member.
+fn describe_list_difference(facts: &ClusterFacts, sample: usize) -> Option<String> {
+    let mut lists = facts.each_member().filter_map(|(member, known)| {
+        let list = known.lists.get(sample)?.as_ref()?;
+        Some((member.member.display_name(), list))
+    });
+    let (first, expected) = lists.next()?;
+    let (name, differing) = lists.find(|(_, list)| *list != expected)?;
+
+    let own = differing.len();
+    let others = expected.len();
+    Some(format!("the member lists differ: {name} lists {own} members, and {first} lists {others}"))
+}
+
 fn check_lists(facts: &ClusterFacts) -> Option<ClusterFinding> {
-    let list = |view: &ClusterView, sample: usize| -> Vec<(String, Vec<MemberId>)> {
-        let each = view.members.iter().zip(&facts.members);
-        each.filter_map(|(member, facts)| Some((member.member.display_name(), facts.lists.get(sample)?.clone()?)))
-            .collect()
-    };
-    let find_difference = |lists: &[(String, Vec<MemberId>)]| {
-        let (_, expected) = lists.first()?.clone();
-        lists.iter().find(|(_, list)| *list != expected).map(|(name, list)| (name.clone(), list.len(), expected.len()))
-    };
-
     // Only a difference that both samples show counts.
-    find_difference(&list(&facts.view, 0))?;
-    let lists = list(&facts.view, 1);
-    let (name, own, others) = find_difference(&lists)?;
-    let (first, _) = lists.first()?;
+    describe_list_difference(facts, 0)?;
+    let message = describe_list_difference(facts, 1)?;
 
-    let message = format!("the member lists differ: {name} lists {own} members, and {first} lists {others}");
     let remedy = "compare the output of `member list` on each endpoint, and remove members that no longer exist with `member remove MEMBER`";
     Some(ClusterFinding::new(Error, FindingCode::MEMBER_LISTS_DIFFER, message, remedy))
 }
@@ -329,7 +329,8 @@ fn check_history(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let current = read_value("etcd_debugging_mvcc_current_revision")?;
     let kept = current - compacted.max(0);
     let is_never = compacted <= 0;
-    if kept <= MAX_HISTORY && !(is_never && kept > MAX_UNCOMPACTED) {
+    let limit = if is_never { MAX_UNCOMPACTED } else { MAX_HISTORY };
+    if kept <= limit {
         return None;
     }
 
@@ -350,140 +351,6 @@ fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let old_data = if space.is_some() { check_old_data(known) } else { None };
         let findings = [speed, space, old_data, check_memory(known)];
         found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
-    }
-}
-
-/// Thresholds in seconds for the severities error, warning and info. They are bucket bounds, because the histogram has
-/// no finer resolution.
-const FSYNC_LIMITS: [(Severity, f64); 3] = [(Error, 0.512), (Warning, 0.128), (Info, 0.016)];
-const COMMIT_LIMITS: [(Severity, f64); 3] = [(Error, 1.024), (Warning, 0.256), (Info, 0.032)];
-
-/// Number of writes between the two samples that is enough to detect a disk on which 1 in 7 writes is slow.
-const MIN_WRITES_IN_WINDOW: f64 = 20.0;
-/// Number of writes that is needed over a longer time.
-const MIN_WRITES_IN_TOTAL: f64 = 200.0;
-
-/// Durations of writes, and the time that they cover.
-struct ObservedWrites {
-    durations: LatencyHistogram,
-    period: String,
-    /// True if a single incident may dominate them: they are totals since startup, or very few.
-    is_weak: bool,
-}
-
-/// Number of slow writes that is not a coincidence.
-const MIN_SLOW_WRITES: f64 = 3.0;
-
-/// Returns the writes between the two samples. Only they show how fast the disk is now.
-fn observe_window(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
-    let name = if is_fsync { FSYNC } else { COMMIT };
-    let (first, later) = known.both_metrics()?;
-    let durations = later.histogram(name)?.since(&first.histogram(name)?);
-    let period = format!("within {:.0} s", facts.window.as_secs_f64());
-    let is_weak = durations.count() < MIN_SLOW_WRITES;
-    Some(ObservedWrites { durations, period, is_weak })
-}
-
-/// Returns the writes since the last earlier run that has enough of them, or else since startup. They can show that a
-/// disk was slow, but not that it is fast.
-fn observe_past(facts: &ClusterFacts, known: &MemberFacts, is_fsync: bool) -> Option<ObservedWrites> {
-    let name = if is_fsync { FSYNC } else { COMMIT };
-    let metrics = known.newest_metrics()?;
-    let total = metrics.histogram(name)?;
-    let id = known.id.to_string();
-
-    for run in facts.earlier_runs.iter().rev() {
-        let before = run.members.get(&id).and_then(|member| member.histogram_of(metrics, is_fsync));
-        let Some(durations) = before.map(|before| total.since(&before)) else { continue };
-        if durations.count() >= MIN_WRITES_IN_TOTAL {
-            let period = format!("in the last {}", ElapsedTime(facts.now.0 - run.time).to_words());
-            return Some(ObservedWrites { durations, period, is_weak: false });
-        }
-    }
-
-    let uptime = metrics.uptime(facts.now_seconds())?;
-    let period = format!(
-        "since the member started {} ago",
-        ElapsedTime(to_integer(uptime).saturating_mul(1_000_000_000)).to_words()
-    );
-    (total.count() >= MIN_WRITES_IN_TOTAL).then_some(ObservedWrites { durations: total, period, is_weak: true })
-}
-
-/// Returns whether too few writes were seen to assess the disk of a member.
-pub(super) fn has_too_few_writes(facts: &ClusterFacts, known: &MemberFacts) -> bool {
-    known.newest_metrics().is_some()
-        && !observe_window(facts, known, true).is_some_and(|writes| writes.are_enough())
-        && find_slow_writes(facts, known).is_none_or(|(severity, ..)| severity == Info)
-}
-
-impl ObservedWrites {
-    fn are_enough(&self) -> bool {
-        self.durations.count() >= MIN_WRITES_IN_WINDOW
-    }
-}
-
-/// Writes of which too many were slow: the severity, the threshold in seconds, and whether they went to the WAL.
-type SlowWrites = (Severity, f64, ObservedWrites, bool);
-
-fn assess_writes(writes: ObservedWrites, is_fsync: bool) -> Option<SlowWrites> {
-    let all = writes.durations.count();
-    let limits = if is_fsync { FSYNC_LIMITS } else { COMMIT_LIMITS };
-    let (severity, threshold) = limits.into_iter().find(|(severity, threshold)| {
-        let slow = writes.durations.count_above(*threshold);
-        // The slower a disk is, the fewer writes it manages.
-        let is_stalling = *severity == Error && slow > 0.0 && slow >= all;
-        is_stalling || (slow >= MIN_SLOW_WRITES && slow >= all * 0.05)
-    })?;
-
-    let severity = if writes.is_weak { severity.min(Warning) } else { severity };
-    Some((severity, threshold, writes, is_fsync))
-}
-
-fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWrites> {
-    let found = [true, false].into_iter().flat_map(|is_fsync| {
-        let window = observe_window(facts, known, is_fsync);
-        let is_enough = window.as_ref().is_some_and(ObservedWrites::are_enough);
-        let past = if is_enough { None } else { observe_past(facts, known, is_fsync) };
-        window.into_iter().chain(past).filter_map(move |writes| assess_writes(writes, is_fsync))
-    });
-    found.min_by_key(|(severity, ..)| Reverse(*severity))
-}
-
-fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let (severity, threshold, writes, is_fsync) = find_slow_writes(facts, known)?;
-    let slow = to_integer(writes.durations.count_above(threshold));
-    let all = to_integer(writes.durations.count());
-    let target = if is_fsync { "WAL" } else { "database" };
-    let range = describe_range(writes.durations.range_above(threshold)?);
-
-    let leads = facts.newest_view().leader().is_some_and(|leader| leader.member.id == member.member.id);
-    // Another member with a slow disk is no better leader.
-    let is_fast = |other: &&MemberView| {
-        let other = facts.members.iter().find(|known| known.id == other.member.id);
-        other.and_then(|known| find_slow_writes(facts, known)).is_none_or(|(severity, ..)| severity == Info)
-    };
-    let better_leader = if leads { facts.newest_view().choose_transferee().filter(is_fast) } else { None };
-    let remedy = match better_leader {
-        Some(next) => format!(
-            "transfer leadership with `leader move {}`; then move etcd to a faster, dedicated disk",
-            next.member.command_name()
-        ),
-        None => "move etcd to a faster, dedicated disk, such as an SSD".to_owned(),
-    };
-
-    let effect = if leads { "; the member is the leader, so this delays every write in the cluster" } else { "" };
-    let message = format!("{slow} of {all} writes to the {target} took {range} {}{effect}", writes.period);
-    let finding = ClusterFinding::new(severity, FindingCode::DISK_SLOW, message, remedy);
-    Some(finding.with_evidence("slow_writes", slow).with_evidence("writes", all))
-}
-
-/// Describes a range of buckets in milliseconds, or as a minimum if it is open.
-fn describe_range((from, to): (f64, f64)) -> String {
-    let to_milliseconds = |seconds: f64| to_integer(seconds * 1000.0);
-    if to.is_finite() {
-        format!("{} to {} ms", to_milliseconds(from), to_milliseconds(to))
-    } else {
-        format!("over {} ms", to_milliseconds(from))
     }
 }
 
@@ -552,15 +419,4 @@ fn check_memory(known: &MemberFacts) -> Option<ClusterFinding> {
 
     let remedy = "add memory to the host or move other workloads elsewhere, and disable swap for etcd";
     Some(ClusterFinding::new(Warning, FindingCode::MEMORY_SHORT, message, remedy))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn range_of_buckets_is_described() {
-        assert_eq!(describe_range((0.256, 0.512)), "256 to 512 ms");
-        assert_eq!(describe_range((8.192, f64::INFINITY)), "over 8192 ms");
-    }
 }

@@ -10,9 +10,9 @@ use etcdsh_host::tls_files::{TlsFiles, TlsRole};
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
+use super::ports::read_port;
 use super::{
     ClusterFacts, Fact, HOST_TIMEOUT, PeerPort, UNRESPONSIVE_HOST_TIMEOUT, client_port, gather_ports, read_endpoints,
-    read_port,
 };
 use crate::call::context::CallContext;
 use crate::hosts::{find_driver, observe_hosts};

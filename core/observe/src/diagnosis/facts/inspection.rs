@@ -16,7 +16,8 @@ use etcdsh_storage::format::v2::V2Store;
 use etcdsh_storage::format::wal::{EntryKind, collect_entries, is_v2_user_request, request_name};
 use futures_util::future::{join, join_all};
 
-use super::{Fact, read_flags};
+use super::Fact;
+use super::gather::read_flags;
 use crate::call::context::CallContext;
 use crate::view::{ClusterView, MemberView};
 

@@ -8,7 +8,8 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::wait::sleep_cancellable;
 use futures_util::future::join_all;
 
-use super::{MetricsSource, PORT_TIMEOUT};
+use super::PORT_TIMEOUT;
+use super::metrics_source::MetricsSource;
 use crate::call::context::CallContext;
 use crate::diagnosis::metrics::MemberMetrics;
 use crate::prediction::is_only_predicted;
@@ -55,8 +56,8 @@ impl BrokenLinks {
             if is_only_predicted(ctx, member.member.id) {
                 return None;
             }
-            let (_, (metrics, _)) = MetricsSource::open(ctx, member, limit).await.ok()?;
-            Some((member.member.id, metrics))
+            let (_, reading) = MetricsSource::open(ctx, member, limit).await.ok()?;
+            Some((member.member.id, reading.metrics))
         });
         BrokenLinks::find(view, &join_all(reads).await.into_iter().flatten().collect::<Vec<_>>())
     }

@@ -8,26 +8,30 @@ use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::UtcTimestamp;
-use etcdsh_client::rpc::{HttpPage, Node};
+use etcdsh_client::rpc::{Cluster, HttpPage, Node};
 use etcdsh_host::{MemberDriver, MetricsRoute};
 use tokio::time::timeout;
 
-use super::{Fact, HOST_TIMEOUT, clock_range, has_own_metrics, metrics_node};
+use super::{Fact, HOST_TIMEOUT};
 use crate::call::context::CallContext;
 use crate::diagnosis::metrics::MemberMetrics;
 use crate::hosts::find_driver;
 use crate::unreachable_cluster::is_no_response;
 use crate::view::MemberView;
 
-/// The metrics of a member, and the range of its clock's offset from this host's.
-type MetricsAndClock = (MemberMetrics, Option<(f64, f64)>);
+/// The result of one request for the metrics of a member.
+pub(super) struct MetricsReading {
+    pub(super) metrics: MemberMetrics,
+    /// The range of its clock's offset from this host's, in seconds.
+    pub(super) clock_offset: Option<(f64, f64)>,
+}
 
 type ParseFn = fn(&str) -> MemberMetrics;
 
 /// Reads all metrics of a member, and not only those of the checks.
 pub async fn read_all_metrics(ctx: &CallContext<'_>, member: &MemberView) -> Fact<MemberMetrics> {
     let opened = MetricsSource::open_with(ctx, member, ctx.limits().for_request(), MemberMetrics::parse_all).await;
-    opened.map(|(_, (metrics, _))| metrics)
+    opened.map(|(_, reading)| reading.metrics)
 }
 
 pub(super) enum MetricsSource {
@@ -41,7 +45,7 @@ impl MetricsSource {
         ctx: &CallContext<'_>,
         member: &MemberView,
         limit: Duration,
-    ) -> Fact<(MetricsSource, MetricsAndClock)> {
+    ) -> Fact<(MetricsSource, MetricsReading)> {
         Self::open_with(ctx, member, limit, MemberMetrics::parse).await
     }
 
@@ -50,7 +54,7 @@ impl MetricsSource {
         member: &MemberView,
         limit: Duration,
         parse: ParseFn,
-    ) -> Fact<(MetricsSource, MetricsAndClock)> {
+    ) -> Fact<(MetricsSource, MetricsReading)> {
         let cluster = ctx.require_cluster().map_err(|error| error.to_single_line())?;
         let mut source = MetricsSource::Port(metrics_node(cluster, member).ok_or("the member has no client URL")?);
         let asked = UtcTimestamp::now();
@@ -76,7 +80,7 @@ impl MetricsSource {
         ctx: &CallContext<'_>,
         member: &MemberView,
         limit: Duration,
-    ) -> Fact<MetricsAndClock> {
+    ) -> Fact<MetricsReading> {
         let asked = UtcTimestamp::now();
         self.parse_page(self.read_page(ctx, limit).await, member, asked, MemberMetrics::parse)
     }
@@ -103,9 +107,9 @@ impl MetricsSource {
         member: &MemberView,
         asked: UtcTimestamp,
         parse: ParseFn,
-    ) -> Fact<MetricsAndClock> {
+    ) -> Fact<MetricsReading> {
         let page = page.map_err(|error| error.to_single_line())?;
-        let offset = page.server_time.map(|time| clock_range(time, asked, UtcTimestamp::now()));
+        let clock_offset = page.server_time.map(|time| clock_range(time, asked, UtcTimestamp::now()));
         let metrics = parse(&page.text);
         let url = match self {
             MetricsSource::Port(node) => node.endpoint(),
@@ -122,6 +126,38 @@ impl MetricsSource {
         if metrics.value("etcd_server_proposals_pending").is_none() {
             return Err(format!("{url} returns no etcd metrics"));
         }
-        Ok((metrics, offset))
+        Ok(MetricsReading { metrics, clock_offset })
+    }
+}
+
+/// Returns whether the profile names an address for the metrics. It may respond although the member does not.
+pub(super) fn has_own_metrics(cluster: &Cluster, member: &MemberView) -> bool {
+    cluster.profile().metrics.contains_key(&member.member.name)
+}
+
+/// Returns the client for the metrics of a member: at the address in the profile, or else at its client port.
+pub(crate) fn metrics_node(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Arc<Node>> {
+    let own = cluster.profile().metrics.get(&member.member.name);
+    cluster.page_node(own.or(member.endpoint.as_ref())?).ok()
+}
+
+/// Returns the possible offsets of a clock. The server responded between the two local times, and dropped the fraction
+/// of its second.
+#[expect(clippy::cast_precision_loss, reason = "microseconds are enough")]
+fn clock_range(server_seconds: i64, asked: UtcTimestamp, answered: UtcTimestamp) -> (f64, f64) {
+    let server = server_seconds as f64;
+    let seconds = |time: UtcTimestamp| time.0 as f64 / 1e9;
+    (server - seconds(answered), server + 1.0 - seconds(asked))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_of_a_clock_covers_the_lost_fraction_of_a_second() {
+        let time = |seconds: i64| UtcTimestamp(seconds * 1_000_000_000);
+        assert_eq!(clock_range(100, time(100), time(100)), (0.0, 1.0));
+        assert_eq!(clock_range(175, time(99), time(101)), (74.0, 77.0));
     }
 }

@@ -3,7 +3,8 @@
 use etcdsh_host::SupervisorReport;
 use tokio::time::timeout;
 
-use super::{Fact, choose_host_timeout};
+use super::Fact;
+use super::hosts::choose_host_timeout;
 use crate::call::context::CallContext;
 use crate::hosts::{describe_late_host, find_driver};
 use crate::view::{ClusterView, MemberView};
