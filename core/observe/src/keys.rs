@@ -15,6 +15,7 @@ use etcdsh_client::rpc::{
     Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, prefix_end, read_keys,
 };
 use futures_util::future::join;
+use futures_util::{StreamExt, TryStreamExt};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -106,7 +106,8 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
     let is_incomplete = |known: &MemberFacts| known.metrics[0].is_ok() && known.metrics[1].is_err();
     let has_responded = facts.view.members.iter().any(|member| member.known_status().is_some());
-    if has_responded && facts.later.is_none() || facts.members.iter().any(is_incomplete) {
+    let lacks_second_view = has_responded && facts.later.is_none();
+    if lacks_second_view || facts.members.iter().any(is_incomplete) {
         add(
             "trends",
             "transient problems could not be ruled out: the second sample timed out".to_owned(),

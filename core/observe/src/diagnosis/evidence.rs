@@ -75,7 +75,10 @@ impl ClusterView {
     pub fn working_voters(&self) -> usize {
         let count = |evidence| self.voters().filter(|member| self.find_evidence(member) == evidence).count();
         let known = self.healthy_voters() + count(PeerEvidence::Linked);
-        known.max(self.quorum_size().min(known + count(PeerEvidence::Possible)))
+
+        // Voters that only may run count as far as the quorum needs them.
+        let needed = self.quorum_size().min(known + count(PeerEvidence::Possible));
+        known.max(needed)
     }
 
     /// Returns whether the cluster has a quorum, even if this host reaches fewer voters than that.
@@ -122,6 +125,7 @@ fn needs_unresponsive_voters(view: &ClusterView) -> bool {
     view.voters().filter_map(MemberView::known_status).count() < view.quorum_size()
 }
 
+/// Returns whether a member that does not respond may still be a part of a quorum that others prove.
 fn is_in_doubt(view: &ClusterView, member: &MemberView) -> bool {
     let may_vote = matches!(member.status, Some(Err(_))) && needs_unresponsive_voters(view);
     (may_vote || member.has_failed_with(&NO_ROUTE_CODES)) && list_witnesses(view).next().is_some()
@@ -177,6 +181,7 @@ async fn read_links(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Vec<Me
     let mut links: Vec<MemberId> =
         open.flat_map(|link| ["Local", "Remote"].map(|end| link.label(end).parse().ok())).flatten().collect();
 
+    // The first entry is a local end, and thus the member that has responded.
     let is_leader = links.first() == leader.as_ref();
     let doubted =
         view.members.iter().filter(|member| is_leader && is_in_doubt(view, member)).map(|member| member.member.id);

@@ -57,12 +57,7 @@ pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &S
 
     let identity = format!("{} {} {}", address.display(), object.size, object.version);
     let path = directory.join(to_hex(digest(&SHA256, identity.as_bytes()).as_ref()));
-    // The lock keeps other calls from removing the copy. They may have done so just before.
-    if let Ok(file) = File::open(&path)
-        && file.metadata().and_then(|meta| meta.modified()).is_ok_and(|time| Some(&time) >= ctx.fetched_after.get())
-        && (file.lock_shared().is_err() || path.exists())
-    {
-        let _ = file.set_times(FileTimes::new().set_accessed(SystemTime::now()));
+    if let Some(file) = open_cached_copy(ctx, &path) {
         return Ok(DatabaseFile::from_copy(&address, path, file));
     }
 
@@ -99,6 +94,23 @@ pub async fn fetch_object(ctx: &CallContext<'_>, location: &Location, object: &S
     Ok(copy)
 }
 
+/// Opens and locks a copy that is new enough for the call, and marks it as used.
+fn open_cached_copy(ctx: &CallContext<'_>, path: &Path) -> Option<File> {
+    let file = File::open(path).ok()?;
+    let modified = file.metadata().ok()?.modified().ok()?;
+    if ctx.fetched_after.get().is_some_and(|earliest| modified < *earliest) {
+        return None;
+    }
+
+    // The lock keeps other calls from removing the copy. They may have done so just before.
+    if file.lock_shared().is_ok() && !path.exists() {
+        return None;
+    }
+
+    let _ = file.set_times(FileTimes::new().set_accessed(SystemTime::now()));
+    Some(file)
+}
+
 /// The extensions of the snapshot of a backup. None begins with an earlier one.
 pub const SNAPSHOT_ENDS: [&str; 4] = ["db.zst.age", "db.zst", "db.age", "db"];
 
@@ -124,6 +136,7 @@ pub async fn hash_file(path: &Path) -> std::io::Result<String> {
     tokio::task::spawn_blocking(move || {
         let mut sum = Digest::new(&SHA256);
         let mut chunk = vec![0; 1 << 20];
+        // A caller that drops its future closes the channel, which ends the reading.
         let end = loop {
             match file.read(&mut chunk) {
                 Ok(length @ 1..) if !sender.is_closed() => sum.update(chunk.get(..length).unwrap_or_default()),
@@ -173,8 +186,9 @@ fn remove_old_copies(directory: &Path, max_total: u64) {
     for (meta, path) in copies {
         total = total.saturating_add(meta.len());
         let is_old = meta.accessed().is_ok_and(|time| time.elapsed().is_ok_and(|age| age > MAX_AGE));
+        let is_part = path.extension().is_some();
         // An empty part may not have its lock yet.
-        let is_unwanted = meta.len() > 0 && (total > max_total || path.extension().is_some());
+        let is_unwanted = meta.len() > 0 && (total > max_total || is_part);
         if (is_old || is_unwanted)
             && let Ok(file) = File::open(&path)
             && file.try_lock().is_ok()

@@ -1,7 +1,7 @@
 //! Scans the history of keys with a watch.
 
 use std::collections::HashSet;
-use std::hash::RandomState;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use etcdsh_base::codes;

@@ -142,10 +142,14 @@ impl RunRecord {
         match text_field(line, "entry").as_str() {
             "intent" => {
                 let action = line.get("step").cloned().map(remove_reason).unwrap_or_default();
-                let outcome = None;
-                let detail = String::new();
-                let result = Json::Null;
-                self.steps.push(StepRecord { number, action, outcome, detail, result, time });
+                self.steps.push(StepRecord {
+                    number,
+                    action,
+                    outcome: None,
+                    detail: String::new(),
+                    result: Json::Null,
+                    time,
+                });
             }
             "outcome" => {
                 let outcome = Some(text_field(line, "outcome"));

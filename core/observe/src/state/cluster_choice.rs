@@ -92,6 +92,20 @@ struct ClusterClaim {
     members: usize,
 }
 
+/// The reasons to choose a cluster. Ranks are compared field by field, so the strongest reason comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ClusterRank {
+    has_source: bool,
+    holds_data: bool,
+    is_not_given_up: bool,
+    is_not_replaced: bool,
+    is_pinned: bool,
+    listed_members: Option<usize>,
+    hosts_with_data: usize,
+    hosts: usize,
+}
+
+/// Returns the cluster with the highest rank; of several, the first.
 fn rank_claims(
     claims: &[ClusterClaim],
     lineage: &ClusterLineage,
@@ -113,18 +127,17 @@ fn rank_claims(
 
     let rank = |id: &ClusterId| {
         let own = || claims.iter().filter(|claim| claim.cluster == *id);
-        let holding = own().filter(|claim| claim.holds_data).count();
-        let members = own().map(|claim| claim.members).max();
-        (
-            own().any(|claim| Some(&*claim.name) == source),
-            holding > 0,
-            !is_given_up(id),
-            !is_replaced(id),
-            Some(*id) == pinned,
-            members,
-            holding,
-            own().count(),
-        )
+        let hosts_with_data = own().filter(|claim| claim.holds_data).count();
+        ClusterRank {
+            has_source: own().any(|claim| Some(&*claim.name) == source),
+            holds_data: hosts_with_data > 0,
+            is_not_given_up: !is_given_up(id),
+            is_not_replaced: !is_replaced(id),
+            is_pinned: Some(*id) == pinned,
+            listed_members: own().map(|claim| claim.members).max(),
+            hosts_with_data,
+            hosts: own().count(),
+        }
     };
     claims.iter().rev().map(|claim| claim.cluster).max_by_key(rank).or(pinned)
 }

@@ -37,8 +37,10 @@ pub(super) fn judge_data(
 
     // Such a process may have the last copy, in files that were deleted or overwritten under it.
     let status = member.view.as_ref().and_then(|view| view.known_status());
-    let has_data_in_memory = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1)
-        || member.has_deleted_database && !all.view.has_quorum();
+    let reports_data = !member.is_serving && status.is_some_and(|status| status.revision.0 > 1);
+    let runs_on_deleted_file = member.has_deleted_database && !all.view.has_quorum();
+    let has_data_in_memory = reports_data || runs_on_deleted_file;
+
     let (state, reason) = match &member.disk {
         Err(_) => return None,
         Ok(None) if member.is_unstarted() => (MemberState::Unstarted, "it was added, but has never started".to_owned()),

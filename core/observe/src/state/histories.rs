@@ -81,10 +81,11 @@ fn separate_restored(_: &RecoveryFacts, all: &ClusterEvidence, at: usize, copy: 
     let own = copy.database.as_ref().ok().map(|database| database.revision);
     let other = used.copy()?.database.as_ref().ok().map(|database| database.revision);
 
+    // Users and leases have no revision.
+    let may_differ_unseen = own == other && !used.is_serving;
     let is_meant = restored >= all.view.quorum_size()
         || own > other
-        // Users and leases have no revision.
-        || own == other && !used.is_serving
+        || may_differ_unseen
         || all.is_same(at, all.find(&used.name)?) == Some(false);
     is_meant.then(|| to_other_history(copy))
 }
@@ -102,7 +103,8 @@ impl ClusterEvidence {
         let own = self.members.iter().filter(|member| member.find_other_cluster(self.view.cluster_id).is_none());
         let copies: Vec<_> = own.filter_map(MemberEvidence::copy).filter(|copy| !copy.holds_nothing()).collect();
         let is_apart = |a: &DataCopy, b: &DataCopy| {
-            is_forced_apart(&a.log, &b.log) || is_forced_apart(&b.log, &a.log) || a.contradicts(b) && b.contradicts(a)
+            let is_forced = is_forced_apart(&a.log, &b.log) || is_forced_apart(&b.log, &a.log);
+            is_forced || (a.contradicts(b) && b.contradicts(a))
         };
         self.members.iter().any(|member| member.has_own_quorum)
             || copies.iter().enumerate().any(|(at, a)| copies.iter().skip(at + 1).any(|b| is_apart(a, b)))
@@ -111,10 +113,11 @@ impl ClusterEvidence {
     /// Returns true if a later leader has continued the committed entries of a copy. It has every write that they have
     /// acknowledged.
     fn has_later_leader(&self, own: &DataCopy) -> bool {
+        let (own_term, _) = own.position();
         let members = self.members.iter().filter(|member| member.find_other_cluster(self.view.cluster_id).is_none());
         members.filter_map(MemberEvidence::copy).any(|copy| {
-            copy.position().0 > own.position().0
-                && copy.position().1 >= own.committed()
+            let (term, index) = copy.position();
+            term > own_term && index >= own.committed()
                 && !copy.contradicts(own)
                 && !is_forced_apart(&copy.log, &own.log)
                 // A database alone shows neither of the two.

@@ -172,7 +172,7 @@ impl FactReader<'_> {
         } else if let Some(rival) = read_rival_pod(self.ctx, view, &host, member).await {
             (rival, DiskCopy::default())
         } else if let Some(directory) = directory {
-            read_host(self.ctx, &host, member, (self.depth, &directory)).await?
+            read_host(self.ctx, &host, member, self.depth, &directory).await?
         } else {
             (describe_unread(&host, member), DiskCopy::default())
         };

@@ -64,7 +64,8 @@ pub(super) async fn read_host(
     ctx: &CallContext<'_>,
     host: &HostObservation,
     member: Option<&MemberView>,
-    (depth, directory): (EvidenceDepth, &Path),
+    depth: EvidenceDepth,
+    directory: &Path,
 ) -> Result<(MemberEvidence, DiskCopy)> {
     let mut known = MemberEvidence {
         has_host: true,
@@ -86,18 +87,7 @@ pub(super) async fn read_host(
         }
     };
 
-    let read = async {
-        if depth != EvidenceDepth::Quick {
-            return Some(read_disk(ctx, &driver, u64::MAX, directory).await);
-        }
-        let limit = ctx.limits().at_least(QUICK_COPY_TIME);
-        let read = tokio::time::timeout(limit, read_disk(ctx, &driver, QUICK_SIZE, directory)).await;
-        if read.is_err() {
-            let name = driver.member_name();
-            ctx.warn(format!("verifying the data of {name} timed out after {}", ElapsedTime::from(limit)));
-        }
-        read.ok()
-    };
+    let read = read_disk_at_depth(ctx, &driver, depth, directory);
     let (process, disk, supervisor) =
         join3(read_process(ctx, &driver, host, &known.peer_urls), Box::pin(read), driver.read_supervisor(ctx)).await;
     (known.process, known.peer_port) = process;
@@ -126,8 +116,8 @@ pub(super) async fn read_host(
         add_exit(ctx, &driver, &mut known, &files, depth).await;
     }
 
-    let lacks_wal = known.copy().is_some() && files.wal.is_none()
-        || known.details.summary.as_ref().is_some_and(|summary| !summary.has_wal);
+    let copy_lacks_wal = known.copy().is_some() && files.wal.is_none();
+    let lacks_wal = copy_lacks_wal || known.details.summary.as_ref().is_some_and(|summary| !summary.has_wal);
     if lacks_wal && !matches!(driver.configured_name(ctx).await, Ok(Some(_))) {
         known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
@@ -135,6 +125,26 @@ pub(super) async fn read_host(
         known.has_deleted_database = driver.check_database_not_deleted(ctx).await.is_err();
     }
     Ok((known, files))
+}
+
+/// Reads a disk. A quick look has limits for the size and the time, and returns none after that time.
+async fn read_disk_at_depth(
+    ctx: &CallContext<'_>,
+    driver: &MemberDriver,
+    depth: EvidenceDepth,
+    directory: &Path,
+) -> Option<Result<(Option<DataCopy>, DiskCopy)>> {
+    if depth != EvidenceDepth::Quick {
+        return Some(read_disk(ctx, driver, u64::MAX, directory).await);
+    }
+
+    let limit = ctx.limits().at_least(QUICK_COPY_TIME);
+    let read = tokio::time::timeout(limit, read_disk(ctx, driver, QUICK_SIZE, directory)).await;
+    if read.is_err() {
+        let name = driver.member_name();
+        ctx.warn(format!("verifying the data of {name} timed out after {}", ElapsedTime::from(limit)));
+    }
+    read.ok()
 }
 
 /// Adds why the last process has exited, unless that may be over: the log stays the same after a repair.

@@ -113,8 +113,10 @@ fn had_more_members(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> bool {
     let removed = list_removed(evidence);
     let owners = evidence.members.iter().filter_map(|host| host.owner).filter(|owner| owner.cluster == view.cluster_id);
     let mut known = owners.map(|owner| owner.member).chain(facts.profile.all_members.iter().map(|member| member.id));
-    known.any(|id| view.get(id).is_none() && !removed.contains(&id))
-        || facts.profile.has_larger_backup && removed.is_empty()
+
+    let has_missing_member = known.any(|id| view.get(id).is_none() && !removed.contains(&id));
+    let has_unexplained_backup = facts.profile.has_larger_backup && removed.is_empty();
+    has_missing_member || has_unexplained_backup
 }
 
 /// Returns the cluster that the operator had, if a member has bootstrapped itself in its place.

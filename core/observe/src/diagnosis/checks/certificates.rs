@@ -52,22 +52,30 @@ pub const RENEW_WITHOUT_HOSTS: &str =
     "renew the certificates; with `hosts` from `profile init`, `cert renew` does that";
 
 /// Names the one way to renew everything that expires. A CA that is about to expire would limit the other certificates.
-pub(super) fn suggest_renewal(facts: &ClusterFacts, is_for_ca: bool) -> String {
-    let needs_ca =
-        is_for_ca || list_used_cas(facts).iter().any(|ca| ca.not_after.0.saturating_sub(facts.now.0) <= 30 * DAY);
-    let has_hosts = facts.has_hosts || facts.members.iter().any(|known| known.tls.is_some());
+fn suggest_renewal(facts: &ClusterFacts) -> String {
+    if list_used_cas(facts).iter().any(|ca| ca.not_after.0.saturating_sub(facts.now.0) <= 30 * DAY) {
+        return suggest_ca_renewal(facts);
+    }
 
     let remedy = match facts.members.iter().find_map(|known| known.tls_files()?.owner) {
-        Some(owner) if needs_ca => return format!("the CA belongs to {}, so renew it there", owner.name()),
         Some(owner) => owner.suggest_renewal(),
-        None if needs_ca && has_hosts => "run `cert renew --ca`, which also extends the CA and restarts the members",
-        None if needs_ca => {
-            "renew the CA, and restart the members; with `hosts` from `profile init`, `cert renew --ca` does that"
-        }
-        None if has_hosts => "run `cert renew`, which needs no quorum and restarts nothing",
+        None if has_hosts(facts) => "run `cert renew`, which needs no quorum and restarts nothing",
         None => RENEW_WITHOUT_HOSTS,
     };
     remedy.to_owned()
+}
+
+pub(super) fn suggest_ca_renewal(facts: &ClusterFacts) -> String {
+    let remedy = match facts.members.iter().find_map(|known| known.tls_files()?.owner) {
+        Some(owner) => return format!("the CA belongs to {}, so renew it there", owner.name()),
+        None if has_hosts(facts) => "run `cert renew --ca`, which also extends the CA and restarts the members",
+        None => "renew the CA, and restart the members; with `hosts` from `profile init`, `cert renew --ca` does that",
+    };
+    remedy.to_owned()
+}
+
+fn has_hosts(facts: &ClusterFacts) -> bool {
+    facts.has_hosts || facts.members.iter().any(|known| known.tls.is_some())
 }
 
 /// Checks the client certificate on a member's host that expires first.
@@ -78,7 +86,7 @@ fn check_host_clients(facts: &ClusterFacts, known: &MemberFacts) -> Option<Clust
     let (severity, end) = assess_validity(leaf, facts.now)?;
 
     let message = format!("the client certificate {} {end}", escape_word(&file.link));
-    let remedy = suggest_renewal(facts, false);
+    let remedy = suggest_renewal(facts);
     Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), leaf))
 }
 
@@ -130,7 +138,7 @@ fn add_expiry(finding: ClusterFinding, certificate: &CertificateFacts) -> Cluste
 fn check_client_dates(facts: &ClusterFacts, leaf: &CertificateFacts) -> Option<ClusterFinding> {
     let (severity, end) = assess_validity(leaf, facts.now)?;
     let message = format!("the server certificate {end}");
-    let remedy = suggest_renewal(facts, false);
+    let remedy = suggest_renewal(facts);
     let finding = add_expiry(ClusterFinding::new(severity, FindingCode::SERVER_CERT_EXPIRING, message, remedy), leaf);
 
     Some(if leaf.is_valid_at(facts.now) {
@@ -150,7 +158,7 @@ fn check_peer_dates(facts: &ClusterFacts, leaf: &CertificateFacts) -> Option<Clu
     };
 
     let message = format!("the peer certificate {end}{risk}");
-    let remedy = suggest_renewal(facts, false);
+    let remedy = suggest_renewal(facts);
     let finding = add_expiry(ClusterFinding::new(severity, FindingCode::PEER_CERT_EXPIRING, message, remedy), leaf);
     Some(if is_valid { finding } else { finding.refuse_plans(RefusalCode::PeerCertExpired, RefusedPlans::NewLinks) })
 }
@@ -209,7 +217,7 @@ fn check_own_certificate(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let own = facts.own_certificates.first()?;
     let (severity, end) = assess_validity(own, facts.now)?;
     let message = format!("the configured client certificate {end}");
-    let remedy = suggest_renewal(facts, false);
+    let remedy = suggest_renewal(facts);
     Some(add_expiry(ClusterFinding::new(severity, FindingCode::CLIENT_CERT_EXPIRING, message, remedy), own))
 }
 
@@ -251,7 +259,7 @@ fn check_cas(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let subject = escape_word(&authority.subject);
         let end = format_minutes(authority.not_after.0);
         let message = format!("the CA {subject}, which signed certificates that are in use, {verb} on {end}");
-        let remedy = suggest_renewal(facts, true);
+        let remedy = suggest_ca_renewal(facts);
         found.push(add_expiry(
             ClusterFinding::new(severity, FindingCode::AUTHORITY_EXPIRING, message, remedy),
             authority,

@@ -119,7 +119,22 @@ const FAILURE_CODES: [&str; 7] =
 /// Number of requests that is needed for a meaningful ratio.
 const MIN_REQUESTS: f64 = 100.0;
 
-fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+/// The requests of one method between the two samples, and those of them that failed with one status.
+struct FailedRequests<'m> {
+    method: &'m str,
+    status: &'m str,
+    failed: f64,
+    all: f64,
+}
+
+impl FailedRequests<'_> {
+    fn share(&self) -> f64 {
+        self.failed / self.all
+    }
+}
+
+/// Finds the highest share of failures, among the methods with enough requests.
+fn find_most_failing(known: &MemberFacts) -> Option<FailedRequests<'_>> {
     const HANDLED: &str = "grpc_server_handled_total";
     let (first, later) = known.both_metrics()?;
     let count_growth = |sample: &MetricSample| {
@@ -135,22 +150,28 @@ fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFi
             .map(|sample| count_growth(sample))
             .sum::<f64>()
     };
-    let failing = unary.iter().filter(|sample| FAILURE_CODES.contains(&sample.label("grpc_code")));
-    let shares = failing.filter_map(|sample| {
-        let all = count_requests(sample.label("grpc_method"));
-        let failed = count_growth(sample);
-        if all >= MIN_REQUESTS { Some((failed / all, failed, all, *sample)) } else { None }
-    });
 
-    let (share, failed, all, sample) = shares.max_by(|(a, ..), (b, ..)| a.total_cmp(b))?;
+    let mut failures = Vec::new();
+    for &sample in &unary {
+        let method = sample.label("grpc_method");
+        let status = sample.label("grpc_code");
+        if FAILURE_CODES.contains(&status) {
+            failures.push(FailedRequests { method, status, failed: count_growth(sample), all: count_requests(method) });
+        }
+    }
+    failures.into_iter().filter(|requests| requests.all >= MIN_REQUESTS).max_by(|a, b| a.share().total_cmp(&b.share()))
+}
+
+fn check_requests(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+    let requests = find_most_failing(known)?;
+    let share = requests.share();
     let severity = match share {
         0.05.. => Error,
         0.01.. => Warning,
         _ => return None,
     };
 
-    let method = sample.label("grpc_method");
-    let status = sample.label("grpc_code");
+    let FailedRequests { method, status, failed, all } = requests;
     let message = format!(
         "{} of {} {method} requests failed with {status} in a sample of {:.1} s",
         to_integer(failed),

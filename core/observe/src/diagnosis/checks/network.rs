@@ -81,13 +81,13 @@ fn suggest_for_silent_cluster(error: &etcdsh_base::Error, profile: &Profile) -> 
         "run `cluster recover --dry-run`, which reads all disks and backups, and shows the way back"
     } else if error.code() == codes::HANDSHAKE_TIMEOUT {
         "the members may be running: etcd does not respond until it has a quorum. Check the peer certificates with `cert list`, and \
-                 read the logs; with `hosts` from `profile init`, `doctor` does that"
+         read the logs; with `hosts` from `profile init`, `doctor` does that"
     } else if error.code() == codes::TIMEOUT {
         "the members may be running: etcd accepts connections but does not respond until it has a quorum. Read their logs, and check \
-                 that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
+         that they reach each other at their peer URLs; with `hosts` from `profile init`, `cluster recover --dry-run` does that"
     } else {
         "check the endpoints with `profile show`, and run `cluster recover --dry-run` before you start any member: it shows how to \
-                 check the disks with `snapshot verify`, and which members to start"
+         check the disks with `snapshot verify`, and which members to start"
     };
 
     let hint = if TIMEOUT_CODES.contains(&error.code()) {

@@ -7,7 +7,7 @@ use etcdsh_base::version::Version;
 use etcdsh_client::signing::find_trust_anchor;
 use etcdsh_host::tls_files::{HostTlsFile, TlsFiles, TlsRole};
 
-use super::certificates::suggest_renewal;
+use super::certificates::suggest_ca_renewal;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
 use crate::refusal::RefusalCode;
@@ -145,7 +145,7 @@ fn check_ca(facts: &ClusterFacts, file: &HostTlsFile) -> Option<ClusterFinding> 
     }
 
     let message = format!("the CA in {path} expired on {}", format_minutes(anchor.not_after.0));
-    Some(build_obstacle(FindingCode::AUTHORITY_EXPIRING, message, &suggest_renewal(facts, true)))
+    Some(build_obstacle(FindingCode::AUTHORITY_EXPIRING, message, &suggest_ca_renewal(facts)))
 }
 
 /// Checks that this client would accept a member. For one that runs, the connection shows that.

@@ -6,7 +6,7 @@ mod tests;
 use std::cmp::Reverse;
 
 use etcdsh_base::codes::ErrorCode;
-use etcdsh_base::severity::Severity::{self, Error, Warning};
+use etcdsh_base::severity::Severity::{self, Error, Info, Warning};
 use etcdsh_base::version::{Version, VersionSpec};
 use etcdsh_base::{codes, record};
 use etcdsh_host::StartSetting;
@@ -119,9 +119,7 @@ fn refuse_older_version(from: Version, to: VersionSpec) -> StepRefusal {
 
 /// Checks the distance between the versions. Returns true if the target is a newer minor version.
 fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: &mut Vec<Finding>) -> bool {
-    use Severity::{Error, Info, Warning};
-    let list_versions = || view.members.iter().filter_map(MemberView::etcd_version);
-    let newest = list_versions().max().unwrap_or(from);
+    let newest = view.members.iter().filter_map(MemberView::etcd_version).max().unwrap_or(from);
     let policy = "https://etcd.io/docs/latest/upgrades/upgrading-etcd/";
 
     if newest.first_of_minor() > to.cluster_version() {
@@ -151,23 +149,7 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
         ));
     }
 
-    let has_reached = |version: Version| {
-        if to.exact { version == to.version } else { version.first_of_minor() == to.cluster_version() }
-    };
-    let upgraded: Vec<_> = view
-        .members
-        .iter()
-        .filter(|member| member.etcd_version().is_some_and(has_reached))
-        .map(|member| member.member.display_name())
-        .collect();
-    if upgraded.len() == view.members.len() {
-        let message = format!("all members already run {to}");
-        findings.push(new_finding(Info, ErrorCode::ALREADY_THERE, message, "there is nothing to upgrade"));
-    } else if !upgraded.is_empty() {
-        let message =
-            format!("the upgrade is in progress: {} of {} members run {to}", upgraded.len(), view.members.len());
-        findings.push(new_finding(Info, ErrorCode::UNDER_WAY, message, "upgrade the other members, one at a time"));
-    }
+    findings.extend(check_progress(view, to));
 
     if to.exact && newest > to.version {
         let message = format!("the target release {to} is older than {newest}, which a member already runs");
@@ -182,9 +164,27 @@ fn check_distance(view: &ClusterView, from: Version, to: VersionSpec, findings: 
     from.first_of_minor() < to.cluster_version()
 }
 
+/// Reports how many members run the target version already.
+fn check_progress(view: &ClusterView, to: VersionSpec) -> Option<Finding> {
+    let has_reached = |version: Version| {
+        if to.exact { version == to.version } else { version.first_of_minor() == to.cluster_version() }
+    };
+    let upgraded = view.members.iter().filter(|member| member.etcd_version().is_some_and(has_reached)).count();
+
+    if upgraded == view.members.len() {
+        let message = format!("all members already run {to}");
+        return Some(new_finding(Info, ErrorCode::ALREADY_THERE, message, "there is nothing to upgrade"));
+    }
+    if upgraded == 0 {
+        return None;
+    }
+
+    let message = format!("the upgrade is in progress: {} of {} members run {to}", upgraded, view.members.len());
+    Some(new_finding(Info, ErrorCode::UNDER_WAY, message, "upgrade the other members, one at a time"))
+}
+
 /// Checks the rules for an upgrade to a minor version.
 fn check_minor_upgrade(view: &ClusterView, to: Version, inspection: &ClusterInspection, findings: &mut Vec<Finding>) {
-    use Severity::{Error, Info};
     for required in releases::REQUIRED_RELEASES.iter().filter(|required| required.to == to) {
         for member in &view.members {
             let Some(version) = member.etcd_version().filter(|version| *version < required.minimum) else { continue };
