@@ -160,39 +160,7 @@ impl MemberDirs {
                 self.check_only_wal_files(&path, &found)?;
             }
 
-            let (parent, name) = split_path(&path);
-            let archive_dir = self.archives.as_deref().unwrap_or(parent).trim_end_matches('/');
-            let archive = format!("{archive_dir}/{name}.aside-{stamp}");
-
-            // A command that timed out here may still run later on the host, when the directory belongs to a new
-            // member. The inode makes sure that only the directory that was checked is moved.
-            let inode = self.machine.run_query(ctx, &["stat", "-c", "%i", "--", &path]).await?.stdout_text();
-            let replacement = match new {
-                Some(new) if path == self.member_dir() => new.staged_path(&path),
-                _ => None,
-            };
-            let mut words = move_command(&path, inode.trim(), &archive, replacement);
-
-            // An access pod cannot see etcd's process, but its lock.
-            let database = format!("{path}/snap/db");
-            if self.machine.is_pod() && self.machine.is_true(ctx, &["test", "-f", &database]).await? {
-                words.splice(..0, ["flock", "--verbose", "--nonblock", &database]);
-            }
-
-            let done = self.machine.run_action(&words).await?;
-            // `mv -n` reports no error if the target exists.
-            if self.machine.list_dir(ctx, &archive).await??.is_none() {
-                return Err(
-                    HostError::MoveFailed { path, place: self.machine.machine_name(), output: done.stderr }.into()
-                );
-            }
-
-            let mut changed_dirs = vec![parent];
-            if let Some(archives) = &self.archives {
-                changed_dirs.push(archives);
-            }
-            self.machine.sync_paths(&changed_dirs).await?;
-            moved.push(archive);
+            moved.push(self.archive_dir(ctx, path, &stamp, new).await?);
         }
 
         if has_guard && let Some(new) = new {
@@ -204,28 +172,71 @@ impl MemberDirs {
         Ok(moved.next().map(|data| ArchivedData { data, wal: moved.next() }))
     }
 
-    pub(crate) async fn precheck_archive(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
-        let archive = async |scratch: &str| {
-            let old = format!("{scratch}/a");
-            let new = format!("{scratch}/b");
-            self.machine.run_action(&["mkdir", "-m", "700", "--", &old]).await?;
-            let inode = self.machine.read_output(ctx, &["stat", "-c", "%i", "--", &old]).await?;
-            let output = self.machine.run_action(&move_command(&old, inode.trim(), &new, None)).await?.stderr;
-            if self.machine.list_dir(ctx, &new).await??.is_none() {
-                return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), output }.into());
-            }
+    /// Renames one directory, and returns its new path. For `member`, the same command moves new data into its place.
+    async fn archive_dir(
+        &self,
+        ctx: &CallerContext<'_>,
+        path: String,
+        stamp: &str,
+        new: Option<&StagedData>,
+    ) -> Result<String> {
+        let (parent, name) = split_path(&path);
+        let archive_dir = self.archives.as_deref().unwrap_or(parent).trim_end_matches('/');
+        let archive = format!("{archive_dir}/{name}.aside-{stamp}");
 
-            if work == HostWork::Restore {
-                let owner = read_owner_ids(ctx, &self.machine, &self.data).await?;
-                self.machine
-                    .pipe(&["tar", "-cSf", "-", "-T", "/dev/null"], &["tar", "-C", &new, "-xof", "-"], &|_| {})
-                    .await?;
-                self.machine.run_action(&["chown", "-R", &owner, "--", &new]).await?;
-                self.machine.run_action(&["test", "!", "-e", &old]).await?;
-            }
-            Ok(())
+        // A command that timed out here may still run later on the host, when the directory belongs to a new member.
+        // The inode makes sure that only the directory that was checked is moved.
+        let inode = self.machine.run_query(ctx, &["stat", "-c", "%i", "--", &path]).await?.stdout_text();
+        let replacement = match new {
+            Some(new) if path == self.member_dir() => new.staged_path(&path),
+            _ => None,
         };
+        let mut words = move_command(&path, inode.trim(), &archive, replacement);
 
+        // An access pod cannot see etcd's process, but its lock.
+        let database = format!("{path}/snap/db");
+        if self.machine.is_pod() && self.machine.is_true(ctx, &["test", "-f", &database]).await? {
+            words.splice(..0, ["flock", "--verbose", "--nonblock", &database]);
+        }
+
+        let done = self.machine.run_action(&words).await?;
+        // `mv -n` reports no error if the target exists.
+        if self.machine.list_dir(ctx, &archive).await??.is_none() {
+            return Err(HostError::MoveFailed { path, place: self.machine.machine_name(), output: done.stderr }.into());
+        }
+
+        let mut changed_dirs = vec![parent];
+        if let Some(archives) = &self.archives {
+            changed_dirs.push(archives);
+        }
+        self.machine.sync_paths(&changed_dirs).await?;
+        Ok(archive)
+    }
+
+    /// Tries the commands that archive data in a scratch directory, and for a restore also those that copy new data.
+    async fn rehearse_archive(&self, ctx: &CallerContext<'_>, scratch: &str, work: HostWork) -> Result<()> {
+        let old = format!("{scratch}/a");
+        let new = format!("{scratch}/b");
+        self.machine.run_action(&["mkdir", "-m", "700", "--", &old]).await?;
+        let inode = self.machine.read_output(ctx, &["stat", "-c", "%i", "--", &old]).await?;
+        let output = self.machine.run_action(&move_command(&old, inode.trim(), &new, None)).await?.stderr;
+        if self.machine.list_dir(ctx, &new).await??.is_none() {
+            return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), output }.into());
+        }
+
+        if work == HostWork::Restore {
+            let owner = read_owner_ids(ctx, &self.machine, &self.data).await?;
+            self.machine
+                .pipe(&["tar", "-cSf", "-", "-T", "/dev/null"], &["tar", "-C", &new, "-xof", "-"], &|_| {})
+                .await?;
+            self.machine.run_action(&["chown", "-R", &owner, "--", &new]).await?;
+            self.machine.run_action(&["test", "!", "-e", &old]).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn precheck_archive(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
+        let archive = async |scratch: &str| self.rehearse_archive(ctx, scratch, work).await;
         let wal_parent = self.wal.as_ref().map(|wal| split_path(wal).0);
         for directory in [Some(&*self.data), wal_parent].into_iter().flatten() {
             // A new host has nothing to archive.

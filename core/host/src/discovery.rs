@@ -136,10 +136,11 @@ impl NodeEtcds {
     pub async fn examine(ctx: &CallerContext<'_>, host: Option<&str>, limits: TimeLimits) -> Result<Self> {
         let node = NodeAccess::open(ctx, host, limits).await?;
         let mut running = processes::list_running(ctx, &node, "etcd").await?;
-        let (units, unused_units) = units::find_units(ctx, &node, &mut running).await?;
+        let units = units::find_units(ctx, &node, &mut running).await?;
 
         let has_container = running.iter().any(|process| process.is_in_container);
-        let mut found = NodeEtcds { place: node.machine.machine_name(), etcds: units, denied: None, has_container };
+        let mut found =
+            NodeEtcds { place: node.machine.machine_name(), etcds: units.used, denied: None, has_container };
         kubernetes::add_etcds(ctx, &node, &mut found).await?;
 
         for process in running.iter().filter(|process| process.is_callers) {
@@ -153,7 +154,7 @@ impl NodeEtcds {
         }
 
         if found.is_empty() && !has_container {
-            found.etcds = unused_units;
+            found.etcds = units.unused;
         }
         Ok(found)
     }
@@ -178,10 +179,7 @@ impl NodeEtcds {
             return Err(self.denied.clone().unwrap_or(absence));
         };
 
-        let is_wanted = |etcd: &&FoundEtcd| {
-            let (_, label) = etcd.starter.split_label();
-            wanted.is_none_or(|wanted| [etcd.name(), label, label.trim_end_matches(".service")].contains(&wanted))
-        };
+        let is_wanted = |etcd: &&FoundEtcd| wanted.is_none_or(|wanted| etcd.is_called(wanted));
         if let Ok(only) = self.etcds.iter().filter(is_wanted).exactly_one() {
             return match &only.problem {
                 Some(problem) => Err(problem.clone()),
@@ -240,6 +238,12 @@ impl FoundEtcd {
     /// Returns a setting, unless it is an unset variable of a unit.
     fn get(&self, flag: &str) -> Option<&str> {
         self.settings.get(flag).filter(|value| !value.is_empty() && !value.starts_with('$'))
+    }
+
+    /// Returns true if a word is its member name, unit, manifest or process ID.
+    fn is_called(&self, word: &str) -> bool {
+        let (_, label) = self.starter.split_label();
+        [self.name(), label, label.trim_end_matches(".service")].contains(&word)
     }
 
     fn has_same_data(&self, other: &FoundEtcd) -> bool {
@@ -301,11 +305,11 @@ impl FoundEtcd {
         let listened = self.parse_urls("listen-client-urls", "http://localhost:2379");
         let advertised = self.parse_urls("advertise-client-urls", "");
 
-        let is_served = |url: &&Endpoint| {
-            listened.iter().any(|listener| listener == *url || (is_wildcard(listener) && listener.port() == url.port()))
-        };
+        let is_served = |url: &&Endpoint| listened.iter().any(|listener| listens_at(listener, url));
         let mut urls: Vec<_> = advertised.iter().filter(is_served).cloned().collect();
         urls.extend(listened.iter().cloned());
+
+        // A wildcard is no address to connect to, so the known addresses of the node take its place.
         for url in listened.iter().filter(|url| is_wildcard(url)) {
             urls.extend(self.peer_urls().iter().filter_map(|peer| replace_host(url, peer.host())));
             if let Some(loopback) = replace_host(url, "127.0.0.1") {
@@ -317,7 +321,8 @@ impl FoundEtcd {
         let local = listened.iter().filter(|url| url.is_loopback() || is_wildcard(url));
         urls.extend(local.filter_map(|url| replace_host(url, "localhost")));
 
-        urls.retain(|url| is_routable(url) || (self.node.host.is_none() && url.is_loopback()));
+        let is_on_this_host = self.node.host.is_none();
+        urls.retain(|url| is_routable(url) || (is_on_this_host && url.is_loopback()));
         urls
     }
 
@@ -382,6 +387,12 @@ impl FoundEtcd {
 /// Returns those of a member's URLs that mean the same on every host.
 pub fn list_routable(urls: &[String]) -> impl Iterator<Item = Endpoint> {
     urls.iter().filter_map(|url| Endpoint::parse(url, false).ok()).filter(is_routable)
+}
+
+/// Returns true if a listener accepts the connections to a URL of its host.
+fn listens_at(listener: &Endpoint, url: &Endpoint) -> bool {
+    let is_wildcard_on_port = is_wildcard(listener) && listener.port() == url.port();
+    listener == url || is_wildcard_on_port
 }
 
 fn is_routable(url: &Endpoint) -> bool {

@@ -482,6 +482,11 @@ enum StartProgress {
     Exited,
 }
 
+enum StartOutcome {
+    Stable,
+    Exited,
+}
+
 /// Waits until the same process has kept running for a second. If it exits, the error has the end of its log.
 async fn wait_until_stable(
     driver: &dyn HostDriver,
@@ -489,34 +494,44 @@ async fn wait_until_stable(
     timeout: Duration,
     mut read_progress: impl AsyncFnMut() -> Result<StartProgress>,
 ) -> Result<()> {
-    let MemberSite { member, about, .. } = driver.site();
+    let about = &driver.site().about;
     let mut first_seen: Option<(String, Instant)> = None;
     let check_stable = async || {
         let pid = match read_progress().await? {
             StartProgress::Running(pid) => pid,
             StartProgress::Waiting(status) if first_seen.is_none() => return Ok(WaitStatus::NotYet(status)),
-            StartProgress::Waiting(_) | StartProgress::Exited => return Ok(WaitStatus::Ready(false)),
+            StartProgress::Waiting(_) | StartProgress::Exited => return Ok(WaitStatus::Ready(StartOutcome::Exited)),
         };
 
         let (first_pid, since) = first_seen.get_or_insert_with(|| (pid.clone(), Instant::now()));
         if *first_pid != pid {
-            return Ok(WaitStatus::Ready(false));
+            return Ok(WaitStatus::Ready(StartOutcome::Exited));
         }
         if since.elapsed() < STABLE_TIME {
             return Ok(WaitStatus::NotYet("the process is running".to_owned()));
         }
-        Ok(WaitStatus::Ready(true))
+        Ok(WaitStatus::Ready(StartOutcome::Stable))
     };
 
     let what = format!("{about} has started and keeps running");
     let start = Instant::now();
     let timed_out = match poll_until(ctx, &what, timeout.max(STABLE_TIME), check_stable).await {
-        Ok(true) => return Ok(()),
-        Ok(false) => None,
+        Ok(StartOutcome::Stable) => return Ok(()),
+        Ok(StartOutcome::Exited) => None,
         Err(error) if error.code() == codes::WAIT_TIMEOUT && first_seen.is_none() => Some(error),
         Err(error) => return Err(error),
     };
+    Err(explain_failed_start(driver, ctx, start, timed_out).await)
+}
 
+/// Builds the error of a start from the log and the supervisor. `timed_out` is set if no process was ever seen, and is
+/// the result unless they show an exit.
+async fn explain_failed_start(
+    driver: &dyn HostDriver,
+    ctx: &CallerContext<'_>,
+    start: Instant,
+    timed_out: Option<Error>,
+) -> Error {
     let log = driver.read_log(ctx).await.unwrap_or_default();
     let obstacle = process::find_exit_cause(&log).and_then(|(cause, _)| cause.obstacle());
     let supervisor = driver.read_supervisor(ctx).await.unwrap_or_default();
@@ -525,7 +540,7 @@ async fn wait_until_stable(
     let exit_times = supervisor.last_exit.and_then(|exit| exit.times);
     let has_exited = obstacle.is_some() || exit_times.is_some_and(|times| times.elapsed < start.elapsed());
     if !has_exited && let Some(error) = timed_out {
-        return Err(error);
+        return error;
     }
 
     let mut lines = end_of_log(&log, if obstacle.is_some() { 1 } else { SHOWN_LOG_LINES });
@@ -535,9 +550,10 @@ async fn wait_until_stable(
         None => inspect::find_exit_reason(&lines).map(|(_, reason)| reason).or(supervisor.problem),
     };
 
+    let MemberSite { member, about, .. } = driver.site();
     let error = Error::from(HostError::ExitedAfterStart { member: member.clone(), by: about.clone(), lines });
     match reason {
-        Some(reason) => Err(error.with_help(&reason)),
-        None => Err(error),
+        Some(reason) => error.with_help(&reason),
+        None => error,
     }
 }

@@ -345,7 +345,8 @@ pub(crate) fn set_in_config_file(text: &str, variables: &[(&str, String)]) -> St
 pub(crate) async fn with_flag_in_config_file(
     ctx: &CallerContext<'_>,
     machine: &HostMachine,
-    (file, flag): (&str, &str),
+    file: &str,
+    flag: &str,
     restart: impl Future<Output = Result<()>>,
 ) -> Result<()> {
     let add_flag = |old: &str| {

@@ -58,7 +58,8 @@ impl FoundEtcd {
         }
 
         // With a trusted CA, etcd requires client certificates even without --client-cert-auth.
-        if own.cert.is_none() && (self.get("trusted-ca-file").is_some() || self.settings.is_on("client-cert-auth")) {
+        let needs_certificate = self.get("trusted-ca-file").is_some() || self.settings.is_on("client-cert-auth");
+        if own.cert.is_none() && needs_certificate {
             let (cert, key) = self.find_client_pair(ctx).await?;
             files.cert = Some(cert);
             files.key = Some(key);
@@ -128,6 +129,7 @@ impl FoundEtcd {
             None => None,
         };
 
+        // The first problem is reported only if no pair is usable.
         let mut expired = None;
         let mut problem = None;
         for (cert_path, key_path) in self.list_pairs(ctx).await? {
@@ -160,8 +162,11 @@ impl FoundEtcd {
             expired.get_or_insert((cert.path, key));
         }
 
+        if let Some(pair) = expired {
+            return Ok(pair);
+        }
         let missing = DiscoveryError::NoClientCertificate { place: self.machine_name() };
-        Ok(expired.ok_or(problem.unwrap_or(missing))?)
+        Err(problem.unwrap_or(missing).into())
     }
 
     /// Lists certificates with their keys: those for clients in the directory of the server's certificate, and then
@@ -186,7 +191,8 @@ impl FoundEtcd {
             let Some(key) = key_names.into_iter().find(|key| names.contains(key)) else { continue };
 
             let is_ca = stem.split(['-', '_']).any(|word| word == "ca");
-            if is_usual(name) || (stem.contains("client") && !is_ca) {
+            let is_named_for_clients = stem.contains("client") && !is_ca;
+            if is_usual(name) || is_named_for_clients {
                 pairs.push((format!("{directory}/{name}"), format!("{directory}/{key}")));
             }
         }

@@ -20,13 +20,19 @@ pub(super) async fn read_unit(ctx: &CallerContext<'_>, node: &NodeAccess, unit: 
     Ok(UnitState::parse(&node.query(ctx, &["systemctl", "--no-pager", "show", "-p", PROPERTIES, "--", unit]).await?))
 }
 
-/// Returns the etcds of units in use, and those of units that were only installed. Their processes are taken from the
-/// list.
+/// The etcds of the units of a node.
+pub(super) struct UnitEtcds {
+    pub(super) used: Vec<FoundEtcd>,
+    /// Those that were only installed: they are stopped, and have neither a peer URL nor data.
+    pub(super) unused: Vec<FoundEtcd>,
+}
+
+/// Finds the etcds of units, and removes their processes from the list.
 pub(super) async fn find_units(
     ctx: &CallerContext<'_>,
     node: &NodeAccess,
     running: &mut Vec<NodeProcess>,
-) -> Result<(Vec<FoundEtcd>, Vec<FoundEtcd>)> {
+) -> Result<UnitEtcds> {
     let mut used = Vec::new();
     let mut unused = Vec::new();
     let mut seen = BTreeSet::new();
@@ -47,7 +53,7 @@ pub(super) async fn find_units(
         };
         if is_unused { unused.push(etcd) } else { used.push(etcd) }
     }
-    Ok((used, unused))
+    Ok(UnitEtcds { used, unused })
 }
 
 async fn list_unit_names(
@@ -83,14 +89,14 @@ async fn read_etcd(
     let starts_etcd = find_etcd_arguments(&words).is_some();
 
     // Every user can start a process in the group of cron or sshd.
+    let is_etcd_unit = starts_etcd || unit.contains("etcd");
     let is_own = |process: &NodeProcess| {
-        process.pid == state.main_pid()
-            || (process.unit.as_ref() == Some(&unit) && (starts_etcd || unit.contains("etcd")))
+        let is_in_etcd_unit = is_etcd_unit && process.unit.as_ref() == Some(&unit);
+        process.pid == state.main_pid() || is_in_etcd_unit
     };
     let process = running.iter().position(is_own).map(|at| running.remove(at));
 
-    let sourced = words.iter().skip_while(|word| ![".", "source"].contains(word)).nth(1).map(|file| (*file).to_owned());
-    let env_file = find_flag(&words, "env-file").or(sourced).filter(|file| file.starts_with('/'));
+    let env_file = find_env_file(&words);
     let starter = EtcdStarter::Unit { unit, env_file: env_file.clone() };
 
     if let Some(process) = process
@@ -102,6 +108,7 @@ async fn read_etcd(
         return Ok(None);
     }
 
+    // Without a readable process, the settings are those that the unit would start etcd with.
     let mut denied = None;
     let files: Vec<_> = state.env_files().into_iter().map(str::to_owned).chain(env_file).collect();
     for file in files {
@@ -119,6 +126,12 @@ async fn read_etcd(
 
     let etcd = FoundEtcd::read(ctx, node, starter, settings, build_view(&state, &expanded_words)).await?;
     Ok(Some(FoundEtcd { problem: denied.or(etcd.problem.clone()), ..etcd }))
+}
+
+/// Finds the environment file that a command passes to a container engine, or reads with `.` or `source`.
+fn find_env_file(words: &[&str]) -> Option<String> {
+    let sourced = words.iter().skip_while(|word| ![".", "source"].contains(word)).nth(1).map(|file| (*file).to_owned());
+    find_flag(words, "env-file").or(sourced).filter(|file| file.starts_with('/'))
 }
 
 /// Returns the unit's command line, with the words of a start script in place of its name.

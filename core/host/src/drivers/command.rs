@@ -70,6 +70,15 @@ pub(crate) struct CommandDriver {
     pub(crate) member_names: Vec<String>,
 }
 
+/// What `start` and its processes have printed.
+#[derive(Default)]
+struct StartOutput {
+    /// The last lines.
+    lines: Vec<String>,
+    /// The exit code, once the command has ended.
+    code: Option<i32>,
+}
+
 impl MemberLocation for CommandDriver {
     fn site(&self) -> &MemberSite {
         &self.site
@@ -88,7 +97,8 @@ impl ProcessControl for CommandDriver {
     }
 
     async fn process_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
-        let is_running = self.ask_state(ctx).await? == Some(true) || self.find_process(ctx).await?.is_some();
+        let is_running =
+            self.ask_state(ctx).await? == HostProcessState::Running || self.find_process(ctx).await?.is_some();
         Ok(if is_running { HostProcessState::Running } else { HostProcessState::Stopped })
     }
 
@@ -104,7 +114,7 @@ impl ProcessControl for CommandDriver {
             if let Some(process) = self.find_process(ctx).await? {
                 return Ok(WaitStatus::NotYet(format!("process {} is still running", process.pid)));
             }
-            if self.ask_state(ctx).await? == Some(true) {
+            if self.ask_state(ctx).await? == HostProcessState::Running {
                 return Ok(WaitStatus::NotYet(
                     "etcd has exited, but the state command still exits with code 0".to_owned(),
                 ));
@@ -150,7 +160,7 @@ impl ProcessControl for CommandDriver {
             return self.restart(ctx, timeout).await;
         }
         if let Some(file) = &self.commands.config_file {
-            return with_flag_in_config_file(ctx, &self.site.machine, (file, flag), self.restart(ctx, timeout)).await;
+            return with_flag_in_config_file(ctx, &self.site.machine, file, flag, self.restart(ctx, timeout)).await;
         }
 
         self.stop(ctx, timeout).await?;
@@ -170,9 +180,9 @@ impl ProcessControl for CommandDriver {
 
     async fn is_running(&self, ctx: &CallerContext<'_>) -> Result<bool> {
         let state = self.ask_state(ctx).await?;
-        let Some(process) = self.find_process(ctx).await? else { return Ok(state == Some(true)) };
+        let Some(process) = self.find_process(ctx).await? else { return Ok(state == HostProcessState::Running) };
 
-        if state == Some(false) {
+        if state == HostProcessState::Stopped {
             let error =
                 self.site.stray_process_error(&process.pid, "the start command, according to the state command");
             return Err(error.with_help(
@@ -250,7 +260,7 @@ impl ProcessControl for CommandDriver {
 
         match &self.site.log {
             Some(file) => self.site.machine.read_last_lines(ctx, file).await,
-            None => Ok(self.read_start_output(ctx).await?.0),
+            None => Ok(self.read_start_output(ctx).await?.lines),
         }
     }
 
@@ -260,7 +270,7 @@ impl ProcessControl for CommandDriver {
             return Ok(SupervisorReport { uptime: Some(process.age), ..SupervisorReport::default() });
         }
 
-        let (lines, code) = self.read_start_output(ctx).await?;
+        let StartOutput { lines, code } = self.read_start_output(ctx).await?;
         let last_exit = match code {
             None | Some(0) => None,
             Some(code) => Some(ProcessExit::new(ProcessEnding::from_exit_code(code.into()), None, &lines)),
@@ -437,8 +447,8 @@ impl CommandDriver {
     }
 
     /// Runs `state`, if the profile has it. As for init scripts, 0 means running, and 1 to 3 mean stopped.
-    async fn ask_state(&self, ctx: &CallerContext<'_>) -> Result<Option<bool>> {
-        let Some(state) = &self.commands.state else { return Ok(None) };
+    async fn ask_state(&self, ctx: &CallerContext<'_>) -> Result<HostProcessState> {
+        let Some(state) = &self.commands.state else { return Ok(HostProcessState::Unknown) };
         let words = self.fill(state, "state", &[]);
         let words = prefix_words(&["env"], &words);
 
@@ -448,7 +458,7 @@ impl CommandDriver {
                 "correct `state` in the profile so that it exits with code 0 while etcd is running, and with 1, 2 or 3 otherwise",
             ));
         }
-        Ok(Some(done.code == 0))
+        Ok(if done.code == 0 { HostProcessState::Running } else { HostProcessState::Stopped })
     }
 
     /// Finds an etcd with the member's name that listens on a port of the profile, whatever its data directory.
@@ -631,7 +641,7 @@ impl CommandDriver {
                 };
             }
 
-            let (lines, code) = self.read_start_output(ctx).await?;
+            let StartOutput { lines, code } = self.read_start_output(ctx).await?;
             let Some(code) = code else {
                 return Ok(StartProgress::Waiting(
                     "the start command is running, but no etcd process uses the data directory yet".to_owned(),
@@ -640,7 +650,7 @@ impl CommandDriver {
 
             if code == 0 {
                 let waited = succeeded_at.get_or_insert_with(Instant::now).elapsed();
-                if waited < GRACE_PERIOD || self.ask_state(ctx).await? == Some(true) {
+                if waited < GRACE_PERIOD || self.ask_state(ctx).await? == HostProcessState::Running {
                     return Ok(StartProgress::Waiting("no process named etcd uses the data directory yet".to_owned()));
                 }
             } else if has_own_log && !lines.is_empty() {
@@ -690,18 +700,17 @@ impl CommandDriver {
         format!("{}/{OUTPUT_FILE}", self.site.dirs.data)
     }
 
-    /// Returns the last lines that `start` and its processes have printed, and its exit code once it has ended.
-    async fn read_start_output(&self, ctx: &CallerContext<'_>) -> Result<(Vec<String>, Option<i32>)> {
+    async fn read_start_output(&self, ctx: &CallerContext<'_>) -> Result<StartOutput> {
         let machine = &self.site.machine;
         let path = self.output_path();
         if !machine.is_true(ctx, &["test", "-f", &path]).await? {
-            return Ok((Vec::new(), None));
+            return Ok(StartOutput::default());
         }
 
         let mut lines = machine.read_last_lines(ctx, &path).await?;
         let code = lines.iter().find_map(|line| line.rsplit_once(EXIT_MARK)?.1.parse().ok());
         lines.retain(|line| !line.starts_with(EXIT_MARK));
-        Ok((lines, code))
+        Ok(StartOutput { lines, code })
     }
 }
 

@@ -63,10 +63,17 @@ pub(crate) struct StaticPodDriver {
     pub(crate) dirs: OnceLock<MemberDirs>,
 }
 
-struct PodState {
+/// Where the member's manifest is. At least one of the places has it.
+struct ManifestPlaces {
     /// The manifest is in the kubelet's directory.
     placed: bool,
     /// A manifest is in the directory for stopped members.
+    parked: bool,
+}
+
+struct PodState {
+    /// See [`ManifestPlaces`].
+    placed: bool,
     parked: bool,
     process: Option<EtcdProcess>,
 }
@@ -144,29 +151,9 @@ impl ProcessControl for StaticPodDriver {
         let is_steady = pod.process.is_some_and(|process| process.age > self.file_check);
         let time_to_notice = if pod.placed && !is_steady { self.file_check } else { Duration::ZERO };
 
-        let mut away_since = None;
-        let moved = Instant::now();
-        let overdue = self.file_check + KUBELET_DELAY;
-        let mut signals = [(overdue, "TERM"), (overdue + GRACE_PERIOD, "KILL")].into_iter().peekable();
-        let check_stopped = async || {
-            if let Some(EtcdProcess { pid, .. }) = self.find_process(ctx).await? {
-                away_since = None;
-                if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
-                    self.end_process(ctx, &pid, signal).await?;
-                }
-                return Ok(WaitStatus::NotYet(format!("process {pid} is still running")));
-            }
-
-            let time_away = away_since.get_or_insert_with(Instant::now).elapsed();
-            if time_away < time_to_notice {
-                return Ok(WaitStatus::NotYet("the kubelet may not have noticed the moved manifest yet".to_owned()));
-            }
-            Ok(WaitStatus::Ready(()))
-        };
-
         let left = || format!("the manifest was moved to {parked}, so the kubelet will stop the pod");
         let what = format!("{} has stopped", self.site.about);
-        match poll_until(ctx, &what, timeout + overdue + time_to_notice, check_stopped).await {
+        match self.wait_until_gone(ctx, &what, timeout, time_to_notice).await {
             Err(source) if source.code() == WaitTimedOut::CODE => {
                 // Without a working kubelet the member keeps serving, but it would stop permanently once the kubelet is
                 // back.
@@ -276,7 +263,7 @@ impl ProcessControl for StaticPodDriver {
     }
 
     async fn find_parked_manifest(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        let (is_placed, _) = self.find_manifests(ctx).await?;
+        let is_placed = self.find_manifests(ctx).await?.placed;
         Ok(if is_placed { None } else { Some(self.parked_path()) })
     }
 }
@@ -441,13 +428,11 @@ impl SafetyGuards for StaticPodDriver {
 
 impl StaticPodDriver {
     async fn read_pod_state(&self, ctx: &CallerContext<'_>) -> Result<PodState> {
-        let (placed, parked) = self.find_manifests(ctx).await?;
+        let ManifestPlaces { placed, parked } = self.find_manifests(ctx).await?;
         Ok(PodState { placed, parked, process: self.find_process(ctx).await? })
     }
 
-    /// Returns whether the manifest is in the kubelet's directory, and whether one is in the directory for stopped
-    /// members.
-    async fn find_manifests(&self, ctx: &CallerContext<'_>) -> Result<(bool, bool)> {
+    async fn find_manifests(&self, ctx: &CallerContext<'_>) -> Result<ManifestPlaces> {
         let placed = self.has_file(ctx, &self.manifest).await?;
         let parked = self.has_file(ctx, &self.parked_path()).await?;
 
@@ -458,7 +443,7 @@ impl StaticPodDriver {
                 "if you moved the manifest manually, move it back, or into the directory etcdsh-parked next to the manifest directory",
             ));
         }
-        Ok((placed, parked))
+        Ok(ManifestPlaces { placed, parked })
     }
 
     async fn has_file(&self, ctx: &CallerContext<'_>, path: &str) -> Result<bool> {
@@ -474,7 +459,7 @@ impl StaticPodDriver {
 
     /// Reads the manifest, in the kubelet's directory or in the one for stopped members.
     async fn read_manifest(&self, ctx: &CallerContext<'_>) -> Result<String> {
-        let (is_placed, _) = self.find_manifests(ctx).await?;
+        let is_placed = self.find_manifests(ctx).await?.placed;
         let path = if is_placed { self.manifest.clone() } else { self.parked_path() };
         self.site.machine.read_text(ctx, &path).await
     }
@@ -570,6 +555,38 @@ impl StaticPodDriver {
 
         // A kubelet does not read this directory, so the backup may stay next to the manifest.
         Ok(machine.replace_file(&parked, Some(&text), &set_start_flags(&text, variables)).await?)
+    }
+
+    /// Waits until there has been no process for `time_to_notice`, after the manifest was moved away. A process that
+    /// the kubelet does not stop gets SIGTERM, and later SIGKILL.
+    async fn wait_until_gone(
+        &self,
+        ctx: &CallerContext<'_>,
+        what: &str,
+        timeout: Duration,
+        time_to_notice: Duration,
+    ) -> Result<()> {
+        let mut away_since = None;
+        let moved = Instant::now();
+        let overdue = self.file_check + KUBELET_DELAY;
+        let mut signals = [(overdue, "TERM"), (overdue + GRACE_PERIOD, "KILL")].into_iter().peekable();
+
+        let check_stopped = async || {
+            if let Some(EtcdProcess { pid, .. }) = self.find_process(ctx).await? {
+                away_since = None;
+                if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
+                    self.end_process(ctx, &pid, signal).await?;
+                }
+                return Ok(WaitStatus::NotYet(format!("process {pid} is still running")));
+            }
+
+            let time_away = away_since.get_or_insert_with(Instant::now).elapsed();
+            if time_away < time_to_notice {
+                return Ok(WaitStatus::NotYet("the kubelet may not have noticed the moved manifest yet".to_owned()));
+            }
+            Ok(WaitStatus::Ready(()))
+        };
+        poll_until(ctx, what, timeout + overdue + time_to_notice, check_stopped).await
     }
 
     async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {

@@ -187,7 +187,7 @@ impl ProcessControl for SystemdDriver {
         let restart = self.restart(ctx, timeout);
         let restarted = match &settings.config_file {
             Some(config) if !settings.is_on(flag) => {
-                with_flag_in_config_file(ctx, &self.site.machine, (config, flag), restart).await
+                with_flag_in_config_file(ctx, &self.site.machine, config, flag, restart).await
             }
             _ => restart.await,
         };
@@ -398,7 +398,9 @@ impl SafetyGuards for SystemdDriver {
         // for root, who always has the permission, it is skipped unless there is nothing to clear.
         let is_root = self.site.machine.sudo || self.site.machine.read_output(ctx, &["id", "-u"]).await?.trim() == "0";
         let has_restarted = !matches!(state.get("NRestarts"), "" | "0");
-        if (is_active && !has_restarted) || (!is_root && state.get("ActiveState") != "inactive") {
+        let has_nothing_to_clear = is_active && !has_restarted;
+        let must_prove_permission = !is_root && state.get("ActiveState") != "inactive";
+        if has_nothing_to_clear || must_prove_permission {
             self.run_systemctl(&["reset-failed"]).await?;
         }
         if verbs.contains(&"stop") {

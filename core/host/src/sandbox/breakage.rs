@@ -78,15 +78,7 @@ impl Sandbox {
             );
         }
 
-        let find_writers = async {
-            match breakage {
-                Breakage::StaleData if leaves_stopped => session.require_serving(name).await.map(|own| vec![own]),
-                Breakage::StaleData | Breakage::Wiped | Breakage::BadDisk if !leaves_stopped => {
-                    session.others_with_quorum(name).await
-                }
-                _ => Ok(Vec::new()),
-            }
-        };
+        let find_writers = session.find_writers(name, breakage, leaves_stopped);
         let untouched = || format!("{name} was not changed");
         let writers = self.unless_cancelled(find_writers).await.map_err(with_state_left(untouched))?;
 
@@ -97,6 +89,17 @@ impl Sandbox {
 }
 
 impl LockedSandbox<'_> {
+    /// Checks that there is a quorum if the failure needs one, and returns the endpoints that accept writes for it.
+    async fn find_writers(&self, name: &str, breakage: Breakage, leaves_stopped: bool) -> Result<Vec<Endpoint>> {
+        match breakage {
+            Breakage::StaleData if leaves_stopped => Ok(vec![self.require_serving(name).await?]),
+            Breakage::StaleData | Breakage::Wiped | Breakage::BadDisk if !leaves_stopped => {
+                self.others_with_quorum(name).await
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
     async fn apply_breakage(
         &mut self,
         name: &str,
@@ -107,6 +110,7 @@ impl LockedSandbox<'_> {
         let names = [name.to_owned()];
         let files = data_dir(&self.sandbox.directory, name).join("member");
 
+        // Most failures are complete after their arm. The last three only damage the data, and show at the next start.
         let how = match breakage {
             Breakage::Killed => return self.kill_members(&names).await,
             Breakage::Frozen => return self.set_paused(name, true).await,
@@ -147,7 +151,12 @@ impl LockedSandbox<'_> {
         if leaves_stopped {
             return Ok(());
         }
+        self.start_until_exit(name, how).await
+    }
 
+    /// Starts a member on broken data, and waits until it has exited. `how` describes the damage.
+    async fn start_until_exit(&mut self, name: &str, how: &'static str) -> Result<()> {
+        let names = [name.to_owned()];
         self.spawn_member(name)?;
         match self.wait_ended(&names, EXIT_TIMEOUT).await {
             Err(error) if error.code() == WaitTimedOut::CODE => Err(survived_error(name, how).into()),
@@ -182,7 +191,8 @@ impl LockedSandbox<'_> {
             self.stop_members(&names).await?;
         }
 
-        let (offset, byte) = find_newest_value(db)?.ok_or_else(|| Error::internal("the written key is missing"))?;
+        let ValueStart { offset, byte } =
+            find_newest_value(db)?.ok_or_else(|| Error::internal("the written key is missing"))?;
         // Each member gets another value, so that two broken members do not form a majority.
         let earlier = self.state.members.iter().take_while(|member| member.name != name);
         let changed = earlier.fold(byte.wrapping_add(1), |byte, _| byte.wrapping_add(1));
@@ -309,9 +319,14 @@ async fn copy_data_dir(from: &Path, to: &Path) -> Result<()> {
     Ok(copied.map_err(Error::internal)??)
 }
 
-/// Finds the newest current value that has no lease, and returns the offset of its first byte in the file, and that
-/// byte.
-fn find_newest_value(db: &Path) -> Result<Option<(u64, u8)>> {
+/// The first byte of a value in a database file.
+struct ValueStart {
+    offset: u64,
+    byte: u8,
+}
+
+/// Finds the newest current value that has no lease.
+fn find_newest_value(db: &Path) -> Result<Option<ValueStart>> {
     let mut current = BTreeMap::new();
     for_each_row(&BoltFile::open(db)?, None, |row, change, pair| {
         if pair.lease == 0
@@ -324,7 +339,7 @@ fn find_newest_value(db: &Path) -> Result<Option<(u64, u8)>> {
         }
         true
     })?;
-    Ok(current.into_values().max().map(|(_, offset, byte)| (offset, byte)))
+    Ok(current.into_values().max().map(|(_revision, offset, byte)| ValueStart { offset, byte }))
 }
 
 /// Inverts the last byte of the middle record of the newest WAL file. etcd would repair a corrupt record at the end.

@@ -41,11 +41,11 @@ impl Sandbox {
             }
             delete_path(&self.directory)?;
 
-            let mut rollback = StartRollback(Some(self));
+            let mut rollback = StartRollback { sandbox: self, keeps_cluster: false };
             let left = || "nothing was left running".to_owned();
             match self.unless_cancelled(self.start_members(options, lock)).await.map_err(with_state_left(left)) {
                 Ok(()) => {
-                    rollback.0 = None;
+                    rollback.keeps_cluster = true;
                     break;
                 }
                 Err(_) if attempt < ATTEMPTS && self.has_port_conflict() => {}
@@ -149,19 +149,18 @@ impl Sandbox {
         };
         for number in 1..=options.members {
             let name = format!("infra{number}");
-            let only = options.only.get(&name).cloned().unwrap_or_default();
-            let MemberOptions {
-                etcd: own,
-                flags,
-                advertise_client_url: advertise_client,
-                advertise_peer_url: advertise_peer,
-            } = only;
-            let etcd = match own {
-                Some(own) => find_etcd(Some(&own), &self.dirs)?,
+            let own_options: MemberOptions = options.only.get(&name).cloned().unwrap_or_default();
+            let etcd = match own_options.etcd {
+                Some(wanted) => find_etcd(Some(&wanted), &self.dirs)?,
                 None => default_etcd.clone(),
             };
             let member = StoredMember::new(name, etcd, take_port()?, take_port()?);
-            state.members.push(StoredMember { flags, advertise_client, advertise_peer, ..member });
+            state.members.push(StoredMember {
+                flags: own_options.flags,
+                advertise_client: own_options.advertise_client_url,
+                advertise_peer: own_options.advertise_peer_url,
+                ..member
+            });
         }
 
         let initial_cluster =
@@ -193,14 +192,20 @@ fn first_endpoint(cluster: &Cluster) -> Result<&Endpoint> {
     cluster.profile().endpoints.first().ok_or_else(|| Error::internal("a sandbox without members"))
 }
 
-/// Undoes a start, except for the logs, when it is dropped. Setting it to none keeps the cluster.
-struct StartRollback<'a>(Option<&'a Sandbox>);
+/// Undoes a start, except for the logs, when it is dropped.
+struct StartRollback<'a> {
+    sandbox: &'a Sandbox,
+    keeps_cluster: bool,
+}
 
 impl Drop for StartRollback<'_> {
     fn drop(&mut self) {
-        let Some(sandbox) = self.0 else { return };
-        sandbox.kill_now();
-        for entry in std::fs::read_dir(&sandbox.directory).into_iter().flatten().flatten() {
+        if self.keeps_cluster {
+            return;
+        }
+
+        self.sandbox.kill_now();
+        for entry in std::fs::read_dir(&self.sandbox.directory).into_iter().flatten().flatten() {
             if entry.file_name() != "logs" {
                 // An error here would hide the error of the start.
                 let _ = delete_path(&entry.path());

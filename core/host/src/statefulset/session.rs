@@ -164,24 +164,11 @@ impl SetSession {
         );
         let image = &self.hosts.access_image;
 
-        let start = async || {
-            let obstacle = SetObstacle::RandomLevel { pod: pod.name().to_owned() };
-            if !obstacle.is_overridden(ctx) && self.would_relabel(ctx, pod).await? {
-                return Ok(Err(AccessFailure::Refused(obstacle)));
-            }
-
-            let started = self.start_pod(ctx, pod, &access.shell.pod, &SideContainer::for_access(image)).await?;
-            let problems = machine.read_output(ctx, &["sh", "-c", CHECK_IMAGE]).await?;
-            Ok::<_, Error>(match problems.lines().next() {
-                Some(problem) => Err(AccessFailure::Failed(problem.to_owned())),
-                None => Ok(started.image_id().to_owned()),
-            })
-        };
-
+        // A failure is remembered too, so that a call tries only once.
         let mut opened = access.opened.lock().await;
         let result = match opened.clone() {
             Some(known) => known,
-            None => match start().await {
+            None => match self.start_access(ctx, pod, access, &machine).await {
                 Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
                 Err(error) => opened.insert(Err(AccessFailure::Failed(error.to_single_line()))).clone(),
                 Ok(started) => opened.insert(started).clone(),
@@ -195,6 +182,28 @@ impl SetSession {
                 Err(HostError::NoAccess { pod: pod.name().to_owned(), image: image.clone(), why }.into())
             }
         }
+    }
+
+    /// Starts an access pod and checks its image. Returns the ID of the image, or why the pod must not be used.
+    async fn start_access(
+        &self,
+        ctx: &CallerContext<'_>,
+        pod: &EtcdPod,
+        access: &AccessPod,
+        machine: &HostMachine,
+    ) -> Result<Result<String, AccessFailure>> {
+        let obstacle = SetObstacle::RandomLevel { pod: pod.name().to_owned() };
+        if !obstacle.is_overridden(ctx) && self.would_relabel(ctx, pod).await? {
+            return Ok(Err(AccessFailure::Refused(obstacle)));
+        }
+
+        let container = SideContainer::for_access(&self.hosts.access_image);
+        let started = self.start_pod(ctx, pod, &access.shell.pod, &container).await?;
+        let problems = machine.read_output(ctx, &["sh", "-c", CHECK_IMAGE]).await?;
+        Ok(match problems.lines().next() {
+            Some(problem) => Err(AccessFailure::Failed(problem.to_owned())),
+            None => Ok(started.image_id().to_owned()),
+        })
     }
 
     /// Returns true if an access pod would give the volume another SELinux level than etcd has. A pod without volumes
