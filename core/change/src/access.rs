@@ -197,6 +197,11 @@ pub fn refuse_lockout(access: &AccessView) -> Option<StepRefusal> {
         return Some(refusal(RefusalCode::ServerWouldRefuse, message, "run `user grant root root`"));
     }
 
+    refuse_unverified_login(access)
+}
+
+/// Refuses unless the caller is shown to be able to log in with the root role.
+fn refuse_unverified_login(access: &AccessView) -> Option<StepRefusal> {
     let caller = access.caller.as_deref().unwrap_or_default();
     let named = escape_word(access.certificate.as_deref().unwrap_or_default());
     let (message, remedy) = match &access.login {
@@ -353,7 +358,8 @@ fn refuse_api_server_loss(before: &AccessView, after: &AccessView) -> Option<Ste
         users.retain(|user| {
             let old = rate_api_server_access(before, user, prefix);
             let new = rate_api_server_access(after, user, prefix);
-            !new.objects || (old.compaction_key && !new.compaction_key)
+            let loses_compaction_key = old.compaction_key && !new.compaction_key;
+            !new.objects || loses_compaction_key
         });
         if users.is_empty() {
             continue;

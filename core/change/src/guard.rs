@@ -121,7 +121,9 @@ pub fn approve_after_catch_up(
 fn remove_allowed(mut refusals: Vec<StepRefusal>, allow: &[RefusalCode]) -> Vec<StepRefusal> {
     refusals.retain(|refusal| !allow.contains(&refusal.code));
     // Allowing a missing quorum also allows one that is unreachable from this host.
-    refusals.retain(|refusal| !(refusal.code.hides_others() && allow.contains(&RefusalCode::NoQuorum)));
+    if allow.contains(&RefusalCode::NoQuorum) {
+        refusals.retain(|refusal| !refusal.code.hides_others());
+    }
 
     if refusals.iter().any(|refusal| refusal.code.hides_others()) {
         refusals
@@ -185,7 +187,8 @@ pub(crate) fn check_quorum_kept(action: &ChangeAction, view: &ClusterView, refus
     let ActionTraits { downtime, stops_process, quorum_risk: (doing, remedy), .. } = action.traits();
     // A member counts as down although it returns. In a cluster of one, requests wait for it as long as its process
     // runs.
-    let is_down = downtime == MemberDowntime::Temporary && (stops_process || view.voters().count() > 1);
+    let requests_wait = !stops_process && view.voters().count() <= 1;
+    let is_down = downtime == MemberDowntime::Temporary && !requests_wait;
     let next = match action.target_member() {
         Some(id) if is_down => view.predict_without(id),
         _ => predict_after(view, action),

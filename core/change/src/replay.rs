@@ -77,7 +77,8 @@ pub(crate) fn replace_view(recording: &mut Recording, mut view: ClusterView) {
 
     let runs = |view: &ClusterView, id| view.get(id).is_some_and(|member| member.known_status().is_some());
     let has_ended = |listed: &MemberView| {
-        view.get(listed.member.id).is_none() || (listed.known_status().is_some() && !runs(&view, listed.member.id))
+        let has_stopped = listed.known_status().is_some() && !runs(&view, listed.member.id);
+        view.get(listed.member.id).is_none() || has_stopped
     };
     let ended = recording.facts.each_member().filter(|(member, _)| has_ended(member));
     recording.former.extend(ended.map(|(member, known)| (member.clone(), known.clone())));
@@ -86,6 +87,8 @@ pub(crate) fn replace_view(recording: &mut Recording, mut view: ClusterView) {
     let ids: Vec<_> = view.members.iter().map(|listed| listed.member.id).collect();
     let started: Vec<_> = ids.iter().filter(|id| runs(&view, **id) && !runs(&recording.facts.view, **id)).collect();
     let mut members: Vec<_> = view.members.iter_mut().map(|member| derive_facts(recording, member)).collect();
+
+    // A member that has started is connected to all others, in both directions.
     for known in &mut members {
         let is_new = started.contains(&&known.id);
         for id in ids.iter().filter(|id| is_new || started.contains(id)) {
@@ -194,6 +197,7 @@ pub(crate) fn apply_plan(
     let mut report = ChangeReport::new(plan, before, None);
     replay.lock().facts.view.inputs.access.clone_from(&before.inputs.access);
 
+    // The member that a hook has skipped. Its remaining steps are not applied.
     let mut skipped = None;
     for step in &plan.steps {
         if skipped.is_some() && step.action.rolled_member() == skipped {

@@ -94,14 +94,10 @@ impl QuorumReport {
             QuorumVerdict::Degraded
         };
 
-        let is_harmless = |listed: &&MemberView| {
-            listed.member.is_learner
-                && !listed.has_failed_with(&[codes::CLUSTER_MISMATCH])
-                && !view.has_different_data(listed.member.id)
-        };
+        let is_only_learners = down.iter().all(|listed| is_harmless_failure(view, listed));
         let severity = match verdict {
             QuorumVerdict::Healthy => None,
-            QuorumVerdict::Degraded if view.alarms.is_empty() && wrong.is_none() && down.iter().all(is_harmless) => {
+            QuorumVerdict::Degraded if view.alarms.is_empty() && wrong.is_none() && is_only_learners => {
                 Some(Severity::Warning)
             }
             _ => Some(Severity::Error),
@@ -134,6 +130,13 @@ fn has_failed(view: &ClusterView, member: &MemberView) -> bool {
         || view.has_different_data(member.member.id)
         || view.member_state(member) == MemberState::Diverged
         || !view.list_member_alarms(member).is_empty()
+}
+
+/// Returns true if a failed member is a learner that has neither another cluster nor different data.
+fn is_harmless_failure(view: &ClusterView, listed: &MemberView) -> bool {
+    listed.member.is_learner
+        && !listed.has_failed_with(&[codes::CLUSTER_MISMATCH])
+        && !view.has_different_data(listed.member.id)
 }
 
 fn list_names(members: &[&MemberView]) -> Vec<String> {
@@ -394,7 +397,8 @@ impl ChangeStopped {
         // After keys were deleted the cluster has to be compacted again, so resuming does not help.
         let is_full = self.source.code() == RefusalCode::SpaceNotFree.word();
         let is_resumable = !is_full && !matches!(&*self.operation, "import" | "txn" | "member exec");
-        if !is_resumable || (self.of <= 1 && !self.by_closure && help.is_some()) {
+        let is_help_enough = self.of <= 1 && !self.by_closure && help.is_some();
+        if !is_resumable || is_help_enough {
             return help;
         }
         let Some(run) = self.run_id() else { return help };

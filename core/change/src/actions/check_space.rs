@@ -40,12 +40,12 @@ impl Action for CheckSpace {
             let view = step.ctx.run_cancellable(observe_cluster(step.cluster, ObserveDepth::Status)).await?;
             is_unknown = refuse_unknown_space(&view, quota).is_some();
             let fullest = find_fullest(&view, quota);
-            sizes = fullest.and_then(|(member, _, quota)| Some((member.known_status()?.db_in_use, quota)));
+            sizes = fullest.and_then(|fullest| Some((fullest.member.known_status()?.db_in_use, fullest.quota)));
 
             if let Some(refusal) = refuse_full_database(&view, quota) {
                 return Ok(WaitStatus::NotYet(refusal.message));
             }
-            let Some((member, size, quota)) = fullest else { return Ok(WaitStatus::NotYet(String::new())) };
+            let Some(QuotaUse { member, size, quota }) = fullest else { return Ok(WaitStatus::NotYet(String::new())) };
 
             let name = member.member.display_name();
             let size = ByteSize(size);
@@ -64,22 +64,31 @@ impl Action for CheckSpace {
     }
 }
 
-/// Returns the member that is closest to its quota, with both sizes as in [`MemberView::size_and_quota`].
-fn find_fullest(view: &ClusterView, quota: Option<i64>) -> Option<(&MemberView, i64, i64)> {
-    let all = view
-        .members
-        .iter()
-        .filter_map(|member| member.size_and_quota(quota).map(|(size, quota)| (member, size, quota)));
+/// A member with both sizes of [`MemberView::size_and_quota`].
+#[derive(Clone, Copy)]
+struct QuotaUse<'v> {
+    member: &'v MemberView,
+    size: i64,
+    quota: i64,
+}
+
+/// Returns the member that is closest to its quota.
+fn find_fullest(view: &ClusterView, given_quota: Option<i64>) -> Option<QuotaUse<'_>> {
+    let all = view.members.iter().filter_map(|member| {
+        let (size, quota) = member.size_and_quota(given_quota)?;
+        Some(QuotaUse { member, size, quota })
+    });
+
     // Compares the shares of the quotas without a division.
-    all.max_by(|(_, size, quota), (_, other_size, other_quota)| {
-        (i128::from(*size) * i128::from(*other_quota)).cmp(&(i128::from(*other_size) * i128::from(*quota)))
+    all.max_by(|one, other| {
+        (i128::from(one.size) * i128::from(other.quota)).cmp(&(i128::from(other.size) * i128::from(one.quota)))
     })
 }
 
 /// Refuses to disarm a NOSPACE alarm while a database is nearly full or its free space is unknown.
 pub fn refuse_full_database(view: &ClusterView, quota: Option<i64>) -> Option<StepRefusal> {
-    let fullest = find_fullest(view, quota).filter(|(_, size, quota)| is_nearly_full(*size, *quota));
-    let Some((member, size, quota)) = fullest else { return refuse_unknown_space(view, quota) };
+    let fullest = find_fullest(view, quota).filter(|fullest| is_nearly_full(fullest.size, fullest.quota));
+    let Some(QuotaUse { member, size, quota }) = fullest else { return refuse_unknown_space(view, quota) };
 
     let message =
         format!("{} uses {} of its quota of {}", member.member.display_name(), ByteSize(size), ByteSize(quota));

@@ -156,14 +156,11 @@ record! {
 /// Derives the stage from the status of the members, without side effects.
 pub fn derive_progress(view: &ClusterView) -> DowngradeProgress {
     let target = view.statuses().find_map(|status| status.downgrade_target.as_deref());
+    let is_supported =
+        view.members.iter().filter_map(MemberView::etcd_version).any(|version| version >= FIRST_WITH_DOWNGRADE);
     let (stage, reason) = match target.and_then(Version::parse) {
         Some(target) => describe_active_downgrade(view, target),
-        None if view
-            .members
-            .iter()
-            .filter_map(MemberView::etcd_version)
-            .all(|version| version < FIRST_WITH_DOWNGRADE) =>
-        {
+        None if !is_supported => {
             (DowngradeStage::Unknown, "only etcd 3.6 and later support downgrades and report their status".to_owned())
         }
         None => (DowngradeStage::Inactive, "no member reports a downgrade".to_owned()),
@@ -173,16 +170,18 @@ pub fn derive_progress(view: &ClusterView) -> DowngradeProgress {
     DowngradeProgress { stage, target: target.map(escape_word), reason, members }
 }
 
+fn to_minor(version: Version) -> (u32, u32) {
+    (version.major, version.minor)
+}
+
+fn storage_version(member: &MemberView) -> Option<Version> {
+    Version::parse(member.known_status()?.storage_version.as_deref()?)
+}
+
 fn describe_active_downgrade(view: &ClusterView, target: Version) -> (DowngradeStage, String) {
-    let to_minor = |version: Version| (version.major, version.minor);
-    let is_older =
-        |member: &MemberView| member.etcd_version().is_some_and(|version| to_minor(version) <= to_minor(target));
-    let parse_storage = |member: &MemberView| {
-        member.known_status().and_then(|status| status.storage_version.as_deref()).and_then(Version::parse)
-    };
-    let is_ready = |member: &MemberView| {
-        is_older(member) || parse_storage(member).is_some_and(|version| to_minor(version) <= to_minor(target))
-    };
+    let fits_target = |version: Version| to_minor(version) <= to_minor(target);
+    let is_older = |member: &MemberView| member.etcd_version().is_some_and(fits_target);
+    let is_ready = |member: &MemberView| is_older(member) || storage_version(member).is_some_and(fits_target);
 
     let (major, minor) = to_minor(target);
     let target = format!("{major}.{minor}");

@@ -178,15 +178,15 @@ impl EditKeys {
                 }
             }
 
-            let Some((range, (transactions, error))) = running.next().await else { break };
+            let Some((range, BatchOutcome { transactions, error })) = running.next().await else { break };
             if error.as_ref().is_some_and(is_not_applied) {
-                let applied: usize = transactions.iter().map(|(count, _)| count).sum();
+                let applied: usize = transactions.iter().map(|transaction| transaction.keys).sum();
                 // If this fails, undo still compares the values.
                 let _ = marks.mark(range.start + applied..range.end, false);
             }
 
-            for (count, revision) in transactions {
-                written.add(count, revision);
+            for transaction in transactions {
+                written.add(transaction.keys, transaction.revision);
             }
             failure = failure.or(error);
             step.ctx.send_event(&OperationEvent::Keys { done: written.keys, total: Some(self.count) });
@@ -228,16 +228,22 @@ async fn check_size_accepted(step: &RunningStep<'_>, largest: KeyEdit) -> Result
     Ok(())
 }
 
-/// Applies edits in as few transactions as the members accept. Returns the number of keys and the revision of each, and
-/// the first error.
-async fn write_batch(
-    step: &RunningStep<'_>,
-    edits: Vec<KeyEdit>,
-    difference: &KeyDifference,
-) -> (Vec<(usize, Revision)>, Option<Error>) {
+struct AppliedTransaction {
+    keys: usize,
+    revision: Revision,
+}
+
+/// What was written of a batch, in the order of its edits, and the error that has ended it early.
+struct BatchOutcome {
+    transactions: Vec<AppliedTransaction>,
+    error: Option<Error>,
+}
+
+/// Applies edits in as few transactions as the members accept.
+async fn write_batch(step: &RunningStep<'_>, edits: Vec<KeyEdit>, difference: &KeyDifference) -> BatchOutcome {
     let guards = &difference.guards;
     let mut needs_empty_range = difference.is_range_empty;
-    let mut written = Vec::new();
+    let mut transactions = Vec::new();
     let mut rest = &edits[..];
     let mut size = edits.len();
     while !rest.is_empty() {
@@ -253,7 +259,7 @@ async fn write_batch(
 
         match sent {
             Ok(Some(revision)) => {
-                written.push((part.len(), revision));
+                transactions.push(AppliedTransaction { keys: part.len(), revision });
                 rest = later;
             }
             Ok(None) if needs_empty_range => needs_empty_range = false,
@@ -264,13 +270,13 @@ async fn write_batch(
             Ok(None) => {
                 let guarded = guards.iter().map(|guard| KeyBytes(guard.key.clone()));
                 let keys = KeySelection::List(guarded.merge(list_keys(part)).collect());
-                return (written, Some(KeysChanged { keys }.into()));
+                return BatchOutcome { transactions, error: Some(KeysChanged { keys }.into()) };
             }
             Err(error) if is_too_large(&error) && part.len() > 1 => size = part.len() / 2,
-            Err(error) => return (written, Some(error)),
+            Err(error) => return BatchOutcome { transactions, error: Some(error) },
         }
     }
-    (written, None)
+    BatchOutcome { transactions, error: None }
 }
 
 pub fn list_keys(edits: &[KeyEdit]) -> Vec<KeyBytes> {

@@ -25,7 +25,7 @@ use etcdsh_observe::view::{ClusterView, MemberView};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
-use crate::actions::restore_cluster::shorten_stop;
+use crate::actions::restore_cluster::{ClusterRestore, shorten_stop};
 use crate::actions::{Action, ActionTraits};
 use crate::engine::lock::write_while;
 use crate::engine::{RunningStep, StepEffect};
@@ -48,13 +48,21 @@ pub enum RecoveryStep {
 }
 
 impl RecoveryStep {
-    pub(crate) fn fence(members: &[&DiagnosedMember<'_>], is_whole_cluster: bool) -> Self {
-        let list = |is_wanted: fn(&DiagnosedMember<'_>) -> bool| {
-            members.iter().filter(|member| is_wanted(member)).map(|member| member.name.clone()).collect()
-        };
+    /// Stops some members of a cluster that is kept.
+    pub(crate) fn fence(members: &[&DiagnosedMember<'_>]) -> Self {
+        Self::build_fence(members, false)
+    }
+
+    /// Stops all members of a cluster that is replaced.
+    pub(crate) fn fence_whole_cluster(members: &[&DiagnosedMember<'_>]) -> Self {
+        Self::build_fence(members, true)
+    }
+
+    fn build_fence(members: &[&DiagnosedMember<'_>], is_whole_cluster: bool) -> Self {
+        let frozen = members.iter().filter(|member| member.process == ProcessFact::Frozen);
         RecoveryStep::FenceMembers {
-            members: list(|_| true),
-            frozen: list(|member| member.process == ProcessFact::Frozen),
+            members: members.iter().map(|member| member.name.clone()).collect(),
+            frozen: frozen.map(|member| member.name.clone()).collect(),
             is_whole_cluster,
         }
     }
@@ -246,6 +254,7 @@ async fn choose_source(
     let ctx = step.ctx;
     let restore = step.restore.ok_or_else(|| Error::internal("the recovery has no new cluster"))?;
 
+    // The members may have received writes until they were stopped, so the recovery is planned once more.
     let gathered =
         gather_evidence(ctx, request.data_choice(), request.pinned, &request.joining, EvidenceDepth::Full).await?;
     let diagnosis = ClusterDiagnosis::new(&gathered.evidence, request.data_choice());
@@ -267,7 +276,20 @@ async fn choose_source(
         _ => return Err(DisksChanged.into()),
     };
 
+    record_left_out(ctx, restore, request, &diagnosis)?;
+    let json = serde_json::to_string(&summarize_replaced(restore, request, &diagnosis)).map_err(Error::internal)?;
+    Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(json))]))
+}
+
+/// Records the members that the new cluster leaves out, and its source if that is not one of its members.
+fn record_left_out(
+    ctx: &CallContext<'_>,
+    restore: &ClusterRestore,
+    request: &RecoveryRequest,
+    diagnosis: &ClusterDiagnosis<'_>,
+) -> Result<()> {
     record_lost(ctx.caller_dirs(), restore.cluster_id, Some(request.left_out.clone()))?;
+
     let evidence = diagnosis.evidence;
     let outside = match &request.source {
         Some(name) if restore.find_member(name).is_none() => {
@@ -276,13 +298,19 @@ async fn choose_source(
         _ => None,
     };
     record_outside_sources(ctx.caller_dirs(), (evidence.view.cluster_id, restore.cluster_id), outside)?;
+    Ok(())
+}
 
+/// Returns what a resumed run needs to know of the data that the new cluster replaces.
+fn summarize_replaced(
+    restore: &ClusterRestore,
+    request: &RecoveryRequest,
+    diagnosis: &ClusterDiagnosis<'_>,
+) -> ReplacedData {
     let earlier = request.backup.as_ref().and_then(|backup| backup.installed_over.as_ref());
     let terms = diagnosis.members.iter().filter_map(|member| member.copy()).map(|copy| copy.position().0);
     let term = terms.chain(earlier.map(|replaced| replaced.term)).max().unwrap_or(0);
-    let replaced = ReplacedData { clusters: restore.replaces.clone(), term, lost: request.lost.clone() };
-    let json = serde_json::to_string(&replaced).map_err(Error::internal)?;
-    Ok(StepEffect::with_fields(detail, [(REPLACED_DATA, Value::from(json))]))
+    ReplacedData { clusters: restore.replaces.clone(), term, lost: request.lost.clone() }
 }
 
 /// Checks that the data with the writes of the WAL have come as far as the backups. Not every write adds a revision.
@@ -323,6 +351,18 @@ pub async fn find_programs(
     require_driver(ctx, member)?.find_programs(ctx, etcd, version).await
 }
 
+/// The database that a new cluster gets, and the WAL that may continue it.
+struct BestCopy<'d> {
+    database: PathBuf,
+    /// What the database has.
+    contents: DataCopy,
+    /// The member with the WAL.
+    log: &'d DiagnosedMember<'d>,
+    /// The member whose etcd applies the WAL.
+    runner: &'d str,
+    detail: String,
+}
+
 /// Saves the database of one member or a backup as a snapshot, with the later writes in the WAL of a member.
 async fn save_best_copy(
     step: &RunningStep<'_>,
@@ -334,13 +374,17 @@ async fn save_best_copy(
 ) -> Result<(Revision, String)> {
     let ctx = step.ctx;
     let files = |member: &DiagnosedMember<'_>| gathered.files.get(member.at).ok_or(DisksChanged);
-    let (source, log, database, own, mut detail) = match data {
+    let best = match data {
         NewData::Disk { database, log } => {
             let source = diagnosis.get(Some(*database)).ok_or(DisksChanged)?;
             let log = diagnosis.get(Some(*log)).ok_or(DisksChanged)?;
-            let path = files(source)?.database.clone().ok_or(DisksChanged)?;
-            let own = source.copy.cloned().ok_or(DisksChanged)?;
-            (source, log, path, own, format!("the database of {} is the best copy", source.name))
+            BestCopy {
+                database: files(source)?.database.clone().ok_or(DisksChanged)?,
+                contents: source.copy.cloned().ok_or(DisksChanged)?,
+                log,
+                runner: &source.name,
+                detail: format!("the database of {} is the best copy", source.name),
+            }
         }
         NewData::Repaired { disk } => {
             let member = diagnosis.get(Some(*disk)).ok_or(DisksChanged)?;
@@ -352,24 +396,26 @@ async fn save_best_copy(
                 .iter()
                 .find(|member| Some(&member.name) == backup.later_log.as_ref())
                 .ok_or(DisksChanged)?;
-            let own = DataCopy::of_snapshot(read_database(ctx, &backup.file).await?.map_err(Error::internal)?);
-            let has_later_writes = log.log_copy().is_some_and(|tail| tail.count_writes_after(&own) > 0);
+            let contents = DataCopy::of_snapshot(read_database(ctx, &backup.file).await?.map_err(Error::internal)?);
+            let has_later_writes = log.log_copy().is_some_and(|tail| tail.count_writes_after(&contents) > 0);
             if !has_later_writes {
                 return Err(DisksChanged.into());
             }
-            (log, log, backup.file.clone(), own, format!("{} is the best database", backup.file.display()))
+            let detail = format!("{} is the best database", backup.file.display());
+            BestCopy { database: backup.file.clone(), contents, log, runner: &log.name, detail }
         }
     };
 
+    let BestCopy { database, contents, log, runner, mut detail } = best;
     let tail = log.log_copy().ok_or(DisksChanged)?;
-    let count = tail.count_writes_after(&own);
+    let count = tail.count_writes_after(&contents);
     let mut later = None;
     if count > 0 {
-        let version = own.database.as_ref().ok().and_then(|database| database.version);
+        let version = contents.database.as_ref().ok().and_then(|database| database.version);
         later = Some(LaterEntries {
             wal: files(log)?.wal.as_deref().ok_or(DisksChanged)?,
-            indexes: own.replay_start() + 1..=tail.log.last_index(),
-            programs: find_programs(ctx, &source.name, version, etcd).await?,
+            indexes: contents.replay_start() + 1..=tail.log.last_index(),
+            programs: find_programs(ctx, runner, version, etcd).await?,
             timeout: step.timeout,
         });
         detail += &format!(", and etcd applied the later writes in the WAL of {}: {count}", log.name);

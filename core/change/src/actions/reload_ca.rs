@@ -140,7 +140,9 @@ impl CaOutage {
             let rejects = is_client_valid && member.has_failed_with(&[codes::TLS_CLIENT_CERTIFICATE_REJECTED]);
             let has_old_ca = known.tls_files().is_some_and(TlsFiles::has_unloaded_ca);
             let is_still_locked = was_locked && !member.is_serving();
-            if has_expired_file || (has_old_ca && (rejects || is_still_locked)) {
+            let is_locked_out = rejects || is_still_locked;
+            let needs_new_ca = has_old_ca && is_locked_out;
+            if has_expired_file || needs_new_ca {
                 outage.locked.push(id);
             }
         }
@@ -161,12 +163,10 @@ impl CaOutage {
 
         let mut steps = Vec::new();
         for (at, member) in left.iter().enumerate() {
+            let restarted_count = if together { left.len() } else { at + 1 };
             let is_ready = |voter: &&MemberView| {
-                let id = voter.member.id;
-                let is_restarted =
-                    left.iter().position(|other| other.id == id).is_some_and(|turn| together || turn <= at);
-                let runs = view.process_state(&voter.member.name) == Some(HostProcessState::Running);
-                is_restarted || runs && (self.has_peer_links || !self.locked.contains(&id))
+                let is_restarted = left.iter().take(restarted_count).any(|other| other.id == voter.member.id);
+                is_restarted || self.can_vote_without_restart(view, voter)
             };
             let completes_quorum = view.voters().filter(is_ready).count() >= view.quorum_size();
 
@@ -179,6 +179,12 @@ impl CaOutage {
             steps.push(PlanStep { action, reason: reason.to_owned() });
         }
         steps
+    }
+
+    fn can_vote_without_restart(&self, view: &ClusterView, voter: &MemberView) -> bool {
+        let runs = view.process_state(&voter.member.name) == Some(HostProcessState::Running);
+        let accepts_peers = self.has_peer_links || !self.locked.contains(&voter.member.id);
+        runs && accepts_peers
     }
 }
 

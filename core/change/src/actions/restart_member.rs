@@ -181,12 +181,7 @@ impl Action for RestartMember {
 
             let member = view.get(self.id);
             let too_few = view.has_too_few_running();
-            let follows = |member: &MemberView| {
-                member.is_serving() && view.member_lag(member).is_some_and(|lag| lag <= MAX_OTHERS_LAG)
-            };
-            let serves = member.is_some_and(|member| {
-                follows(member) || (too_few && view.assess_member(member) != MemberVerdict::Down)
-            });
+            let serves = member.is_some_and(|member| is_back(view, member));
             if !serves {
                 serving_since = None;
             } else if serving_since.is_none() {
@@ -323,6 +318,14 @@ impl RestartMember {
         step.ctx.send_event(&OperationEvent::Warning { message });
         work.await
     }
+}
+
+/// Returns true if a restarted member follows the leader, or just runs while too few do for a quorum.
+fn is_back(view: &ClusterView, member: &MemberView) -> bool {
+    if member.is_serving() && view.member_lag(member).is_some_and(|lag| lag <= MAX_OTHERS_LAG) {
+        return true;
+    }
+    view.has_too_few_running() && view.assess_member(member) != MemberVerdict::Down
 }
 
 /// Watches whether a member goes down.

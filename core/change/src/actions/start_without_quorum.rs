@@ -57,7 +57,7 @@ pub(crate) async fn start_stopped(
     plan.refusals.extend(loaded.iter().filter_map(|checked| to_refusal(checked.as_ref().err()?)));
 
     if !hosts.is_empty() {
-        let is_started = |listed: &MemberView| hosts.iter().any(|host| host.member_name() == listed.member.name);
+        let is_started = |listed: &MemberView| is_on_hosts(listed, &hosts);
         let facts = ctx.run_cancellable(gather_tls_files_of(ctx, &view, is_started)).await?;
         plan.refusals.extend(refuse_futile_starts(&facts, |_| true));
     }
@@ -107,17 +107,7 @@ fn plan_start(
     let mut actions: Vec<ChangeAction> = members.into_iter().filter(is_stopped).map(start).collect();
 
     if !is_named && actions.iter().any(|action| check_action(action, view).is_empty()) {
-        actions.retain(|action| {
-            let reasons: Vec<_> = check_action(action, view)
-                .iter()
-                .map(|refusal| format!("{}: {}", refusal.message, refusal.remedy))
-                .collect();
-            if !reasons.is_empty() {
-                let message = format!("{} will not be started: {}", action.target_label(view), reasons.join("; "));
-                ctx.send_event(&OperationEvent::Warning { message });
-            }
-            reasons.is_empty()
-        });
+        actions.retain(|action| can_start_or_warn(ctx, action, view));
     }
 
     let mut plan = ChangePlan::new(operation, view);
@@ -125,6 +115,19 @@ fn plan_start(
         plan = plan.with_step(action, "the member is stopped, and no other member responds");
     }
     plan
+}
+
+/// Returns true if a start would not be refused. Otherwise warns that the member is skipped.
+fn can_start_or_warn(ctx: &CallContext<'_>, action: &ChangeAction, view: &ClusterView) -> bool {
+    let reasons: Vec<_> =
+        check_action(action, view).iter().map(|refusal| format!("{}: {}", refusal.message, refusal.remedy)).collect();
+    if reasons.is_empty() {
+        return true;
+    }
+
+    let message = format!("{} will not be started: {}", action.target_label(view), reasons.join("; "));
+    ctx.send_event(&OperationEvent::Warning { message });
+    false
 }
 
 /// The start of a member with its existing data. The journal records it like any other start.
@@ -224,9 +227,8 @@ impl Action for StartWithoutQuorum {
 
         let started = list_drivers(run.ctx, run.plan())?;
         let before = run.last_view.borrow().clone();
-        let is_started = |listed: &&MemberView| started.iter().any(|host| host.member_name() == listed.member.name);
         let runs = |voter: &&MemberView| {
-            is_started(voter) || voter.known_status().is_some() || is_process_running(&before, voter)
+            is_on_hosts(voter, &started) || voter.known_status().is_some() || is_process_running(&before, voter)
         };
         if !before.accepts_writes() && before.voters().filter(runs).count() < before.quorum_size() {
             let message = "too few members are running for a quorum; start the other members too".to_owned();
@@ -238,31 +240,36 @@ impl Action for StartWithoutQuorum {
             host.wait_for_final_start(run.ctx, run.timeout).await?;
         }
 
-        let served = poll_until(run.ctx, "the started members are healthy", run.copy_timeout(), async || {
-            for host in &started {
-                check_still_running(run.ctx, host).await?;
-            }
-
-            Ok(match observe_cluster(run.cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
-                Ok(view)
-                    if view.accepts_writes() && view.members.iter().filter(is_started).all(MemberView::is_serving) =>
-                {
-                    WaitStatus::Ready(view)
-                }
-                Ok(view) => WaitStatus::NotYet(format!(
-                    "{} of {} voters are healthy",
-                    view.healthy_voters(),
-                    view.voters().count()
-                )),
-                Err(error) if is_no_response(&error) || error.is_retryable() => {
-                    WaitStatus::NotYet(error.to_single_line())
-                }
-                Err(error) => return Err(error),
-            })
-        });
+        let check = async || check_serving(run, &started).await;
+        let served = poll_until(run.ctx, "the started members are healthy", run.copy_timeout(), check);
         run.last_view.replace(write_while(run.ctx, &before, served).await?);
         Ok(())
     }
+}
+
+fn is_on_hosts(listed: &MemberView, hosts: &[MemberDriver]) -> bool {
+    hosts.iter().any(|host| host.member_name() == listed.member.name)
+}
+
+/// Returns the cluster once it accepts writes, and the started members serve. A member that has exited is an error.
+async fn check_serving(run: &Executor<'_>, started: &[MemberDriver]) -> Result<WaitStatus<ClusterView>> {
+    for host in started {
+        check_still_running(run.ctx, host).await?;
+    }
+
+    let view = match observe_cluster(run.cluster, ObserveDepth::Reads).await.and_then(ClusterView::require_access) {
+        Ok(view) => view,
+        Err(error) if is_no_response(&error) || error.is_retryable() => {
+            return Ok(WaitStatus::NotYet(error.to_single_line()));
+        }
+        Err(error) => return Err(error),
+    };
+
+    let all_serve = view.members.iter().filter(|listed| is_on_hosts(listed, started)).all(MemberView::is_serving);
+    if view.accepts_writes() && all_serve {
+        return Ok(WaitStatus::Ready(view));
+    }
+    Ok(WaitStatus::NotYet(format!("{} of {} voters are healthy", view.healthy_voters(), view.voters().count())))
 }
 
 #[cfg(test)]

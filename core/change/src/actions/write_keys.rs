@@ -66,7 +66,7 @@ impl Action for PutKey {
         let keys = KeySelection::Key(self.key.clone());
         let find_change = async || {
             let node = find_reader(step.cluster, ReadConsistency::Linearizable).await?;
-            find_first_change(step.cluster, &node, &keys, self.revision, false).await
+            find_first_change(scan_changes_after(step.cluster, &node, &keys, self.revision).await?).await
         };
         let change = step.wait_for_outcome(lost, find_change).await?;
 
@@ -117,7 +117,7 @@ impl Action for DeleteKeys {
         }
 
         match self.send_deletion(step).await {
-            Ok((count, revision)) => Ok(report_write(count, "deleted", revision)),
+            Ok(Deletion { count, revision }) => Ok(report_write(count, "deleted", revision)),
             Err(error) => Err(explain_denial(step, &self.keys, error).await),
         }
     }
@@ -128,8 +128,8 @@ impl Action for DeleteKeys {
             return Err(lost);
         }
 
-        let (count, revision) = step.wait_for_outcome(lost, async || self.find_deletion(step.cluster).await).await?;
-        Ok(report_write(count, "deleted", revision))
+        let deletion = step.wait_for_outcome(lost, async || self.find_deletion(step.cluster).await).await?;
+        Ok(report_write(deletion.count, "deleted", deletion.revision))
     }
 
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
@@ -141,18 +141,27 @@ impl Action for DeleteKeys {
     }
 }
 
+/// A transaction that has deleted keys.
+struct Deletion {
+    count: i64,
+    revision: Revision,
+}
+
 impl DeleteKeys {
-    /// Deletes the keys in one transaction. Returns their number, and its revision.
-    async fn send_deletion(&self, step: &RunningStep<'_>) -> Result<(i64, Revision)> {
+    /// Deletes the keys in one transaction.
+    async fn send_deletion(&self, step: &RunningStep<'_>) -> Result<Deletion> {
         let ranges = self.keys.list_ranges();
         let deleted = step.send(async |writer, _| {
             writer.delete_keys(&ranges, self.revision, Instant::now() + step.copy_timeout()).await
         });
-        deleted.await?.ok_or_else(|| KeysChanged { keys: self.keys.clone() }.into())
+        match deleted.await? {
+            Some((count, revision)) => Ok(Deletion { count, revision }),
+            None => Err(KeysChanged { keys: self.keys.clone() }.into()),
+        }
     }
 
     /// Looks for that transaction in the key history.
-    async fn find_deletion(&self, cluster: &Arc<Cluster>) -> Result<Option<(i64, Revision)>> {
+    async fn find_deletion(&self, cluster: &Arc<Cluster>) -> Result<Option<Deletion>> {
         let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
         let mut query = RangeQuery { limit: 1, ..self.keys.to_query(self.revision, true) };
         if let KeySelection::List(_) = self.keys {
@@ -163,14 +172,15 @@ impl DeleteKeys {
         };
 
         let key = KeySelection::Key(KeyBytes(first.key));
-        let Some(change) = find_first_change(cluster, &node, &key, self.revision, true).await? else {
+        let scan = scan_changes_after(cluster, &node, &key, self.revision).await?;
+        let Some(change) = find_first_change(scan.with_deletions_only()).await? else {
             return Ok(None);
         };
 
         // The request deletes all keys at once. Another client may have deleted only this one.
         let is_ours = self.count_keys(cluster, &node, change.revision).await? == 0;
         let deleted = self.count_keys(cluster, &node, Revision(change.revision.0 - 1)).await?;
-        Ok(if is_ours { Some((deleted, change.revision)) } else { None })
+        Ok(if is_ours { Some(Deletion { count: deleted, revision: change.revision }) } else { None })
     }
 
     async fn count_keys(&self, cluster: &Cluster, node: &Node, at: Revision) -> Result<i64> {
@@ -182,19 +192,20 @@ impl DeleteKeys {
     }
 }
 
+/// Deletes a part of a list in one transaction, and looks for its outcome if the response is lost.
+async fn delete_part(step: &RunningStep<'_>, part: &[KeyBytes], planned: Revision) -> Result<Deletion> {
+    step.ctx.check_cancelled()?;
+    let part = DeleteKeys { keys: KeySelection::List(part.to_vec()), revision: planned };
+    match part.send_deletion(step).await {
+        Err(lost) if lost.send_state() == Some(SendState::Maybe) => {
+            step.wait_for_outcome(lost, async || part.find_deletion(step.cluster).await).await
+        }
+        deleted => deleted,
+    }
+}
+
 /// Deletes a list of keys, in transactions as large as the server accepts.
 async fn delete_list(step: &RunningStep<'_>, keys: &[KeyBytes], planned: Revision) -> Result<StepEffect> {
-    let delete_part = async |part: &[KeyBytes]| {
-        step.ctx.check_cancelled()?;
-        let part = DeleteKeys { keys: KeySelection::List(part.to_vec()), revision: planned };
-        match part.send_deletion(step).await {
-            Err(lost) if lost.send_state() == Some(SendState::Maybe) => {
-                step.wait_for_outcome(lost, async || part.find_deletion(step.cluster).await).await
-            }
-            deleted => deleted,
-        }
-    };
-
     let mut rest = keys;
     let mut size = BATCH_KEYS;
     let mut deleted = 0;
@@ -202,8 +213,8 @@ async fn delete_list(step: &RunningStep<'_>, keys: &[KeyBytes], planned: Revisio
     let mut last = planned;
     while !rest.is_empty() {
         let (part, later) = rest.split_at(size.min(rest.len()));
-        match delete_part(part).await {
-            Ok((count, revision)) => {
+        match delete_part(step, part, planned).await {
+            Ok(Deletion { count, revision }) => {
                 rest = later;
                 deleted += count;
                 first_revision.get_or_insert(revision);
@@ -235,20 +246,18 @@ fn require_new_value<'r>(run: &Executor<'r>) -> Result<&'r NewValue> {
     run.plan().new_value.as_ref().ok_or_else(|| Error::internal("the plan has no value to write"))
 }
 
-/// Returns the first change of a key after a revision.
-async fn find_first_change(
+/// Prepares a scan of the changes of a key after a revision, up to the current one.
+async fn scan_changes_after(
     cluster: &Arc<Cluster>,
     node: &Node,
     key: &KeySelection,
     after: Revision,
-    deletions_only: bool,
-) -> Result<Option<KeyChange>> {
+) -> Result<KeyScan> {
     let now = read_revision(cluster, node, key).await?;
-    let mut scan = KeyScan::new(cluster, key, Revision(after.0 + 1), now);
-    if deletions_only {
-        scan = scan.with_deletions_only();
-    }
+    Ok(KeyScan::new(cluster, key, Revision(after.0 + 1), now))
+}
 
+async fn find_first_change(scan: KeyScan) -> Result<Option<KeyChange>> {
     let mut first = FirstChange::default();
     scan.read_changes(&mut first).await?;
     Ok(first.0)

@@ -175,7 +175,8 @@ fn join_obstacles(diagnosis: &ClusterDiagnosis<'_>, member: &DiagnosedMember<'_>
     let mut names = Vec::new();
     for other in diagnosis.members.iter().filter(|other| other.is_voter() && other.at != member.at) {
         // Without a quorum, a member that waits for one has no fault of its own.
-        let is_fit = other.state.can_run() && (other.state != MemberState::Waiting || !evidence.view.has_quorum());
+        let waits_beside_quorum = other.state == MemberState::Waiting && evidence.view.has_quorum();
+        let is_fit = other.state.can_run() && !waits_beside_quorum;
         let is_replaceable = other.state.needs_new_data() && other.has_host;
         if !is_fit && !is_replaceable && !evidence.is_not_reached(other) {
             names.push(other.name.as_str());

@@ -187,7 +187,8 @@ fn suggest_for_whole(
 /// Returns true if the evidence shows that the cluster serves no client at all.
 fn is_down(diagnosis: &ClusterDiagnosis<'_>) -> bool {
     let may_vote = |member: &&DiagnosedMember<'_>| {
-        member.is_voter() && (member.is_serving || matches!(member.state, MemberState::Waiting | MemberState::Unknown))
+        let may_run = member.is_serving || matches!(member.state, MemberState::Waiting | MemberState::Unknown);
+        member.is_voter() && may_run
     };
     let voters: Vec<_> = diagnosis.members.iter().filter(may_vote).collect();
     let view = &diagnosis.evidence.view;
@@ -259,6 +260,7 @@ fn find_larger_cluster(evidence: &ClusterEvidence) -> Option<ClusterId> {
         evidence.members.iter().filter_map(|member| member.find_other_cluster(view.cluster_id)).collect();
     others.iter().copied().find(|id| {
         let hosts = others.iter().filter(|other| *other == id).count();
-        (hosts > view.members.len() || is_empty) && !evidence.lineage.descends_from(view.cluster_id, *id)
+        let is_larger = hosts > view.members.len() || is_empty;
+        is_larger && !evidence.lineage.descends_from(view.cluster_id, *id)
     })
 }

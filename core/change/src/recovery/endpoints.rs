@@ -22,11 +22,9 @@ pub async fn find_lone_member(ctx: &CallContext<'_>, evidence: &ClusterEvidence)
     let has_hosts = evidence.members.iter().any(|member| member.has_host);
     // The planner names the cluster that has replaced a stopped one.
     let is_replaced = evidence.lineage.find_successor(view.cluster_id).is_some_and(|(_, has_run)| has_run);
-    if has_hosts
-        || view.members.len() != 1
-        || cluster.profile().endpoints.len() < 2
-        || (is_replaced && !view.has_quorum())
-    {
+    let is_left_to_planner = is_replaced && !view.has_quorum();
+    let is_one_among_endpoints = view.members.len() == 1 && cluster.profile().endpoints.len() >= 2;
+    if has_hosts || !is_one_among_endpoints || is_left_to_planner {
         return None;
     }
 
@@ -123,7 +121,9 @@ pub async fn refuse_other_servers(
                 let shows_quorum = error.code() == codes::UNAUTHENTICATED;
                 let shows_process =
                     shows_quorum || is_tls_failure(error.code()) || error.code() == codes::PERMISSION_DENIED;
-                if (shows_quorum && has_unread_host) || (shows_process && has_lost) {
+                let may_be_unread_quorum = shows_quorum && has_unread_host;
+                let may_be_lost_member = shows_process && has_lost;
+                if may_be_unread_quorum || may_be_lost_member {
                     signs.push(error.to_single_line());
                 }
             }

@@ -171,7 +171,8 @@ impl<'d> Planner<'d> {
             return None;
         }
 
-        if !self.needs_rebuild() && (self.has_quorum() || self.request.backup.is_none()) {
+        let may_repair_first = self.has_quorum() || self.request.backup.is_none();
+        if !self.needs_rebuild() && may_repair_first {
             let repair = self.plan_repair();
             if !repair.steps.is_empty() || !repair.left_alone.is_empty() {
                 return None;
@@ -217,14 +218,17 @@ impl<'d> Planner<'d> {
     /// Members that may be serving beside the cluster can receive writes until they are stopped, so the next round
     /// plans the rest.
     fn stop_second_quorum(&self) -> Option<RecoveryPlan<'d>> {
-        let apart = self.select(|member| (member.has_own_quorum || member.is_other_bootstrap) && member.may_run());
+        let apart = self.select(|member| {
+            let is_apart = member.has_own_quorum || member.is_other_bootstrap;
+            is_apart && member.may_run()
+        });
         if apart.is_empty() {
             return None;
         }
 
         let mut plan = RecoveryPlan::default();
         plan.add_step(
-            RecoveryStep::fence(&apart, false),
+            RecoveryStep::fence(&apart),
             format!("{}; the members are then diagnosed again", explain_step(&apart)),
         );
         Some(plan)
@@ -239,8 +243,9 @@ impl<'d> Planner<'d> {
 
         // The start of a cluster that has been replaced gives up the newer one.
         let archives = plan.steps.iter().any(|step| matches!(step.action, ChangeAction::ArchiveData(_)));
+        let may_give_up_data = archives || plan.new_cluster.is_some() || !self.has_quorum();
         if let Some(problem) = &self.diagnosis.evidence.lineage.problem
-            && (archives || plan.new_cluster.is_some() || !self.has_quorum())
+            && may_give_up_data
         {
             return Some(RecoveryRefusal::RecordUnreadable(problem).into());
         }
@@ -369,7 +374,8 @@ impl<'d> Planner<'d> {
 
         let has_revision = backup.revision > self.diagnosis.estimate_revision()?;
         // Not every write has a revision, so the index can tell more.
-        Some(has_revision || backup.index > log.position().1)
+        let (_term, last_index) = log.position();
+        Some(has_revision || backup.index > last_index)
     }
 
     /// Returns true if a backup has all that any disk has and more, or the operator has chosen it.
@@ -435,11 +441,11 @@ impl<'d> Planner<'d> {
 
         // No quorum is brought up beside another cluster that is running, or that may be the real one.
         let starts_quorum = !self.diagnosis.evidence.view.has_quorum() || self.request.backup.is_some();
-        starts_quorum
-            && self
-                .select(is_other_cluster)
-                .iter()
-                .any(|host| host.name == name && (host.may_run() || !host.is_superseded))
+        if !starts_quorum {
+            return false;
+        }
+        let others = self.select(is_other_cluster);
+        others.iter().filter(|host| host.name == name).any(|host| host.may_run() || !host.is_superseded)
     }
 
     /// Refuses to go on without those that may still serve, or have newer data.
@@ -481,8 +487,11 @@ impl<'d> Planner<'d> {
         }
 
         // Other hosts may have joined it since.
-        let is_away =
-            |member: &DiagnosedMember<'_>| !is_back(member) && (is_listed(member) || *has_run && member.view.is_none());
+        let is_away = |member: &DiagnosedMember<'_>| {
+            let may_have_joined = *has_run && member.view.is_none();
+            let may_be_in_successor = is_listed(member) || may_have_joined;
+            may_be_in_successor && !is_back(member)
+        };
         let is_unknown = |member: &DiagnosedMember<'_>| is_away(member) && member.state == MemberState::Unknown;
         let unknown = self.select(is_unknown);
 
@@ -510,7 +519,7 @@ impl<'d> Planner<'d> {
 
         let mut plan = RecoveryPlan::default();
         let reason = format!("the data of {} are kept; the members are then diagnosed again", source.name);
-        plan.add_step(RecoveryStep::fence(&running, false), reason);
+        plan.add_step(RecoveryStep::fence(&running), reason);
         Some(plan)
     }
 }

@@ -9,6 +9,13 @@ use crate::actions::recover_cluster::RecoveryStep;
 use crate::recovery::refusal::RecoveryRefusal;
 use crate::recovery::replicas::refuse_remaining_claims;
 
+impl NewData {
+    /// Returns true if an interrupted run has begun to install these data.
+    fn is_resumed(&self) -> bool {
+        matches!(self, NewData::Backup(backup) if backup.installed_over.is_some())
+    }
+}
+
 impl<'d> Planner<'d> {
     pub(super) fn plan_rebuild(&self) -> RecoveryPlan<'d> {
         if let Some(database) = self.diagnosis.best
@@ -33,15 +40,12 @@ impl<'d> Planner<'d> {
                 && !member.is_serving
                 && member.state != MemberState::Unknown
         });
-        if unseen >= self.quorum
-            && !self.request.allows_serving
-            && self.request.source.is_none()
-            && list_moved_voters(self.diagnosis).len() < unseen
-        {
+        let is_decided = self.request.allows_serving || self.request.source.is_some();
+        if unseen >= self.quorum && !is_decided && list_moved_voters(self.diagnosis).len() < unseen {
             return RecoveryRefusal::Serving(data).into();
         }
 
-        if let Some(refusal) = self.refuse_new_cluster(&data, false) {
+        if let Some(refusal) = self.refuse_new_cluster(&data) {
             return refusal.into();
         }
         self.plan_new_cluster(data)
@@ -49,14 +53,13 @@ impl<'d> Planner<'d> {
 
     pub(super) fn plan_restore(&self, backup: &'d BackupCopy) -> RecoveryPlan<'d> {
         let data = NewData::Backup(Box::new(backup.clone()));
-        let is_resumed = backup.installed_over.is_some();
 
         let running = self.count_voters(|member| member.is_serving || member.state == MemberState::Waiting);
-        if running >= self.quorum && !self.request.allows_serving && !is_resumed {
+        if running >= self.quorum && !self.request.allows_serving && !data.is_resumed() {
             return RecoveryRefusal::Serving(data).into();
         }
 
-        if let Some(refusal) = self.refuse_new_cluster(&data, is_resumed) {
+        if let Some(refusal) = self.refuse_new_cluster(&data) {
             return refusal.into();
         }
 
@@ -76,7 +79,8 @@ impl<'d> Planner<'d> {
     }
 
     /// Checks what any new cluster needs. An interrupted run has already passed some of the checks.
-    fn refuse_new_cluster(&self, data: &NewData, is_resumed: bool) -> Option<RecoveryRefusal<'d>> {
+    fn refuse_new_cluster(&self, data: &NewData) -> Option<RecoveryRefusal<'d>> {
+        let is_resumed = data.is_resumed();
         let blocked = self.select(|member| member.is_voter() && member.state.is_blocked());
         if !blocked.is_empty() {
             return Some(RecoveryRefusal::Blocked(blocked));
@@ -115,13 +119,17 @@ impl<'d> Planner<'d> {
 
         // A host whose member was removed may still run on its old data, and a learner would join no new cluster.
         let mut stopped = self.select(|member| {
-            member.has_host
-                && (member.view.is_some() || member.state == MemberState::Removed || self.is_joining_voter(member))
+            let is_concerned =
+                member.view.is_some() || member.state == MemberState::Removed || self.is_joining_voter(member);
+            member.has_host && is_concerned
         });
         stopped.extend(self.list_frozen_lost());
         stopped.extend(self.list_running_others().into_iter().filter(|member| !self.is_joining_voter(member)));
 
-        let mut members = self.select(|member| member.is_voter() || member.has_host && self.is_joining_voter(member));
+        let mut members = self.select(|member| {
+            let can_join = member.has_host && self.is_joining_voter(member);
+            member.is_voter() || can_join
+        });
         members.retain(|member| !self.request.spare_hosts.contains(&member.name));
 
         let mut reason = "no old member may run while the disks are read again".to_owned();
@@ -131,7 +139,7 @@ impl<'d> Planner<'d> {
         }
 
         let mut plan = RecoveryPlan::default();
-        plan.add_step(RecoveryStep::fence(&stopped, true), reason);
+        plan.add_step(RecoveryStep::fence_whole_cluster(&stopped), reason);
         plan.new_cluster = Some((data, members.iter().map(|member| member.at).collect()));
         plan
     }

@@ -30,6 +30,22 @@ fn is_among(member: &DiagnosedMember<'_>, all: &[&DiagnosedMember<'_>]) -> bool 
     all.iter().any(|other| other.at == member.at)
 }
 
+/// The order in which stopped members start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StartOrder {
+    Together,
+    /// If those that are behind could form a quorum by themselves, the first ones are just enough for one, so that it
+    /// cannot form without the best copy.
+    BestFirst,
+}
+
+/// Whether a member that joins has a place in the member list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ListEntry {
+    Kept,
+    Added,
+}
+
 impl<'d> Planner<'d> {
     pub(super) fn plan_repair(&self) -> RecoveryPlan<'d> {
         let mut plan = RecoveryPlan::default();
@@ -38,28 +54,7 @@ impl<'d> Planner<'d> {
             if let Some(refusal) = self.refuse_without_best() {
                 return refusal.into();
             }
-
-            let stopped = self.select(|member| member.view.is_some() && member.state.can_start());
-            let replaced = self.select(|member| self.is_replaced(member));
-            let given_up = self.list_given_up();
-
-            self.plan_leader_move(&mut plan);
-            self.plan_stops(&mut plan, [replaced.clone(), stopped.clone(), given_up.clone()].concat());
-
-            if self.is_cut_off() {
-                self.plan_starts(&mut plan, Vec::new(), stopped.clone(), true);
-                repaired = stopped;
-            } else {
-                // A member that waits beside a quorum is cut off from it.
-                let running = self.select(|member| {
-                    self.is_voting(member) || !self.has_quorum() && member.state == MemberState::Waiting
-                });
-                self.plan_starts(&mut plan, running.clone(), stopped.clone(), self.has_quorum());
-                repaired = [running, stopped].concat();
-                repaired.retain(|member| !self.is_failing(member));
-                repaired.extend(self.plan_replacements(&mut plan, &repaired, replaced));
-            }
-            repaired.extend(given_up);
+            repaired = self.plan_repair_steps(&mut plan);
         }
 
         let concerned = self.select(|member| {
@@ -73,6 +68,35 @@ impl<'d> Planner<'d> {
             }
         }
         plan
+    }
+
+    /// Adds the stops, the starts and the replacements. Returns the members that need nothing else afterwards.
+    fn plan_repair_steps(&self, plan: &mut RecoveryPlan<'_>) -> Members<'d> {
+        let stopped = self.select(|member| member.view.is_some() && member.state.can_start());
+        let replaced = self.select(|member| self.is_replaced(member));
+        let given_up = self.list_given_up();
+
+        self.plan_leader_move(plan);
+        self.plan_stops(plan, [replaced.clone(), stopped.clone(), given_up.clone()].concat());
+
+        if self.is_cut_off() {
+            self.plan_starts(plan, Vec::new(), stopped.clone(), StartOrder::Together);
+            return [stopped, given_up].concat();
+        }
+
+        let has_quorum = self.has_quorum();
+        let running = self.select(|member| {
+            // A member that waits beside a quorum is cut off from it.
+            let will_vote = !has_quorum && member.state == MemberState::Waiting;
+            self.is_voting(member) || will_vote
+        });
+        let order = if has_quorum { StartOrder::Together } else { StartOrder::BestFirst };
+        self.plan_starts(plan, running.clone(), stopped.clone(), order);
+
+        let mut serving = [running, stopped].concat();
+        serving.retain(|member| !self.is_failing(member));
+        let joined = self.plan_replacements(plan, &serving, replaced);
+        [serving, joined, given_up].concat()
     }
 
     pub(super) fn has_quorum(&self) -> bool {
@@ -128,7 +152,8 @@ impl<'d> Planner<'d> {
         }
 
         let needs_wal = member.state == MemberState::Unstarted && self.joins_by_wal(member);
-        member.may_run() && (member.state.needs_new_data() || self.has_bad_files(member) || needs_wal)
+        let needs_other_files = member.state.needs_new_data() || self.has_bad_files(member) || needs_wal;
+        member.may_run() && needs_other_files
     }
 
     fn joins_by_wal(&self, member: &DiagnosedMember<'_>) -> bool {
@@ -140,10 +165,8 @@ impl<'d> Planner<'d> {
     fn list_given_up(&self) -> Members<'d> {
         let others = if self.has_quorum() { Vec::new() } else { self.list_running_others() };
         self.select(|host| {
-            host.view.is_none()
-                && (host.is_superseded || is_among(host, &others))
-                && !self.is_replaced(host)
-                && self.must_stop(host)
+            let is_unwanted = host.is_superseded || is_among(host, &others);
+            host.view.is_none() && is_unwanted && !self.is_replaced(host) && self.must_stop(host)
         })
     }
 
@@ -167,7 +190,7 @@ impl<'d> Planner<'d> {
         members.retain(|member| self.must_stop(member) && !self.is_failing(member));
         members.extend(self.list_frozen_lost());
         if !members.is_empty() {
-            plan.add_step(RecoveryStep::fence(&members, false), explain_step(&members));
+            plan.add_step(RecoveryStep::fence(&members), explain_step(&members));
         }
 
         members.retain(|member| {
@@ -191,6 +214,32 @@ impl<'d> Planner<'d> {
         (has_alarm && !all_agree) || !unstoppable.is_empty()
     }
 
+    /// Returns true if a member that is not replaced keeps etcd from adding another one.
+    fn is_join_blocked(&self, serving: &[&DiagnosedMember<'_>], replaced: &[&DiagnosedMember<'_>]) -> bool {
+        self.select(|member| !is_among(member, replaced)).into_iter().any(|member| {
+            // etcd adds no member while a voter is down.
+            let is_down = member.is_voter() && !is_among(member, serving);
+            // It admits one learner, and whether another one is promoted or removed is the operator's decision.
+            let is_learner = member.view.is_some() && !member.is_voter() && !self.is_joining_voter(member);
+            is_down || is_learner
+        })
+    }
+
+    /// Lists the members to remove, with the failing ones last.
+    fn list_removed(&self, replaced: &[&'d DiagnosedMember<'d>]) -> Members<'d> {
+        // A member that has never run keeps its place in the list, but only a new one may get a join WAL.
+        let mut removed = replaced.to_vec();
+        removed.retain(|member| {
+            !member.is_unstarted()
+                || member.owner.map(|owner| owner.member) == find_id(member)
+                || self.joins_by_wal(member)
+        });
+
+        removed.extend(self.diagnosis.members.iter().filter(|member| self.is_lost(member)));
+        removed.sort_by_key(|member| self.is_failing(member));
+        removed
+    }
+
     /// Removes the members with bad data and the lost ones, and lets the former join again. Returns those that do.
     fn plan_replacements(
         &self,
@@ -202,21 +251,16 @@ impl<'d> Planner<'d> {
             return Vec::new();
         }
 
-        // etcd adds no member while a voter is down.
-        let is_down = |member: &DiagnosedMember<'_>| member.is_voter() && !is_among(member, serving);
-        // It admits one learner, and whether another one is promoted or removed is the operator's decision.
-        let is_learner = |member: &DiagnosedMember<'_>| {
-            member.view.is_some() && !member.is_voter() && !self.is_joining_voter(member)
-        };
-        let obstacles = self.select(|member| (is_down(member) || is_learner(member)) && !is_among(member, &replaced));
-        if !obstacles.is_empty() {
+        if self.is_join_blocked(serving, &replaced) {
             replaced.clear();
         }
 
         let alarms: Vec<_> =
             self.diagnosis.evidence.view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::Corrupt).collect();
         let failing: Members<'_> = replaced.iter().copied().filter(|member| self.is_failing(member)).collect();
-        if failing.is_empty() && (!replaced.is_empty() || !alarms.is_empty()) {
+        let needs_comparison = !replaced.is_empty() || !alarms.is_empty();
+        // With a failing member, the comparison follows its removal.
+        if needs_comparison && failing.is_empty() {
             plan.add_step(CompareHashes { all: false }, COMPARISON_REASON);
         }
         for alarm in alarms {
@@ -226,28 +270,21 @@ impl<'d> Planner<'d> {
             );
         }
 
-        // A member that has never run keeps its place in the list, but only a new one may get a join WAL.
-        let mut removed = replaced.clone();
-        removed.retain(|member| {
-            !member.is_unstarted()
-                || member.owner.map(|owner| owner.member) == find_id(member)
-                || self.joins_by_wal(member)
-        });
-        removed.extend(self.diagnosis.members.iter().filter(|member| self.is_lost(member)));
-        removed.sort_by_key(|member| self.is_failing(member));
+        let removed = self.list_removed(&replaced);
         self.plan_removals(plan, &removed);
         if !failing.is_empty() {
-            plan.add_step(RecoveryStep::fence(&failing, false), "the quorum no longer needs its vote");
+            plan.add_step(RecoveryStep::fence(&failing), "the quorum no longer needs its vote");
             plan.add_step(CompareHashes { all: false }, COMPARISON_REASON);
         }
 
         // etcd admits one learner at a time, so one that has already joined is promoted first.
         for member in serving.iter().filter(|member| !member.is_voter() && self.is_joining_voter(member)) {
-            self.plan_join(plan, member, false);
+            self.plan_join(plan, member, ListEntry::Kept);
         }
         replaced.sort_by_key(|member| (!member.is_unstarted(), member.view.is_some() && !member.is_voter()));
         for member in &replaced {
-            self.plan_join(plan, member, is_among(member, &removed));
+            let entry = if is_among(member, &removed) { ListEntry::Added } else { ListEntry::Kept };
+            self.plan_join(plan, member, entry);
         }
         replaced
     }
@@ -307,14 +344,13 @@ impl<'d> Planner<'d> {
         is_joining && member.state.needs_new_data()
     }
 
-    /// Starts the stopped members. Without a quorum, the first ones are just enough for one, so that it cannot form
-    /// without the best copy.
+    /// Starts the stopped members, in one or two groups.
     fn plan_starts(
         &self,
         plan: &mut RecoveryPlan<'_>,
         mut running: Members<'d>,
         mut stopped: Members<'d>,
-        has_quorum: bool,
+        order: StartOrder,
     ) {
         stopped.sort_by_key(|member| (!member.is_voter(), std::cmp::Reverse(member.copy.map(DataCopy::position))));
         let position =
@@ -324,7 +360,7 @@ impl<'d> Planner<'d> {
         let missing = self.quorum.saturating_sub(running.iter().filter(|member| member.is_voter()).count());
         let behind =
             running.iter().chain(&stopped).filter(|member| member.is_voter() && position(member) < best).count();
-        let first_count = if has_quorum || behind < self.quorum {
+        let first_count = if order == StartOrder::Together || behind < self.quorum {
             stopped.len()
         } else {
             missing.max(stopped.iter().filter(|member| position(member) == best).count())
@@ -342,7 +378,7 @@ impl<'d> Planner<'d> {
         }
     }
 
-    fn plan_join(&self, plan: &mut RecoveryPlan<'_>, member: &DiagnosedMember<'_>, is_added: bool) {
+    fn plan_join(&self, plan: &mut RecoveryPlan<'_>, member: &DiagnosedMember<'_>, entry: ListEntry) {
         let joining = self.request.joining.iter().find(|joining| joining.name == member.name);
         let name = member.name.clone();
         let peer_urls = joining.map_or(&member.peer_urls, |joining| &joining.peer_urls).clone();
@@ -355,7 +391,7 @@ impl<'d> Planner<'d> {
             plan.add_step(archive, "a new member needs an empty data directory; the old one is archived");
         }
 
-        if is_added {
+        if entry == ListEntry::Added {
             let add = AddMember { name: name.clone(), peer_urls: peer_urls.clone(), learner: true };
             plan.add_step(add, "a learner does not vote, so it cannot break quorum while it catches up");
             if self.joins_by_wal(member) {
@@ -371,11 +407,12 @@ impl<'d> Planner<'d> {
             plan.add_step(StartMember { name, peer_urls }, "the new member copies the data from the leader");
         }
 
-        let is_voter = match joining {
+        let should_vote = match joining {
             Some(joining) => joining.is_voter,
             None => member.is_voter() || member.view.is_none(),
         };
-        if is_voter && (is_added || !member.is_voter()) {
+        let is_learner = entry == ListEntry::Added || !member.is_voter();
+        if should_vote && is_learner {
             plan.add_step(PromoteMember { who: who.clone() }, "make the new member a voter when it has caught up");
         }
         plan.add_step(AwaitHealthy { who }, "confirm that the new member is healthy");

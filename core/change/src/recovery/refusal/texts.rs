@@ -69,6 +69,18 @@ pub(super) fn render_conflict(
         return render_only_other_cluster(diagnosis, &others, request);
     }
 
+    refusal(conflict.code, message, suggest_choice(diagnosis, conflict, &at_stake, &choices, request))
+}
+
+/// Says how to compare the copies of a conflict, and lists the commands that keep one of them.
+fn suggest_choice(
+    diagnosis: &ClusterDiagnosis<'_>,
+    conflict: &DataConflict,
+    at_stake: &[&DiagnosedMember<'_>],
+    choices: &[String],
+    request: &RecoveryRequest,
+) -> String {
+    let members = || at_stake.iter().copied();
     let only_log = match conflict.code {
         RefusalCode::WritesMissing => members().find(|member| member.copy().is_some() && !has_database(member)),
         _ => None,
@@ -87,20 +99,19 @@ pub(super) fn render_conflict(
         String::new()
     };
 
-    let is_serving = members().filter(|member| member.is_serving).count() > 1;
+    let can_compare_live = members().filter(|member| member.is_serving).count() > 1;
     let keys = if only_log.is_some() {
         "`wal list DATA_DIR` shows the writes in a WAL"
-    } else if is_serving {
+    } else if can_compare_live {
         "`hash --keys` lists the keys that differ"
     } else {
         "`snapshot diff` compares the data directories of two stopped members"
     };
-    let remedy = format!(
+    format!(
         "{by_log}choose the member whose data are kept: {}. The data that contradict them are not deleted, but their writes are not in the \
          cluster afterwards; {keys}",
         choices.join(" or ")
-    );
-    refusal(conflict.code, message, remedy)
+    )
 }
 
 /// Refuses to choose another cluster only because no other host has a valid database.
@@ -491,6 +502,8 @@ pub(super) fn render_all_lost(diagnosis: &ClusterDiagnosis<'_>, request: &Recove
     refusal(RefusalCode::NoHost, "all voters were declared lost", format!("run {command}"))
 }
 
+/// Refuses to go back to a cluster that has been replaced. `away` are the hosts that may belong to its successor, and
+/// `unknown` those of them whose state is not known.
 pub(super) fn render_replaced(
     diagnosis: &ClusterDiagnosis<'_>,
     successor: &Successor,
