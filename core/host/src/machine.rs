@@ -47,6 +47,7 @@ const MAX_OUTPUT_BYTES: usize = (1024 + 256) * 1024;
 const LONG_OUTPUT_BYTES: usize = 256 << 20;
 /// The most bytes that a login may print before and after a command whose output is a file.
 const MAX_LOGIN_BYTES: usize = 256 * 1024;
+/// The number of bytes at the end of a download that are not written until it has ended: they may have the second mark.
 const HELD_BYTES: usize = 16 * 1024;
 /// The time to wait for more output after a program has ended. A background process of it may keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -114,10 +115,6 @@ impl CommandOutput {
     /// Returns the standard output as text.
     pub fn stdout_text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
-    }
-
-    fn from_process((status, stdout, stderr): (ExitStatus, Vec<u8>, Vec<u8>)) -> Self {
-        CommandOutput { code: exit_code(status), stdout, stderr: String::from_utf8_lossy(&stderr).into_owned() }
     }
 
     /// Returns the part that belongs to the command between the marks, if it ran to its end.
@@ -290,7 +287,7 @@ impl HostMachine {
         };
 
         for (machine, words, done) in [(self, words, sink_done), (&here, from, source_done)] {
-            let done = CommandOutput::from_process(done.map_err(io_error(words))?);
+            let done = done.map_err(io_error(words))?;
             machine.require_success(words, machine.extract_output(words, done)?)?;
         }
         Ok(())
@@ -344,7 +341,7 @@ impl HostMachine {
         drop(child.stdin.take());
         let ended = time::timeout(self.timeout, exchange_io(&mut child, async {})).await;
         let exit = ended.map_err(|_| self.timeout_error(&words, self.timeout))?.map_err(io_error(&words))?;
-        let done = CommandOutput { stdout: [head, held].concat(), ..CommandOutput::from_process(exit) };
+        let done = CommandOutput { stdout: [head, held].concat(), ..exit };
         let rest = self.require_success(&words, self.extract_output(&words, done)?)?.stdout;
 
         file.append(&rest).map_err(local_error)?;
@@ -433,7 +430,7 @@ impl HostMachine {
             let _ = child.start_kill();
             return Err(self.timeout_error(words, self.timeout));
         };
-        let done = CommandOutput::from_process(exit.map_err(io_error(words))?);
+        let done = exit.map_err(io_error(words))?;
         if done.stdout.len() > self.output_limit {
             return Err(HostError::OutputTooLarge {
                 place: self.machine_name(),
@@ -596,10 +593,7 @@ fn make_dir(path: &Path) -> std::io::Result<()> {
 }
 
 /// Writes a program's input and reads its output until it ends.
-async fn exchange_io(
-    child: &mut Child,
-    feed: impl Future<Output = ()>,
-) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
+async fn exchange_io(child: &mut Child, feed: impl Future<Output = ()>) -> std::io::Result<CommandOutput> {
     exchange_limited_io(child, feed, MAX_OUTPUT_BYTES).await
 }
 
@@ -607,7 +601,7 @@ async fn exchange_limited_io(
     child: &mut Child,
     feed: impl Future<Output = ()>,
     limit: usize,
-) -> std::io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
+) -> std::io::Result<CommandOutput> {
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
     let mut output = Vec::new();
@@ -627,7 +621,7 @@ async fn exchange_limited_io(
             }
         }
     };
-    Ok((status, output, errors))
+    Ok(CommandOutput { code: exit_code(status), stdout: output, stderr: String::from_utf8_lossy(&errors).into_owned() })
 }
 
 /// Copies one stream to another. Fails if no data moved within the timeout. If the reader has ended, its exit code

@@ -85,8 +85,9 @@ async fn add_static_pods(
         let etcd = FoundEtcd::read(ctx, node, starter, settings, view).await?;
 
         let is_copy = |known: &FoundEtcd| {
-            known.starter == etcd.starter
-                || (matches!(known.starter, EtcdStarter::StaticPod { .. }) && known.has_same_data(&etcd))
+            let is_pod_with_same_data =
+                matches!(known.starter, EtcdStarter::StaticPod { .. }) && known.has_same_data(&etcd);
+            known.starter == etcd.starter || is_pod_with_same_data
         };
         if !found.etcds.iter().any(is_copy) {
             found.etcds.push(etcd);

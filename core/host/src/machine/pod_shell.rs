@@ -75,8 +75,8 @@ impl PodShell {
         }
 
         let Some(done) = received.strip_suffix(end.as_bytes()).and_then(|answer| parse_answer(answer, mark)) else {
-            let (.., errors) = exchange_io(&mut shell, async {}).await.map_err(io_error(&["kubectl"]))?;
-            return Err(self.explain(&String::from_utf8_lossy(&errors)));
+            let ended = exchange_io(&mut shell, async {}).await.map_err(io_error(&["kubectl"]))?;
+            return Err(self.explain(&ended.stderr));
         };
         self.idle.lock().push((shell, Instant::now()));
         Ok(done)

@@ -74,7 +74,7 @@ impl UserProgram<'_> {
         let mut running = pin!(exchange_limited_io(&mut child, async {}, LONG_OUTPUT_BYTES));
         let unfinished = tokio::select! {
             done = &mut running => {
-                let done = CommandOutput::from_process(done.map_err(io_error(self.words))?);
+                let done = done.map_err(io_error(self.words))?;
                 if done.stdout.len() > LONG_OUTPUT_BYTES {
                     let command = self.words.join(" ");
                     return Err(HostError::OutputTooLarge { place, command, limit: LONG_OUTPUT_BYTES }.into());

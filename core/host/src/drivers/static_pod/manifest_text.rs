@@ -22,14 +22,22 @@ struct ManifestFlag<'l> {
     after: &'l str,
 }
 
-/// Splits a list item into the text before its value, the quote, the value, and the rest of the line.
-fn parse_list_item(line: &str) -> Option<(&str, &'static str, &str, &str)> {
+/// A line of a list in YAML, such as `  - "text" # comment`.
+struct ListItem<'l> {
+    before: &'l str,
+    /// Empty if the text has no quotes.
+    quote: &'static str,
+    text: &'l str,
+    after: &'l str,
+}
+
+fn parse_list_item(line: &str) -> Option<ListItem<'_>> {
     let rest = line.trim_start().strip_prefix("- ")?.trim_start();
     let before = line.strip_suffix(rest)?;
 
     for quote in ["\"", "'"] {
         if let Some((text, after)) = rest.strip_prefix(quote).and_then(|rest| rest.split_once(quote)) {
-            return Some((before, quote, text, after));
+            return Some(ListItem { before, quote, text, after });
         }
     }
 
@@ -37,12 +45,12 @@ fn parse_list_item(line: &str) -> Option<(&str, &'static str, &str, &str)> {
     let comment = [" #", "\t#"].iter().filter_map(|mark| rest.find(mark)).min().unwrap_or(rest.len());
     let end = rest.get(..comment)?.trim_end().len();
     let (text, after) = rest.split_at_checked(end)?;
-    Some((before, "", text, after))
+    Some(ListItem { before, quote: "", text, after })
 }
 
 fn parse_flag(line: &str) -> Option<ManifestFlag<'_>> {
-    let (before, quote, word, after) = parse_list_item(line)?;
-    let bare = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
+    let ListItem { before, quote, text, after } = parse_list_item(line)?;
+    let bare = text.strip_prefix("--").or_else(|| text.strip_prefix('-'))?;
     Some(match bare.split_once('=') {
         Some((flag, value)) => ManifestFlag { before, quote, flag, value: Some(value), after },
         None => ManifestFlag { before, quote, flag: bare, value: None, after },
@@ -85,9 +93,7 @@ fn list_containers(lines: &[&str]) -> Vec<Range<usize>> {
 /// Returns whether a line has etcd as a list item, or as the first word of `command: […]`.
 fn names_etcd(line: &str) -> bool {
     let is_etcd = |word: &str| word == "etcd" || word.ends_with("/etcd");
-    if let Some((_, _, word, _)) = parse_list_item(line)
-        && is_etcd(word)
-    {
+    if parse_list_item(line).is_some_and(|item| is_etcd(item.text)) {
         return true;
     }
 
