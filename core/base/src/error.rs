@@ -310,6 +310,10 @@ impl Error {
         self.0.native.take()
     }
 
+    pub fn has_native(&self) -> bool {
+        self.0.native.is_some()
+    }
+
     /// Attaches a front end's own error to this one, which describes the work that it stopped.
     pub fn with_native(mut self, native: Option<NativeError>) -> Self {
         self.0.native = native;

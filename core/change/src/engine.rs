@@ -137,41 +137,21 @@ pub(crate) async fn execute_plan(
         }
     };
 
-    let mut run = Executor {
-        ctx,
-        cluster: ctx.require_cluster()?,
-        approved: &approved,
-        timeout,
-        closures,
-        restore,
-        added: Cell::new(None),
-        just_added: Cell::new(None),
-        last_view: RefCell::new(before.clone()),
-        needs_recheck: Cell::new(false),
-        lock,
-        skipped: RefCell::default(),
-        member_in_work: RefCell::default(),
-        readable_hosts: RefCell::default(),
-        has_applied_step: Cell::new(ctx.resume_state().is_some()),
-    };
-
-    let done = run.run_locked(before, &journal, &mut report).await;
+    let mut run = Executor::new(ctx, &approved, before, timeout, closures, restore, lock)?;
+    let outcome = run.run_locked(before, &journal, &mut report).await;
     let stops = run.lock.read_stops();
     run.lock.release().await;
 
     // Every step is in the journal already, so a missing last line loses nothing.
-    let _ = journal.write_entry(JournalEntry::End { ok: done.is_ok(), code: done.as_ref().err().map(Error::code) });
+    let _ =
+        journal.write_entry(JournalEntry::End { ok: outcome.is_ok(), code: outcome.as_ref().err().map(Error::code) });
 
     let observed = if plan.has_step(|traits| traits.is_on_hosts) { None } else { observe_at_end(ctx).await };
     let after = observed.clone().unwrap_or_else(|| run.last_view.borrow().clone());
-    report.ok = done.is_ok();
-    report.after = QuorumReport::from_view(&after);
-    report.member_id = run.added.get();
-    for action in plan.actions() {
-        action.finish(&run, &after, &mut report);
-    }
+    report.ok = outcome.is_ok();
+    run.add_final_state(&mut report, &after);
 
-    if let Err(error) = done {
+    if let Err(error) = outcome {
         let error = run.add_situation(error, stops, observed.as_ref());
         return Err(match restore {
             Some(restore) => restore.abort(error, |error| run.explain_stop(report, &after, error)).await,
@@ -180,12 +160,7 @@ pub(crate) async fn execute_plan(
     }
 
     run.encrypt_snapshots(&journal, &mut report).await;
-    report.member_id = report.member_id.or_else(|| plan.steps.last()?.action.target_member());
-    let advice = plan.actions().rev().find_map(|action| action.describe_result(&run, &report));
-    let times = report.steps.iter().map(|step| step.took.to_duration());
-    let took: Duration =
-        if plan.has_step(|traits| traits.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
-    Ok(report.with_result(&ctx.name_source(), took, advice))
+    Ok(run.summarize_success(report))
 }
 
 /// Lets the user confirm a destructive plan, if the profile demands that.
@@ -273,7 +248,42 @@ fn check_not_resumed(ctx: &CallContext<'_>, id: &str) -> Result<()> {
     }
 }
 
+/// A step with its position in the plan, counted from one.
+#[derive(Clone, Copy)]
+struct NumberedStep<'p> {
+    step: &'p PlanStep,
+    number: usize,
+}
+
 impl<'r> Executor<'r> {
+    fn new(
+        ctx: &'r CallContext<'r>,
+        approved: &'r ApprovedPlan,
+        before: &ClusterView,
+        timeout: Duration,
+        closures: HostClosures,
+        restore: Option<&'r ClusterRestore>,
+        lock: RunLock,
+    ) -> Result<Self> {
+        Ok(Executor {
+            ctx,
+            cluster: ctx.require_cluster()?,
+            approved,
+            timeout,
+            closures,
+            restore,
+            added: Cell::new(None),
+            just_added: Cell::new(None),
+            last_view: RefCell::new(before.clone()),
+            needs_recheck: Cell::new(false),
+            lock,
+            skipped: RefCell::default(),
+            member_in_work: RefCell::default(),
+            readable_hosts: RefCell::default(),
+            has_applied_step: Cell::new(ctx.resume_state().is_some()),
+        })
+    }
+
     pub(crate) fn plan(&self) -> &'r ChangePlan {
         self.approved.plan()
     }
@@ -347,35 +357,17 @@ impl<'r> Executor<'r> {
             action.prepare(self).await.map_err(Error::mark_not_sent)?;
         }
 
-        let numbered: Vec<(&PlanStep, usize)> = plan.steps.iter().zip(1..).collect();
+        let numbered: Vec<_> = plan.steps.iter().zip(1..).map(|(step, number)| NumberedStep { step, number }).collect();
         let runs_together = |step: &PlanStep| step.action.traits().runs_together;
-        let mut done = Ok(());
-        for group in numbered.chunk_by(|(one, _), (next, _)| runs_together(one) && runs_together(next)) {
-            if done.is_err() {
-                for (step, _) in group {
-                    report.steps.push(StepReport::new(step, before, StepOutcome::Skipped, Duration::ZERO));
+        let mut groups = numbered.chunk_by(|one, next| runs_together(one.step) && runs_together(next.step));
+        while let Some(group) = groups.next() {
+            if let Err(error) = self.run_group(group, before, journal, report).await {
+                for later in groups.flatten() {
+                    report.steps.push(StepReport::new(later.step, before, StepOutcome::Skipped, Duration::ZERO));
                 }
-                continue;
-            }
-
-            for &(step, number) in group.iter().filter(|(step, _)| !self.is_skipped(&step.action)) {
-                self.ctx.send_event(&OperationEvent::Step {
-                    number,
-                    of: numbered.len(),
-                    step: step.describe(before),
-                    title: step.describe_in_words(before),
-                });
-            }
-
-            let runs = group.iter().map(|&(step, number)| self.run_planned_step(step, number, before, journal));
-            for (rows, (step, _)) in join_all(runs).await.into_iter().zip(group) {
-                for (row, ended) in rows {
-                    report.add_step(row, step.action.traits());
-                    done = done.and(ended);
-                }
+                return Err(error);
             }
         }
-        done?;
 
         if self.needs_recheck.take() {
             Box::pin(self.warn_after_last_restart()).await;
@@ -384,6 +376,42 @@ impl<'r> Executor<'r> {
             action.clean_up(self).await?;
         }
         Ok(())
+    }
+
+    /// Runs steps at the same time, adds all of them to the report, and returns the first error in the plan's order.
+    async fn run_group(
+        &self,
+        group: &[NumberedStep<'_>],
+        before: &ClusterView,
+        journal: &RunJournal,
+        report: &mut ChangeReport,
+    ) -> Result<()> {
+        for &NumberedStep { step, number } in group {
+            if !self.is_skipped(&step.action) {
+                self.ctx.send_event(&OperationEvent::Step {
+                    number,
+                    of: self.plan().steps.len(),
+                    step: step.describe(before),
+                    title: step.describe_in_words(before),
+                });
+            }
+        }
+
+        let runs = group.iter().map(|planned| self.run_planned_step(planned.step, planned.number, before, journal));
+        let mut first_error = None;
+        for (rows, planned) in join_all(runs).await.into_iter().zip(group) {
+            for (row, result) in rows {
+                report.add_step(row, planned.step.action.traits());
+                if let Err(error) = result {
+                    first_error.get_or_insert(error);
+                }
+            }
+        }
+
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Runs a step of the plan, after the leadership transfer that it may need.
@@ -473,8 +501,33 @@ impl<'r> Executor<'r> {
         }
     }
 
+    /// Adds the cluster after the run to its report, whether or not the run has succeeded.
+    fn add_final_state(&self, report: &mut ChangeReport, after: &ClusterView) {
+        report.after = QuorumReport::from_view(after);
+        report.member_id = self.added.get();
+        for action in self.plan().actions() {
+            action.finish(self, after, report);
+        }
+    }
+
+    fn summarize_success(&self, mut report: ChangeReport) -> ChangeReport {
+        let plan = self.plan();
+        // Unless a member was added, or an action has named one, the change is about that of its last step.
+        if report.member_id.is_none()
+            && let Some(last) = plan.steps.last()
+        {
+            report.member_id = last.action.target_member();
+        }
+
+        let advice = plan.actions().rev().find_map(|action| action.describe_result(self, &report));
+        let times = report.steps.iter().map(|step| step.took.to_duration());
+        let took: Duration =
+            if plan.has_step(|traits| traits.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
+        report.with_result(&self.ctx.name_source(), took, advice)
+    }
+
     /// Lets the error of a run that has begun to restart members start with their state.
-    fn add_situation(&self, mut error: Error, mut stops: BTreeSet<String>, after: Option<&ClusterView>) -> Error {
+    fn add_situation(&self, error: Error, mut stops: BTreeSet<String>, after: Option<&ClusterView>) -> Error {
         let Some(member) = self.member_in_work.take() else { return error };
         if error.has_situation() {
             return error;
@@ -494,10 +547,10 @@ impl<'r> Executor<'r> {
         }
 
         // Without a stopped member, what a closure has thrown stays as it is.
-        match error.take_native() {
-            Some(native) => error.with_native(Some(native)),
-            None => error.with_situation(after.map(describe_health)),
+        if error.has_native() {
+            return error;
         }
+        error.with_situation(after.map(describe_health))
     }
 
     fn explain_stop(&self, report: ChangeReport, after: &ClusterView, mut error: Error) -> Error {

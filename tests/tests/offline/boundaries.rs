@@ -44,9 +44,11 @@ fn only_a_running_step_sends_changing_requests() {
     );
     let permits = find_lines_outside_rpc(&["WritePermit("]);
     assert_eq!(permits.len(), 2, "it is declared, and created in one place: {permits:?}");
-    // Only `lock.rs` and `named_lock.rs` write locks.
+    // Only `lock.rs`, `lock/maintenance.rs` and `named_lock.rs` write locks.
     let is_outside = |line: &String| {
-        !["lock", "named_lock"].iter().any(|file| line.starts_with(&format!("core/change/src/engine/{file}.rs: ")))
+        !["lock", "lock/maintenance", "named_lock"]
+            .iter()
+            .any(|file| line.starts_with(&format!("core/change/src/engine/{file}.rs: ")))
     };
     let locks = find_lines_outside_rpc(&[".lease_lock()", "LeaseLock<"]);
     assert!(!locks.is_empty());

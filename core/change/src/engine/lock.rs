@@ -3,22 +3,20 @@
 //! a file on this host does. It separates operators, but safety does not depend on it: the cluster is checked again
 //! before each step.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::Path;
+mod endpoints;
+mod local;
+mod maintenance;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
-use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
-use etcdsh_base::file::{FileWriteError, LockedFile};
-use etcdsh_base::id::{ClusterId, LeaseId, Revision};
+use etcdsh_base::id::{LeaseId, Revision};
 use etcdsh_base::units::{ElapsedTime, KeyBytes, UtcTimestamp};
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
-use etcdsh_client::profile::DefaultLimit;
-use etcdsh_client::rpc::{Cluster, Node, ReadConsistency, try_in_order};
+use etcdsh_client::rpc::{Cluster, Node, ReadConsistency};
 use etcdsh_host::sandbox::process::{ProcessCondition, ProcessHandle};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::KeySelection;
@@ -30,9 +28,11 @@ use tokio::task::JoinHandle;
 use crate::engine::NoHealthyVoter;
 use crate::engine::shared_lock::is_inside_run;
 
+pub(super) use endpoints::LockEndpoints;
+pub use local::LocalLock;
+pub use maintenance::MaintenanceLock;
+
 pub const LOCK_KEY: &str = "etcdsh/change";
-/// The lock file in the state directory.
-const LOCK_FILE: &str = "restore.lock";
 /// The lifetime of the lock after its holder has died.
 const LOCK_TTL: Duration = Duration::from_secs(30);
 /// The delay before another attempt to release the lock.
@@ -41,10 +41,6 @@ const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(500);
 const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The interval between writes while a member starts.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// The time limit for one endpoint.
-const ENDPOINT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
-/// The time after which the next endpoint is tried too.
-const FAILOVER_DELAY: Duration = Duration::from_secs(2);
 
 /// The holder of the lock, as stored in the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -219,149 +215,11 @@ impl ChangeLock {
     }
 }
 
-/// The ID of the lease that a run of `maintain` holds: "etcdshmt" in ASCII.
-const MAINTENANCE_LEASE: LeaseId = LeaseId(0x6574_6364_7368_6d74);
-/// Its lifetime after its holder has died, and the interval between its renewals.
-const MAINTENANCE_TTL: Duration = Duration::from_secs(15);
-const MAINTENANCE_RENEW_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The lock of `maintain`: a lease with a fixed ID, which etcd grants only once. It has no key, so it needs no right to
-/// write, adds no revision, and leaves no key in the backup that its holder saves.
-pub struct MaintenanceLock {
-    voters: LockEndpoints,
-    renewing: JoinHandle<()>,
-}
-
-impl MaintenanceLock {
-    /// Acquires the lock, or returns none if an active run holds it. Only an active run renews or revokes its lease, so
-    /// this waits for the lease of a killed run to expire.
-    ///
-    /// # Errors
-    /// The cluster cannot hold the lock.
-    pub async fn acquire(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Option<Self>> {
-        let voters = LockEndpoints::from_view(ctx, view)?;
-        let node = voters.nodes_for_attempt(0).into_iter().next().ok_or(NoHealthyVoter)?;
-        let deadline = || voters.cluster.call_deadline();
-
-        let margin = 2 * MAINTENANCE_RENEW_INTERVAL;
-        let mut expiry: Option<Instant> = None;
-        let check = async || {
-            let asked = Instant::now();
-            if let Some(lease) = node.lease_status(MAINTENANCE_LEASE, deadline()).await? {
-                let left = Duration::from_secs(lease.remaining.unsigned_abs());
-                let was_renewed = expiry.is_some_and(|end| left > margin && asked + left > end + margin);
-                if was_renewed {
-                    return Ok(WaitStatus::Ready(false));
-                }
-
-                expiry.get_or_insert(Instant::now() + left);
-            } else {
-                let was_revoked = expiry.is_some_and(|end| Instant::now() + margin < end);
-                if was_revoked {
-                    return Ok(WaitStatus::Ready(false));
-                }
-
-                match node.lease_lock().grant_lease_with_id(MAINTENANCE_LEASE, MAINTENANCE_TTL, deadline()).await {
-                    Ok(_) => return Ok(WaitStatus::Ready(true)),
-                    Err(_) if node.has_lease(MAINTENANCE_LEASE, deadline()).await? => expiry = None,
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok(WaitStatus::NotYet("another run of maintain holds the lock".to_owned()))
-        };
-        let is_acquired =
-            poll_until(ctx, "the maintenance lock is renewed or expires", 4 * MAINTENANCE_TTL, check).await?;
-        if !is_acquired {
-            return Ok(None);
-        }
-
-        let renewing = tokio::spawn(renew_maintenance_lease(voters.clone()));
-        Ok(Some(MaintenanceLock { voters, renewing }))
-    }
-
-    pub async fn release(self) {
-        if !self.renewing.is_finished() {
-            revoke_lease(&self.voters, MAINTENANCE_LEASE).await;
-        }
-    }
-}
-
-impl Drop for MaintenanceLock {
+impl Drop for ChangeLock {
     fn drop(&mut self) {
-        self.renewing.abort();
-    }
-}
-
-/// Renews the lease until it may have expired. From then on, a lease with this ID may be that of another run.
-async fn renew_maintenance_lease(voters: LockEndpoints) {
-    let voters = &voters;
-    let mut renewed = Instant::now();
-
-    loop {
-        sleep(MAINTENANCE_RENEW_INTERVAL).await;
-        let expiry = renewed + MAINTENANCE_TTL;
-        if Instant::now() >= expiry {
-            return;
+        if let Some(renewing) = &self.renewing {
+            renewing.abort();
         }
-
-        let renew = |node: Arc<Node>| async move {
-            let asked = Instant::now();
-            let deadline = expiry.min(voters.renewal_deadline(MAINTENANCE_TTL));
-            node.lease_lock().renew_lease(MAINTENANCE_LEASE, deadline).await.map(|()| asked)
-        };
-        if let Some(asked) = voters.ask_any(renew).await {
-            renewed = asked;
-        }
-    }
-}
-
-/// The lock on this host, held until it is dropped. A run never waits for it, because the plan could become stale
-/// without a cluster to check it against.
-pub struct LocalLock(Vec<LockedFile>);
-
-impl LocalLock {
-    /// Excludes all other runs that lock this host. The cluster that a restore replaces may be unknown.
-    pub fn for_restore(state: &Path) -> Result<Self> {
-        LocalLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock, RestoreInProgress.into())
-    }
-
-    /// Excludes restores, and other changes of the same cluster. After a power failure, many clusters may be started at
-    /// once.
-    pub(super) fn for_change(state: &Path, cluster: ClusterId) -> Result<Self> {
-        let lock =
-            LocalLock(Vec::new()).with_file(state, LOCK_FILE, File::try_lock_shared, RestoreInProgress.into())?;
-        let busy = ChangeInProgress { holder: "a run on this host".to_owned() };
-        lock.with_file(state, &format!("change-{cluster}.lock"), File::try_lock, busy.into())
-    }
-
-    /// Excludes other runs of `maintain` with this name. Returns none if there is one.
-    pub fn for_maintenance(state: &Path, name: &str) -> Option<Self> {
-        match LocalLock(Vec::new()).with_file(state, name, File::try_lock, RestoreInProgress.into()) {
-            Ok(lock) => Some(lock),
-            Err(error) if error.code() == RestoreInProgress::CODE => None,
-            // A state directory that cannot be written must not prevent the backup.
-            Err(_) => Some(LocalLock(Vec::new())),
-        }
-    }
-
-    fn with_file(
-        mut self,
-        state: &Path,
-        name: &str,
-        try_lock: fn(&File) -> Result<(), TryLockError>,
-        busy: Error,
-    ) -> Result<Self> {
-        let path = state.join(name);
-        let failed = |source| FileWriteError::from_io("open", &path, source);
-        DirBuilder::new().recursive(true).mode(0o700).create(state).map_err(failed)?;
-        let file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path).map_err(failed)?;
-
-        // Other errors come from file systems without locks.
-        if let Err(TryLockError::WouldBlock) = try_lock(&file) {
-            return Err(busy);
-        }
-        self.0.push(LockedFile(file));
-        Ok(self)
     }
 }
 
@@ -407,14 +265,6 @@ fn parse_live_holder(value: &[u8]) -> Option<LockHolder> {
     serde_json::from_slice::<LockHolder>(value).ok().filter(|holder| holder.is_running() != Some(false))
 }
 
-impl Drop for ChangeLock {
-    fn drop(&mut self) {
-        if let Some(renewing) = &self.renewing {
-            renewing.abort();
-        }
-    }
-}
-
 enum LockAttempt {
     Acquired(LeaseId),
     Held(Option<LockHolder>),
@@ -452,57 +302,6 @@ async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<
         lease_lock.delete_stale_lock(LOCK_KEY, &holder, deadline()).await?;
     }
     Ok(LockAttempt::Held(lock_holder))
-}
-
-/// The endpoints for requests about the lock.
-#[derive(Clone)]
-pub(super) struct LockEndpoints {
-    pub(super) cluster: Arc<Cluster>,
-    /// The voters that served when the change was approved, leader first. An isolated member cannot respond here, and a
-    /// learner refuses.
-    first: Vec<Endpoint>,
-}
-
-impl LockEndpoints {
-    pub(super) fn from_view(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Self> {
-        let first = view.list_serving_voters().into_iter().filter_map(|member| member.endpoint.clone()).collect();
-        Ok(LockEndpoints { cluster: Arc::clone(ctx.require_cluster()?), first })
-    }
-
-    fn request_deadline(&self) -> Instant {
-        Instant::now() + self.cluster.limits().at_least(ENDPOINT_TIMEOUT)
-    }
-
-    /// However long the timeout is, a renewal without a response must leave time for another one before the lease
-    /// expires.
-    pub(super) fn renewal_deadline(&self, ttl: Duration) -> Instant {
-        self.request_deadline().min(Instant::now() + (ttl / 3).max(FAILOVER_DELAY))
-    }
-
-    /// Returns the first response to a request that is safe to repeat. A member that hangs does not delay it by a whole
-    /// timeout.
-    pub(super) async fn ask_any<T, F: Future<Output = Result<T>>>(&self, ask: impl Fn(Arc<Node>) -> F) -> Option<T> {
-        let nodes: Vec<_> = self.nodes_for_attempt(0).into_iter().map(Ok).collect();
-        try_in_order(nodes.into_iter(), FAILOVER_DELAY, ask, |_| false).await.ok()
-    }
-
-    /// Returns these endpoints, then those of all voters known by now. Each attempt starts with the next one, so an
-    /// endpoint that did not respond is not first again.
-    pub(super) fn nodes_for_attempt(&self, tries: usize) -> Vec<Arc<Node>> {
-        let tls = self.cluster.profile().tls.is_set();
-        let members = self.cluster.known_members();
-        let voters = members.iter().filter(|member| !member.is_learner).flat_map(|member| &member.client_urls);
-        let mut endpoints = self.first.clone();
-        for endpoint in voters.filter_map(|url| Endpoint::parse(url, tls).ok()) {
-            if !endpoints.contains(&endpoint) {
-                endpoints.push(endpoint);
-            }
-        }
-
-        let turn = tries.checked_rem(endpoints.len()).unwrap_or_default();
-        endpoints.rotate_left(turn);
-        endpoints.iter().filter_map(|endpoint| self.cluster.node(endpoint).ok()).collect()
-    }
 }
 
 /// Renews the lease until the task is aborted. An endpoint that does not respond is skipped.
@@ -564,12 +363,6 @@ struct ChangeInProgress {
     holder: String,
 }
 
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("a restore, or a change that runs without the cluster lock, is in progress on this host")]
-#[info(code = "restore_in_progress", sent = SendState::Never)]
-#[help("wait until the other run has finished; `change list` shows its state")]
-struct RestoreInProgress;
-
 #[cfg(test)]
 mod tests {
     use etcdsh_base::test_errors::summarize_errors;
@@ -590,22 +383,6 @@ mod tests {
             since: None,
             keeps_members_up: false,
         }
-    }
-
-    #[test]
-    fn local_lock_separates_restores_and_changes_of_one_cluster() {
-        let home = tempfile::tempdir().unwrap();
-        let state = home.path().join("state");
-        let lock_restore = || LocalLock::for_restore(&state).map_err(|error| error.code());
-        let lock_change = |id| LocalLock::for_change(&state, ClusterId(id)).map_err(|error| error.code());
-        let restore = lock_restore().unwrap();
-        assert_eq!([lock_restore().err(), lock_change(1).err()], [Some("restore_in_progress"); 2]);
-        drop(restore);
-        let change = lock_change(1).unwrap();
-        let refusals = [lock_restore().err(), lock_change(1).err(), lock_change(2).err()];
-        assert_eq!(refusals, [Some("restore_in_progress"), Some("change_under_way"), None]);
-        drop(change);
-        assert!(lock_restore().is_ok());
     }
 
     #[test]

@@ -154,7 +154,7 @@ impl Executor<'_> {
         self.ctx.send_event(&OperationEvent::Intent { number, step: action.word().to_owned() });
 
         let running = &RunningStep { run: self, action, view, last_endpoint, permit: WritePermit(()) };
-        let mut effect = match action.perform(running).await {
+        let effect = match action.perform(running).await {
             Err(lost) if lost.send_state() == Some(SendState::Maybe) && !traits.is_read_only && !traits.is_on_hosts => {
                 action.resolve_lost_response(running, lost).await?
             }
@@ -164,6 +164,13 @@ impl Executor<'_> {
         if effect.already {
             return Ok(StepResult::already_done(effect));
         }
+        Ok(self.confirm_step(running, effect).await)
+    }
+
+    /// Waits until the cluster shows the effect of a step that was performed.
+    async fn confirm_step(&self, running: &RunningStep<'_>, mut effect: StepEffect) -> StepResult {
+        let action = running.action;
+        let traits = action.traits();
 
         // The action is done, even if its effect cannot be confirmed.
         let confirmed = if traits.is_confirmed_by_response { Ok(String::new()) } else { action.confirm(running).await };
@@ -183,7 +190,7 @@ impl Executor<'_> {
         effect.detail = [effect.detail, confirmation].into_iter().filter(|text| !text.is_empty()).join("; ");
         // A resumed run repeats a step that was not confirmed.
         let outcome = if error.is_some() { StepOutcome::Unseen } else { StepOutcome::Done };
-        Ok(StepResult { outcome, effect, error })
+        StepResult { outcome, effect, error }
     }
 
     fn may_restart_serving_member(&self, action: &ChangeAction) -> bool {
@@ -198,7 +205,8 @@ impl Executor<'_> {
     async fn check_lock(&self, action: &ChangeAction, view: &ClusterView) -> Result<()> {
         let traits = action.traits();
         let is_shared = self.lock.is_shared || !self.closures.hooks.is_empty();
-        if !is_shared || (traits.is_read_only && !traits.needs_lock) {
+        let is_harmless = traits.is_read_only && !traits.needs_lock;
+        if !is_shared || is_harmless {
             return Ok(());
         }
 
