@@ -298,7 +298,8 @@ impl<A> ChangeArgs<A> {
             operation,
             |view| choose(view, args),
             is_named,
-            (given, options),
+            given,
+            options,
             unanswered,
         )
         .await

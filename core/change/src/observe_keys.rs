@@ -253,7 +253,6 @@ impl KubernetesSearch<'_> {
 
     /// Finds the storage prefixes in the first directories below a prefix, whose first keys are known.
     async fn find_prefixes_below(&self, prefix: &[u8], first: &RangePage) -> Result<BTreeSet<Vec<u8>>> {
-        let mut query = build_first_query(&KeySelection::Prefix(KeyBytes(prefix.to_vec())));
         let mut items = first.items.clone();
         let mut directories = BTreeSet::new();
         while first.more
@@ -264,27 +263,38 @@ impl KubernetesSearch<'_> {
                 break;
             }
 
-            let directory = find_directory(prefix, &last);
-            let known = items.len();
-            query.key = if directory.len() < last.len() { prefix_end(directory) } else { [directory, &[0]].concat() };
-
-            // Before 3.7 a server counts the whole range of each read. So the next directory is looked for nearby
-            // first: where the last byte of its name is one higher, then the first one.
-            let starts =
-                [directory.len() - 1, prefix.len() + 1].into_iter().filter_map(|length| directory.get(..length));
-            let near = starts.map(|start| prefix_end(&prefix_end(start))).filter(|end| end.starts_with(prefix));
-            for end in near.chain([prefix_end(prefix)]) {
-                if items.len() == known && end > query.key {
-                    query.end = end;
-                    items.extend(self.node.read_range(&query, self.cluster.call_deadline()).await?.items);
-                }
-            }
-            if items.len() == known {
+            let next = self.read_after_directory(prefix, &last).await?;
+            if next.is_empty() {
                 break;
             }
+            items.extend(next);
         }
 
         self.find_prefixes_of(items.iter().map(|item| &item.key[..]), prefix.len()).await
+    }
+
+    /// Reads the first keys below a prefix that come after the directory of the key `last`.
+    async fn read_after_directory(&self, prefix: &[u8], last: &[u8]) -> Result<Vec<KeyValue>> {
+        let directory = find_directory(prefix, last);
+        let mut query = build_first_query(&KeySelection::Prefix(KeyBytes(prefix.to_vec())));
+        query.key = if directory.len() < last.len() { prefix_end(directory) } else { [directory, &[0]].concat() };
+
+        // Before 3.7 a server counts the whole range of each read. So the next directory is looked for nearby first:
+        // where the last byte of its name is one higher, then the first one.
+        let starts = [directory.len() - 1, prefix.len() + 1].into_iter().filter_map(|length| directory.get(..length));
+        let near = starts.map(|start| prefix_end(&prefix_end(start))).filter(|end| end.starts_with(prefix));
+        for end in near.chain([prefix_end(prefix)]) {
+            if end <= query.key {
+                continue;
+            }
+
+            query.end = end;
+            let page = self.node.read_range(&query, self.cluster.call_deadline()).await?;
+            if !page.items.is_empty() {
+                return Ok(page.items);
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// Finds the storage prefixes of keys: beginnings of at least `shortest` bytes below which there is the namespace

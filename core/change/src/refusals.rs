@@ -209,17 +209,7 @@ fn refuse_by_links(
             let without = next.predict_without(id);
             // If too few voters remain, the guards refuse.
             if without.has_quorum() && broken.limit_tolerance(&without, 0) < 0 {
-                let name = |id| view.get(id).map_or_else(|| id.to_string(), |listed| listed.member.display_name());
-                let pairs: Vec<_> =
-                    broken.0.iter().map(|(first, second)| format!("{} and {}", name(*first), name(*second))).collect();
-                let message = format!(
-                    "the cluster would have no quorum without {}, because there would be no peer connection between {}",
-                    name(id),
-                    pairs.join(", or ")
-                );
-                let remedy =
-                    "first make sure that the members can reach each other's peer URLs; `doctor` shows the cause";
-                return Some(StepRefusal { code: RefusalCode::PeerLinkDown, message, remedy: remedy.to_owned() });
+                return Some(refuse_missing_links(view, id, &broken));
             }
 
             if action.traits().stops_process && closed.contains(&id) {
@@ -236,6 +226,20 @@ fn refuse_by_links(
         predicted = next;
     }
     None
+}
+
+fn refuse_missing_links(view: &ClusterView, lost: MemberId, broken: &BrokenLinks) -> StepRefusal {
+    let name = |id| view.get(id).map_or_else(|| id.to_string(), |listed| listed.member.display_name());
+    let pairs: Vec<_> =
+        broken.0.iter().map(|(first, second)| format!("{} and {}", name(*first), name(*second))).collect();
+
+    let message = format!(
+        "the cluster would have no quorum without {}, because there would be no peer connection between {}",
+        name(lost),
+        pairs.join(", or ")
+    );
+    let remedy = "first make sure that the members can reach each other's peer URLs; `doctor` shows the cause";
+    StepRefusal { code: RefusalCode::PeerLinkDown, message, remedy: remedy.to_owned() }
 }
 
 /// Refuses to remove a member that may be healthy. If too few voters are reachable for a quorum, the guards refuse

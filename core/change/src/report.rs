@@ -94,10 +94,10 @@ impl QuorumReport {
             QuorumVerdict::Degraded
         };
 
-        let is_only_learners = down.iter().all(|listed| is_harmless_failure(view, listed));
+        let are_harmless = down.iter().all(|listed| is_harmless_failure(view, listed));
         let severity = match verdict {
             QuorumVerdict::Healthy => None,
-            QuorumVerdict::Degraded if view.alarms.is_empty() && wrong.is_none() && is_only_learners => {
+            QuorumVerdict::Degraded if view.alarms.is_empty() && wrong.is_none() && are_harmless => {
                 Some(Severity::Warning)
             }
             _ => Some(Severity::Error),

@@ -156,9 +156,8 @@ impl ChangeReport {
     fn list_figures(&self) -> Vec<String> {
         let mut figures = self.list_omissions();
         for step in self.list_done() {
-            if [EditKeys::WORD, RestoreKeys::WORD].contains(&&*step.step)
-                || step.step == CompactHistory::WORD && self.plan.len() == 1
-            {
+            let is_lone_compaction = step.step == CompactHistory::WORD && self.plan.len() == 1;
+            if [EditKeys::WORD, RestoreKeys::WORD].contains(&&*step.step) || is_lone_compaction {
                 figures.push(step.detail.clone());
             }
         }

@@ -56,7 +56,8 @@ impl Action for CheckSpace {
         match waited.await {
             // A member that is down may have free space, so the error stays a timeout.
             Err(source) if source.code() == WaitTimedOut::CODE && !is_unknown => {
-                let remedy = explain_full_database(&step.last_view.borrow().inputs, sizes.unwrap_or_default());
+                let (in_use, quota) = sizes.unwrap_or_default();
+                let remedy = explain_full_database(&step.last_view.borrow().inputs, in_use, quota);
                 Err(SpaceNotFreed { remedy, source }.into())
             }
             waited => waited.map(StepEffect::with_detail),
@@ -134,7 +135,7 @@ pub fn suggest_remedy(largest: Option<(&str, ByteSize)>) -> String {
 }
 
 /// Says what fills a database, given its size in use and its quota. Deleting keys is advised only if they do.
-fn explain_full_database(inputs: &PlanInputs, (in_use, quota): (i64, i64)) -> String {
+fn explain_full_database(inputs: &PlanInputs, in_use: i64, quota: i64) -> String {
     let used = ByteSize(in_use);
     if !is_nearly_full(in_use, quota) {
         return format!(
@@ -180,8 +181,7 @@ mod tests {
 
     #[test]
     fn keys_are_blamed_only_if_they_fill_the_database() {
-        let explain =
-            |live, in_use| explain_full_database(&PlanInputs { live, ..PlanInputs::default() }, (in_use, 1000));
+        let explain = |live, in_use| explain_full_database(&PlanInputs { live, ..PlanInputs::default() }, in_use, 1000);
         let advice = [explain(Some(400), 450), explain(Some(400), 950), explain(Some(800), 950), explain(None, 950)];
         assert_eq!(advice.each_ref().map(|text| text.contains("delete keys")), [false, false, true, true]);
         let commands = ["`defrag`", "`space recover --keep 0`", "current keys:", "if `usage`"];

@@ -48,7 +48,7 @@ pub enum RecoveryStep {
 }
 
 impl RecoveryStep {
-    /// Stops some members of a cluster that is kept.
+    /// Stops members under the lock, in a plan that builds no new cluster.
     pub(crate) fn fence(members: &[&DiagnosedMember<'_>]) -> Self {
         Self::build_fence(members, false)
     }

@@ -124,7 +124,8 @@ impl RestoreKeys {
                 }
 
                 let size = item.key.len() + item.value.len();
-                if batch.len() == BATCH_KEYS || (bytes + size > BATCH_BYTES && !batch.is_empty()) {
+                let would_overflow = !batch.is_empty() && bytes + size > BATCH_BYTES;
+                if batch.len() == BATCH_KEYS || would_overflow {
                     run.begin_batch(std::mem::take(&mut batch)).await?;
                     bytes = 0;
                     begun += 1;
@@ -333,6 +334,7 @@ impl BatchWriter {
                 Err(error) => return Err(error),
             };
 
+            // `found` says for each key whether it exists. The others are sent again.
             let before = items.len();
             let mut found = found.into_iter();
             items.retain(|_| found.next() != Some(true));

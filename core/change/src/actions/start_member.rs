@@ -158,7 +158,8 @@ impl Action for StartMember {
         };
 
         let host = require_driver(step.ctx, name)?;
-        if start.is_some() || is_stopped && view.hosting.joins_by_wal(name) {
+        let starts_on_join_wal = is_stopped && view.hosting.joins_by_wal(name);
+        if start.is_some() || starts_on_join_wal {
             let leader = view.leader().and_then(MemberView::known_status);
             host.allow_time_to_join(step.ctx, leader.map(|status| status.db_size.unsigned_abs())).await?;
         }

@@ -38,7 +38,8 @@ pub(crate) async fn start_stopped(
     operation: &'static str,
     choose: impl FnOnce(&ClusterView) -> Result<Vec<Member>>,
     is_named: bool,
-    (given, options): (Record, ChangeOptions),
+    given: Record,
+    options: ChangeOptions,
     unanswered: Error,
 ) -> Result<ChangeReport> {
     let Some(view) = read_stopped_cluster(ctx, &unanswered).await? else { return Err(unanswered) };

@@ -9,10 +9,10 @@ use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::Revision;
 use etcdsh_base::screen::format_count;
 use etcdsh_base::units::escape_word;
-use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
+use etcdsh_host::{DataOwner, HostProcessState, MemberDriver, StoredState};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
-use etcdsh_observe::view::{ClusterView, same_urls};
+use etcdsh_observe::view::{ClusterView, MemberView, same_urls};
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, ArchiveData};
@@ -95,17 +95,12 @@ pub async fn refuse_used_host(
     if let DataOwner::Member { member, cluster } = found.data {
         if let Some(owner) = view.get(member)
             && cluster == view.cluster_id
+            && !serves_elsewhere(owner, found.process, &stored)
         {
-            let has_other_urls = stored
-                .members
-                .iter()
-                .any(|own| own.id == member && !same_urls(&own.peer_urls, &owner.member.peer_urls));
-            let is_own_cluster = stored.members.len() == 1 && has_other_urls;
-            let serves_elsewhere = owner.is_serving() && (found.process == HostProcessState::Stopped || is_own_cluster);
-            if !serves_elsewhere {
-                return Err(HostOccupied::ByMember { place, member: view.member_label(member) }.into());
-            }
+            return Err(HostOccupied::ByMember { place, member: view.member_label(member) }.into());
         }
+
+        // The first keys may be only in the WAL.
         if !has_keys {
             has_keys = !host.list_pending_writes(ctx, stored.applied_index, &[]).await.map_err(unreadable)?.is_empty();
         }
@@ -120,6 +115,20 @@ pub async fn refuse_used_host(
     let remedy =
         "check that this is the right host, and that nothing needs its etcd: joining stops it, and archives its data";
     Ok(Some(refusal(RefusalCode::DataInUse, message, remedy)))
+}
+
+/// Returns true if a member is shown to serve on another host than this one, whose data have its IDs.
+fn serves_elsewhere(owner: &MemberView, process: HostProcessState, stored: &StoredState) -> bool {
+    if !owner.is_serving() {
+        return false;
+    }
+
+    let has_other_urls = stored
+        .members
+        .iter()
+        .any(|own| own.id == owner.member.id && !same_urls(&own.peer_urls, &owner.member.peer_urls));
+    let is_own_cluster = stored.members.len() == 1 && has_other_urls;
+    process == HostProcessState::Stopped || is_own_cluster
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

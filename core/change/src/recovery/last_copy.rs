@@ -37,7 +37,8 @@ pub async fn refuse_last_copy(
         .is_some_and(|comparison| comparison.is_undecided || !comparison.differing.is_empty());
     // A host that does not respond has a refusal of its own.
     let has_data = view.hosting.knows_process(name) && !matches!(view.host_data(name), None | Some(DataOwner::None));
-    if (is_serving && !differs) || !view.accepts_writes() || !has_data {
+    let serves_same_data = is_serving && !differs;
+    if serves_same_data || !view.accepts_writes() || !has_data {
         return Ok(None);
     }
 

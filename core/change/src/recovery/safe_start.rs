@@ -83,10 +83,11 @@ pub fn check_start(evidence: &ClusterEvidence, name: &str) -> Option<StepRefusal
 
 /// Refuses the start that completes a quorum, if its leader would lack committed writes.
 fn refuse_outdated_quorum(diagnosis: &ClusterDiagnosis<'_>, started: &DiagnosedMember<'_>) -> Option<StepRefusal> {
-    let would_vote = |member: &&DiagnosedMember<'_>| {
-        member.is_voter() && (member.at == started.at || member.may_run() && member.disk.is_ok())
+    let would_run = |member: &&DiagnosedMember<'_>| {
+        let may_run_already = member.may_run() && member.disk.is_ok();
+        member.at == started.at || may_run_already
     };
-    let voters: Vec<_> = diagnosis.members.iter().filter(would_vote).collect();
+    let voters: Vec<_> = diagnosis.members.iter().filter(|member| member.is_voter()).filter(would_run).collect();
     if voters.len() < diagnosis.evidence.view.quorum_size() {
         return None;
     }

@@ -103,7 +103,8 @@ pub fn warn_of_truncated_logs(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryP
     let mut whole = 0;
     for voter in diagnosis.members.iter().filter(|member| member.is_voter()) {
         let Some(copy) = voter.log_copy() else { continue };
-        if voter.is_serving || !copy.log.is_truncated && copy.log.problem.is_none() {
+        let is_intact = !copy.log.is_truncated && copy.log.problem.is_none();
+        if voter.is_serving || is_intact {
             whole += 1;
         } else if copy.log.is_truncated {
             truncated.push(voter.name.as_str());
