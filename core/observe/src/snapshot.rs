@@ -150,8 +150,8 @@ pub fn list_suspects(view: &ClusterView) -> Vec<MemberId> {
     find_lasting_difference(view, view)
 }
 
-/// Chooses the member to read from: a healthy voter without a CORRUPT alarm that agrees with the majority, with the
-/// newest revision. Among those, the leader is the last choice, because it has the most work.
+/// Chooses the member to read from: a healthy voter without a CORRUPT alarm that agrees with the majority. The
+/// leader is the last choice, because it has the most work. Among the others, the newest revision decides.
 ///
 /// # Errors
 /// No member fits, or the wanted one does not respond.

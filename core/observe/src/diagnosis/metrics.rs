@@ -234,7 +234,7 @@ impl LatencyHistogram {
         LatencyHistogram { buckets }
     }
 
-    /// Returns the buckets with a finite bound, for storing.
+    /// Returns the upper bound of each bucket, with its count.
     pub(crate) fn buckets(&self) -> &[(f64, f64)] {
         &self.buckets
     }
