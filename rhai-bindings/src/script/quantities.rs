@@ -423,7 +423,9 @@ fn register_conversions(engine: &mut Engine, session: &Arc<ScriptSession>) {
     let parsers: [(&str, &'static str, &str, &str, ParseFn); 4] = [
         ("to_int", "integer", "int", "`\" 42\\n\".to_int()` is 42", |text| text.parse::<INT>().ok().map(Dynamic::from)),
         ("to_float", "number", "float", "`\"1.5\".to_float()` is 1.5", |text| {
-            text.parse::<FLOAT>().ok().filter(|number| !number.is_nan()).map(Dynamic::from)
+            // A histogram ends with +Inf. Rhai compares infinity wrongly, so the largest number stands for it.
+            let number = if text == "+Inf" { FLOAT::MAX } else { text.parse::<FLOAT>().ok()? };
+            number.is_finite().then(|| Dynamic::from(number))
         }),
         ("parse_size", "size", "int", "`parse_size(\"2kB\")` is 2000 bytes", |text| {
             let size = read_with_unit(Kind::Size, text).or_else(|| text.parse().ok());
