@@ -23,7 +23,8 @@ use crate::actions::restart_hook::HookClosures;
 use crate::engine::StepEffect;
 
 /// The errors of a host's checks that refuse a plan, so that a dry run lists them with it.
-const HOST_REFUSALS: [RefusalCode; 7] = [
+const HOST_REFUSALS: [RefusalCode; 8] = [
+    RefusalCode::ShutdownScheduled,
     RefusalCode::DiskFull,
     RefusalCode::UnitChanged,
     RefusalCode::DataMissing,

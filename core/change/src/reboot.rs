@@ -11,7 +11,7 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::ClusterView;
 
-use crate::engine::shutdowns::read_boots;
+use crate::engine::shutdowns::read_from_hosts;
 
 /// The pause between two logins on a host that is rebooting.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +32,8 @@ pub(crate) async fn check_reboot(
     }
 
     let boot_id = host.read_boot(ctx).await?.id;
-    let boots = KnownBoots { own: read_own_boot_id(), members: read_boots(ctx, view).await };
+    let members = read_from_hosts(ctx, view, async |other| other.read_boot(ctx).await.ok()).await;
+    let boots = KnownBoots { own: read_own_boot_id(), members };
     boots.check_alone(view, &member, &boot_id)?;
 
     if !allow.contains(&RefusalCode::NoStartAtBoot) {

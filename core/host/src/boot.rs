@@ -4,6 +4,7 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::units::UtcTimestamp;
 
+use crate::machine::NO_LOGIN_BEFORE_SHUTDOWN;
 use crate::{HostError, MemberDriver};
 
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
@@ -25,6 +26,8 @@ pub enum BootPhase {
     Starting,
     Running,
     ShutdownAt(UtcTimestamp),
+    /// A shutdown is so near that the host refuses the login.
+    LoginClosed,
     Stopping,
 }
 
@@ -65,6 +68,15 @@ impl MemberDriver {
             Err(error) => return Err(error),
         };
         Ok(HostBoot { id: id.to_owned(), phase: parse_phase(schedule, &system_state) })
+    }
+
+    /// Reads whether the host is about to go down. Returns none if it cannot be read.
+    pub async fn read_boot_phase(&self, ctx: &CallerContext<'_>) -> Option<BootPhase> {
+        match self.read_boot(ctx).await {
+            Ok(boot) => Some(boot.phase),
+            Err(error) if error.to_single_line().contains(NO_LOGIN_BEFORE_SHUTDOWN) => Some(BootPhase::LoginClosed),
+            Err(_) => None,
+        }
     }
 
     /// Asks sudo whether it would allow the reboot.

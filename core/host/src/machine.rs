@@ -55,6 +55,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_SOCKET_PATH: usize = 100 - 17;
 /// The exit code of ssh if it could not connect.
 const UNREACHABLE: i32 = 255;
+/// In the last five minutes before a shutdown, systemd refuses all logins but root's with this message.
+pub(crate) const NO_LOGIN_BEFORE_SHUTDOWN: &str = "System is going down";
 /// The exit code of sudo if it refuses a command.
 const SUDO_REFUSED: i32 = 1;
 /// sudo must fail instead of waiting for a password.
@@ -464,6 +466,9 @@ impl HostMachine {
         let stderr = done.stderr.replace(&format!("{}<\n", self.mark), "");
         Err(match &self.transport {
             Transport::Pod { access: Some(shell), .. } => shell.explain(&stderr),
+            Transport::Ssh(host) if done.code == UNREACHABLE && stderr.contains(NO_LOGIN_BEFORE_SHUTDOWN) => {
+                HostError::Unreachable { host: host.clone(), output: NO_LOGIN_BEFORE_SHUTDOWN.to_owned() }
+            }
             Transport::Ssh(host) if done.code == UNREACHABLE => {
                 HostError::Unreachable { host: host.clone(), output: last_line(&stderr) }
             }

@@ -1,7 +1,7 @@
 //! The codes for hosts and pods.
 
 use super::Override::Offered;
-use super::commands::{REPLACEMENTS, RESTARTS, RESTORES, ROLLING_RESTARTS, STARTS};
+use super::commands::{REMOVALS, REPLACEMENTS, RESTARTS, RESTORES, ROLLING_RESTARTS, STARTS};
 use super::declare_codes;
 
 declare_codes! {
@@ -189,7 +189,7 @@ declare_codes! {
     SHUTDOWN_SCHEDULED = "shutdown_scheduled" {
         meaning: "The host of a member has a shutdown scheduled, or is not back from it.",
         remedy: "Wait until the host is back, or cancel the shutdown there with `shutdown -c`.",
-        allow: Offered(&[RESTARTS, &["member stop"]]),
+        allow: Offered(&[RESTARTS, REMOVALS, &["member stop"]]),
     }
     SUPERVISOR_DOWN = "supervisor_down" {
         meaning: "The kubelet is not running, so nothing would start etcd again.",

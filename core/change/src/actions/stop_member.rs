@@ -12,6 +12,7 @@ use etcdsh_observe::view::ClusterView;
 use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, MemberDowntime};
+use crate::engine::shutdowns::check_no_other_shutdown;
 use crate::engine::{Executor, RunningStep, StepEffect};
 use crate::guard::check_quorum_not_corrupt;
 use crate::hosts::{ClosureCall, HostClosures, check_host_identity, require_driver};
@@ -44,7 +45,7 @@ impl Action for StopMember {
         Some(&self.name)
     }
 
-    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, _allow: &[RefusalCode]) -> Result<()> {
+    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
         // The guards decide whether a process in an unknown state may be skipped.
         if view.hosting.knows_process(&self.name)
             && let Some(host) = find_driver(ctx, &self.name)?
@@ -52,7 +53,19 @@ impl Action for StopMember {
             host.check_profile_dirs(ctx).await?;
             host.precheck_work(ctx, HostWork::Stop).await?;
         }
-        Ok(())
+
+        if allow.contains(&RefusalCode::ShutdownScheduled) {
+            return Ok(());
+        }
+        check_no_other_shutdown(ctx, view, self.id).await
+    }
+
+    /// A shutdown may have been scheduled while the run waited for the lock.
+    async fn check_ready(&self, run: &Executor<'_>, view: &ClusterView) -> Result<()> {
+        if run.allows(RefusalCode::ShutdownScheduled) {
+            return Ok(());
+        }
+        check_no_other_shutdown(run.ctx, view, self.id).await
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {

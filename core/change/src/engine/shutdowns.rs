@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use etcdsh_base::error::{ErrorInfo, Result};
+use etcdsh_base::error::{ErrorInfo, Result, SendState};
+use etcdsh_base::id::MemberId;
 use etcdsh_base::units::{escape_word, format_seconds};
 use etcdsh_base::wait::{MAX_PAUSE, WaitStatus, WaitTimedOut, poll_until, sleep_cancellable};
-use etcdsh_host::{BootPhase, HostBoot};
+use etcdsh_host::{BootPhase, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
@@ -18,25 +19,35 @@ use super::Executor;
 
 const SHUTDOWN_REMEDY: &str = "wait until the host is back, or cancel its shutdown there with shutdown -c";
 
-/// Reads the boots of the members' hosts. That of a host which cannot be read is none.
-pub(crate) async fn read_boots(ctx: &CallContext<'_>, view: &ClusterView) -> Vec<(String, Option<HostBoot>)> {
-    let mut reads = Vec::new();
+/// Reads a fact from the host of each member, and returns it with the member's name.
+pub(crate) async fn read_from_hosts<T>(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    read: impl AsyncFn(&MemberDriver) -> T,
+) -> Vec<(String, T)> {
+    let mut hosts = Vec::new();
     for member in &view.members {
         // ssh would hang on a host that is powered off.
         if !view.is_host_unresponsive(member)
             && let Ok(Some(host)) = find_driver(ctx, &member.member.name)
             && host.reaches_host()
         {
-            reads.push(async move { (host.member_name().to_owned(), host.read_boot(ctx).await.ok()) });
+            hosts.push(host);
         }
     }
-    join_all(reads).await
+
+    join_all(hosts.iter().map(async |host| (host.member_name().to_owned(), read(host).await))).await
 }
 
-fn describe_shutdown(member: &str, boot: &HostBoot) -> Option<String> {
+async fn read_phases(ctx: &CallContext<'_>, view: &ClusterView) -> Vec<(String, Option<BootPhase>)> {
+    read_from_hosts(ctx, view, async |host| host.read_boot_phase(ctx).await).await
+}
+
+fn describe_shutdown(member: &str, phase: BootPhase) -> Option<String> {
     let member = escape_word(member);
-    match boot.phase {
+    match phase {
         BootPhase::ShutdownAt(time) => Some(format!("the host of {member} shuts down at {}", format_seconds(time.0))),
+        BootPhase::LoginClosed => Some(format!("the host of {member} shuts down within five minutes")),
         BootPhase::Stopping => Some(format!("the host of {member} is shutting down")),
         BootPhase::Starting | BootPhase::Running => None,
     }
@@ -45,12 +56,31 @@ fn describe_shutdown(member: &str, boot: &HostBoot) -> Option<String> {
 /// Returns a refusal for each host that is about to go down.
 pub async fn list_shutdowns(ctx: &CallContext<'_>, view: &ClusterView) -> Vec<StepRefusal> {
     let mut refusals = Vec::new();
-    for (member, boot) in read_boots(ctx, view).await {
-        if let Some(message) = boot.and_then(|boot| describe_shutdown(&member, &boot)) {
+    for (member, phase) in read_phases(ctx, view).await {
+        if let Some(message) = phase.and_then(|phase| describe_shutdown(&member, phase)) {
             refusals.push(refusal(RefusalCode::ShutdownScheduled, message, SHUTDOWN_REMEDY));
         }
     }
     refusals
+}
+
+/// Refuses to stop a serving voter while the host of another member is about to go down.
+pub(crate) async fn check_no_other_shutdown(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    stopped: MemberId,
+) -> Result<()> {
+    let is_serving_voter = view.voters().any(|voter| voter.member.id == stopped && voter.is_serving());
+    if !is_serving_voter {
+        return Ok(());
+    }
+
+    let mut others = view.clone();
+    others.members.retain(|listed| listed.member.id != stopped);
+    match list_shutdowns(ctx, &others).await.pop() {
+        Some(shutdown) => Err(OtherShutdown(shutdown.message).into()),
+        None => Ok(()),
+    }
 }
 
 impl Executor<'_> {
@@ -65,18 +95,16 @@ impl Executor<'_> {
         let mut awaited = BTreeSet::new();
         let mut status = String::new();
         let check = async || {
-            let boots = read_boots(self.ctx, &view).await;
+            let phases = read_phases(self.ctx, &view).await;
             self.ctx.check_cancelled()?;
-            let pending = match self.find_pending_host(&boots, &mut awaited) {
+            let pending = match self.find_pending_host(&phases, &mut awaited) {
                 Some(pending) => Some(pending),
                 None => self.find_absent_member(&awaited).await,
             };
             let Some(pending) = pending else { return Ok(WaitStatus::Ready(())) };
 
-            let mut phases = boots.iter().filter_map(|(_, boot)| Some(boot.as_ref()?.phase));
-            if start.elapsed() > self.timeout + super::CONNECTION_SETTLE_TIME.min(self.timeout)
-                && phases.any(|phase| matches!(phase, BootPhase::ShutdownAt(_)))
-            {
+            let is_still_scheduled = phases.iter().any(|(_, phase)| matches!(phase, Some(BootPhase::ShutdownAt(_))));
+            if start.elapsed() > self.timeout + super::CONNECTION_SETTLE_TIME.min(self.timeout) && is_still_scheduled {
                 return Err(ShutdownPending { status: pending }.into());
             }
 
@@ -98,19 +126,19 @@ impl Executor<'_> {
     /// Describes a host that is going down or is down, and adds the members of all such hosts to `awaited`.
     fn find_pending_host(
         &self,
-        boots: &[(String, Option<HostBoot>)],
+        phases: &[(String, Option<BootPhase>)],
         awaited: &mut BTreeSet<String>,
     ) -> Option<String> {
         let mut readable = self.readable_hosts.borrow_mut();
         let mut pending = None;
 
-        for (member, boot) in boots {
-            if let Some(boot) = boot {
+        for (member, phase) in phases {
+            if let Some(phase) = *phase {
                 readable.insert(member.clone());
-                let Some(shutdown) = describe_shutdown(member, boot) else { continue };
+                let Some(shutdown) = describe_shutdown(member, phase) else { continue };
                 pending = Some(shutdown);
             } else {
-                // A closure may have scheduled a shutdown, and in its last five minutes only root can log in.
+                // A closure may have scheduled a shutdown, and ssh does not always say why a login fails.
                 let may_be_closed = self.closures.calls_user_code() && readable.contains(member);
                 if !may_be_closed && !awaited.contains(member) {
                     continue;
@@ -136,6 +164,12 @@ impl Executor<'_> {
         Some(format!("{} is not back from the shutdown of its host", absent.member.display_name()))
     }
 }
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{0}")]
+#[info(code = "shutdown_scheduled", sent = SendState::Never)]
+#[help("{SHUTDOWN_REMEDY}")]
+struct OtherShutdown(String);
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("no further member is stopped, because {status}")]

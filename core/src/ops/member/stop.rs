@@ -1,7 +1,6 @@
 //! The operation `member stop`.
 
 use etcdsh_change::actions::{StopMember, StopWithoutQuorum};
-use etcdsh_change::engine::shutdowns::list_shutdowns;
 use etcdsh_change::{ChangeArgs, ChangeReport, HostRequirements};
 use etcdsh_host::{DataOwner, HostProcessState};
 use etcdsh_observe::refusal::{RefusalCode, refusal};
@@ -48,13 +47,6 @@ impl ClusterChange for MemberStop {
             let message = format!("{name} could not be started again, because its data cannot be read: {why}");
             let remedy = "make its data directory readable. To stop the member anyway, add `--allow check_failed`";
             view.inputs.unsafe_start.push(refusal(RefusalCode::CheckFailed, message, remedy));
-        }
-
-        // The shutdown of its own host takes no second member down.
-        if StepTarget::select(view, &args)?.listed.is_some_and(MemberView::is_serving) {
-            let mut others = view.clone();
-            others.members.retain(|listed| listed.member.name != name);
-            view.inputs.unsafe_start.extend(list_shutdowns(ctx, &others).await);
         }
         Ok(args)
     }

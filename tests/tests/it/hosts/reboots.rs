@@ -61,8 +61,10 @@ fn machine_with_a_scheduled_shutdown_is_awaited() {
     let process = machines.run_shell(1, "pgrep -x etcd");
     let refused = machines.run_etcdsh("rolling-restart --members infra1 --wait 2s");
     assert!(refused.stderr.contains("shutdown_scheduled"), "{refused:?}");
-    let refused = machines.run_etcdsh("member stop infra1");
-    assert!(refused.stderr.contains("shutdown_scheduled"), "{refused:?}");
+    for line in ["member stop infra1", "member remove infra1 --retire", "member replace infra1"] {
+        let refused = machines.run_etcdsh(line);
+        assert!(refused.stderr.contains("shutdown_scheduled"), "{refused:?}");
+    }
     assert_eq!(machines.read_result("member stop infra2 --dry-run")["ok"], true);
     assert_eq!(machines.run_shell(1, "pgrep -x etcd"), process);
     machines.run_shell(2, "shutdown -c");
