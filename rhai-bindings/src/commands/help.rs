@@ -63,7 +63,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Membership",
         &[
-            ("member", "List, add, promote, update, remove and replace members"),
+            ("member", "List, add, remove, replace, stop and start members"),
             ("leader", "Transfer leadership to another member"),
         ],
     ),
@@ -153,7 +153,7 @@ pub(super) fn apply_help_layout(grammar: Command, is_long: bool) -> Command {
                  etcdsh                  start the interactive shell";
 
     grammar
-        .help_template(format!("{{about}}\n\n{{usage-heading}} {usage}{overview}\n\n{options}\n"))
+        .help_template(format!("{{about}}\n{{usage-heading}} {usage}{overview}\n\n{options}\n"))
         .long_about(Resettable::Reset)
         .mut_subcommands(
             |command| if command.get_name() == OPTIONS_COMMAND { command } else { lay_out(command, is_long) },
