@@ -165,10 +165,8 @@ mod tests {
             RevisionAgeUnknown { age: ElapsedTime(3_600_000_000_000), cluster: ClusterId(0xabc) }.into(),
         ];
         insta::assert_snapshot!(summarize_errors(errors), @"
-        invalid_argument (revision): `--age` `--keep`
-          help: `--age` `--at` `--keep` `--revision`
-        invalid_argument (revision): `--age` `--keep`
-          help: `--age` `--at` `--keep` `--revision`
+        invalid_argument (revision): `--age` `--at` `--keep` `--revision`
+        invalid_argument (revision): `--age` `--at` `--keep` `--revision`
         invalid_argument (revision): 100 101
           help:
         invalid_argument (keep):

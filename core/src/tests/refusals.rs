@@ -351,7 +351,7 @@ fn second_learner_is_refused() {
 
 /// The check is in another crate, where `cfg(test)` is off during these tests.
 #[test]
-#[should_panic(expected = "overrides.rs lacks last_voter for lease grant")]
+#[should_panic(expected = "last_voter lacks lease grant")]
 fn refusal_that_completion_lacks_fails_a_test() {
     let view = build_view(build_voters(1));
     let plan = ChangePlan::new("lease grant", &view).with_step(RemoveMember { id: MemberId(1) }, "");

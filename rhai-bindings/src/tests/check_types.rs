@@ -91,7 +91,8 @@ fn examples_of_functions_and_pages_have_no_mistakes() {
 
 #[test]
 fn check_knows_every_declared_code() {
-    let compare = |word| format!("try {{ etcd.health(); }} catch (error) {{ print(error.code == {word:?}); }}\n");
+    let compare =
+        |word| format!("try {{ print(etcd.health()); }} catch (error) {{ print(error.code == {word:?}); }}\n");
     let declared = ErrorCode::all().map(|code| compare(code.word)).collect();
 
     let found = lint_all(GrantedCapabilities::all(), vec![declared, compare("no_qourum")]);

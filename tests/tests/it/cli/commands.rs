@@ -72,7 +72,11 @@ fn exit_codes_tell_a_monitoring_job_what_is_wrong() {
     assert_eq!((refused.code, refused.stderr.as_str()), (4, ""), "{}", refused.text());
     let failed = plain(&cluster, &["member", "remove", "infra1"]);
     assert_eq!(failed.code, 1, "{}", failed.stderr);
-    assert!(failed.stderr.contains("--allow ") && !failed.stderr.contains("etcd."), "{}", failed.stderr);
+    assert!(
+        failed.stderr.contains("`etcdsh cluster recover --dry-run") && !failed.stderr.contains("etcd."),
+        "{}",
+        failed.stderr
+    );
     assert_eq!(
         [code(&["get", "/missing"]), code(&["get"]), code(&["nonsense"]), code(&["keys", "--limit", "x"])],
         [1, 2, 2, 2]

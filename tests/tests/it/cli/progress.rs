@@ -75,7 +75,7 @@ fn terminal_shows_one_progress_line(#[values("eval", "run", "nu")] front_end: &s
     assert_ne!(terminal.wait_for_exit(), 0);
     let written = terminal.read_output();
     let lines = list_progress_lines(&written);
-    let waited: Vec<_> = lines.iter().filter(|line| line.contains("infra1")).collect();
+    let waited: Vec<_> = lines.iter().filter(|line| line.contains("1 of 2 members")).collect();
     assert!(waited.len() >= 2, "{lines:?}");
     // The rest of the width is for `^C`. A blank at the end of the line is invisible.
     let room = usize::from(COLUMNS) - 3;
