@@ -79,7 +79,7 @@ record! {
         /// Number of further voter failures that the cluster tolerates while the member is down; null unless the change
         /// takes it down for a while.
         #[role(Detail)]
-        tolerance_during: Option<i64>,
+        min_tolerance: Option<i64>,
     }
 }
 
@@ -139,7 +139,7 @@ impl Operation for CanOperation {
     fn build_screen(report: &ChangeCheck, cluster: &str) -> Option<ResultScreen> {
         let change = format!("{} {}", report.action, etcdsh_change::step_words::shorten_target(&report.member));
         let answer = if report.allowed {
-            let tolerance = match report.tolerance_during {
+            let tolerance = match report.min_tolerance {
                 Some(..=0) => "tolerates no failure meanwhile".to_owned(),
                 Some(count) => format!("tolerates {} meanwhile", format_count(count, "failure")),
                 None => format!("then tolerates {}", format_count(report.tolerance_after, "failure")),
@@ -163,12 +163,12 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links
 
     let mut server_accepts = true;
     let mut after = view.clone();
-    let mut tolerance_during = None;
+    let mut min_tolerance = None;
     for step in &plan.steps {
         if step.action.traits().downtime == MemberDowntime::Temporary
             && let Some(id) = step.action.target_member()
         {
-            tolerance_during = Some(count_tolerance(&after.predict_without(id), links));
+            min_tolerance = Some(count_tolerance(&after.predict_without(id), links));
         }
         server_accepts &= step.action.check_accepted(&after).is_ok();
         after = predict_after(&after, &step.action);
@@ -185,7 +185,7 @@ fn check_plan(view: &ClusterView, action: CheckedChange, plan: ChangePlan, links
         quorum_before: to_i64(view.quorum_size()),
         quorum_after: to_i64(after.quorum_size()),
         tolerance_after: count_tolerance(&after, links),
-        tolerance_during,
+        min_tolerance,
         refusals,
         plan: table,
     }
