@@ -88,7 +88,7 @@ impl ResultDisplay {
         if let Some(screen) = screen
             && self.is_logged
         {
-            for event in list_log_events(&self.entry.spec, screen) {
+            for event in list_log_events(screen) {
                 output.log_event(&event);
             }
         }

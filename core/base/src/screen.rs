@@ -9,6 +9,8 @@ pub struct ResultScreen {
     pub parts: Vec<ScreenPart>,
     /// What to do now.
     pub next: Option<String>,
+    /// True if a script logs its lines too, because the operator has to pass them on.
+    pub has_logged_lines: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

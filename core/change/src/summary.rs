@@ -268,6 +268,8 @@ impl ChangeReport {
 impl ChangeReport {
     pub fn build_screen(&self) -> ResultScreen {
         let mut screen = ResultScreen::from_summary(&self.summary);
+        screen.has_logged_lines = self.find_step(crate::actions::UpdateProfile::WORD).is_some();
+
         let abridged = self.abridge_tables();
         screen.parts.retain(|part| !matches!(part, ScreenPart::Line(line) if abridged.contains(line)));
 

@@ -216,7 +216,7 @@ fn run_with_screen(
         && let OperationOutput::Value(value) = &output
     {
         if is_reported {
-            for event in list_log_events(&entry.spec, &screen) {
+            for event in list_log_events(&screen) {
                 (session.setup.events)(&event);
             }
         }

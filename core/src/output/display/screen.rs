@@ -6,18 +6,16 @@ use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart};
 use etcdsh_base::units::{escape_text, escape_word};
 use etcdsh_base::value::Value;
-use etcdsh_observe::call::spec::{Capability, OperationSpec};
 use parking_lot::Mutex;
 
 use super::table::{INDENT, level_style, pad_text};
 use super::text::{count_columns, wrap_text};
 use super::{TextLayout, format_result};
 
-/// Lists what a script logs of a change: the answer, and after a change of members also what the operator has to pass
-/// on, such as the endpoints for clients.
-pub fn list_log_events(spec: &OperationSpec, screen: &ResultScreen) -> Vec<OperationEvent> {
+/// Lists what a script logs of a change. Usually that is only the answer.
+pub fn list_log_events(screen: &ResultScreen) -> Vec<OperationEvent> {
     let mut events = vec![OperationEvent::Summary { message: screen.answer.clone() }];
-    if spec.capability != Capability::Membership {
+    if !screen.has_logged_lines {
         return events;
     }
 

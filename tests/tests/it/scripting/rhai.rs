@@ -251,7 +251,9 @@ fn script_needs_allow_for_changes() {
     let is_refused = out.starts_with("not_allowed: ") && out.contains("--allow membership");
     assert!(is_refused, "piped input is a script too: {out}");
     let (_, out, err) = run_with_input(&mut etcdsh(&cluster, &["run", "--allow", "snapshot,membership", "-"]), script);
-    assert_eq!((out.as_str(), err.as_str()), ("added\n", "Added x on sandbox.\n"));
+    assert_eq!(out, "added\n");
+    // A change that takes over a second also names its time.
+    assert!(err.starts_with("Added x on sandbox") && err.lines().count() == 1, "{err}");
     let (_, out, _) = run_to_end(&mut etcdsh(&cluster, &["eval", script]));
     assert_eq!(out, "added\n", "an expression on the command line may do everything");
 }
