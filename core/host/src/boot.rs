@@ -52,6 +52,7 @@ impl MemberDriver {
     pub async fn read_boot(&self, ctx: &CallerContext<'_>) -> Result<HostBoot> {
         let mut machine = self.site().machine.clone();
         machine.sudo = false;
+        machine.shows_login_messages = true;
 
         // The second file is usually missing, so the exit code says nothing.
         let words = ["cat", "--", BOOT_ID_FILE, SCHEDULE_FILE];

@@ -91,6 +91,8 @@ pub(crate) struct HostMachine {
     pub(crate) sudo: bool,
     /// True if commands that change something are refused.
     pub(crate) is_read_only: bool,
+    /// True if ssh shows the server's messages about a login, even if the user's configuration hides them.
+    pub(crate) shows_login_messages: bool,
     programs: Vec<PathBuf>,
     /// The directory for ssh's control sockets.
     sockets: PathBuf,
@@ -149,6 +151,7 @@ impl HostMachine {
             connect_timeout,
             timeout: connect_timeout * 3,
             output_limit: MAX_OUTPUT_BYTES,
+            shows_login_messages: false,
             is_old_ssh: Arc::default(),
             has_narrow_sudo: Arc::default(),
             mark: format!("etcdsh-{:016x}", etcdsh_base::random::random_number()),
@@ -535,6 +538,9 @@ impl HostMachine {
         ];
         if !self.is_old_ssh.load(Ordering::Relaxed) {
             options.push("RemoteCommand=none".to_owned());
+        }
+        if self.shows_login_messages {
+            options.push("LogLevel=INFO".to_owned());
         }
         if let Some(socket) = self.control_socket(host) {
             options.push("ControlMaster=auto".to_owned());

@@ -78,6 +78,21 @@ fn machine_with_a_scheduled_shutdown_is_awaited() {
     }
 }
 
+/// The third machine is reached as an ordinary user, who cannot log in during the last five minutes.
+#[test]
+#[ignore = "slow"]
+fn machine_that_has_closed_its_login_keeps_other_members_running() {
+    let machines = RealMachines::boot("3.6");
+    let hide_messages = "mountpoint -q /etc/ssh/ssh_config && echo LogLevel ERROR >>/etc/ssh/ssh_config";
+    let hidden = ProgramOutput::run(machines.command("/bin/sh").args(["-c", hide_messages]));
+    assert!(hidden.status.success(), "{hidden:?}");
+    machines.run_shell(3, "shutdown -r +4");
+
+    let refused = machines.run_etcdsh("member stop infra1");
+
+    assert!(refused.stderr.contains("shutdown_scheduled") && refused.stderr.contains("five minutes"), "{refused:?}");
+}
+
 #[test]
 #[ignore = "slow"]
 fn machine_settings_are_shown_and_checked_in_a_dry_run() {
