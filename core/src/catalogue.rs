@@ -240,6 +240,7 @@ const SYNONYMS: &[(&str, Option<&str>)] = &[
     ("drill", Some("snapshot drill")),
     ("export", Some("keys")),
     ("leader", Some("status")),
+    ("member ls", Some("member list")),
     ("promote", Some("member promote")),
     ("prune", Some("backup run")),
     ("reboot", Some("rolling-restart")),
