@@ -261,7 +261,8 @@ fn bash_completes_members_profiles_and_changes_by_the_clock() {
     let all = complete("etcdsh change show 2026");
     assert!(all.contains(&over.to_owned()) && all.contains(&open.to_owned()), "{all:?}");
     assert!(complete("etcdsh member replace --al").contains(&"--allow".to_owned()));
-    assert_eq!(complete("etcdsh member remove --profile sandbox --allow last_"), ["last_voter", "last_root"]);
+    assert_eq!(complete("etcdsh member remove --profile sandbox --allow last_"), ["last_voter"]);
+    assert_eq!(complete("etcdsh user delete --profile sandbox --allow last_"), ["last_root"]);
     assert_eq!(complete("etcdsh health -o jsonl --ou"), ["--output", "--output-file"]);
     cluster.put_hundred("v");
     for key in ["/a/b/1", "/a/b/2", "/a/c", "/a/$(x)", "/d"] {
