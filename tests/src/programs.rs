@@ -63,7 +63,7 @@ fn run_once(command: &mut Command) -> Output {
     outputs.entry(line.clone()).or_insert_with(run).clone()
 }
 
-/// Returns the programs of a minor version, for example `3.6`, or else those of [`find_only_etcd`].
+/// Returns the programs of a minor version, for example `3.6`, or else those of `find_only_etcd`.
 pub fn find_etcd(minor: &str) -> EtcdPrograms {
     find_only_etcd().unwrap_or_else(|| inspect_etcd(find_tool(&format!("etcd-{minor}"))))
 }
