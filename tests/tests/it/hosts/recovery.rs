@@ -18,7 +18,7 @@ use super::hosted_cluster::{HostKind, HostedCluster};
 #[case::remote_units("3.7", HostKind::RemoteUnit)]
 #[ignore = "slow"]
 #[case::remote_scripts("3.4", HostKind::RemoteScript)]
-fn members_are_replaced_and_rebuilt_on_their_hosts(#[case] version: &str, #[case] kind: HostKind) {
+fn members_are_replaced_and_rebuilt_on_their_hosts_by_the_clock(#[case] version: &str, #[case] kind: HostKind) {
     let fleet = HostedCluster::start(version, SandboxOptions::default(), kind);
     // These pods have no images in which the binary could be found.
     let etcd = matches!(kind, HostKind::Pod | HostKind::RemotePod).then(|| fleet.cluster.tools.program("etcd"));
