@@ -132,7 +132,7 @@ pub trait ProcessControl: MemberLocation {
         Ok(self.find_process(ctx).await?.map(|process| process.settings).unwrap_or_default())
     }
 
-    /// Returns whether somebody may have edited those settings since the process started.
+    /// Returns whether those settings may have been edited since the process started.
     fn has_editable_settings(&self) -> bool {
         true
     }

@@ -87,7 +87,7 @@ impl UpdateProfile {
             }
         }
 
-        // The requests may have taken a while, in which somebody may have edited the file.
+        // The requests may have taken a while, in which the file may have been edited.
         stored = StoredProfile::find(profile, dirs)?.unwrap_or(stored);
         self.edit(&mut stored, profile, step.view, &retired)?;
         if !stored.is_changed() {

@@ -237,7 +237,7 @@ impl RunLock {
         self.in_cluster.is_some() || self.on_this_host.is_some() || self.is_shared
     }
 
-    /// Fails if the cluster shows that the lock is lost. Without a quorum, nobody else can get it either.
+    /// Fails if the cluster shows that the lock is lost. Without a quorum, no other run can get it either.
     pub async fn check_held(&self, ctx: &CallContext<'_>, view: &ClusterView) -> Result<()> {
         if let Some(holder) = &self.holder
             && view.accepts_writes()
@@ -273,7 +273,7 @@ impl RunLock {
 
     pub async fn release(&mut self) {
         if let Some(file) = self.own_file.take() {
-            // A file that remains is harmless: whoever still uses it finds the lock lost.
+            // A file that remains is harmless: a process that still uses it finds the lock lost.
             let _ = std::fs::remove_file(file);
         }
 

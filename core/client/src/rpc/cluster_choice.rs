@@ -257,7 +257,7 @@ impl Cluster {
             return Ok(());
         }
 
-        // The current cluster may still run at a silent endpoint, unless the selected one has a member there.
+        // The current cluster may still run at an unresponsive endpoint, unless the selected one has a member there.
         let has_responded = |endpoint: &Endpoint| servers.iter().any(|server| server.endpoint == *endpoint);
         if endpoints.iter().all(|endpoint| has_responded(endpoint) || selected.has_address(endpoint)) {
             return Ok(());

@@ -39,7 +39,7 @@ impl MaintenanceLock {
         let deadline = || voters.cluster.call_deadline();
 
         let margin = 2 * MAINTENANCE_RENEW_INTERVAL;
-        // When the other lease ends if nobody touches it. A later or an earlier end shows an active run.
+        // When the other lease ends unless it is renewed or revoked. A later or an earlier end shows an active run.
         let mut expiry: Option<Instant> = None;
         let check = async || {
             let asked = Instant::now();
