@@ -15,7 +15,7 @@ declare_codes! {
     }
     APPLIES_SLOW = "applies_slow" {
         meaning: "The member applies requests slowly, or has a backlog of Raft entries.",
-        remedy: "Find the clients that read large ranges, and check the member's disk.",
+        remedy: "Remove the cause that the other findings name. `top requests` lists the slow requests.",
     }
     CLIENT_PORT_OPEN = "client_port_open" {
         meaning: "The member requires neither a login nor a client certificate, so anyone who can reach it can change \
@@ -41,7 +41,11 @@ declare_codes! {
     }
     CPU_FULL = "cpu_full" {
         meaning: "The member uses nearly all of its CPUs.",
-        remedy: "Find the clients that read large ranges, or give the member more CPUs.",
+        remedy: "Find the busiest clients with `top`, or give the member more CPUs.",
+    }
+    CPU_STARVED = "cpu_starved" {
+        meaning: "The member is slow because it waits for CPU time: its cgroup limits it, or its host is overloaded.",
+        remedy: "Raise or remove the CPU limit, or move other work off the host.",
     }
     DB_FRAGMENTED = "db_fragmented" {
         meaning: "A large part of the database file is free space.",
@@ -63,6 +67,10 @@ declare_codes! {
     DISK_SLOW = "disk_slow" {
         meaning: "The member's writes to its WAL or its database are slow.",
         remedy: "Move etcd to a faster, dedicated disk. If the member leads, run `leader move` first.",
+    }
+    DISK_STALLED = "disk_stalled" {
+        meaning: "A sync of the member's WAL took more than a second, which can trigger an election.",
+        remedy: "Find what else used the disk at that time, or move etcd to a dedicated disk.",
     }
     EVEN_VOTERS = "even_voters" {
         meaning: "The number of voters is even or very large, which slows down writes for little or no gain.",
@@ -90,6 +98,10 @@ declare_codes! {
         meaning: "The cluster keeps a very large number of old revisions.",
         remedy: "Run `compact --keep 10000`, and start all members with --auto-compaction-retention.",
     }
+    KEYS_HOT = "keys_hot" {
+        meaning: "Clients rewrite a few keys at a high rate, and each write adds a revision to the database.",
+        remedy: "Find the keys with `top keys`, and make their client write less often.",
+    }
     LEADER_UNSTABLE = "leader_unstable" {
         meaning: "The leader has changed several times within a short period.",
         remedy: "Check the other findings for slow disks, slow networks and high CPU usage; `change list` shows \
@@ -100,8 +112,8 @@ declare_codes! {
         remedy: "Once it has caught up, run `member promote`, unless it is meant to remain a learner.",
     }
     MANY_WATCHERS_OR_LEASES = "many_watchers_or_leases" {
-        meaning: "The member has very many watchers, or watchers that lag behind.",
-        remedy: "Find the clients that open the watches, and check that they read and close them.",
+        meaning: "There are very many watchers or leases, or watchers that lag behind.",
+        remedy: "Find their clients with `top clients`, and check that they close their watches and revoke their leases.",
     }
     MEMBER_ALARMED = "member_alarmed" {
         meaning: "The member has an active alarm, so the change does not continue.",
@@ -169,6 +181,10 @@ declare_codes! {
     PROPOSALS_FAILING = "proposals_failing" {
         meaning: "Writes on the member fail, or stay pending.",
         remedy: "Check with `quorum` whether enough voters are healthy.",
+    }
+    READS_LARGE = "reads_large" {
+        meaning: "Clients keep reading large ranges, which costs the member CPU time and memory.",
+        remedy: "Find them with `top`, and make them read in pages, or watch the keys instead.",
     }
     REQUESTS_FAILING = "requests_failing" {
         meaning: "A notable share of the clients' requests fails on the member.",
