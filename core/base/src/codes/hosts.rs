@@ -16,6 +16,11 @@ declare_codes! {
         meaning: "A change has left a pod held without etcd, or has left an access pod.",
         remedy: "Unless that change is still running, run `change resume`, `member start` or `cluster recover`.",
     }
+    CLAIM_TOO_SMALL = "claim_too_small" {
+        meaning: "A member's volume claim is too small for its database or its quota, with the WAL and the copy that a \
+            defragmentation writes.",
+        remedy: "Enlarge the claim, or lower --quota-backend-bytes.",
+    }
     CLAIM_UNUSED = "claim_unused" {
         meaning: "A volume claim has neither a pod nor a member, and a further replica would start on its old data.",
         remedy: "If you no longer need those data, delete the claim, which destroys them.",
