@@ -8,10 +8,12 @@ mod metrics;
 mod sampler;
 mod samples;
 mod steady_client;
+mod traffic;
 mod writer;
 
 pub use checker::{WriteCheckSummary, check_writes};
 pub use sampler::AvailabilitySampler;
 pub use samples::{AvailabilityReport, MemberOutage};
 pub use steady_client::{SentPut, SteadyClient};
+pub(crate) use traffic::TrafficClient;
 pub use writer::{FLOOR, LoadWriter, WriteLog, WriteOutcome, WriteRecord};

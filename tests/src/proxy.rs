@@ -3,12 +3,12 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Notify;
 
 use crate::background::{BackgroundTask, listen_on_free_port};
@@ -75,6 +75,7 @@ struct ArmedFault {
 #[derive(Default)]
 struct ProxyState {
     target: AtomicU16,
+    source: OnceLock<Ipv4Addr>,
     connect_delay: Mutex<Duration>,
     armed: Mutex<Option<ArmedFault>>,
     arms: AtomicUsize,
@@ -118,6 +119,11 @@ impl FaultProxy {
     /// Sets the target port of new connections.
     pub fn set_target(&self, port: u16) {
         self.shared.target.store(port, Ordering::SeqCst);
+    }
+
+    /// Connects from another loopback address, so that the server can tell these clients from others.
+    pub fn connect_from(&self, address: Ipv4Addr) {
+        self.shared.source.set(address).expect("a proxy has one source address");
     }
 
     /// Makes each new connection wait before it is forwarded, as a slow tunnel does.
@@ -170,6 +176,14 @@ impl Default for FaultProxy {
 }
 
 impl ProxyState {
+    async fn connect_to_target(&self) -> std::io::Result<TcpStream> {
+        let socket = TcpSocket::new_v4()?;
+        if let Some(source) = self.source.get() {
+            socket.bind(SocketAddr::from((*source, 0)))?;
+        }
+        socket.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, self.target.load(Ordering::SeqCst)))).await
+    }
+
     fn lock_fault(&self) -> std::sync::MutexGuard<'_, Option<ArmedFault>> {
         self.armed.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -188,8 +202,7 @@ async fn forward_connection(mut client: TcpStream, shared: Arc<ProxyState>) {
         tokio::time::sleep(delay).await;
     }
 
-    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, shared.target.load(Ordering::SeqCst)));
-    let Ok(mut server) = TcpStream::connect(target).await else {
+    let Ok(mut server) = shared.connect_to_target().await else {
         // The target does not accept connections, so reset the connection of the client too.
         let _ = client.set_zero_linger();
         return;
