@@ -4,6 +4,7 @@
 mod bench;
 mod cache;
 mod cluster;
+mod cpu;
 mod dependencies;
 mod error;
 mod install;
@@ -29,8 +30,10 @@ use test::TestPlan;
 
 const USAGE: &str = "\
 cargo xtask install [--root DIR]     build etcdsh and the Nushell plugin, and put them into DIR/bin (default: ~/.cargo/bin)
-cargo xtask package [--test] [--quick] [--programs DIR]
+cargo xtask package [--target CPU] [--test] [--quick] [--programs DIR]
                                      build for glibc 2.17, and put .tar.gz, .deb, .rpm, wheel and image into target/package;
+                                     with --target amd64 or arm64, build for that CPU; for another than this host's,
+                                     the packages are in target/package-CPU, and --test uses QEMU and installs none;
                                      with --test, run lintian, and install, use and remove each in Debian 11, which needs root;
                                      with --quick, compress fast and omit the license notices, for packages that you only test;
                                      with --programs, package the binaries in DIR without building

@@ -8,6 +8,7 @@ mod links;
 mod lintian;
 mod notices;
 mod programs;
+mod restore_trial;
 mod trial;
 
 use std::fs;
@@ -16,6 +17,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use crate::cache::remove_if_exists;
+use crate::cpu::CpuNames;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
@@ -32,22 +34,6 @@ const CHECKSUMS: &str = "SHA256SUMS";
 /// The time of all files outside a git checkout: 1980, the first year of a zip file.
 const FALLBACK_TIME: u64 = 315_532_800;
 
-/// The names of a CPU architecture.
-#[derive(Debug, Clone, Copy)]
-struct CpuNames {
-    /// For Rust, rpm and pip.
-    linux: &'static str,
-    /// For dpkg and images.
-    debian: &'static str,
-    /// The path at which programs expect glibc's loader.
-    loader: &'static str,
-}
-
-const CPUS: [CpuNames; 2] = [
-    CpuNames { linux: "x86_64", debian: "amd64", loader: "lib64/ld-linux-x86-64.so.2" },
-    CpuNames { linux: "aarch64", debian: "arm64", loader: "lib/ld-linux-aarch64.so.1" },
-];
-
 /// The inputs of all packages.
 #[derive(Debug)]
 struct PackageJob<'a> {
@@ -57,6 +43,8 @@ struct PackageJob<'a> {
     /// The oldest glibc with which the binaries start.
     glibc: ProgramVersion,
     files: Vec<PackedFile>,
+    /// The packed binaries, in a form that starts on this host.
+    runnable: BuiltPrograms,
     /// The time of every file, so that the same input gives the same bytes.
     time: u64,
     /// Use fast compression and no license notices, for packages that are only checked.
@@ -65,34 +53,51 @@ struct PackageJob<'a> {
     scratch: PathBuf,
 }
 
-/// Builds the binaries, packs them, and checks the packages.
-pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
-    let mut is_test = false;
-    let mut is_quick = false;
-    let mut directory = None;
-    let mut options = options.iter();
-    while let Some(option) = options.next() {
-        match *option {
-            "--test" => is_test = true,
-            "--quick" => is_quick = true,
-            "--programs" => {
-                directory = Some(options.next().ok_or_else(|| Error::usage_error("--programs requires a directory"))?)
+struct PackageOptions<'a> {
+    cpu: CpuNames,
+    is_test: bool,
+    is_quick: bool,
+    /// The directory with binaries that are already built.
+    programs: Option<&'a Path>,
+}
+
+impl<'a> PackageOptions<'a> {
+    fn parse(words: &[&'a str]) -> Result<Self> {
+        let mut options = Self { cpu: CpuNames::of_host()?, is_test: false, is_quick: false, programs: None };
+
+        let mut words = words.iter().copied();
+        while let Some(word) = words.next() {
+            let mut take_value = || words.next().ok_or_else(|| Error::usage_error(&format!("{word} requires a value")));
+            match word {
+                "--target" => options.cpu = CpuNames::parse(take_value()?)?,
+                "--test" => options.is_test = true,
+                "--quick" => options.is_quick = true,
+                "--programs" => options.programs = Some(Path::new(take_value()?)),
+                _ => return Err(Error::usage_error(&format!("unknown option `{word}`; see `cargo xtask help`"))),
             }
-            _ => return Err(Error::usage_error(&format!("unknown option `{option}`; see `cargo xtask help`"))),
         }
+        Ok(options)
     }
+}
+
+/// Builds the binaries, packs them, and checks the packages.
+pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
+    let PackageOptions { cpu, is_test, is_quick, programs } = PackageOptions::parse(words)?;
+
     // Check all prerequisites before the long build.
-    let cpu = find_cpu()?;
-    let tools = packagers::prepare(settings)?;
-    let test_systems = if is_test { Some((trial::prepare(settings)?, lintian::prepare(settings)?)) } else { None };
-    let programs = match directory {
-        Some(directory) => BuiltPrograms::find_in(Path::new(directory))?,
+    let tools = packagers::prepare(settings, cpu)?;
+    let test_systems = if is_test { Some((trial::prepare(settings, cpu)?, lintian::prepare(settings)?)) } else { None };
+
+    let programs = match programs {
+        Some(directory) => BuiltPrograms::find_in(directory)?,
         None => programs::build_portable(settings, cpu)?,
     };
-    let job = make_packages(settings, tools, &programs, is_quick, workspace::find_target_dir()?.join("package"))?;
+    let output = if cpu.is_native() { "package".to_owned() } else { format!("package-{}", cpu.debian) };
+    let job = make_packages(settings, tools, &programs, is_quick, workspace::find_target_dir()?.join(output))?;
+
     if let Some((old_system, lintian_system)) = test_systems {
         lintian::check_deb(&job, &lintian_system)?;
-        trial::try_packages(&job, programs, &old_system)?;
+        trial::try_packages(&job, old_system.as_deref())?;
     }
     remove_if_exists(&job.scratch)?;
     print_progress("package", &format!("done: {}", job.output.display()));
@@ -103,13 +108,14 @@ pub(crate) fn run(settings: &TaskSettings, options: &[&str]) -> Result<()> {
 pub(crate) fn check_with_debug_programs(settings: &TaskSettings) -> Result<()> {
     let target = workspace::find_target_dir()?;
     let programs = BuiltPrograms::find_in(&target.join("debug"))?;
-    let job = make_packages(settings, packagers::prepare(settings)?, &programs, true, target.join("package-check"))?;
+    let tools = packagers::prepare(settings, CpuNames::of_host()?)?;
+    let job = make_packages(settings, tools, &programs, true, target.join("package-check"))?;
     remove_if_exists(&job.output)
 }
 
 /// Builds the binaries that the packages contain.
 pub(crate) fn build_programs(settings: &TaskSettings) -> Result<BuiltPrograms> {
-    programs::build_portable(settings, find_cpu()?)
+    programs::build_portable(settings, CpuNames::of_host()?)
 }
 
 fn make_packages<'a>(
@@ -119,17 +125,26 @@ fn make_packages<'a>(
     is_quick: bool,
     output: PathBuf,
 ) -> Result<PackageJob<'a>> {
+    let cpu = tools.cpu;
+    programs::check_cpu(programs, cpu)?;
     let glibc = programs::read_needed_glibc(programs)?;
-    let scratch = output.join("tmp");
+
     remove_if_exists(&output)?;
+    let scratch = output.join("tmp");
     let generated = scratch.join("generated");
     if !is_quick {
-        notices::write_notices(settings, &generated)?;
+        notices::write_notices(settings, cpu, &generated)?;
     }
-    let files = files::collect_files(&settings.root, programs, &generated, is_quick)?;
+
+    // The host's strip knows only its own CPU.
+    let packed = files::copy_programs(programs, &generated, is_quick && cpu.is_native())?;
+    let runnable = programs::make_runnable(&tools, packed, &scratch.join("emulated"))?;
+    let files = files::collect_files(&settings.root, &runnable, &generated)?;
+
     let time = read_commit_time(settings);
-    let job = PackageJob { settings, tools, cpu: find_cpu()?, glibc, files, time, is_quick, output, scratch };
+    let job = PackageJob { settings, tools, cpu, glibc, files, runnable, time, is_quick, output, scratch };
     contents::check_list(&job)?;
+
     for format in PackageFormat::ALL {
         let started = Instant::now();
         format.write_package(&job)?;
@@ -138,6 +153,7 @@ fn make_packages<'a>(
         let size = read_size(&job.locate_package(format))?.div_ceil(1_000_000);
         print_progress(format.word(), &format!("{name}: {size} MB, built and checked in {}", format_elapsed(started)));
     }
+
     let names = PackageFormat::ALL.map(|format| format.name_file(&job));
     let sums = process::read_output(Command::new("sha256sum").args(names).current_dir(&job.output))?;
     write_file(&job.output.join(CHECKSUMS), sums)?;
@@ -164,12 +180,6 @@ impl PackageJob<'_> {
             .replace("@GLIBC@", &format!("{}.{}", self.glibc.major, self.glibc.minor))
             .replace("@DEBIAN_CPU@", self.cpu.debian))
     }
-}
-
-fn find_cpu() -> Result<CpuNames> {
-    let own = std::env::consts::ARCH;
-    let missing = || Error::new(format!("there are no packages for {own}; use `cargo xtask install`"));
-    CPUS.into_iter().find(|cpu| cpu.linux == own).ok_or_else(missing)
 }
 
 fn read_commit_time(settings: &TaskSettings) -> u64 {

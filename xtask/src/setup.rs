@@ -17,6 +17,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use crate::cache::LockedCache;
+use crate::cpu::CpuNames;
 use crate::error::{Error, Result};
 use crate::settings::TaskSettings;
 
@@ -81,7 +82,7 @@ fn download_all(settings: &TaskSettings, cache: &LockedCache, go: &Path, scope: 
     results.extend([
         tools::install_strace(settings, cache).map(drop),
         nu::install_all(settings, cache, scope == SetupScope::Full),
-        packagers::install(settings, cache).map(drop),
+        CpuNames::of_host().and_then(|cpu| packagers::install(settings, cache, cpu)).map(drop),
         machines::install(settings, cache).map(drop),
         cargo_tools::CARGO_DENY.install(settings, cache).map(drop),
     ]);

@@ -12,7 +12,7 @@ use crate::settings::TaskSettings;
 pub(crate) const PROGRAM_ARGS: [&str; 6] = ["--workspace", "--locked", "--bin", "etcdsh", "--bin", "nu_plugin_etcd"];
 
 /// The built binaries of the workspace.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct BuiltPrograms {
     pub(crate) directory: PathBuf,
     /// The CLI and the Rhai shell.

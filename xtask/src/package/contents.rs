@@ -39,7 +39,7 @@ pub(super) fn check_list(job: &PackageJob<'_>) -> Result<()> {
     let home = job.create_scratch_dir("home")?;
     let show_profile = |config: &str| {
         write_file(&home.join("config.toml"), config)?;
-        let mut show = Command::new(job.scratch.join("generated/usr/bin/etcdsh"));
+        let mut show = Command::new(&job.runnable.etcdsh);
         show.args(["profile", "show", "--output", "jsonl"]).env_clear().env("HOME", &home);
         process::read_output(show.env("ETCDSH_SYSTEM_CONFIG", home.join("config.toml")))
     };
@@ -101,6 +101,7 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
             let mut info = Command::new("dpkg-deb");
             let text =
                 process::read_output(info.arg("--info").arg(&package).args(["control", "conffiles", "postinst"]))?;
+            check_has(&name, &text, &[&format!("Architecture: {}", job.cpu.debian)])?;
             check_has(
                 &name,
                 &text,
@@ -127,9 +128,9 @@ fn check_description(job: &PackageJob<'_>, format: PackageFormat, root: &Path) -
             check_has(&name, &runtime, &[&format!("\"uid\": {}", image::USER)])?;
             check_has(&name, &read_text(&root.join(image::CA_FILE))?, &["-----END CERTIFICATE-----\n-----BEGIN"])?;
             // The image's own loader and libraries start the binary.
-            let mut start = Command::new(root.join(job.cpu.loader));
+            let mut start = job.tools.target_command(&root.join(job.cpu.loader));
+            start.arg("--library-path").arg(root.join(job.cpu.library_dir()));
             start.arg("--list").arg(root.join("usr/bin/etcdsh"));
-            start.env("LD_LIBRARY_PATH", root.join(format!("lib/{}-linux-gnu", job.cpu.linux)));
             let libraries = process::read_output(&mut start)?;
             let mut paths = libraries.lines().filter_map(|line| line.split_once(" => "));
             match paths.find(|(_, path)| !Path::new(path).starts_with(root)) {

@@ -56,13 +56,8 @@ impl PackedFile {
     }
 }
 
-/// Lists all files. Those that the binary writes are put into `generated`.
-pub(super) fn collect_files(
-    checkout: &Path,
-    programs: &BuiltPrograms,
-    generated: &Path,
-    should_strip: bool,
-) -> Result<Vec<PackedFile>> {
+/// Copies the binaries to their place in `generated`, and returns the copies.
+pub(super) fn copy_programs(programs: &BuiltPrograms, generated: &Path, should_strip: bool) -> Result<BuiltPrograms> {
     create_dir(&generated.join("usr/bin"))?;
     for (name, program) in [("etcdsh", &programs.etcdsh), ("nu_plugin_etcd", &programs.plugin)] {
         let copy = generated.join("usr/bin").join(name);
@@ -72,6 +67,11 @@ pub(super) fn collect_files(
             copy_file(program, &copy)?;
         }
     }
+    BuiltPrograms::find_in(&generated.join("usr/bin"))
+}
+
+/// Lists all files. Those that the binary writes are put into `generated`.
+pub(super) fn collect_files(checkout: &Path, programs: &BuiltPrograms, generated: &Path) -> Result<Vec<PackedFile>> {
     for (shell, path, ending) in COMPLETIONS {
         let script = process::read_output(Command::new(&programs.etcdsh).args(["completion", shell]))?;
         write_file(&generated.join(path), script + ending)?;

@@ -169,6 +169,7 @@ fn write_rpm(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
     let spec = top.join("etcdsh.spec");
     write_file(&spec, text)?;
     let mut build = job.tools.rpm_command("rpmbuild");
+    build.arg(format!("--target={}-linux", job.cpu.linux));
     build.args(["-bb", "--buildroot"]).arg(tree).arg(&spec).env("SOURCE_DATE_EPOCH", job.time.to_string());
     for (name, directory) in [("_topdir", &top), ("_dbpath", &top), ("_tmppath", &top), ("_rpmdir", &job.output)] {
         build.arg(format!("--define={name} {}", directory.display()));

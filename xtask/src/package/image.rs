@@ -70,15 +70,13 @@ pub(super) fn write_image(job: &PackageJob<'_>, tree: &Path, package: &Path) -> 
 }
 
 fn add_system_files(job: &PackageJob<'_>, tree: &Path) -> Result<()> {
-    let base = job.tools.locate_image_base();
-    let library_dir = format!("lib/{}-linux-gnu", job.cpu.linux);
-    let dirs = LIBRARIES.map(|name| format!("{library_dir}/{name}"));
-    for destination in dirs.iter().map(String::as_str).chain([job.cpu.loader]) {
-        let path = format!("{library_dir}/{}", destination.rsplit('/').next().unwrap_or(destination));
-        // Newer systems have their libraries below `usr`.
-        let source = if base.join(&path).exists() { base.join(path) } else { base.join("usr").join(path) };
-        copy_file(&source, &tree.join(destination))?;
+    let libraries = job.tools.locate_libraries();
+    for name in LIBRARIES {
+        copy_file(&libraries.join(name), &tree.join(job.cpu.library_dir()).join(name))?;
     }
+    copy_file(&libraries.join(job.cpu.loader_name()), &tree.join(job.cpu.loader))?;
+
+    let base = job.tools.locate_image_base();
     for license in ["usr/share/doc/libc6/copyright", "usr/share/doc/ca-certificates/copyright"] {
         copy_file(&base.join(license), &tree.join(license))?;
     }

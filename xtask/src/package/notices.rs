@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{copy_file, find_cpu, read_text, write_file};
+use super::{copy_file, read_text, write_file};
 use crate::cache::LockedCache;
+use crate::cpu::CpuNames;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
@@ -16,12 +17,13 @@ const CRATE_NOTICES: &str = "usr/share/doc/etcdsh/THIRD-PARTY-NOTICES";
 const STD_NOTICES: &str = "usr/share/doc/etcdsh/COPYRIGHT-library.html";
 
 /// Writes the notices of the crates and of the standard library below `generated`.
-pub(super) fn write_notices(settings: &TaskSettings, generated: &Path) -> Result<()> {
+pub(super) fn write_notices(settings: &TaskSettings, cpu: CpuNames, generated: &Path) -> Result<()> {
     let sysroot = process::read_output(Command::new("rustc").arg("--print=sysroot").current_dir(&settings.root))?;
     copy_file(&Path::new(sysroot.trim()).join("share/doc/rust/COPYRIGHT-library.html"), &generated.join(STD_NOTICES))?;
 
-    let notices = run_cargo_about(settings, &generated.join("about.toml"))?;
-    let args = ["tree", "--locked", "--edges=normal", "--prefix=none", "-p=etcdsh", "-p=nu_plugin_etcd"];
+    let target = format!("--target={}", cpu.rust_target());
+    let notices = run_cargo_about(settings, &target, &generated.join("about.toml"))?;
+    let args = ["tree", "--locked", "--edges=normal", "--prefix=none", "-p=etcdsh", "-p=nu_plugin_etcd", &target];
     let tree = process::read_output(&mut cargo_command(settings, &args))?;
     if let Some(name) = find_unlisted(&tree, &notices) {
         return Err(Error::new(format!("cargo-about has found no license for {name}")));
@@ -29,7 +31,7 @@ pub(super) fn write_notices(settings: &TaskSettings, generated: &Path) -> Result
     write_file(&generated.join(CRATE_NOTICES), notices)
 }
 
-fn run_cargo_about(settings: &TaskSettings, config: &Path) -> Result<String> {
+fn run_cargo_about(settings: &TaskSettings, target: &str, config: &Path) -> Result<String> {
     let program = CARGO_ABOUT.install(settings, &LockedCache::open(&settings.cache)?)?;
     print_progress("notices", "collecting the licenses of the libraries");
     let rules = read_text(&settings.root.join("deny.toml"))?;
@@ -41,7 +43,7 @@ fn run_cargo_about(settings: &TaskSettings, config: &Path) -> Result<String> {
     about
         .args(["generate", "packaging/notices/about.hbs", "--workspace", "--frozen", "--fail", "--config"])
         .arg(config);
-    about.arg(format!("--target={}-unknown-linux-gnu", find_cpu()?.linux)).current_dir(&settings.root);
+    about.arg(target).current_dir(&settings.root);
     let output = about.output().map_err(|error| process::start_error(&about, &error))?;
     // A changed file of a clarification is only a warning, but its text is then missing.
     if !output.stderr.is_empty() {

@@ -1,4 +1,5 @@
 //! `cargo xtask package --test`: each package is installed, used with a real cluster and removed, in a new Debian 11.
+//! For another CPU, QEMU runs only the image and the binaries.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,9 +8,10 @@ use std::time::{Duration, Instant};
 use super::contents::{check_has, unpack_package};
 use super::files::{CONFIG_FILE, list_files, list_tree, set_mode};
 use super::formats::PackageFormat;
-use super::{CHECKSUMS, PackageJob, VERSION, copy_file, create_dir, image, read_text, write_file};
+use super::{CHECKSUMS, PackageJob, VERSION, copy_file, create_dir, image, read_text, restore_trial, write_file};
 use crate::cache::LockedCache;
 use crate::cluster::TaskCluster;
+use crate::cpu::CpuNames;
 use crate::error::{Error, Result};
 use crate::interrupts::ReceivedSignal;
 use crate::process;
@@ -17,7 +19,6 @@ use crate::program_runner::ProgramRunner;
 use crate::settings::TaskSettings;
 use crate::setup::{self, SetupScope, machines, print_progress};
 use crate::version::ProgramVersion;
-use crate::workspace::BuiltPrograms;
 
 const DEBIAN_11_GLIBC: ProgramVersion = ProgramVersion::new(2, 31, 0);
 /// The limit for the install and the first `health` together.
@@ -36,32 +37,50 @@ mount -t proc proc "$root/proc"
 mount -o "remount,bind,$mode" "$root"
 exec "$@""#;
 
-/// Returns the root file system of Debian 11, which is built once.
-pub(super) fn prepare(settings: &TaskSettings) -> Result<PathBuf> {
+/// Returns the root file system of Debian 11, which is built once. There is none for another CPU.
+pub(super) fn prepare(settings: &TaskSettings, cpu: CpuNames) -> Result<Option<PathBuf>> {
     if process::read_output(Command::new("unshare").args(["--mount", "true"])).is_err() {
         return Err(Error::new("`--test` installs the packages with chroot and mount; run the task as root"));
     }
     setup::run(settings, SetupScope::Ci)?;
+    if !cpu.is_native() {
+        return Ok(None);
+    }
+
     let cache = LockedCache::open(&settings.cache)?;
     let destination = cache.root.join("debian-11");
     if !destination.exists() {
         print_progress("packages", "building Debian 11 with rpm, pip and systemd");
         machines::build_debian(settings, &cache, "bullseye", "rpm,python3-pip,systemd", &destination)?;
     }
-    Ok(destination)
+    Ok(Some(destination))
 }
 
-pub(super) fn try_packages(job: &PackageJob<'_>, programs: BuiltPrograms, old_system: &Path) -> Result<()> {
+pub(super) fn try_packages(job: &PackageJob<'_>, old_system: Option<&Path>) -> Result<()> {
     if job.glibc > DEBIAN_11_GLIBC {
         return Err(Error::new(format!("the binaries need glibc {}, and cannot start on Debian 11", job.glibc)));
     }
     process::read_output(Command::new("sha256sum").args(["--check", CHECKSUMS]).current_dir(&job.output))?;
+
     let home = job.settings.cache.join("package-test");
-    let mut runner = ProgramRunner::new(job.settings, programs, &home)?;
+    let mut runner = ProgramRunner::new(job.settings, job.runnable.clone(), &home)?;
     runner.set_env("XDG_STATE_HOME", &home);
     let interrupts = ReceivedSignal::record_signals()?;
     let cluster =
         TaskCluster::start(&runner, &home, crate::cluster::NAME, setup::etcd::built_version("3.6")?, MEMBERS)?;
+
+    check_all_healthy(&process::read_output(
+        &mut runner.nu_command(["-c", &format!("etcd health --profile {} | to json", cluster.name)]),
+    )?)?;
+    restore_trial::try_backup_and_restore(job, &runner, &cluster)?;
+    print_progress("binaries", "passed: the plugin in Nushell, and the restore of a compressed, encrypted backup");
+
+    let Some(old_system) = old_system else {
+        try_image(job, &cluster)?;
+        print_progress("image", "passed under QEMU; only a host with their CPU can install the other packages");
+        return Ok(());
+    };
+
     for format in PackageFormat::ALL {
         interrupts.check_not_interrupted()?;
         let took = match describe_steps(format, &format.name_file(job)) {
@@ -121,7 +140,7 @@ fn try_on_system(
     root.run_shell(&steps.install)?;
     root.check_health(&["etcdsh"])?;
     let took = started.elapsed();
-    root.check_backup("etcdsh")?;
+    root.check_backup(&["etcdsh"])?;
     let in_nu = format!("/mnt/nu -n --plugins '[{prefix}/bin/nu_plugin_etcd]' -c 'etcd health | to json'");
     check_all_healthy(&root.run_shell(&in_nu)?)?;
     root.run_shell(&format!("etcdsh run {prefix}/share/etcdsh/scripts/health.rhai"))?;
@@ -173,9 +192,16 @@ fn try_image(job: &PackageJob<'_>, cluster: &TaskCluster<'_>) -> Result<Duration
     let started = Instant::now();
     let directory = unpack_package(job, PackageFormat::Image)?;
     let root = TrialRoot::prepare(directory, image::USER, &image::VARIABLES.map(str::to_owned), cluster)?;
-    root.check_health(&[image::ENTRY_POINT])?;
+
+    let mut program = vec![image::ENTRY_POINT];
+    if let Some(emulator) = &job.tools.emulator {
+        copy_file(emulator, &root.directory.join("mnt/qemu"))?;
+        program.insert(0, "/mnt/qemu");
+    }
+
+    root.check_health(&program)?;
     let took = started.elapsed();
-    root.check_backup(image::ENTRY_POINT)?;
+    root.check_backup(&program)?;
     root.check_backup_exists().map(|()| took)
 }
 
@@ -231,9 +257,10 @@ impl TrialRoot {
         check_all_healthy(&self.run_program(&[program, &["health", "--output", "json"]].concat())?)
     }
 
-    fn check_backup(&self, program: &str) -> Result<()> {
-        self.run_program(&[program, "backup", "run", "/mnt/backups"])?;
-        let list = self.run_program(&[program, "backup", "list", "/mnt/backups", "--check", "--output", "json"])?;
+    fn check_backup(&self, program: &[&str]) -> Result<()> {
+        self.run_program(&[program, &["backup", "run", "/mnt/backups"]].concat())?;
+        let list =
+            self.run_program(&[program, &["backup", "list", "/mnt/backups", "--check", "--output", "json"]].concat())?;
         check_has("`backup list`", &list, &["/mnt/backups/"])
     }
 

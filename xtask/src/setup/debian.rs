@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::cpu::CpuNames;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
@@ -25,12 +26,24 @@ pub(super) fn unpack_etcd(settings: &TaskSettings, version: ProgramVersion, stag
 
 /// Unpacks packages into a directory in `stage`, and returns that directory.
 pub(super) fn unpack_packages(settings: &TaskSettings, names: &[String], stage: &Path) -> Result<PathBuf> {
-    unpack_chosen(settings, stage, |_| Ok(names.to_vec()))
+    unpack_chosen(settings, stage, &[], |_| Ok(names.to_vec()))
+}
+
+/// Like [`unpack_packages`], for any CPU that the host's mirror has.
+pub(super) fn unpack_for_cpu(settings: &TaskSettings, cpu: CpuNames, names: &[&str], stage: &Path) -> Result<PathBuf> {
+    let mut options =
+        vec![format!("-oAPT::Architecture={}", cpu.debian), format!("-oAPT::Architectures={}", cpu.debian)];
+    // apt would otherwise replace the host's cache of packages with one for that CPU.
+    options.extend(["-oDir::Cache::pkgcache=", "-oDir::Cache::srcpkgcache="].map(str::to_owned));
+
+    unpack_chosen(settings, stage, &options, |_| {
+        Ok(names.iter().map(|name| format!("{name}:{}", cpu.debian)).collect())
+    })
 }
 
 /// Like [`unpack_packages`], for all that apt would add to this host to install these packages.
 pub(super) fn unpack_missing(settings: &TaskSettings, names: &[&str], stage: &Path) -> Result<PathBuf> {
-    unpack_chosen(settings, stage, |mut apt| {
+    unpack_chosen(settings, stage, &[], |mut apt| {
         apt.args(["--simulate", "--no-install-recommends", "--no-upgrade", "install"]).args(names);
         let plan = process::read_output(&mut apt)?;
         // An upgrade has the old version in brackets after the name.
@@ -43,6 +56,7 @@ pub(super) fn unpack_missing(settings: &TaskSettings, names: &[&str], stage: &Pa
 fn unpack_chosen(
     settings: &TaskSettings,
     stage: &Path,
+    options: &[String],
     choose: impl Fn(Command) -> Result<Vec<String>>,
 ) -> Result<PathBuf> {
     let tool = |name| {
@@ -55,9 +69,9 @@ fn unpack_chosen(
     for directory in [&packages, &root] {
         fs::create_dir(directory).map_err(Error::io_error("create", directory))?;
     }
-    if download_packages(&apt, &choose, &packages, &[]).is_err() {
+    if download_packages(&apt, &choose, &packages, options).is_err() {
         // The package lists of the host may be empty or old. Updating them needs root, so use temporary lists.
-        let lists = update_temporary_lists(&apt, stage)?;
+        let lists = update_temporary_lists(&apt, options, stage)?;
         download_packages(&apt, &choose, &packages, &lists)?;
     }
     for entry in fs::read_dir(&packages).map_err(Error::io_error("read", &packages))? {
@@ -71,11 +85,11 @@ fn download_packages(
     apt: &Path,
     choose: impl Fn(Command) -> Result<Vec<String>>,
     packages: &Path,
-    lists: &[String],
+    options: &[String],
 ) -> Result<()> {
     let apt_command = || {
         let mut command = Command::new(apt);
-        command.args(lists).current_dir(packages);
+        command.args(options).current_dir(packages);
         command
     };
     let names = choose(apt_command())?;
@@ -85,18 +99,19 @@ fn download_packages(
     process::read_output(apt_command().args(["-qq", "download"]).args(names)).map(drop)
 }
 
-fn update_temporary_lists(apt: &Path, stage: &Path) -> Result<Vec<String>> {
+fn update_temporary_lists(apt: &Path, given: &[String], stage: &Path) -> Result<Vec<String>> {
     let [state, cache] = ["lists", "cache"].map(|name| stage.join(name));
     for directory in [state.join("partial"), cache.join("archives/partial")] {
         fs::create_dir_all(&directory).map_err(Error::io_error("create", &directory))?;
     }
     let user = process::read_output(Command::new("id").arg("-un"))?;
-    let options = vec![
+    let mut options = vec![
         format!("-oDir::State::Lists={}", state.display()),
         format!("-oDir::Cache={}", cache.display()),
         // When run as root, apt downloads as another user by default, which cannot write to this directory.
         format!("-oAPT::Sandbox::User={}", user.trim()),
     ];
+    options.extend_from_slice(given);
     process::read_output(Command::new(apt).args(&options).args(["-qq", "update"]))?;
     Ok(options)
 }

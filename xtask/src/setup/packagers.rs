@@ -5,6 +5,7 @@ use std::process::Command;
 
 use super::{debian, print_progress};
 use crate::cache::LockedCache;
+use crate::cpu::CpuNames;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
@@ -19,9 +20,12 @@ const WHEEL: (&str, &str) = ("wheel", "0.45.1");
 const ZIG: (&str, &str) = ("ziglang", "0.17.1");
 const ZIGBUILD: (&str, &str) = ("cargo-zigbuild", "0.24.1");
 
-/// The installed tools.
+/// The installed tools for the packages of one CPU.
 #[derive(Debug)]
 pub(crate) struct PackagingTools {
+    pub(crate) cpu: CpuNames,
+    /// A statically linked qemu-user, unless the CPU is this host's.
+    pub(crate) emulator: Option<PathBuf>,
     /// The unpacked rpm and umoci, with the libraries that the host lacks.
     debian: PathBuf,
     image_base: PathBuf,
@@ -54,6 +58,21 @@ impl PackagingTools {
         &self.image_base
     }
 
+    /// Returns the directory with glibc for the CPU of the packages.
+    pub(crate) fn locate_libraries(&self) -> PathBuf {
+        let directory = self.image_base.join(self.cpu.library_dir());
+        // Newer systems have their libraries below `usr`.
+        if directory.exists() { directory } else { self.image_base.join("usr").join(self.cpu.library_dir()) }
+    }
+
+    /// Returns the command for a program that is built for the CPU of the packages, and needs no libraries.
+    pub(crate) fn target_command(&self, program: &Path) -> Command {
+        let Some(emulator) = &self.emulator else { return Command::new(program) };
+        let mut command = Command::new(emulator);
+        command.arg(program);
+        command
+    }
+
     /// A program that was not unpacked is installed on the host.
     fn debian_command(&self, name: &str) -> Command {
         let unpacked = self.debian.join("usr/bin").join(name);
@@ -64,8 +83,8 @@ impl PackagingTools {
 }
 
 /// Installs the tools, or fails with what the host lacks.
-pub(crate) fn prepare(settings: &TaskSettings) -> Result<PackagingTools> {
-    install(settings, &LockedCache::open(&settings.cache)?)
+pub(crate) fn prepare(settings: &TaskSettings, cpu: CpuNames) -> Result<PackagingTools> {
+    install(settings, &LockedCache::open(&settings.cache)?, cpu)
 }
 
 /// Installs cargo-zigbuild and Zig, and returns the paths of these programs.
@@ -75,23 +94,42 @@ pub(crate) fn install_zig(settings: &TaskSettings) -> Result<(PathBuf, PathBuf)>
     Ok((builder, install_from_pip(&cache, ZIG)?.join("ziglang/zig")))
 }
 
-pub(super) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PackagingTools> {
+pub(super) fn install(settings: &TaskSettings, cache: &LockedCache, cpu: CpuNames) -> Result<PackagingTools> {
     if let Some(reason) = find_missing_prerequisite(settings) {
         return Err(Error::unavailable(reason));
     }
+
     let debian = cache.root.join("packagers");
-    let image_base = cache.root.join("image-base");
     if !debian.exists() {
         print_progress("packages", "unpacking rpm and umoci from Debian packages");
         let stage = cache.create_staging_dir("packagers")?;
         cache.publish_entry(&debian::unpack_missing(settings, &["rpm", "umoci"], &stage)?, &debian)?;
     }
+
+    let image_base = cache.root.join(format!("image-base-{}", cpu.debian));
     if !image_base.exists() {
         let stage = cache.create_staging_dir("image-base")?;
-        cache
-            .publish_entry(&debian::unpack_packages(settings, &IMAGE_BASE.map(str::to_owned), &stage)?, &image_base)?;
+        cache.publish_entry(&debian::unpack_for_cpu(settings, cpu, &IMAGE_BASE, &stage)?, &image_base)?;
     }
-    Ok(PackagingTools { debian, image_base, wheel: install_from_pip(cache, WHEEL)? })
+
+    let emulator = if cpu.is_native() { None } else { Some(install_emulator(settings, cache, cpu)?) };
+    Ok(PackagingTools { cpu, emulator, debian, image_base, wheel: install_from_pip(cache, WHEEL)? })
+}
+
+fn install_emulator(settings: &TaskSettings, cache: &LockedCache, cpu: CpuNames) -> Result<PathBuf> {
+    let name = format!("qemu-{}-static", cpu.linux);
+    let destination = cache.root.join("tools").join(&name);
+    if destination.exists() {
+        return Ok(destination);
+    }
+
+    // After Debian 12, the first package has only links into the second.
+    print_progress("packages", "extracting QEMU from its Debian package");
+    let packages = ["qemu-user-static", "qemu-user"].map(str::to_owned);
+    let program =
+        debian::unpack_packages(settings, &packages, &cache.create_staging_dir("qemu")?)?.join("usr/bin").join(name);
+    cache.publish_entry(&program.canonicalize().map_err(Error::io_error("find", &program))?, &destination)?;
+    Ok(destination)
 }
 
 fn install_from_pip(cache: &LockedCache, (name, version): (&str, &str)) -> Result<PathBuf> {
