@@ -32,6 +32,7 @@ pub mod snapshot;
 pub mod state;
 pub mod unreachable_cluster;
 pub mod view;
+pub mod write_sample;
 
 pub use hosts::observe_hosts;
 pub use members::{ObserveDepth, observe_cluster, observe_members, observe_servers};

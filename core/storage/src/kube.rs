@@ -5,6 +5,7 @@
 //! with what API servers convert and what a manifest omits (`manifest`).
 
 mod decode;
+pub mod field_manager;
 pub mod json_value;
 pub mod kind_names;
 pub mod manifest;

@@ -132,6 +132,7 @@ impl Node {
 
         let incoming = ResponseStream::new(self, opened, "the next watch events", idle);
         let cluster_id = ClusterId(first.header.as_ref().map_or(0, |header| header.cluster_id));
+        let start_revision = Revision(first.header.as_ref().map_or(0, |header| header.revision.max(0)));
         // The response that confirms the watch has no events.
         let first = if first.created && !first.canceled { None } else { Some(first) };
         Ok(KeyChangeStream {
@@ -140,6 +141,7 @@ impl Node {
             first,
             from: from.0,
             cluster_id,
+            start_revision,
             endless: false,
             is_within: false,
             marker: None,
@@ -281,6 +283,7 @@ pub struct KeyChangeStream {
     /// Lower bound of the revisions still to come.
     from: i64,
     cluster_id: ClusterId,
+    start_revision: Revision,
     /// The server ends the stream only when it stops.
     endless: bool,
     /// More parts of the last response follow. They have no header.
@@ -292,6 +295,11 @@ impl KeyChangeStream {
     /// Returns the cluster that confirmed the watch. The stream is one connection, so it stays the same.
     pub fn cluster_id(&self) -> ClusterId {
         self.cluster_id
+    }
+
+    /// Returns the revision that the member had when it confirmed the watch.
+    pub fn start_revision(&self) -> Revision {
+        self.start_revision
     }
 
     /// Returns whether the stream reports its progress without being asked.
