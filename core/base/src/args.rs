@@ -436,6 +436,8 @@ pub enum ColumnRole {
     Fallback,
     /// A time that is shown to the second.
     Exact,
+    /// Filled in by `--watch`, with a sparkline of the shares in the column before it.
+    Trend,
     /// Not shown, because the summary or other columns say the same.
     Detail,
 }

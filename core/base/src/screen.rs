@@ -25,6 +25,17 @@ pub enum ScreenPart {
     Verbatim(String),
     /// These columns of the result; without names, its usual ones.
     Columns(&'static [&'static str]),
+    /// A table with short headings, set off by blank lines.
+    Table(ScreenTable),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ScreenTable {
+    /// The field of the result that has the rows; none if the result is the table.
+    pub field: Option<&'static str>,
+    /// Columns with their headings. The last ones give way on a narrow terminal.
+    pub columns: &'static [(&'static str, &'static str)],
+    pub max_rows: usize,
 }
 
 /// A member, a finding or a step.

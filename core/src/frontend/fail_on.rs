@@ -98,7 +98,7 @@ fn describe_causes(screen: &ResultScreen) -> Option<String> {
             ScreenPart::Items(items) => {
                 lines.extend(items.iter().map(|item| format!("{}  {}", item.labels.join(" "), item.text)));
             }
-            ScreenPart::Verbatim(_) | ScreenPart::Columns(_) => {}
+            ScreenPart::Verbatim(_) | ScreenPart::Columns(_) | ScreenPart::Table(_) => {}
         }
     }
 

@@ -10,6 +10,7 @@ mod record;
 mod screen;
 mod table;
 mod text;
+mod trends;
 
 pub use cell::format_cell;
 pub use columns::{ShownColumn, find_columns, list_columns, record_types, reveal_details};
@@ -19,6 +20,7 @@ pub use palette::{ColourRole, parse_style};
 pub use screen::{ScreenEvents, ScreenStyle, list_log_events};
 pub use table::TextTable;
 pub use text::{cut_text, wrap_text};
+pub use trends::TrendHistory;
 
 use etcdsh_base::args::Kind;
 use etcdsh_base::report::Column;

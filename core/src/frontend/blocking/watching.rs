@@ -15,7 +15,7 @@ use etcdsh_base::wait::sleep;
 use etcdsh_observe::call::data_source::DataSource;
 
 use super::{OperationCall, OperationRunner};
-use crate::output::display::{RedrawnText, ScreenEvents};
+use crate::output::display::{RedrawnText, ScreenEvents, TrendHistory};
 use crate::output::multi_cluster::overview::build_overview;
 
 /// The switch of the operations that can be watched.
@@ -31,13 +31,16 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
     call.args.remove(WATCH);
 
     let mut drawn = RedrawnText::default();
+    (terminal.write)(&drawn.replace("Waiting for the first result (Ctrl-C to stop)", (terminal.measure)()));
+
+    let mut trends = TrendHistory::default();
     let mut last_result = Err(CallInterrupted.into());
     let mut last_screen = None;
     loop {
         // Events are held back, because other output would break the redrawing.
         let kept = ScreenEvents::default();
         let warnings = RefCell::new(Vec::new());
-        let result = runner.run_call(OperationCall {
+        let mut result = runner.run_call(OperationCall {
             source: call.source.clone(),
             events: &|event| match event {
                 OperationEvent::Warning { .. } => warnings.borrow_mut().push(event.to_line()),
@@ -48,6 +51,10 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
         });
         if call.cancel.is_cancelled() {
             break;
+        }
+
+        if let Ok(OperationOutput::Value(value)) = &mut result {
+            trends.add_result(value, call.entry.shape.columns());
         }
 
         let style = terminal.fit_style();
@@ -66,7 +73,10 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
                 style.format_screen(&failure, &Value::Null, &[])
             }
             // Another attempt would not mend an invalid argument.
-            _ => return result,
+            _ => {
+                last_result = result;
+                break;
+            }
         };
 
         let frame = format!("{text}\n{} (Ctrl-C to stop)", format_seconds(UtcTimestamp::now().0));

@@ -16,6 +16,9 @@ impl RedrawnText {
         let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
         let room = usize::from(size.1).saturating_sub(2).max(2);
         if lines.len() > room {
+            lines.retain(|line| !line.is_empty());
+        }
+        if lines.len() > room {
             let hidden = lines.drain(room - 1..).count();
             lines.push(format!("\x1b[0m… and {hidden} more lines"));
         }

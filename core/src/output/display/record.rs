@@ -33,7 +33,7 @@ pub(super) fn format_record(record: &Record, columns: &[ShownColumn], layout: Te
                 let is_in_summary = matches!(value, Some(Value::Bool(_))) || value == Some(&"done".into());
                 summary.is_none() || !is_in_summary
             }
-            ColumnRole::Plain | ColumnRole::Exact => true,
+            ColumnRole::Plain | ColumnRole::Exact | ColumnRole::Trend => true,
         };
         is_previous_empty = value.is_none();
 

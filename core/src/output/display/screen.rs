@@ -1,16 +1,16 @@
 //! The form of every screen. The command line, Rhai and Nushell differ only in the syntax of commands.
 
-use etcdsh_base::args::{Column, ColumnRole};
+use etcdsh_base::args::{Column, ColumnRole, Kind};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::result_level::ResultLevel;
-use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart};
+use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart, ScreenTable};
 use etcdsh_base::units::{escape_text, escape_word};
-use etcdsh_base::value::Value;
+use etcdsh_base::value::{Record, Value};
 use parking_lot::Mutex;
 
 use super::table::{INDENT, level_style, pad_text};
 use super::text::{count_columns, wrap_text};
-use super::{TextLayout, format_result};
+use super::{ShownColumn, TextLayout, TextTable, format_result};
 
 /// Lists what a script logs of a change. Usually that is only the answer.
 pub fn list_log_events(screen: &ResultScreen) -> Vec<OperationEvent> {
@@ -100,6 +100,11 @@ impl ScreenStyle<'_> {
                 ScreenPart::Items(items) => self.format_items(items),
                 ScreenPart::Verbatim(text) => escape_text(text.trim_end_matches('\n')),
                 ScreenPart::Columns(names) => self.format_value(value, choose_columns(columns, names)),
+                ScreenPart::Table(table) => {
+                    let Some(text) = self.format_table(table, value, columns) else { continue };
+                    let has_gap = blocks.last().is_none_or(|block| block.ends_with('\n'));
+                    if has_gap { format!("{text}\n") } else { format!("\n{text}\n") }
+                }
             });
         }
         if let Some(next) = &screen.next {
@@ -107,7 +112,40 @@ impl ScreenStyle<'_> {
         }
 
         blocks.retain(|block| !block.is_empty());
-        blocks.join("\n")
+        blocks.join("\n").trim_end_matches('\n').to_owned()
+    }
+
+    /// Returns none if the table has no rows.
+    fn format_table(self, table: &ScreenTable, mut value: &Value, mut columns: &'static [Column]) -> Option<String> {
+        if let Some(field) = table.field {
+            let kind = columns.iter().find(|column| column.name == field)?.kind;
+            let Kind::List(Kind::Record(inner)) = kind else { return None };
+            columns = inner;
+            value = value.as_record()?.get(field)?;
+        }
+
+        let mut rows: Vec<Record> = Vec::new();
+        for row in value.as_list()?.iter().filter_map(Value::as_record).take(table.max_rows) {
+            let cells = table.columns.iter().filter_map(|(name, heading)| Some((*heading, row.get(name)?.clone())));
+            rows.push(cells.collect());
+        }
+        if rows.is_empty() {
+            return None;
+        }
+
+        let shown = table.columns.iter().map(|(name, heading)| ShownColumn {
+            name: (*heading).to_owned(),
+            declared: columns.iter().find(|column| column.name == *name),
+        });
+        let text = TextTable::new(shown.collect(), &Vec::from_iter(&rows), self.layout);
+
+        let mut lines = vec![text.header()];
+        lines.extend(rows.iter().map(|row| text.format_row(row)));
+        // A table among others is only an excerpt in any case.
+        if table.field.is_none() {
+            lines.extend(text.footer());
+        }
+        Some(lines.join("\n"))
     }
 
     /// Formats a result that has no screen of its own.
