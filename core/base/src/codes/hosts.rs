@@ -9,8 +9,8 @@ declare_codes! {
 
     ACCESS_FAILED = "access_failed" {
         meaning: "The access pod cannot reach the volume of a member.",
-        remedy: "Check `access_image` under `hosts` in the profile: it needs sh, flock and the GNU tools, and must not \
-            have etcd.",
+        remedy: "Remove the cause in the message, such as a quota. Under `hosts` in the profile, `access_image` names \
+            the pod's image, and `access_patch` sets its labels and resources.",
     }
     CHANGE_LEFTOVER = "change_leftover" {
         meaning: "A change has left a pod held without etcd, or has left an access pod.",
@@ -165,6 +165,10 @@ declare_codes! {
         remedy: "Make the host reachable. Override this only if the process is certain to be stopped, as on a host \
             that is gone for good.",
         allow: Offered(&[&["member replace", "member remove", "member stop"]]),
+    }
+    REPAIR_BLOCKED = "repair_blocked" {
+        meaning: "Something in Kubernetes can keep etcdsh from replacing a member or restoring the cluster.",
+        remedy: "Remove the obstacle before an outage, and run `doctor` again.",
     }
     RESTART_LOOP = "restart_loop" {
         meaning: "The member's supervisor starts etcd again and again.",
