@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::file::{FileWriteError, random_suffix};
+use etcdsh_base::memory::read_free_memory;
 use etcdsh_storage::format::archive::DatabaseFile;
 
 use super::prelude::*;
@@ -59,30 +60,9 @@ pub(crate) fn create_work_file(ctx: &CallContext<'_>, in_memory: bool) -> Result
     Ok((work, file.map_err(|source| FileWriteError::from_io("write to", state, source))?))
 }
 
-/// Returns true if a file takes at most a quarter of the memory that the host has available, and of each limit of this
-/// process's control groups. The host may be that of a member.
+/// Returns true if a file takes at most a quarter of the free memory. The host may be that of a member.
 pub(crate) fn fits_in_memory(size: i64) -> bool {
-    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-    let memory = read("/proc/meminfo".as_ref());
-    let available = memory
-        .lines()
-        .find_map(|line| line.strip_prefix("MemAvailable:")?.trim().strip_suffix(" kB")?.parse::<i64>().ok());
-
-    let Some(kilobytes) = available else { return false };
-
-    let mut limit = kilobytes.saturating_mul(1024);
-    let groups = read("/proc/self/cgroup".as_ref());
-    let own_groups = groups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
-    for group in own_groups.flat_map(|group| Path::new(group).ancestors()) {
-        let v2_file = format!("/sys/fs/cgroup{}/memory.max", group.display());
-        let v1_file = format!("/sys/fs/cgroup/memory{}/memory.limit_in_bytes", group.display());
-        for file in [v2_file, v1_file] {
-            if let Ok(bytes) = read(file.as_ref()).trim().parse::<i64>() {
-                limit = limit.min(bytes);
-            }
-        }
-    }
-    size <= limit / 4
+    read_free_memory().is_some_and(|free| ByteSize(size) <= ByteSize::new(free / 4))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

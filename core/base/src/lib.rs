@@ -24,6 +24,7 @@ pub mod file;
 pub mod id;
 pub mod key_rows;
 pub mod member;
+pub mod memory;
 pub mod progress;
 pub mod random;
 pub mod reading;
