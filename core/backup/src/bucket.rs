@@ -160,7 +160,7 @@ pub(crate) async fn find_snapshot_objects(files: &Location) -> Result<Vec<(PathB
 
 fn looks_like_snapshot(file: &StoredFile) -> bool {
     let name = file.name.trim_end_matches(".age");
-    let is_wrapped = name != file.name || [".gz", ".zip", ".zst"].iter().any(|end| name.ends_with(end));
+    let is_wrapped = name != file.name || [".gz", ".zip", ".zlib", ".zst"].iter().any(|end| name.ends_with(end));
     // Gardener's incremental snapshots are lists of events, like our segments.
     let is_other_content = name.contains(".tar.") || name.ends_with(".pb.gz") || name.starts_with("Incr-");
     // A snapshot is whole pages and a SHA-256.

@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+/// The type of a file system in memory.
+pub const TMPFS_MAGIC: i128 = 0x0102_1994;
+
 /// Returns the bytes that the process holds, without its files in memory.
 pub fn read_resident_memory() -> Option<u64> {
     read_memory_field("/proc/self/status", "VmRSS:")

@@ -16,6 +16,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::event::OperationEvent;
+use etcdsh_base::memory::TMPFS_MAGIC;
 use etcdsh_base::report::Row;
 use etcdsh_base::stream::RowStream;
 use etcdsh_base::units::{ByteSize, quote_argument};
@@ -327,9 +328,6 @@ pub fn choose_dirs_for_copies(ctx: &CallContext<'_>, file: &DatabaseFile) -> Res
     let (_, state) = largest.ok_or_else(|| TmpfsMissing { path: file.path().to_owned() })?;
     Ok(CallerDirs { state, ..dirs })
 }
-
-/// The type of a file system in memory.
-const TMPFS_MAGIC: i128 = 0x0102_1994;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{} is encrypted, and no in-memory file system is available for its decrypted copies", path.display())]

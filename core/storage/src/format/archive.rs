@@ -1,18 +1,21 @@
-//! Compressed snapshots: gzip, zstd, and zip archives with one database. A database is read in the order of its tree,
-//! so it is first unpacked to a temporary file, which is removed with its last reader.
+//! Compressed snapshots: gzip, zlib, zstd, and zip archives with one database. A database is read in the order of its
+//! tree, so it is first unpacked to a temporary file, which is removed with its last reader.
+
+mod limits;
 
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use flate2::bufread::{DeflateDecoder, MultiGzDecoder};
+use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use rawzip::{CompressionMethod, RECOMMENDED_BUFFER_SIZE, ZipArchive};
 
-use super::bolt::MetaPage;
+use self::limits::UnpackLimits;
+use super::bolt::{MAX_HEAD_SIZE, parse_head};
 use super::data_file::{DataFile, MIN_FREE_SPACE, TemporaryKey};
 use super::encryption::{self, DecryptedFile, DecryptionError, Identities};
 use super::read_ahead::ReadControl;
@@ -20,14 +23,12 @@ use crate::codes;
 use crate::error::{CallInterrupted, Error, ErrorInfo, Result};
 use crate::file::{FileWriteError, check_free_space, io_error_code, is_abandoned, is_random_suffix, random_suffix};
 
-/// The largest unpacked size in bytes. etcd recommends at most 8 GiB for its databases.
-const MAX_UNPACKED_SIZE: u64 = 64 << 30;
-/// The largest unpacked size of a file in memory, in bytes.
-const MAX_SIZE_IN_MEMORY: u64 = 8 << 30;
 /// The bytes unpacked at a time.
 const UNPACK_CHUNK_SIZE: usize = 1 << 20;
-/// The number of first bytes that identify a database.
-const DATABASE_HEAD_SIZE: usize = 80;
+/// The number of first bytes that are read in a search for databases. It covers pages of up to 64 KiB.
+const SEARCHED_HEAD_SIZE: usize = 65 << 10;
+/// The window of `zstd --long=31`, which is the largest. It takes memory only as it is filled.
+const MAX_ZSTD_WINDOW_LOG: u32 = if usize::BITS > 32 { 31 } else { 30 };
 
 /// The compression format of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +37,7 @@ pub enum ArchiveKind {
     Gzip,
     /// A zstd file.
     Zstd,
+    Zlib,
     Zip,
 }
 
@@ -48,10 +50,22 @@ impl ArchiveKind {
         Self::from_head(&DatabaseFile::from(&path).read_head())
     }
 
-    fn from_head(head: &[u8]) -> Option<Self> {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            ArchiveKind::Gzip => "gzip",
+            ArchiveKind::Zstd => "zstd",
+            ArchiveKind::Zlib => "zlib",
+            ArchiveKind::Zip => "zip",
+        }
+    }
+
+    pub(super) fn from_head(head: &[u8]) -> Option<Self> {
         match head.get(..4).unwrap_or(head) {
             [0x1f, 0x8b, ..] => Some(ArchiveKind::Gzip),
             b"\x28\xb5\x2f\xfd" => Some(ArchiveKind::Zstd),
+            // pzstd begins with a frame that decoders skip.
+            [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Some(ArchiveKind::Zstd),
+            [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] => Some(ArchiveKind::Zlib),
             b"PK\x03\x04" => Some(ArchiveKind::Zip),
             _ => None,
         }
@@ -63,18 +77,63 @@ impl ArchiveKind {
     }
 
     fn read_content(self, source: &DatabaseFile, control: &ReadControl, take: ChunkHandler<'_>) -> Result<()> {
-        let path = source.path();
-        let corrupt = |source| ArchiveError::Corrupt { path: path.to_owned(), source };
         let file = source.open_data()?;
-
-        let mut pass_on = |content: &mut dyn Read| read_pieces(content, control, take, &|error| corrupt(error).into());
-        match self {
-            ArchiveKind::Gzip => pass_on(&mut MultiGzDecoder::new(with_progress(file, control))),
-            ArchiveKind::Zstd => {
-                pass_on(&mut zstd::Decoder::with_buffer(with_progress(file, control)).map_err(corrupt)?)
-            }
-            ArchiveKind::Zip => read_zip(path, file, control, take),
+        if self == ArchiveKind::Zip {
+            return read_zip(source.path(), file, control, take);
         }
+        read_stream(source.path(), Some(self), &mut with_progress(file, control), control, take)
+    }
+}
+
+/// Passes on the content of a stream. That of a zip archive stays packed, because its directory is at its end.
+fn read_stream(
+    path: &Path,
+    kind: Option<ArchiveKind>,
+    stream: &mut dyn BufRead,
+    control: &ReadControl,
+    take: ChunkHandler<'_>,
+) -> Result<()> {
+    let explain = |error| explain_unpacking(path, error);
+    match kind {
+        Some(ArchiveKind::Gzip) => read_pieces(&mut MultiGzDecoder::new(stream), control, take, &explain),
+        Some(ArchiveKind::Zlib) => read_pieces(&mut ZlibDecoder::new(stream), control, take, &explain),
+        Some(ArchiveKind::Zstd) => {
+            let mut decoder = zstd::Decoder::with_buffer(stream).map_err(explain)?;
+            decoder.window_log_max(MAX_ZSTD_WINDOW_LOG).map_err(explain)?;
+            read_pieces(&mut decoder, control, take, &explain)
+        }
+        Some(ArchiveKind::Zip) | None => read_pieces(stream, control, take, &explain),
+    }
+}
+
+fn explain_unpacking(path: &Path, error: io::Error) -> Error {
+    let path = path.to_owned();
+    match error.downcast::<Error>() {
+        Ok(of_decryption) => of_decryption,
+        Err(source) if source.kind() == io::ErrorKind::OutOfMemory => {
+            ArchiveError::OutOfMemory { path, is_in_memory: false }.into()
+        }
+        Err(source) => ArchiveError::Corrupt { path, source }.into(),
+    }
+}
+
+fn explain_decryption(path: &Path, error: io::Error) -> Error {
+    if encryption::is_corruption(&error) {
+        DecryptionError::Corrupt { path: path.to_owned() }.into()
+    } else {
+        FileWriteError::from_io("read", path, error).into()
+    }
+}
+
+/// Explains the errors of a decryption before they pass through a decompressor, whose own errors have the same kinds.
+struct DecryptedStream<'p, R> {
+    path: &'p Path,
+    reader: R,
+}
+
+impl<R: Read> Read for DecryptedStream<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.reader.read(buffer).map_err(|error| io::Error::other(explain_decryption(self.path, error)))
     }
 }
 
@@ -117,12 +176,37 @@ fn read_zip(path: &Path, file: DataFile, control: &ReadControl, take: ChunkHandl
 
 /// Returns whether the content that `read` passes on begins like a database.
 fn begins_like_database(read: impl FnOnce(ChunkHandler<'_>) -> Result<()>) -> bool {
-    let mut head = Vec::new();
+    let mut head: Vec<u8> = Vec::new();
     let _ = read(&mut |piece| {
-        head.extend(piece.iter().take(DATABASE_HEAD_SIZE));
-        Ok(head.len() < DATABASE_HEAD_SIZE)
+        head.extend(piece.iter().take(SEARCHED_HEAD_SIZE));
+        Ok(head.len() < SEARCHED_HEAD_SIZE)
     });
-    MetaPage::parse(&head).is_ok()
+    parse_head(Path::new(""), &head).is_ok()
+}
+
+/// Holds back the content that `read` passes on until it has shown a valid meta page, and a size within the limits.
+fn pass_database(
+    path: &Path,
+    limits: &UnpackLimits<'_>,
+    read: impl FnOnce(ChunkHandler<'_>) -> Result<()>,
+    take: ChunkHandler<'_>,
+) -> Result<()> {
+    let mut head: Vec<u8> = Vec::new();
+    let mut is_database = false;
+    read(&mut |piece| {
+        if is_database {
+            return take(piece);
+        }
+
+        head.extend_from_slice(piece);
+        let Ok(metas) = parse_head(path, &head) else { return Ok(head.len() < MAX_HEAD_SIZE) };
+        limits.check_size(metas.active.data_length())?;
+        is_database = true;
+        take(&head)
+    })?;
+
+    parse_head(path, &head)?;
+    Ok(())
 }
 
 /// Passes on the content of a reader.
@@ -241,7 +325,7 @@ impl DatabaseFile {
         self.clone().read_wrapped(identities, directory, control).inspect_err(|error| {
             let other_causes =
                 [codes::IDENTITY_MISSING, codes::IDENTITY_WRONG, codes::DISK_FULL, CallInterrupted::CODE];
-            if !other_causes.contains(&error.code()) {
+            if !other_causes.contains(&error.code()) && !error.is_retryable() {
                 self.mark_corrupt();
             }
         })
@@ -255,34 +339,42 @@ impl DatabaseFile {
     }
 
     fn read_wrapped(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
-        let file = if self.needs_key() { self.decrypt(identities, directory, control)? } else { self };
-        let Some(kind) = ArchiveKind::from_head(&file.read_head()) else { return Ok(file) };
-        file.copy_content(directory, file.is_secret(), |take| kind.read_content(&file, control, take))
+        if self.needs_key() {
+            return self.decrypt(identities, directory, control);
+        }
+
+        let Some(kind) = ArchiveKind::from_head(&self.read_head()) else { return Ok(self) };
+        self.copy_content(directory, self.is_secret(), |limits, take| {
+            pass_database(&self.path, limits, |take| kind.read_content(&self, control, take), take)
+        })
     }
 
-    /// Adds the keys to a file that can be read in place. Any other is decrypted to a temporary file.
+    /// Adds the keys to a file that can be read in place. Any other is decrypted and unpacked to a temporary file.
     fn decrypt(self, identities: &Identities, directory: &Path, control: &ReadControl) -> Result<Self> {
-        let explain = |error| {
-            if encryption::is_corruption(&error) {
-                Error::from(DecryptionError::Corrupt { path: self.path.clone() })
-            } else {
-                FileWriteError::from_io("read", &self.path, error).into()
-            }
-        };
-
         if encryption::has_random_access(&self.read_head()) {
             let (content, length) = DecryptedFile::open(&self.path, self.open_data()?, identities)?;
             let mut head = [0; 4];
             if length >= 4 {
-                content.read_exact_at(&mut head, 0).map_err(explain)?;
+                content.read_exact_at(&mut head, 0).map_err(|error| explain_decryption(&self.path, error))?;
             }
             if ArchiveKind::from_head(&head).is_none() {
                 return Ok(DatabaseFile { identities: Some(identities.clone()), ..self });
             }
         }
 
-        let mut content = identities.decrypt(&self.path, with_progress(self.open_data()?, control))?;
-        self.copy_content(directory, true, |take| read_pieces(&mut content, control, take, &explain))
+        let path = self.path();
+        let reader = identities.decrypt(path, with_progress(self.open_data()?, control))?;
+        let mut stream = BufReader::with_capacity(UNPACK_CHUNK_SIZE, DecryptedStream { path, reader });
+        let kind = ArchiveKind::from_head(stream.fill_buf().map_err(|error| explain_unpacking(path, error))?);
+        if kind == Some(ArchiveKind::Zip) {
+            let zip =
+                self.copy_content(directory, true, |_, take| read_stream(path, kind, &mut stream, control, take))?;
+            return zip.read_wrapped(identities, directory, control);
+        }
+
+        self.copy_content(directory, true, |limits, take| {
+            pass_database(path, limits, |take| read_stream(path, kind, &mut stream, control, take), take)
+        })
     }
 
     /// Writes what `read` passes on to a temporary file.
@@ -290,18 +382,18 @@ impl DatabaseFile {
         &self,
         directory: &Path,
         is_secret: bool,
-        read: impl FnOnce(ChunkHandler<'_>) -> Result<()>,
+        read: impl FnOnce(&UnpackLimits<'_>, ChunkHandler<'_>) -> Result<()>,
     ) -> Result<Self> {
         let copy = Self::create_temporary(&self.path, directory, is_secret)?;
-        let limit = if copy.is_in_memory() { MAX_SIZE_IN_MEMORY } else { MAX_UNPACKED_SIZE };
         let mut file = copy.open_for_writing()?;
+        let limits = UnpackLimits::measure(&self.path, &file.file);
         let mut size = 0_u64;
 
-        read(&mut |piece| {
+        read(&limits, &mut |piece| {
+            let before = size;
             size = size.saturating_add(piece.len() as u64);
-            if size > limit {
-                return Err(ArchiveError::TooLarge { path: self.path.clone(), limit }.into());
-            }
+            limits.check_growth(before, size)?;
+
             file.write_all(piece).map_err(|source| ArchiveError::NotStored {
                 path: self.path.clone(),
                 directory: directory.to_owned(),
@@ -492,6 +584,11 @@ enum ArchiveError {
     #[info(code = "too_large")]
     #[help("unpack the archive manually, and pass the unpacked file")]
     TooLarge { path: PathBuf, limit: u64 },
+    #[error("there is not enough free memory to unpack {}", path.display())]
+    #[info(code = "too_large", retryable)]
+    #[help(if *is_in_memory, "set XDG_STATE_HOME to a writable directory on a disk with room for the snapshot and 512 MiB more, or raise the memory limit")]
+    #[help("unpack the archive on a host with more memory, or raise the memory limit")]
+    OutOfMemory { path: PathBuf, is_in_memory: bool },
     #[error("cannot unpack {} in {}", path.display(), directory.display())]
     #[info(code = io_error_code(source))]
     #[help(
@@ -530,6 +627,12 @@ mod tests {
         zstd::encode_all(content, 1).unwrap()
     }
 
+    fn zlib(content: &[u8]) -> Vec<u8> {
+        let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::default());
+        zlib.write_all(content).unwrap();
+        zlib.finish().unwrap()
+    }
+
     /// Counts the files of a directory, and the open ones that have no name there.
     fn count_files(directory: &Path) -> usize {
         let directory = directory.canonicalize().unwrap();
@@ -564,7 +667,18 @@ mod tests {
         let two_members = [gzip(first), gzip(rest)].concat();
         let mut cut = gzip(&snapshot);
         cut.truncate(cut.len() / 2);
+        let torn = [&[0; fixture::PAGE], &snapshot[fixture::PAGE..]].concat();
+        let after_skipped_frame = [b"\x50\x2a\x4d\x18\x04\0\0\0size".to_vec(), zstd(&snapshot)].concat();
+        // The damage at the end would be reported if everything were unpacked.
+        let zeros = [zstd(&vec![0; 2 * MAX_HEAD_SIZE]), b"damage".to_vec()].concat();
         for (archive, expected) in [
+            (zeros, "not_a_database"),
+            (gzip(b""), "not_a_database"),
+            (gzip(&zstd(&snapshot)), "archive"),
+            (gzip(&torn), ""),
+            (zip(&[("state", b"{}"), ("torn", &torn)]), ""),
+            (zlib(&snapshot), ""),
+            (after_skipped_frame, ""),
             (gzip(&snapshot), ""),
             (two_members, ""),
             (zstd(&snapshot), ""),

@@ -25,8 +25,8 @@ mod tree_walk;
 mod writing_tests;
 
 pub use bolt_file::BoltError;
-pub(in crate::format) use bolt_file::DEFAULT_PAGE_SIZE;
 pub use bolt_file::{BoltFile, FileStamp, has_database_header};
+pub(in crate::format) use bolt_file::{DEFAULT_PAGE_SIZE, MAX_HEAD_SIZE, parse_head};
 pub use bolt_writer::BoltWriter;
 pub use bolt_writer::{AppendedRow, BoltChanges, BucketRows, rewrite_database};
 pub(in crate::format) use bolt_writer::{DatabaseBuilder, RowPusher};

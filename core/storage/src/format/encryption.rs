@@ -354,6 +354,12 @@ mod tests {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(&snapshot).unwrap();
         assert_eq!(read(home, &encrypt(&recipients, &gzip.finish().unwrap()), &own), expected);
+        let packed = zstd::encode_all(&snapshot[..], 1).unwrap();
+        assert_eq!(read(home, &encrypt(&recipients, &packed[..packed.len() - 1]), &own), Err("archive_damaged"));
+        let mut changed = encrypt(&recipients, &packed.repeat((3 << 16) / packed.len()));
+        changed[70_000] ^= 1;
+        assert_eq!(read(home, &changed, &own), Err("encryption_damaged"));
+
         let mut armor = age::armor::ArmoredWriter::wrap_output(Vec::new(), age::armor::Format::AsciiArmor).unwrap();
         armor.write_all(&encrypted).unwrap();
         assert_eq!(read(home, &armor.finish().unwrap(), &own), expected);

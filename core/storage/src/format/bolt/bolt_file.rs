@@ -9,6 +9,7 @@
 //! | | | in a member's own file, space for growth |
 
 use std::fs::File;
+use std::io::{Cursor, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use super::meta_page::{MAGIC, MAGIC_OFFSET, META_SIZE, MetaPage, MetaPageError, MetaPages, PAGE_SIZES};
 use crate::codes;
 use crate::error::ErrorInfo;
-use crate::format::archive::DatabaseFile;
+use crate::format::archive::{ArchiveKind, DatabaseFile};
 use crate::format::data_file::DataFile;
 use crate::format::encryption::{DecryptedFile, ENCRYPTED_CHUNK_SIZE, is_corruption};
 use crate::format::read_ahead::{ReadControl, hash_during};
@@ -34,14 +35,10 @@ const SECTOR_SIZE: u64 = 512;
 const MAX_PAGES: u64 = 1 << 28;
 /// The page size on almost every host.
 pub(in crate::format) const DEFAULT_PAGE_SIZE: u32 = 4096;
-/// The first bytes of common archive formats.
-const ARCHIVE_MAGIC: [(&[u8], &str); 5] = [
-    (b"\x1f\x8b", "gzip"),
-    (b"PK\x03\x04", "zip"),
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    (b"\xfd7zXZ\0", "xz"),
-    (b"BZh", "bzip2"),
-];
+/// The number of first bytes that contain both meta pages, whatever the page size is.
+pub(in crate::format) const MAX_HEAD_SIZE: usize = *PAGE_SIZES.end() as usize + META_SIZE;
+/// The first bytes of common archive formats that cannot be unpacked.
+const ARCHIVE_MAGIC: [(&[u8], &str); 2] = [(b"\xfd7zXZ\0", "xz"), (b"BZh", "bzip2")];
 /// The offset of the magic bytes of a tar archive, which follow the name and attributes of its first file.
 const TAR_MAGIC_OFFSET: usize = 257;
 
@@ -219,7 +216,8 @@ impl BoltFile {
         let stamp = FileStamp::from_file(&file).map_err(failed)?;
         let (file, length) = PageSource::open(source, &stamp)?;
         let (sequential_file, _) = PageSource::open(source, &stamp)?;
-        let metas = choose(read_metas(path, &file, length), length)?;
+        let stored = read_metas(path, &|buffer, offset| file.read_at(path, buffer, offset), length);
+        let metas = choose(stored, length)?;
 
         Ok(BoltFile {
             source: source.clone(),
@@ -418,13 +416,31 @@ impl BoltFile {
     }
 }
 
-fn read_metas(path: &Path, file: &PageSource, length: u64) -> Result<MetaPages> {
+/// Fills a buffer with the bytes at an offset.
+type ReadAtFn<'r> = &'r dyn Fn(&mut [u8], u64) -> Result<()>;
+
+/// Finds the meta pages in the first bytes of a file.
+///
+/// # Errors
+/// These bytes have no valid meta page.
+pub(in crate::format) fn parse_head(path: &Path, head: &[u8]) -> Result<MetaPages> {
+    let read_at = |buffer: &mut [u8], offset: u64| {
+        let mut cursor = Cursor::new(head);
+        cursor.set_position(offset);
+        cursor
+            .read_exact(buffer)
+            .map_err(|source| StorageError::new(FileLocation::for_file(path), StorageFileError::Read(source)))
+    };
+    read_metas(path, &read_at, head.len() as u64)
+}
+
+fn read_metas(path: &Path, read_at: ReadAtFn<'_>, length: u64) -> Result<MetaPages> {
     let read = |offset: u64| -> Result<std::result::Result<MetaPage, MetaPageError>> {
         let mut page = [0; META_SIZE];
         if offset.saturating_add(META_SIZE as u64) > length {
             return Ok(Err(MetaPageError::Missing));
         }
-        file.read_at(path, &mut page, offset)?;
+        read_at(&mut page, offset)?;
         Ok(MetaPage::parse(&page))
     };
 
@@ -435,7 +451,7 @@ fn read_metas(path: &Path, file: &PageSource, length: u64) -> Result<MetaPages> 
     };
 
     MetaPages::choose_active(first, second).map_err(|(first, second)| {
-        let cause = if let Some(name) = read_archive_name(path, file, length) {
+        let cause = if let Some(name) = read_archive_name(read_at, length) {
             BoltError::Archive(name)
         } else if [first, second].contains(&MetaPageError::BigEndian) {
             BoltError::BigEndian
@@ -447,10 +463,10 @@ fn read_metas(path: &Path, file: &PageSource, length: u64) -> Result<MetaPages> 
 }
 
 /// Returns the name of the file's archive format, if it has one.
-fn read_archive_name(path: &Path, file: &PageSource, length: u64) -> Option<&'static str> {
+fn read_archive_name(read_at: ReadAtFn<'_>, length: u64) -> Option<&'static str> {
     let mut head = [0; TAR_MAGIC_OFFSET + 5];
     let available = head.len().min(usize::try_from(length).unwrap_or(usize::MAX));
-    file.read_at(path, head.get_mut(..available).unwrap_or_default(), 0).ok()?;
+    read_at(head.get_mut(..available).unwrap_or_default(), 0).ok()?;
     detect_archive(&head)
 }
 
@@ -489,6 +505,9 @@ pub fn has_database_header(bytes: &[u8]) -> bool {
 fn detect_archive(head: &[u8]) -> Option<&'static str> {
     if head.ends_with(b"ustar") {
         return Some("tar");
+    }
+    if let Some(kind) = ArchiveKind::from_head(head) {
+        return Some(kind.name());
     }
     ARCHIVE_MAGIC.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, name)| *name)
 }
