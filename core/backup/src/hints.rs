@@ -230,8 +230,34 @@ pub(crate) fn describe_successor(ctx: &CallContext<'_>, catalog: &BackupCatalog,
     ))
 }
 
+/// Describes the delta snapshots that continue a full snapshot of Gardener's etcd-backup-restore.
+pub async fn describe_later_deltas(ctx: &CallContext<'_>, file: &Path) -> Option<String> {
+    let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
+    let revision = parse_last_revision(&file_name(&file), "Full-")?;
+    let location = ctx.open_location(BackupLocation::of_file(&file).path()).ok()?;
+    let listing = ctx.run_cancellable(location.list()).await.ok()?;
+
+    let newest = listing.files.iter().filter_map(|delta| parse_last_revision(&delta.name, "Incr-")).max()?;
+    if newest <= revision {
+        return None;
+    }
+    Some(format!(
+        "the Incr-* files beside the snapshot have later writes, up to revision {newest}, which are not restored; \
+         Gardener's `etcdbrctl restore` applies them"
+    ))
+}
+
+/// Reads a name of the form KIND-FIRST-LAST-TIME.
+fn parse_last_revision(name: &str, kind: &str) -> Option<i64> {
+    name.strip_prefix(kind)?.split('-').nth(1)?.parse().ok()
+}
+
 /// Warns of what a restore from a snapshot or a point in time leaves out, and returns its source.
 pub async fn warn_of_losses(ctx: &CallContext<'_>, file: &Path) -> Option<RestoreSource> {
+    if let Some(message) = describe_later_deltas(ctx, file).await {
+        ctx.warn(message);
+    }
+
     let source = find_backup(ctx, file).await?;
     for message in &source.losses {
         ctx.warn(message.clone());

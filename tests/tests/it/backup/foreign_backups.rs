@@ -6,6 +6,7 @@ use std::process::Command;
 use etcdsh_tests::{TestCluster, run_command, without_tls};
 use serde_json::{Value as Json, json};
 
+use crate::cli::words::run;
 use crate::files::offline::save_snapshot;
 use etcdsh_tests::failures::error_text;
 
@@ -127,4 +128,21 @@ fn gzip_snapshots_are_supported() {
     run_command(Command::new("tar").arg("-cf").arg(plain.with_extension("tar")).arg(&plain), "").unwrap();
     let error = cluster.call("snapshot status", json!({ "file": plain.with_extension("tar") })).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("archive", Some("file")), "{}", error_text(&error));
+}
+
+#[test]
+fn restore_names_only_newer_delta_snapshots() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    let full = "Full-00000000-00000005-1764212400";
+    save_snapshot(&cluster, full);
+
+    for (delta, is_named) in
+        [("Incr-00000002-00000005-1764212300", false), ("Incr-00000006-00000077-1764212700.gz", true)]
+    {
+        cluster.write_file(delta, "[]");
+        for line in [format!("plan {full}"), format!("{full} --data-dir {is_named} --allow member_answers")] {
+            let shown = run(&cluster, 0, &format!("etcdsh snapshot restore {line} 2>&1")).stdout;
+            assert_eq!(shown.contains("Incr-*"), is_named, "{shown}");
+        }
+    }
 }

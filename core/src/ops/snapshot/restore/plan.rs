@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 
-use etcdsh_backup::hints::{find_backup, read_stored_members, warn_of_losses};
+use etcdsh_backup::hints::{describe_later_deltas, find_backup, read_stored_members, warn_of_losses};
 use etcdsh_base::args::{self, Args as _, Param};
 use etcdsh_base::codes;
 use etcdsh_base::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
@@ -415,7 +415,8 @@ impl PlannedRestore {
         let sha256 = checked.stats.sha256.clone();
         // Clients have seen the newest revision even if its row is already compacted.
         let snapshot_revision = checked.span.newest_revision();
-        let losses = backup.iter().flat_map(|backup| backup.losses.clone()).collect();
+        let mut losses: Vec<_> = backup.iter().flat_map(|backup| backup.losses.clone()).collect();
+        losses.extend(describe_later_deltas(ctx, &args.file).await);
         let origins = list_origin_names(&args.file, backup.as_ref(), &sha256);
         let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot_revision), &origins, old.as_ref());
         let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &sha256);
