@@ -146,3 +146,21 @@ fn restore_names_only_newer_delta_snapshots() {
         }
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn unpacking_stays_within_the_memory_limit() {
+    let zstd = etcdsh_tests::find_tool("zstd").display().to_string();
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    save_snapshot(&cluster, "s.db");
+    run(&cluster, 0, &format!("cat s.db | {zstd} --long=31 > long.zst && etcdsh snapshot verify long.zst"));
+    run(&cluster, 0, &format!("{zstd} s.db && head -c 300M /dev/zero | cat s.db - | {zstd} > large.zst"));
+
+    let tmpfs = tempfile::tempdir_in("/dev/shm").unwrap();
+    let verify = format!("ulimit -d 65536; XDG_STATE_HOME={} etcdsh snapshot verify", tmpfs.path().display());
+    run(&cluster, 0, &format!("{verify} s.db.zst"));
+    for file in ["long.zst", "large.zst"] {
+        let refused = run(&cluster, 1, &format!("{verify} {file}"));
+        assert!(refused.stderr.contains("too_large"), "{refused:?}");
+    }
+}
