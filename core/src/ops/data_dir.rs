@@ -156,6 +156,9 @@ impl Operation for DataDirRepair {
             let shown = if args.dry_run { to_value(&report).ok() } else { None };
             return Err(Error::from(refusal).with_refused_plan(shown));
         }
+        if args.in_place {
+            warn_of_links(ctx, &stopped);
+        }
         let Some(mut file) = file else { return Ok(plan.build_report()) };
 
         let saved = plan.save(ctx, scratch.path(), file.part_path()).await?;
@@ -221,6 +224,17 @@ fn lock_data_dir(ctx: &CallContext<'_>, args: &Args) -> Result<StoppedDataDir> {
         archive.display()
     ));
     lock()
+}
+
+fn warn_of_links(ctx: &CallContext<'_>, stopped: &StoppedDataDir) {
+    for (link, target) in stopped.list_replaced_links() {
+        ctx.warn(format!(
+            "the repair replaces the symbolic link {} with the new files, and the old ones stay in {}; to use that disk \
+             again, move the new files to it and link them before you start etcd",
+            link.display(),
+            target.display()
+        ));
+    }
 }
 
 fn choose_path(ctx: &CallContext<'_>, args: &Args, stopped: &StoppedDataDir) -> Result<PathBuf> {

@@ -398,3 +398,18 @@ fn killed_installation_is_finished_by_the_next_one() {
         }
     }
 }
+
+#[test]
+fn link_to_the_wal_is_kept_or_named() {
+    let member = KilledMember::new("3.6");
+    for (target, option, is_kept) in [("first", "", false), ("second", "--wal-dir second", true)] {
+        let link = member.copy_files().join("member/wal");
+        std::fs::rename(&link, member.locate(target)).unwrap();
+        std::os::unix::fs::symlink(member.locate(target), &link).unwrap();
+
+        let line = format!("etcdsh data-dir repair m1.etcd --in-place {option}");
+        let output = crate::cli::words::run(&member.cluster, 0, &line);
+        assert_eq!((link.is_symlink(), output.stderr.contains(target)), (is_kept, !is_kept), "{output:?}");
+        assert_eq!(member.start_repaired(false)["kvs"], member.served["kvs"]);
+    }
+}

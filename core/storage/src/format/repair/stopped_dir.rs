@@ -89,6 +89,15 @@ impl StoppedDataDir {
         if self.wal_modified.is_some() { Some(self.wal_dir()) } else { None }
     }
 
+    /// Lists the symbolic links that an installation does not keep, each with its target.
+    pub fn list_replaced_links(&self) -> Vec<(PathBuf, PathBuf)> {
+        let mut paths = vec![self.member.join("snap"), self.member.join("snap/db")];
+        if self.separate_wal.is_none() {
+            paths.push(self.member.join("wal"));
+        }
+        paths.into_iter().filter_map(|path| path.read_link().ok().map(|target| (path, target))).collect()
+    }
+
     /// Checks that no etcd holds the WAL, as one whose database was deleted does. Returns the time of its last write.
     fn check_wal_unused(&self) -> Result<Option<SystemTime>> {
         let directory = self.wal_dir();
@@ -128,6 +137,14 @@ impl StoppedDataDir {
         create_file(&wal_file)?.write_all(&wal).map_err(&failed)?;
         let owner = old.metadata().map_err(&failed)?;
         hand_over(&new, &owner).map_err(&failed)?;
+
+        // etcd may know the separate directory only through this link.
+        if self.separate_wal.is_some()
+            && let Ok(target) = self.member.join("wal").read_link()
+        {
+            std::os::unix::fs::symlink(target, new.join("wal")).map_err(&failed)?;
+            sync_dir(&new).map_err(&failed)?;
+        }
 
         if self.check_wal_unused()? != self.wal_modified {
             return Err(StorageError::new(FileLocation::for_file(&self.wal_dir()), StorageFileError::Changed).into());
