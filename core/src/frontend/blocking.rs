@@ -399,8 +399,8 @@ impl OperationRunner {
         }
 
         let ask = call.terminal.map(|terminal| move |plan: &_, question: &_| terminal.ask_about(plan, question));
-        let confirmation =
-            require_confirmation(entry, &args, source.as_ref(), ask.as_ref().map(|ask| ask as AskFn<'_>));
+        let ask = ask.as_ref().map(|ask| ask as AskFn<'_>);
+        let confirmation = require_confirmation(entry, &args, source.as_ref(), ask);
 
         let mut cluster = None;
         let mut settings = None;
@@ -430,6 +430,7 @@ impl OperationRunner {
                 output: call.output,
                 secrets: call.secrets,
                 confirmation: confirmation.as_ref(),
+                ask,
                 editor: call.editor,
                 predicts_result: call.predicts_result,
                 follows_dry_run: call.follows_dry_run,

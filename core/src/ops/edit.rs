@@ -4,17 +4,20 @@ pub(super) mod diff;
 mod merge_patch;
 
 use etcdsh_base::file::{FileWriteError, StagingDir, random_suffix};
-use etcdsh_base::units::{decode_value, quote_argument};
+use etcdsh_base::units::quote_argument;
 use etcdsh_change::actions::write_keys::check_mod_revision;
 use etcdsh_change::guard::PlanRefused;
 use etcdsh_change::observe_keys::refuse_kubernetes_key;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport};
 use etcdsh_client::profile::create_private_file;
+use serde::de::IgnoredAny;
 
 use super::keys::check_key;
 use super::prelude::*;
 use super::put::{self, PutOperation};
 use merge_patch::{MergePatch, is_json_object};
+
+const BOM: char = '\u{feff}';
 
 args! {
     pub struct Args(
@@ -73,7 +76,7 @@ impl Operation for EditOperation {
             };
             return write_value(ctx, &old, new.as_bytes(), options).await;
         }
-        let text = decode_value(&old.value).ok_or(EditRefused::Binary { keys })?;
+        let text = decode_text(&old.value).ok_or(EditRefused::Binary { keys })?;
         edit_text(ctx, &old, text, options).await
     }
 
@@ -90,7 +93,7 @@ impl Operation for EditOperation {
 async fn edit_text(ctx: &CallContext<'_>, old: &KeyValue, text: &str, options: ChangeOptions) -> Result<ChangeReport> {
     let editor = ctx.editor.ok_or(EditRefused::NoEditor)?;
     let directory = StagingDir::create_beside(&ctx.caller_dirs().state.join("input"))?;
-    let is_json = is_json_object(text);
+    let is_json = is_json_document(text);
     let path = directory.path().join(if is_json { "value.json" } else { "value.txt" });
     create_private_file(&path, text)?.finish()?;
 
@@ -107,14 +110,60 @@ async fn edit_text(ctx: &CallContext<'_>, old: &KeyValue, text: &str, options: C
         if new.is_empty() && !text.is_empty() {
             return Err(EditRefused::Empty.into());
         }
-        if is_json && !str::from_utf8(&new).is_ok_and(is_json_object) {
-            ctx.warn("the old value is a JSON object, but the edited one is not".to_owned());
+        if is_json && let Some(problem) = find_json_problem(text, &new) {
+            confirm_write(ctx, &problem, &options)?;
         }
         write_value(ctx, old, &new, options).await
     };
     match write.await {
         Err(error) if !new.is_empty() && new != old.value => Err(keep_text(ctx, &new, error)),
         done => done,
+    }
+}
+
+/// Returns a value as text unless it has control characters. It may have invisible ones, which are not safe to print.
+fn decode_text(value: &[u8]) -> Option<&str> {
+    let text = str::from_utf8(value).ok()?;
+    let is_binary = text.lines().flat_map(str::chars).any(|character| character.is_control() && character != '\t');
+    if is_binary { None } else { Some(text) }
+}
+
+/// Returns true for an object or an array. A value such as `10` is JSON only by accident.
+fn is_json_document(text: &str) -> bool {
+    let text = text.trim_start_matches(BOM);
+    text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()
+}
+
+/// Says why the readers of a JSON document may reject its edited version.
+fn find_json_problem(old: &str, new: &[u8]) -> Option<String> {
+    let Ok(mut new) = str::from_utf8(new) else { return Some("is not UTF-8".to_owned()) };
+    if old.starts_with(BOM) {
+        new = new.trim_start_matches(BOM);
+    }
+
+    match serde_json::from_str::<IgnoredAny>(new) {
+        Err(error) => Some(format!("is not valid JSON: {error}")),
+        Ok(_) if is_json_object(old) && !is_json_object(new) => Some("is not a JSON object".to_owned()),
+        Ok(_) => None,
+    }
+}
+
+/// Asks whether to write a text that has a problem. Without a terminal it only warns.
+fn confirm_write(ctx: &CallContext<'_>, problem: &str, options: &ChangeOptions) -> Result<()> {
+    let message = format!("unlike the old value, the edited text {problem}");
+    let ask = match ctx.ask {
+        Some(ask) if !options.dry_run && !options.yes => ask,
+        _ => {
+            ctx.warn(message);
+            return Ok(());
+        }
+    };
+
+    let answer = ask(&ResultScreen::new(message), "Write it anyway? [y/N]")?;
+    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        Ok(())
+    } else {
+        Err(EditRefused::Declined.into())
     }
 }
 
@@ -198,8 +247,33 @@ enum EditRefused {
     #[info(code = "editor_failed")]
     #[help("to write an empty value, use `put`")]
     Empty,
+    #[error("the edit was not confirmed")]
+    #[info(code = "not_confirmed")]
+    #[help("correct the text, and write it with `put KEY --file FILE`")]
+    Declined,
     #[error("the edit of {} cannot be resumed: the value is not stored in the journal", keys.label())]
     #[info(code = "not_resumable")]
     #[help("run `edit {}` again", keys.to_arguments())]
     NotResumable { keys: KeySelection },
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case("{}", "{,}", true)]
+    #[case("[1]", "[1", true)]
+    #[case("{}", "[]", true)]
+    #[case("{}", "\u{feff}{}", true)]
+    #[case("\u{feff}{}", "\u{feff}{", true)]
+    #[case("\u{feff}{}", "\u{feff}{ }", false)]
+    #[case("\u{feff}{}", "{}", false)]
+    #[case("10", "ten", false)]
+    #[case("[section]", "[other]", false)]
+    fn only_json_that_the_edit_breaks_is_a_problem(#[case] old: &str, #[case] new: &str, #[case] expected: bool) {
+        assert_eq!(is_json_document(old) && find_json_problem(old, new.as_bytes()).is_some(), expected);
+    }
 }

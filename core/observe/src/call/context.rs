@@ -25,7 +25,7 @@ use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::call::confirmation::PendingConfirmation;
+use crate::call::confirmation::{AskFn, PendingConfirmation};
 use crate::call::data_source::DbFile;
 use crate::call::script::{PredictionUse, SimulatedPrograms};
 use crate::replay::Replay;
@@ -155,6 +155,8 @@ pub struct CallContext<'a> {
     pub secrets: SecretFn<'a>,
     /// Present if the user has to confirm a destructive change.
     pub confirmation: Option<&'a PendingConfirmation<'a>>,
+    /// Present on a terminal.
+    pub ask: Option<AskFn<'a>>,
     pub editor: Option<EditorFn<'a>>,
     pub has_larger_backup: LargerBackupFn,
     /// True if a dry run also fills in what a real run would have created.
@@ -198,6 +200,7 @@ impl<'a> CallContext<'a> {
             output: None,
             secrets: &refuse_secret,
             confirmation: None,
+            ask: None,
             editor: None,
             has_larger_backup: |_, _| Box::pin(std::future::ready(false)),
             predicts_result: false,
@@ -393,6 +396,7 @@ impl CallContext<'_> {
             output: self.output,
             secrets: self.secrets,
             confirmation: self.confirmation,
+            ask: self.ask,
             editor: self.editor,
             has_larger_backup: self.has_larger_backup,
             predicts_result: self.predicts_result,

@@ -1,9 +1,10 @@
 //! Unified diffs of values.
 
-use etcdsh_base::units::{decode_value, escape_text};
+use etcdsh_base::units::escape_text;
 use etcdsh_observe::keys::{format_key_count, label_key};
 use similar::TextDiff;
 
+use super::decode_text;
 use crate::ops::prelude::*;
 
 /// After this time, a diff is still correct, but may be longer than necessary.
@@ -34,8 +35,8 @@ pub(super) fn format_diff(key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>, li
 }
 
 fn compare_lines(old: &[u8], new: &[u8]) -> Option<String> {
-    let old = decode_value(old)?;
-    let new = decode_value(new)?;
+    let old = decode_text(old)?;
+    let new = decode_text(new)?;
     let has_other_end = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
 
     let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);

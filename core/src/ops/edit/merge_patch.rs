@@ -38,6 +38,7 @@ impl MergePatch {
 }
 
 pub(super) fn is_json_object(text: &str) -> bool {
+    let text = text.trim_start_matches(super::BOM);
     text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 

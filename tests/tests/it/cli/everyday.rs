@@ -84,6 +84,30 @@ fn editor_gets_the_terminal(#[values("cli", "repl", "nu -e", "nu -c")] front_end
 }
 
 #[test]
+fn broken_json_is_written_after_a_question_or_with_a_warning() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    cluster.run_etcdctl(&["put", "/k", "\u{feff}{\"a\":\"\u{200f}\",\"b\":1}"]);
+    run(&cluster, 0, r#"etcdsh edit /k --merge '{"b":2}'"#);
+    let valid = "\u{feff}{\"a\":\"\u{200f}\",\"b\":2}";
+    cluster.write_file("editor", "echo , >> $1");
+
+    let mut command = cluster.command(find_program("etcdsh"));
+    command.env("ETCDSH_PROFILE", "sandbox").env("VISUAL", "sh editor").args(["edit", "/k"]);
+    for (answer, shown, end) in [("\r", "not_confirmed", "\n"), ("y\r", "Wrote", ",\n")] {
+        let terminal = TestTerminal::start(&command, 50, 100);
+        terminal.wait_for_text("[y/N]");
+        terminal.type_in(answer);
+        terminal.wait_for_text(shown);
+        assert_eq!(read_value(&cluster, "/k"), format!("{valid}{end}"));
+    }
+
+    cluster.run_etcdctl(&["put", "/k", valid]);
+    let output = run(&cluster, 0, "VISUAL='sh editor' etcdsh edit /k");
+    assert!(output.stderr.contains("JSON") && !output.stdout.contains('\u{200f}'), "{output:?}");
+    assert_eq!(read_value(&cluster, "/k"), format!("{valid},\n"));
+}
+
+#[test]
 fn import_shows_a_diff_and_refuses_stale_or_ambiguous_rows() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "/a", "one\r\n"]);
