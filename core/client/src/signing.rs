@@ -240,7 +240,8 @@ impl PrivateKey {
         ca: &CertificateFacts,
         terms: RenewalTerms<'_>,
     ) -> Option<CertificateFacts> {
-        if !old.is_signed_by(ca) {
+        // Nothing depends on the signature of a root CA, so its algorithm may be one that is obsolete, such as SHA-1.
+        if old != ca && !old.is_signed_by(ca) {
             return None;
         }
 

@@ -2,6 +2,7 @@
 
 mod error;
 mod files;
+mod other_files;
 pub(crate) mod renew;
 mod signer;
 pub(super) mod undo;

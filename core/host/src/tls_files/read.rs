@@ -1,5 +1,6 @@
 //! Finds and reads TLS files.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use etcdsh_base::caller::CallerContext;
@@ -220,6 +221,32 @@ impl TlsHost {
             }
         }
         self.list_existing(ctx, &paths).await
+    }
+
+    /// Finds the certificate files below `/etc` and the directories of these files, each with its first certificate.
+    pub async fn find_certificates_near(
+        &self,
+        ctx: &CallerContext<'_>,
+        files: &[&str],
+    ) -> Result<BTreeMap<String, CertificateFacts>> {
+        let directories: BTreeSet<&str> = files.iter().map(|path| split_path(path).0).chain(["/etc"]).collect();
+        let mut words = vec!["find"];
+        words.extend(directories);
+        words.extend("-maxdepth 4 -type f -size -64k ( -name *.crt -o -name *.pem ) -print".split(' '));
+        // Private keys have such names too, and must stay on the host.
+        words.extend(["-exec", "awk", "/^-----BEGIN CERTIFICATE-----/,/^-----END /", "{}", ";"]);
+
+        let mut found = BTreeMap::new();
+        let output = self.query(ctx, &words).await?;
+        let mut lines = output.lines().peekable();
+        while let Some(path) = lines.next() {
+            // Unlike the next path, no line of a certificate has a dot.
+            let pem: Vec<_> = std::iter::from_fn(|| lines.next_if(|line| !line.contains('.'))).collect();
+            if let Some(first) = CertificateFacts::parse_pem(&pem.join("\n")).into_iter().next() {
+                found.insert(path.to_owned(), first);
+            }
+        }
+        Ok(found)
     }
 
     /// Reads private keys into memory.

@@ -40,6 +40,8 @@ pub(super) struct ClusterFiles {
     pub(super) steps: Vec<PlanStep>,
     /// The file of each step, as it was before.
     pub(super) replaced: Vec<PlacedFile>,
+    /// False as long as the expiry of a CA keeps all planned steps from improving a certificate.
+    pub(super) has_gain: bool,
 }
 
 impl ClusterFiles {
@@ -77,7 +79,7 @@ impl ClusterFiles {
                 files.push(PlacedFile { member: member.cloned(), host: host.clone(), file: file.clone() });
             }
         }
-        Ok(ClusterFiles { facts, files, steps: Vec::new(), replaced: Vec::new() })
+        Ok(ClusterFiles { facts, files, steps: Vec::new(), replaced: Vec::new(), has_gain: false })
     }
 
     /// Checks that the files of these members are known, and may be changed.

@@ -15,6 +15,7 @@ use etcdsh_observe::refusal::RefusalCode;
 use serde::Deserialize;
 
 use super::files::{ClusterFiles, PlacedFile};
+use super::other_files::describe_other_files;
 use super::signer::CertificateSigner;
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
@@ -91,6 +92,11 @@ impl Operation for CertRenew {
 
         let mut lines = vec![report.summary];
         if report.changed && !cluster.replaced.is_empty() {
+            if !cluster.has_gain && ctx.resume_state().is_none() {
+                let count = format_count(cluster.replaced.len(), "certificate");
+                lines =
+                    vec![format!("Signed {count} again on {}, but the CA allows no later expiry.", ctx.name_source())];
+            }
             lines.push("The old files are kept beside the new ones, as *.before-*.".to_owned());
         }
         lines.extend(advice);
@@ -284,6 +290,7 @@ async fn list_advice(
 
     lines.extend(advise_on_clients(ctx, cluster).await?);
     lines.push(advise_on_kubernetes(cluster).unwrap_or_else(|| OTHER_CLIENTS.to_owned()));
+    lines.extend(describe_other_files(ctx, cluster).await);
     if !args.add_san.is_empty() {
         lines.push("If an installer has made the certificates, add the new names to its configuration too.".to_owned());
     }

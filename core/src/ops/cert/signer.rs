@@ -127,6 +127,7 @@ impl<'s> CertificateSigner<'s> {
                     newest.clone()
                 };
                 self.cluster.replace(file, old, &new, format!("the CA {}", describe_dates(old, &new)));
+                self.cluster.has_gain = true;
             }
         }
         Ok(())
@@ -184,6 +185,7 @@ impl<'s> CertificateSigner<'s> {
         let mut terms = self.build_terms(lifetime, &names);
 
         let first_to_expire = self.cluster.find_limiting_ca(old).unwrap_or(ca.clone());
+        let mut gains_nothing = false;
         if first_to_expire.not_after < terms.not_after {
             let now = self.cluster.facts.now;
             terms.not_after = first_to_expire.not_after;
@@ -192,9 +194,10 @@ impl<'s> CertificateSigner<'s> {
                 return Err(limit.into());
             }
 
-            let gains_nothing = names.is_empty() && old.is_valid_at(now) && terms.not_after <= old.not_after;
+            gains_nothing = names.is_empty() && old.is_valid_at(now) && terms.not_after <= old.not_after;
             let is_skipped = gains_nothing && self.args.within.is_some();
-            if is_skipped || self.args.valid_for.is_some() || terms.not_after.0 - now.0 < 365 * DAY {
+            let needs_new_ca = is_skipped || gains_nothing && !self.args.ca;
+            if needs_new_ca || self.args.valid_for.is_some() || terms.not_after.0 - now.0 < 365 * DAY {
                 self.limit = Some(limit);
             }
             if is_skipped {
@@ -205,6 +208,7 @@ impl<'s> CertificateSigner<'s> {
         let new = self.sign(file, old, &ca, terms).await?;
         let added = if names.is_empty() { String::new() } else { format!("; it gets the names {}", names.join(", ")) };
         self.cluster.replace(file, old, &new, format!("the certificate {}{added}", describe_dates(old, &new)));
+        self.cluster.has_gain |= !gains_nothing;
         Ok(())
     }
 

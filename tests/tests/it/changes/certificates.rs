@@ -259,6 +259,24 @@ fn renewal_keeps_links_and_modes_and_can_be_undone() {
 }
 
 #[test]
+fn renewal_says_what_it_does_not_extend_and_accepts_a_ca_with_sha_1() {
+    let cluster = CertCluster::start("3.6", 1, RSA);
+    cluster.run_shell(
+        "openssl req -x509 -sha1 -key ca/ca.key -subj /DC=a/DC=b/CN=test-ca -days 100 -out ca/ca.crt; issue infra1; issue client; \
+         make_other; cd certs; mkdir patroni; cp infra1.crt ../ca/ca.crt ../other.crt patroni; ln -s infra1.crt link.pem; \
+         for n in 1 2 3 4; do cp client.crt node-$n.pem; done",
+    );
+    let parts = ["Renewed", "patroni/ca.crt", "patroni/infra1.crt", "node-*", "other.crt", "link.pem"];
+    let find_parts = |report: Json| parts.map(|part| report["summary"].to_string().contains(part));
+
+    assert_eq!(find_parts(cluster.renew(json!({}))), [false, false, true, true, false, false]);
+    let extended = cluster.renew(json!({ "ca": true, "allow": ["quorum_at_risk"] }));
+    assert_eq!(find_parts(extended), [true, true, true, true, false, false]);
+    cluster.describe_certificates();
+    cluster.check_writes();
+}
+
+#[test]
 fn certificate_of_version_1_is_renewed_and_gets_names() {
     let cluster = CertCluster::start("3.6", 1, "ecparam -genkey -name secp384r1");
     cluster.run_shell(
