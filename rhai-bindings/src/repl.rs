@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::error::Error;
 use etcdsh_core::output::display::ColourRole;
-use etcdsh_core::units::{ElapsedTime, escape_text, escape_word};
+use etcdsh_core::units::{ElapsedTime, escape_line, escape_text};
 use etcdsh_core::value::Record;
 use reedline::{Reedline, Signal};
 use rhai::{AST, Scope};
@@ -262,7 +262,7 @@ impl InteractiveShell<'_> {
             0 => String::new(),
             more => format!(", and {more} more"),
         };
-        let _ = self.output.write_message(&format!("not run: `{}`{more}", escape_word(first)));
+        let _ = self.output.write_message(&format!("not run: `{}`{more}", escape_line(first)));
     }
 
     /// Runs an input, and prints its duration if that is wanted or long.

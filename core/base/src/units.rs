@@ -216,9 +216,14 @@ pub fn escape_text(text: &str) -> String {
     escape_if(text, is_unsafe_to_print)
 }
 
-/// Escapes unsafe characters, line feeds and tabs. It is used for words from a server, such as names, URLs and
-/// versions, so that one word cannot look like several.
+/// Escapes a word from a user or a server, such as a name, a URL or a version, so that in a message it can look neither
+/// like several words nor like a command.
 pub fn escape_word(text: &str) -> String {
+    escape_line(text).replace('`', "\\u{60}")
+}
+
+/// Escapes unsafe characters, line feeds and tabs.
+pub fn escape_line(text: &str) -> String {
     escape_if(text, |character| character.is_control() || is_unsafe_to_print(character))
 }
 

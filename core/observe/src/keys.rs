@@ -117,7 +117,7 @@ const MAX_LABEL: usize = 80;
 pub fn label_key(key: &[u8]) -> String {
     // A backtick would begin a command.
     let text = match printable_text(key) {
-        Some(text) => escape_word(text).replace('`', "\\u{60}"),
+        Some(text) => escape_word(text),
         None => format!("0x{}", etcdsh_base::file::to_hex(key.get(..MAX_LABEL).unwrap_or(key))),
     };
     match text.char_indices().nth(MAX_LABEL) {

@@ -6,7 +6,7 @@ use etcdsh_base::units::quote_argument;
 use etcdsh_base::value::{Record, Value};
 use itertools::Itertools;
 
-use super::text_commands::TextCommand;
+use super::text_commands::{TextCommand, rewrite_code};
 
 /// The settings that reach a cluster. `cluster_id` is not among them, because a recovery can change the ID.
 const REPEATED_SETTINGS: [&str; 12] = [
@@ -67,20 +67,15 @@ impl ClusterOptions {
 
     /// Adds the options to each command of a text that needs a cluster and names none.
     pub fn add_to_text(&self, text: &str) -> String {
-        let mut parts = Vec::new();
-
-        for (number, part) in text.split('`').enumerate() {
-            let is_quoted = number % 2 == 1;
-            if is_quoted && lacks_cluster(part) {
-                // What follows `--` belongs to another program.
-                let (own, foreign) = part.split_at(part.find(" -- ").unwrap_or(part.len()));
-                parts.push(format!("{own}{}{foreign}", self.0));
-            } else {
-                parts.push(part.to_owned());
+        rewrite_code(text, &|line| {
+            if !lacks_cluster(line) {
+                return None;
             }
-        }
 
-        parts.join("`")
+            // What follows `--` belongs to another program.
+            let (own, foreign) = line.split_at(line.find(" -- ").unwrap_or(line.len()));
+            Some(format!("{own}{}{foreign}", self.0))
+        })
     }
 
     /// Adds the options to the next step of a screen. Repeated in each remedy, they would bury the findings.

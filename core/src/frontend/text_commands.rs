@@ -79,10 +79,15 @@ impl TextCommand<'static> {
 
 /// Rewrites the commands in a text. `write` returns none for a command that stays as it is.
 pub fn rewrite_commands(text: &str, write: impl Fn(&TextCommand<'_>) -> Option<String>) -> String {
+    rewrite_code(text, &|code| write(&TextCommand::parse(code)?))
+}
+
+/// Rewrites what a text has in backticks.
+pub(super) fn rewrite_code(text: &str, write: &dyn Fn(&str) -> Option<String>) -> String {
     let mut rewritten = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, code, after)) = split_at_code(rest) {
-        let command = TextCommand::parse(code).and_then(|command| write(&command));
+        let command = write(code);
         rewritten.extend([before, "`", command.as_deref().unwrap_or(code), "`"]);
         rest = after;
     }
@@ -90,10 +95,13 @@ pub fn rewrite_commands(text: &str, write: impl Fn(&TextCommand<'_>) -> Option<S
     rewritten
 }
 
-/// Splits a text into the parts before, in and after its first pair of backticks.
+/// Splits a text into the parts before, in and after its first pair of backticks. A backtick within a word or after
+/// a quote opens no pair, because it belongs to a path or a name.
 fn split_at_code(text: &str) -> Option<(&str, &str, &str)> {
-    let (before, rest) = text.split_once('`')?;
-    let (code, after) = rest.split_once('`')?;
+    let mut splits = text.match_indices('`').map(|(at, _)| text.split_at(at));
+    let (before, rest) =
+        splits.find(|(before, _)| before.is_empty() || before.ends_with([' ', '\n', '\t', '(', '[']))?;
+    let (code, after) = rest.strip_prefix('`')?.split_once('`')?;
     Some((before, code, after))
 }
 
@@ -231,6 +239,7 @@ mod tests {
     #[case("run `member replace infra2 infra3`, `member replace --no-such-option` or `member`")]
     #[case("pass `--max-learners 2`, `--hosts yes` or `infra2 --wait 5m`")]
     #[case("set `hosts`, `` or `it's`")]
+    #[case("neither /tmp/`health`.db nor the role \"`health`\" exists")]
     #[case("one ` only, health")]
     fn other_text_is_unchanged(#[case] text: &str) {
         assert_eq!(rewrite_commands(text, mark_parts), text);

@@ -10,7 +10,7 @@ use etcdsh_base::codes;
 use etcdsh_base::reading::{ClusterReading, ReadingFinding, ReadingGauge};
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::severity::Severity;
-use etcdsh_base::units::{UtcTimestamp, escape_word};
+use etcdsh_base::units::{UtcTimestamp, escape_line};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::unreachable_cluster::NO_RESPONSE_CODES;
@@ -46,7 +46,7 @@ impl NagiosState {
 
     /// Returns the line of a check. A pipe character would start the performance data.
     pub fn format_line(self, text: &str) -> String {
-        format!("ETCD {} - {}", format!("{self:?}").to_uppercase(), escape_word(text).replace('|', "/"))
+        format!("ETCD {} - {}", format!("{self:?}").to_uppercase(), escape_line(text).replace('|', "/"))
     }
 }
 
@@ -277,7 +277,7 @@ fn list_perf_data(gauges: &[ReadingGauge], now: UtcTimestamp) -> Vec<String> {
 }
 
 fn escape_label(value: &str) -> String {
-    escape_word(value).replace('\\', "\\\\").replace('"', "\\\"")
+    escape_line(value).replace('\\', "\\\\").replace('"', "\\\"")
 }
 
 /// Returns whether a result has something in its column `news`; none if it has no such column. Its entries are reported

@@ -8,7 +8,7 @@ use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::spec::OperationTarget;
-use etcdsh_core::units::{escape_json, escape_word};
+use etcdsh_core::units::{escape_json, escape_line};
 use etcdsh_core::value::Record;
 use parking_lot::Mutex;
 use reedline::{Completer, CompletionResult, CompletionStatus, Span, Suggestion};
@@ -105,7 +105,7 @@ impl Completer for ShellCompleter {
         let to_suggestion = |item: CompletionItem| Suggestion {
             value: item.text,
             display_override: item.label,
-            description: Some(escape_word(&item.about)).filter(|about| !about.is_empty()),
+            description: Some(escape_line(&item.about)).filter(|about| !about.is_empty()),
             span,
             ..Suggestion::default()
         };

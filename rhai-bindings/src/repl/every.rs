@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crossterm::event::{Event, KeyCode, KeyModifiers};
 use etcdsh_core::output::display::{ColourRole, RedrawnText, cut_text};
-use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_word, format_rfc3339};
+use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_line, format_rfc3339};
 use etcdsh_core::value::{Value, parse_elapsed};
 use itertools::Itertools;
 
@@ -116,7 +116,7 @@ fn describe_round(interval: Duration, line: &str) -> String {
     let now = UtcTimestamp::now().0;
     let time = format_rfc3339(now - now % 1_000_000_000);
     let time = time.split_once('T').map_or(time.as_str(), |(_, time)| time.trim_end_matches('Z'));
-    format!("{time} UTC, every {} (q to stop): {}", ElapsedTime::from(interval).to_words(), escape_word(line))
+    format!("{time} UTC, every {} (q to stop): {}", ElapsedTime::from(interval).to_words(), escape_line(line))
 }
 
 /// Marks the cells that are new. Rows may change their order, so a line is compared with the one that begins with the

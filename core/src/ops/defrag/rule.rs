@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use etcdsh_base::args::{BadArgument, Kind, Typed};
 use etcdsh_base::error::{ErrorInfo, find_similar_name};
-use etcdsh_base::units::{ByteSize, escape_word};
+use etcdsh_base::units::{ByteSize, escape_line};
 use etcdsh_base::version::Version;
 use etcdsh_observe::view::{ClusterView, MemberRole, MemberView};
 use serde::{Deserialize, Serialize};
@@ -442,7 +442,7 @@ impl From<RuleError> for BadArgument {
             RuleErrorKind::Empty | RuleErrorKind::TooLong(_) | RuleErrorKind::NotACondition(_) => String::new(),
             _ => format!(", at character {}", position.0),
         };
-        let problem = escape_word(&error.to_string());
+        let problem = escape_line(&error.to_string());
         let help = error.help();
         BadArgument::Invalid { name: None, problem: format!("{problem}{position}"), help: Some(help) }
     }

@@ -140,7 +140,7 @@ impl Operation for MemberExec {
             return Err(BadArgument::invalid("words", "names no program", help).into());
         }
 
-        let command = escape_word(&shell_words::join(&words)).replace('`', "\\u{60}");
+        let command = escape_word(&shell_words::join(&words));
         let (name, view) = find_target(ctx, &args.member).await?;
         let place = format!("{} of {}", escape_word(&name), ctx.name_source());
 

@@ -1,5 +1,6 @@
 //! The operation `member logs`.
 
+use etcdsh_base::units::escape_line;
 use etcdsh_base::value::to_value;
 use etcdsh_host::MemberDriver;
 use etcdsh_host::log_line::{LogLevel, LogLine};
@@ -155,6 +156,6 @@ impl LogRow {
                 line += &format!(" {name}={}", serde_json::to_string(field).unwrap_or_default());
             }
         }
-        escape_word(line.trim_end())
+        escape_line(line.trim_end())
     }
 }

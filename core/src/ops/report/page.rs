@@ -2,7 +2,7 @@
 
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::severity::Severity;
-use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, escape_text, escape_word, format_minutes};
+use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, escape_line, escape_text, format_minutes};
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_observe::call::operation::Operation;
 use etcdsh_observe::diagnosis::DoctorRow;
@@ -118,7 +118,7 @@ pub(super) fn describe_state(findings: &Fact<Vec<DoctorRow>>) -> (&'static str, 
 
 /// Renders a name so that its direction of writing does not move the text around it.
 fn render_name(name: &str) -> Markup {
-    html! { bdi { (escape_word(name)) } }
+    html! { bdi { (escape_line(name)) } }
 }
 
 /// Renders a message of etcdsh, whose commands are in backticks.

@@ -4,7 +4,7 @@ use etcdsh_base::args::{Column, ColumnRole, Kind};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::result_level::ResultLevel;
 use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart, ScreenTable};
-use etcdsh_base::units::{escape_text, escape_word};
+use etcdsh_base::units::{escape_line, escape_text};
 use etcdsh_base::value::{Record, Value};
 use parking_lot::Mutex;
 
@@ -163,7 +163,7 @@ impl ScreenStyle<'_> {
     fn format_items(self, items: &[ScreenItem]) -> String {
         let measure = |at: usize| {
             let labels = items.iter().filter_map(|item| item.labels.get(at));
-            labels.map(|label| count_columns(&escape_word(label))).max()
+            labels.map(|label| count_columns(&escape_line(label))).max()
         };
         let widths: Vec<usize> = (0..).map_while(measure).collect();
 
@@ -172,7 +172,7 @@ impl ScreenStyle<'_> {
             let mut labels = String::new();
             for (label, width) in item.labels.iter().zip(&widths) {
                 let gap = if label.ends_with('.') { 1 } else { 2 };
-                labels += &pad_text(&self.paint(&escape_word(label), ResultLevel::of_word(label)), width + gap, false);
+                labels += &pad_text(&self.paint(&escape_line(label), ResultLevel::of_word(label)), width + gap, false);
             }
 
             let start = count_columns(&labels);

@@ -225,3 +225,14 @@ fn script_authors_get_plain_answers() {
         r#"etcdsh eval -o json '[base64_encode("a"), base64_decode("YQ==\n"), base64_decode("/w==").base64_encode()]'"#;
     assert_eq!(run(&home, 0, line).parse_json(), json!(["YQ==", "a", "/w=="]));
 }
+
+#[test]
+fn name_in_backticks_is_not_taken_for_a_command() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    for (code, command) in
+        [(1, "role get"), (0, "role add"), (1, "snapshot verify"), (0, "snapshot save"), (0, "snapshot verify")]
+    {
+        let shown = run(&cluster, code, &format!("etcdsh {command} '`health`' 2>&1")).stdout;
+        assert!(shown.contains("health") && !shown.contains("etcdsh health"), "{shown}");
+    }
+}

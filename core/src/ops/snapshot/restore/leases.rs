@@ -108,7 +108,7 @@ impl LeaseReview {
     /// # Errors
     /// That is known, and was not allowed.
     pub(crate) fn check_leaders(&self, is_allowed: bool) -> Result<Option<String>> {
-        let show = |bytes: &[u8]| escape_word(&String::from_utf8_lossy(bytes)).replace('`', "'");
+        let show = |bytes: &[u8]| escape_word(&String::from_utf8_lossy(bytes));
         let mut moves = Vec::new();
         let mut differs = false;
         for (key, names) in &self.leaders {
