@@ -7,7 +7,7 @@ use etcdsh_tests::{ProgramOutput, TestCaller, TestCluster, TestHome, find_etcd, 
 
 /// Runs a line in bash, and checks its exit code.
 #[track_caller]
-pub(super) fn run(home: &TestHome, code: i32, line: &str) -> ProgramOutput {
+pub(crate) fn run(home: &TestHome, code: i32, line: &str) -> ProgramOutput {
     let script = format!("PATH={}:$PATH; {line}", find_program("etcdsh").parent().unwrap().display());
     let mut bash = home.command("bash".into());
     let output = ProgramOutput::run(bash.env("ETCDSH_PROFILE", "sandbox").args(["-o", "pipefail", "-c", &script]));
