@@ -52,8 +52,9 @@ declare_codes! {
         allow: Offered(&[REPLACEMENTS, &["put", "delete", "import", "kube repair", "space recover", "txn"]]),
     }
     NOT_CONFIRMED = "not_confirmed" {
-        meaning: "The profile requires a confirmation of destructive changes, and none was given.",
-        remedy: "Type the name of the profile when asked, or check the plan with `--dry-run` and pass `--yes`.",
+        meaning: "A destructive change on a profile with confirm = true, or an edit that breaks JSON, was not \
+            confirmed.",
+        remedy: "Answer the question as it says, or check the plan with `--dry-run` and pass `--yes`.",
     }
     NOT_RESTARTED = "not_restarted" {
         meaning: "The restart command has finished, but the member does not appear to have restarted.",
