@@ -7,6 +7,18 @@ use std::fmt;
 
 pub use etcdsh_derive::ErrorInfo;
 
+use crate::codes;
+
+/// The errors after which a user cannot tell how far a request got.
+const NO_RESPONSE_CODES: &[&str] = &[
+    codes::CONNECTION_LOST,
+    codes::CONNECT_TIMEOUT,
+    codes::HANDSHAKE_TIMEOUT,
+    codes::INTERRUPTED,
+    codes::TIMEOUT,
+    codes::UNREACHABLE,
+];
+
 /// Result type of core.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -242,10 +254,12 @@ impl Error {
             return outcome;
         }
 
+        // A refusal is not about any request, so it leaves no doubt about one.
+        let is_about_request = self.endpoint().is_some() || NO_RESPONSE_CODES.contains(&self.code());
         let sent = match self.send_state() {
-            Some(SendState::Never) => "the request was not sent, so it was not applied",
+            Some(SendState::Never) if is_about_request => "the request was not sent, so it was not applied",
             Some(SendState::Maybe) => "the request was sent but got no response, so it may have been applied",
-            Some(SendState::Answered) | None => return outcome,
+            Some(SendState::Never | SendState::Answered) | None => return outcome,
         };
         match outcome {
             Some(outcome) => Some(format!("{outcome}\n{sent}")),

@@ -122,6 +122,9 @@ impl ChangeReport {
         if action == ArchiveData::WORD && self.steps.len() == 1 {
             return Some("archived the data of {}");
         }
+        if action == EditKeys::WORD {
+            return Some(if self.operation == "change undo" { "reverted {}" } else { "imported {}" });
+        }
         if has_step(DisableAtBoot::WORD) {
             return Some("retired {}");
         }

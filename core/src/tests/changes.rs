@@ -254,7 +254,7 @@ fn stopped_changes_name_cause_and_next_command() {
         .map(|sent| {
             Error::from(etcdsh_observe::view::MemberFailure { code: "x", message: "x".to_owned(), help: None, sent })
         })
-        .map(|error| error.mark_as_change().outcome_text())
+        .map(|error| error.at_endpoint("http://10.0.0.1:2379").mark_as_change().outcome_text())
         .into_iter()
         .flatten()
         .collect();

@@ -342,6 +342,7 @@ pub fn check_mod_revision(key: &KeyBytes, expected: Option<i64>, found: Option<R
         Some(..0) => {
             Err(BadArgument::invalid("mod_revision", "is negative", "pass the mod_revision that `get` shows").into())
         }
+        Some(0) if found.is_some() => Err(KeyAlreadyExists { keys: KeySelection::Key(key.clone()) }.into()),
         Some(expected) if expected != found.map_or(0, |found| found.0) => {
             Err(ChangedSinceRead { keys: KeySelection::Key(key.clone()), expected, found }.into())
         }
@@ -361,6 +362,14 @@ struct ChangedSinceRead {
     keys: KeySelection,
     expected: i64,
     found: Option<Revision>,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{} already exists, so nothing was written", keys.label())]
+#[info(code = "keys_changed", sent = SendState::Never)]
+#[help("a mod_revision of 0 requires that the key does not exist; `get {}` shows it", keys.to_arguments())]
+struct KeyAlreadyExists {
+    keys: KeySelection,
 }
 
 #[cfg(test)]

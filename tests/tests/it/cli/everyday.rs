@@ -227,6 +227,18 @@ fn script_authors_get_plain_answers() {
 }
 
 #[test]
+fn only_a_failed_request_has_an_outcome() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    let create = || cluster.call("put", json!({ "key": "/k", "value": "v", "mod_revision": 0 }));
+    create().unwrap();
+    let refused = create().unwrap_err();
+    assert_eq!((refused.code(), refused.outcome_text()), ("keys_changed", None));
+
+    cluster.kill(&["infra1"]);
+    assert!(run(&cluster, 3, "etcdsh put /k v").stderr.contains("outcome"));
+}
+
+#[test]
 fn name_in_backticks_is_not_taken_for_a_command() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     for (code, command) in

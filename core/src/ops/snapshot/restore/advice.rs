@@ -94,6 +94,11 @@ impl PlannedRestore {
                 archive.data
             );
         }
+
+        // A cluster that serves has nothing to recover from.
+        if self.old.as_ref().is_some_and(|old| old.has_quorum()) {
+            return "to keep it, run `snapshot save FILE` first".to_owned();
+        }
         "to keep it, run `cluster recover` instead".to_owned()
     }
 
