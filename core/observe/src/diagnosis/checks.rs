@@ -4,6 +4,7 @@
 mod backups;
 mod certificates;
 mod disk_speed;
+mod growth;
 mod load;
 mod lost_data;
 mod members;

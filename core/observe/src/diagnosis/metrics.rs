@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 const FAMILIES: &[&str] = &[
     "etcd_debugging_mvcc_compact_revision",
     "etcd_debugging_mvcc_current_revision",
+    "etcd_debugging_mvcc_db_compaction_last",
     "etcd_debugging_mvcc_keys_total",
     "etcd_debugging_mvcc_slow_watcher_total",
     "etcd_debugging_mvcc_total_put_size_in_bytes",

@@ -2,16 +2,16 @@
 
 use etcdsh_base::id::MemberId;
 use etcdsh_base::severity::Severity::{Error, Info, Warning};
-use etcdsh_base::units::{ByteSize, ElapsedTime, ShareOfWhole, quote_argument};
+use etcdsh_base::units::{ByteSize, ShareOfWhole, quote_argument};
 use etcdsh_base::value::Value;
 use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::DiskFacts;
 use itertools::Itertools;
 
 use super::disk_speed::check_speed;
+use super::growth::check_growth;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes, is_nearly_full};
-use crate::diagnosis::samples::DoctorSample;
 use crate::members::{find_different_data, find_lasting_difference};
 use crate::refusal::CORRUPT_ADVICE;
 use crate::state::MemberState;
@@ -125,8 +125,6 @@ fn check_corruption_checks(facts: &ClusterFacts) -> Option<ClusterFinding> {
     Some(ClusterFinding::new(Info, FindingCode::CORRUPTION_CHECKS_OFF, message, remedy))
 }
 
-const HOUR: i64 = 3_600_000_000_000;
-
 fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(facts.newest_view().alarms.iter().map(|alarm| describe_alarm(facts, *alarm)));
     for (member, known) in facts.each_member() {
@@ -142,7 +140,7 @@ fn check_space(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
 /// Returns the option that `alarm disarm` and `space recover` need for servers before 3.6, which do not report their
 /// quota.
-fn quota_option(facts: &ClusterFacts) -> String {
+pub(super) fn quota_option(facts: &ClusterFacts) -> String {
     let omits_quota = |member: &MemberView| member.known_status().is_some_and(|status| status.db_quota.is_none());
     let without_quota = facts.each_member().filter(|(member, _)| omits_quota(member));
     let quotas = without_quota.map(|(member, known)| facts.size_and_quota(member, known).map(|(_, quota)| quota));
@@ -251,51 +249,6 @@ fn check_quota(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -
     );
     let finding = ClusterFinding::new(severity, FindingCode::DB_NEAR_QUOTA, message, remedy);
     Some(finding.with_evidence("db_size", Value::Size(size)).with_evidence("quota", Value::Size(quota)))
-}
-
-/// Estimates when the database reaches its quota. Compactions free space, so the parts in use are compared, over at
-/// least an hour.
-fn check_growth(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let (_, quota) = facts.size_and_quota(member, known)?;
-    let in_use = member.known_status()?.db_in_use;
-
-    let id = member.member.id.to_string();
-    let has_member = |run: &&DoctorSample| run.members.contains_key(&id);
-    let is_older = |run: &DoctorSample, hours: i64| facts.now.0 - run.time >= hours * HOUR;
-    // Over a day, compactions and busy hours even out. Over weeks, recent growth would be averaged away too.
-    let mut earlier_runs = facts.earlier_runs.iter().filter(has_member);
-    let of_yesterday = earlier_runs.clone().rfind(|run| is_older(run, 23));
-    let earlier = of_yesterday.or_else(|| earlier_runs.find(|run| is_older(run, 1)))?;
-
-    let time = earlier.time;
-    let before = earlier.members.get(&id)?;
-    let grown = in_use - before.db_in_use;
-    let took = facts.now.0 - time;
-    // A hundredth of the quota is within the variation that compactions cause.
-    if grown < quota / 100 {
-        return None;
-    }
-
-    let left = i128::from((quota - in_use).max(0)) * i128::from(took) / i128::from(grown);
-    let left = i64::try_from(left).ok()?;
-    let severity = if left <= 4 * HOUR {
-        Error
-    } else if left <= 7 * 24 * HOUR {
-        Warning
-    } else {
-        return None;
-    };
-
-    let grown_size = ByteSize(grown);
-    let took = ElapsedTime(took).to_words();
-    let message = format!(
-        "the database grew by {grown_size} in {took}; at this rate, it will reach its quota in {}",
-        ElapsedTime(left).to_words()
-    );
-    let remedy =
-        format!("`usage` shows which keys take up the space; free space with `space recover{}`", quota_option(facts));
-    let finding = ClusterFinding::new(severity, FindingCode::DB_FULL_SOON, message, remedy);
-    Some(finding.with_evidence("grown", Value::Size(grown)).with_evidence("time_left", Value::Elapsed(left)))
 }
 
 /// Reports a file that is mostly free. That alone is harmless, because etcd reuses free pages.
