@@ -67,6 +67,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::role::RoleGrant>>(),
     make_entry::<ChangeOperation<ops::role::RoleRevoke>>(),
     make_entry::<ChangeOperation<ops::role::RoleDelete>>(),
+    make_entry::<ops::disk::DiskTest>(),
     make_entry::<ops::wal::WalList>(),
     make_entry::<ops::data_dir::DataDirRepair>(),
     make_entry::<ops::snapshot::SnapshotSave>(),
@@ -233,6 +234,7 @@ pub fn find_entry(name: &str) -> Option<&'static CatalogueEntry> {
 /// Words that users type, and the operation to suggest, if the search words would give a wrong operation or none.
 const SYNONYMS: &[(&str, Option<&str>)] = &[
     ("check", None),
+    ("check perf", Some("disk test")),
     ("compaction", Some("compact")),
     ("defragment", Some("defrag")),
     ("del", Some("delete")),
@@ -328,7 +330,7 @@ mod tests {
     /// Commands of etcdctl and etcdutl 3.7 that have another name here or do not exist.
     #[rstest]
     #[case("check datascale", None)]
-    #[case("check perf", None)]
+    #[case("check perf", Some("disk test"))]
     #[case("compaction", Some("compact"))]
     #[case("completion", None)]
     #[case("del", Some("delete"))]

@@ -10,6 +10,7 @@ pub(crate) mod compact;
 pub(crate) mod data_dir;
 pub(crate) mod defrag;
 pub(crate) mod delete;
+pub(crate) mod disk;
 pub(crate) mod doctor;
 pub(crate) mod downgrade;
 pub(crate) mod edit;

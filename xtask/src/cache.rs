@@ -11,7 +11,7 @@
 //! versitygw/1.8.0/versitygw
 //! cargo-deny/0.19.0/cargo-deny
 //! tools/{versitygw,age,age-keygen,promtool,zstd}
-//! go/, strace/, bin/{go,strace}         only if the host lacks them; `bin` has the scripts that start them
+//! go/, strace/, fio/, bin/              only if the host lacks them; `bin` has the scripts that start them
 //! packagers/, image-base-CPU/, python/  the tools that make packages, and the libraries of the image
 //! debian-11/                            the system in which packages are tested
 //! lintian/                              Debian 12 with lintian

@@ -3,10 +3,10 @@
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 
 use etcdsh_base::caller_dirs::CallerDirs;
-use etcdsh_base::file::{FileWriteError, random_suffix};
+use etcdsh_base::file::{FileWriteError, open_unnamed_file};
 use etcdsh_base::memory::read_free_memory;
 use etcdsh_storage::format::archive::DatabaseFile;
 
@@ -14,11 +14,8 @@ use super::prelude::*;
 
 /// Creates a file that has no name. It is removed with its last handle.
 pub(crate) fn create_unnamed_file_in(directory: &Path) -> io::Result<File> {
-    let path = directory.join(format!(".backup.tmp-{}", random_suffix()));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    std::fs::remove_file(&path)?;
-    Ok(file)
+    open_unnamed_file(directory)
 }
 
 /// Creates a file without a name in the state directory.

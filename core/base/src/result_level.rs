@@ -17,7 +17,7 @@ pub enum ResultLevel {
 
 /// The values that have a severity. Other words, such as the role of a member, are neither good nor bad.
 const WORDS: &[(ResultLevel, &[&str])] = &[
-    (ResultLevel::Good, &["healthy", "consistent", "sound", "done", "fine"]),
+    (ResultLevel::Good, &["healthy", "consistent", "sound", "done", "fine", "fast_enough"]),
     (
         ResultLevel::Warning,
         &[
@@ -32,6 +32,7 @@ const WORDS: &[(ResultLevel, &[&str])] = &[
             "paused",
             "interrupted",
             "stopped",
+            "in_memory",
         ],
     ),
     (
@@ -49,6 +50,7 @@ const WORDS: &[(ResultLevel, &[&str])] = &[
             "nospace",
             "corrupt",
             "unreachable",
+            "too_slow",
         ],
     ),
 ];

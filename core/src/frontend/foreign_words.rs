@@ -86,7 +86,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("cluster-health", "`health` checks each member, and `quorum` the cluster as a whole"),
     (
         "check perf,check datascale",
-        "etcdsh does not run load tests; `doctor` checks the disks and the network under the current load",
+        "etcdsh puts no test load on a cluster; `disk test DIR` tests a disk, and `top` shows the current load",
     ),
     ("export", "`etcdsh keys -o jsonl` writes the keys and values in a form that can be imported"),
     ("lease keep-alive", "`lease renew ID` renews a lease once; repeat it within the time to live"),

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::settings::TaskSettings;
 
 const NAMES: &str = "etcd-3.4 to etcd-3.7, nu, nu-VERSION, go, versitygw, age, age-keygen, zstd, promtool, strace, \
-                     systemd-host, docker-host, kubeadm and patroni";
+                     fio, systemd-host, docker-host, kubeadm and patroni";
 
 /// Prints the path of a program, or else why this host cannot have it.
 pub(crate) fn run(settings: &TaskSettings, name: &str) -> Result<()> {
@@ -42,6 +42,7 @@ fn install(settings: &TaskSettings, cache: &LockedCache, name: &str) -> Result<P
         "versitygw" => tools::install_s3_server(settings, cache),
         "age" | "age-keygen" | "zstd" | "promtool" => tools::install_packaged(settings, cache, name),
         "strace" => tools::install_strace(settings, cache),
+        "fio" => tools::install_fio(settings, cache),
         "systemd-host" => machines::install(settings, cache),
         "docker-host" => machines::install_docker(settings, cache),
         "kubeadm" => kubeadm::install(settings, cache),

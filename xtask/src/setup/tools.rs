@@ -1,4 +1,4 @@
-//! Installs the other programs that tests run: an S3 server, age, zstd, promtool and strace.
+//! Installs the other programs that tests run: an S3 server, age, zstd, promtool, strace and fio.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -69,27 +69,38 @@ fn advise_path(name: &str) -> impl FnOnce(Error) -> Error {
     move |error| Error { message: format!("cannot install {name}: {error}; or put {name} on PATH"), ..error }
 }
 
-/// Unpacks strace with the libraries that the host lacks.
 pub(super) fn install_strace(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
-    let wrapper = cache::wrapper_dir(&cache.root).join("strace");
+    // `-E` hides the variable from the traced program.
+    install_with_libraries(settings, cache, "strace", "-E LD_LIBRARY_PATH")
+}
+
+pub(super) fn install_fio(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
+    install_with_libraries(settings, cache, "fio", "")
+}
+
+/// Unpacks a program with the libraries that the host lacks. Returns a script that starts it with these options.
+fn install_with_libraries(settings: &TaskSettings, cache: &LockedCache, name: &str, options: &str) -> Result<PathBuf> {
+    let wrapper = cache::wrapper_dir(&cache.root).join(name);
     if is_program(&wrapper) {
         return Ok(wrapper);
     }
-    if let Some(program) = settings.find_on_path("strace") {
+    if let Some(program) = settings.find_on_path(name) {
         return Ok(program);
     }
 
-    print_progress("strace", "extracting strace from the Debian package");
-    let root = debian::unpack_missing(settings, &["strace"], &cache.create_staging_dir("strace")?)
-        .map_err(advise_path("strace"))?;
-    if !is_program(&root.join("usr/bin/strace")) {
-        return Err(Error::new("the package strace is installed, but strace is not on PATH"));
+    print_progress(name, "extracting it from the Debian package");
+    let root =
+        debian::unpack_missing(settings, &[name], &cache.create_staging_dir(name)?).map_err(advise_path(name))?;
+    if !is_program(&root.join("usr/bin").join(name)) {
+        return Err(Error::new(format!("the package {name} is installed, but {name} is not on PATH")));
     }
-    cache.publish_entry(&root, &cache.root.join("strace"))?;
-    let libraries = format!("$cache/strace/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    // `-E` hides the variable from the traced program.
-    let line = format!(r#"LD_LIBRARY_PATH="{libraries}" exec "$cache/strace/usr/bin/strace" -E LD_LIBRARY_PATH "$@""#);
-    cache.publish_wrapper("strace", &line)?;
+    cache.publish_entry(&root, &cache.root.join(name))?;
+
+    // fio links to Ceph, which has a directory of its own.
+    let lib = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
+    let libraries = format!("$cache/{name}/{lib}:$cache/{name}/usr/{lib}:$cache/{name}/usr/{lib}/ceph");
+    let line = format!(r#"LD_LIBRARY_PATH="{libraries}" exec "$cache/{name}/usr/bin/{name}" {options} "$@""#);
+    cache.publish_wrapper(name, &line)?;
     Ok(wrapper)
 }
 
