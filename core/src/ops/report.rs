@@ -240,7 +240,10 @@ async fn read_prefixes(ctx: &CallContext<'_>, facts: Option<&ClusterFacts>, dept
         );
     }
 
-    let usage = run_part::<UsageOperation>(ctx, [("depth", depth.into())].into_iter().collect());
+    // The summary of `usage` is not that of the report.
+    let ignore_event = |_: &OperationEvent| {};
+    let quiet = ctx.for_part().with_events(&ignore_event);
+    let usage = run_part::<UsageOperation>(&quiet, [("depth", depth.into())].into_iter().collect());
     await_response(ctx, "all keys are read", "adding up key sizes", usage).await
 }
 

@@ -1,15 +1,19 @@
 //! The operation `usage`.
 
+mod summary;
+
 use std::cmp::Reverse;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::file::to_hex;
 use etcdsh_base::units::ShareOfWhole;
+use etcdsh_observe::diagnosis::facts::Fact;
 use etcdsh_observe::local_history::line_file::LineFile;
 use etcdsh_storage::format::prefix::KeyGrouping;
-use etcdsh_storage::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, measure_usage};
+use etcdsh_storage::format::usage::{ClusterUsageCounter, LargeKey, PrefixUsage, StoreUsage, measure_usage};
 use serde::{Deserialize, Serialize};
 
+use self::summary::{CountedKeys, DatabaseSpace, describe_database};
 use super::keys::build_prefix_query;
 use super::prelude::*;
 
@@ -62,8 +66,9 @@ impl Operation for UsageOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "usage",
         summary: "Show disk usage by key prefix.",
-        details: "The largest prefix is listed first. Sizes are those of the stored records and do not include free \
-                  pages, which `defrag` releases.\n\n\
+        details: "The largest prefix is listed first. Sizes are those of the stored records. A summary divides the \
+                  whole database into live keys, free pages and the remainder, which is old revisions and overhead. \
+                  It describes the first member that responds; `status` shows the sizes of all.\n\n\
                   On a running cluster, the command reads all keys and values at one revision, and shows the growth \
                   since an earlier run, whose sizes are saved on this host. The columns for older revisions are \
                   filled only with `--db`, because a running cluster does not return those revisions.\n\n\
@@ -90,17 +95,11 @@ impl Operation for UsageOperation {
         let scope = UsageScope::new(&below, depth, &separator);
         let grouping = build_grouping(depth, separator)?.for_keys_below(below.clone());
 
-        let (prefixes, rest, is_file) = match ctx.read_source()? {
-            ReadSource::File(path) => {
-                let all = file_source::read_file(ctx, "db", path, move |image| measure_usage(image, grouping)).await?;
-                (all.prefixes, all.rest, true)
-            }
-            ReadSource::Cluster(cluster) => {
-                let mut sum = UsageSum(ClusterUsageCounter::new(grouping));
-                read_keys(cluster, build_prefix_query(&below, 0), None, &mut sum).await?;
-                let all = sum.0.finish();
-                (all.prefixes, all.rest, false)
-            }
+        let source = ctx.read_source()?;
+        let is_file = matches!(source, ReadSource::File(_));
+        let (StoreUsage { prefixes, rest, .. }, space) = match source {
+            ReadSource::File(path) => measure_file(ctx, path, grouping).await?,
+            ReadSource::Cluster(cluster) => measure_cluster(cluster, &below, grouping).await?,
         };
 
         let mut rows: Vec<UsageRow> = prefixes.into_iter().map(|usage| build_usage_row(usage, is_file)).collect();
@@ -114,7 +113,58 @@ impl Operation for UsageOperation {
         {
             compare_with_last(ctx.caller_dirs(), cluster_id, scope, &mut rows);
         }
+
+        // If a prefix has no keys, that is the answer.
+        let has_prefix = !below.is_empty();
+        if !has_prefix || !rows.is_empty() {
+            ctx.inform(summarize_rows(&rows, space, has_prefix));
+        }
         Ok(rows)
+    }
+}
+
+async fn measure_file(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    grouping: KeyGrouping,
+) -> Result<(StoreUsage, Fact<DatabaseSpace>)> {
+    let measure = move |image: &BoltFile| Ok((measure_usage(image, grouping)?, image.active_meta().data_length()));
+    let (usage, size) = file_source::read_file(ctx, "db", path, measure).await?;
+
+    let space = match usage.free_bytes {
+        Some(free) => Ok(DatabaseSpace { size: to_signed(size), free: to_signed(free) }),
+        None => Err("the file has corrupt pages".to_owned()),
+    };
+    Ok((usage, space))
+}
+
+async fn measure_cluster(
+    cluster: &Arc<Cluster>,
+    prefix: &[u8],
+    grouping: KeyGrouping,
+) -> Result<(StoreUsage, Fact<DatabaseSpace>)> {
+    let mut sum = UsageSum(ClusterUsageCounter::new(grouping));
+    read_keys(cluster, build_prefix_query(prefix, 0), None, &mut sum).await?;
+
+    // Some versions give the status only to root.
+    let deadline = cluster.call_deadline();
+    let ask = |node: Arc<Node>| async move { node.member_status(deadline).await };
+    let space = match cluster.read_any(deadline, ask).await {
+        Ok(status) => {
+            Ok(DatabaseSpace { size: status.db_size, free: status.db_size.saturating_sub(status.db_in_use).max(0) })
+        }
+        Err(error) => Err(error.to_single_line()),
+    };
+    Ok((sum.0.finish(), space))
+}
+
+fn summarize_rows(rows: &[UsageRow], space: Fact<DatabaseSpace>, has_prefix: bool) -> String {
+    let live = rows.iter().map(|row| row.size.0).fold(0, i64::saturating_add);
+    let old = rows.iter().filter_map(|row| Some(row.old_size?.0)).reduce(i64::saturating_add);
+
+    match space {
+        Ok(space) => describe_database(space, CountedKeys { live, old, has_prefix }),
+        Err(reason) => format!("These keys take {}; the rest of the database is unknown: {reason}", ByteSize(live)),
     }
 }
 

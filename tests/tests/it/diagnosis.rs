@@ -1,6 +1,8 @@
 //! Commands that report on the state of a cluster.
 
 mod can;
+mod database_space;
+mod disk_test;
 pub(crate) mod doctor;
 pub(crate) mod doctor_faults;
 mod hash;

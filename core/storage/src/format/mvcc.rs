@@ -272,6 +272,22 @@ impl<'i> KeyStore<'i> {
         Ok(KeyStore { image, bucket: image.find_bucket(KEY_BUCKET)?, visited: PageSet::new(image.active_meta().pages) })
     }
 
+    /// Returns the size of the file's free pages, after all rows were read. etcd stores no freelist, so these are the
+    /// pages that no bucket has.
+    pub(in crate::format) fn measure_free_space(mut self) -> Result<u64> {
+        const META_PAGES: u64 = 2;
+
+        let (buckets, _) = self.image.read_buckets_with(&mut self.visited, None, Err)?;
+        for bucket in buckets.iter().filter(|bucket| &*bucket.name != KEY_BUCKET) {
+            let mut walk = TreeWalk::new(self.image, bucket, &mut self.visited, None);
+            while walk.next_row()?.is_some() {}
+        }
+
+        let meta = self.image.active_meta();
+        let free_pages = meta.pages.saturating_sub(self.visited.count() + META_PAGES);
+        Ok(free_pages.saturating_mul(u64::from(meta.page_size)))
+    }
+
     /// Iterates over the rows in the order of revisions.
     pub(in crate::format) fn iter_rows<'s>(&'s mut self, gate: Option<&'s ReadGate>) -> StoreRows<'s> {
         let walk = self.bucket.as_ref().map(|bucket| TreeWalk::new(self.image, bucket, &mut self.visited, gate));

@@ -55,6 +55,8 @@ pub struct StoreUsage {
     pub prefixes: Vec<PrefixUsage>,
     /// Usage of all other prefixes, if there are more than can be counted separately. Its prefix is empty.
     pub rest: Option<PrefixUsage>,
+    /// Size of the free pages in bytes. Only a file without corrupt pages shows it.
+    pub free_bytes: Option<u64>,
 }
 
 /// Measures the disk usage of a store.
@@ -113,7 +115,11 @@ struct PrefixTotals {
 
 fn measure_usage_with(image: &BoltFile, mut groups: PrefixGroups<PrefixTotals>) -> Result<StoreUsage> {
     let mut keys = KeyMap::for_file(image);
-    run_with_read_ahead(image, |gate| read_rows(image, gate, &mut groups, &mut keys))?;
+    let store = run_with_read_ahead(image, |gate| {
+        let mut store = KeyStore::open(image)?;
+        read_rows(&mut store, gate, &mut groups, &mut keys)?;
+        Ok(store)
+    })?;
     for row in keys.iter_values() {
         count_key(row, &mut groups);
     }
@@ -129,17 +135,19 @@ fn measure_usage_with(image: &BoltFile, mut groups: PrefixGroups<PrefixTotals>) 
     let others = finish_prefix(Vec::new(), shared, &mut names)?;
     let rest = if others.usage.rows > 0 { Some(others) } else { None };
 
+    // Skipped pages would count as free. A corrupt bucket besides the keys does not affect their sizes.
+    let free_bytes = if image.read_control().has_skipped_corruption() { None } else { store.measure_free_space().ok() };
+
     image.check_unchanged()?;
-    Ok(StoreUsage { prefixes, rest })
+    Ok(StoreUsage { prefixes, rest, free_bytes })
 }
 
 fn read_rows(
-    image: &BoltFile,
+    store: &mut KeyStore<'_>,
     gate: &ReadGate,
     groups: &mut PrefixGroups<PrefixTotals>,
     keys: &mut KeyMap<PackedRowInfo>,
 ) -> Result<()> {
-    let mut store = KeyStore::open(image)?;
     let mut rows = store.iter_rows(Some(gate));
     while let Some(row) = rows.next_row()? {
         let pair = row.parse_value()?;
@@ -295,6 +303,6 @@ impl ClusterUsageCounter {
         let (prefixes, rest) = self.0.into_entries();
         let prefixes: Vec<PrefixUsage> = prefixes.into_iter().map(|(prefix, totals)| finish(prefix, totals)).collect();
         let rest = Some(finish(Vec::new(), rest)).filter(|rest| rest.usage.live_keys > 0);
-        StoreUsage { prefixes, rest }
+        StoreUsage { prefixes, rest, free_bytes: None }
     }
 }

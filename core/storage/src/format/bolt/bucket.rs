@@ -85,7 +85,7 @@ impl BoltFile {
     ///
     /// # Errors
     /// The errors that `report` returns.
-    pub(super) fn read_buckets_with(
+    pub(in crate::format) fn read_buckets_with(
         &self,
         visited: &mut PageSet,
         gate: Option<&ReadGate>,

@@ -101,7 +101,7 @@ fn empty_store_uses_no_space() {
     let file = write_temp_database(&ModelStore::default().to_file());
     assert_eq!(
         measure_usage(&BoltFile::open(&file.path).unwrap(), KeyGrouping::default()).unwrap(),
-        StoreUsage::default()
+        StoreUsage { free_bytes: Some(0), ..StoreUsage::default() }
     );
 }
 
