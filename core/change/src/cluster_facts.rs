@@ -6,7 +6,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::value::{Value, parse_time};
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::call::context::CallContext;
-use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, sample_cluster};
+use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, SampleFocus, sample_cluster};
 use etcdsh_observe::local_history::runs::{StepRecord, list_runs};
 
 use crate::ChangeAction;
@@ -19,9 +19,10 @@ use crate::recovery::add_diagnosis;
 pub async fn gather_facts(
     ctx: &CallContext<'_>,
     sample: Duration,
+    focus: SampleFocus,
     read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
 ) -> Result<ClusterFacts> {
-    let facts = sample_cluster(ctx, sample, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
+    let facts = sample_cluster(ctx, sample, focus, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
     Ok(ClusterFacts { own_elections: list_own_elections(&ctx.caller_dirs().state, &facts.view), ..facts })
 }
 

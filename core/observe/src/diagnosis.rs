@@ -2,6 +2,7 @@
 //! differ only in how many facts they gather, and in how they show the findings: `doctor` as rows, changes as
 //! `refusals`, `health` as the verdicts here.
 
+pub mod cause;
 pub mod checks;
 pub mod evidence;
 pub mod facts;

@@ -12,7 +12,7 @@ use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_observe::diagnosis::checks::upgrade::list_upgrade_obstacles;
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
-use etcdsh_observe::diagnosis::facts::{self, BackupFacts, ClusterFacts};
+use etcdsh_observe::diagnosis::facts::{self, BackupFacts, ClusterFacts, SampleFocus};
 use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
 use etcdsh_observe::diagnosis::{DoctorRow, FindingCode, checks, samples};
 use etcdsh_observe::replay::{Recording, Replay};
@@ -55,7 +55,8 @@ impl Operation for DoctorOperation {
         name: "doctor",
         summary: "Check the cluster for current and upcoming problems.",
         details: "The command checks health, quorum, data consistency, alarms, space, certificates, disks, network, \
-                  clocks, versions, settings and backups. The most severe findings are listed first.\n\n\
+                  clocks, versions, settings and backups. The most severe findings are listed first. If the cluster \
+                  is slow, the first line names the cause.\n\n\
                   An error means that something is broken now, or will break at the next restart or within a week. \
                   A warning is a risk that needs a decision. Checks that could not be run are listed as \
                   not_checked.\n\n\
@@ -128,6 +129,20 @@ pub(super) async fn examine_cluster(
     sample: Duration,
     backups: Option<PathBuf>,
 ) -> Result<ClusterExamination> {
+    examine_with_focus(ctx, sample, backups, SampleFocus::Health).await
+}
+
+/// Examines a cluster with its writes, and without its backups. It stores no sample on this host.
+pub(super) async fn examine_load(ctx: &CallContext<'_>, sample: Duration) -> Result<ClusterExamination> {
+    examine_with_focus(ctx, sample, None, SampleFocus::Load).await
+}
+
+async fn examine_with_focus(
+    ctx: &CallContext<'_>,
+    sample: Duration,
+    backups: Option<PathBuf>,
+    focus: SampleFocus,
+) -> Result<ClusterExamination> {
     let build_reading = |cluster: String, gauges| ClusterReading { cluster, gauges, ..ClusterReading::default() };
     if let Some(replay) = ctx.replay() {
         if let Some(directory) = backups {
@@ -159,13 +174,16 @@ pub(super) async fn examine_cluster(
     let ctx = &ctx.with_cluster(cluster);
     etcdsh_observe::unreachable_cluster::find_other_members(ctx).await?;
     let cluster = ctx.require_cluster()?;
-    let read_own_backups =
-        async |view: &ClusterView| read_backups(ctx, cluster.profile().backups.as_deref(), view).await;
+    let location = if focus == SampleFocus::Health { cluster.profile().backups.as_deref() } else { None };
+    let read_own_backups = async |view: &ClusterView| read_backups(ctx, location, view).await;
 
     let mut is_unreachable = false;
-    let findings = match etcdsh_change::cluster_facts::gather_facts(ctx, sample, read_own_backups).await {
+    let findings = match etcdsh_change::cluster_facts::gather_facts(ctx, sample, focus, read_own_backups).await {
         Ok(facts) => {
-            let (findings, facts) = assess_and_record(ctx, facts).await?;
+            let (findings, facts) = match focus {
+                SampleFocus::Health => assess_and_record(ctx, facts).await?,
+                SampleFocus::Load => (checks::run_checks(&facts), facts),
+            };
             let reading = build_reading(name, list_gauges(&facts));
             return Ok(ClusterExamination { findings, facts: Some(facts), reading });
         }

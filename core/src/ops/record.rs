@@ -9,11 +9,12 @@ use etcdsh_change::replay::name_host_check;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::diagnosis::DoctorRow;
-use etcdsh_observe::diagnosis::facts::ClusterFacts;
+use etcdsh_observe::diagnosis::facts::{ClusterFacts, SampleFocus};
 use etcdsh_observe::hash::{DATA_COMPARISON, compare_for_plan};
 use etcdsh_observe::hash::{MemberHasher, NeededMember, may_scan_keys};
 use etcdsh_observe::replay::{RECORDING_FORMAT, Recording};
 use etcdsh_observe::{HostAccess, observe_hosts};
+use etcdsh_storage::format::prefix::KeyGrouping;
 use futures_util::future::{join_all, join4};
 use tokio::time::timeout;
 
@@ -90,9 +91,12 @@ impl Operation for RecordOperation {
         let mut file = create_recording_file(&path)?;
 
         let directory = backups.or_else(|| profile.backups.clone());
-        let mut facts =
-            gather_facts(ctx, sample, async |view| read_backups(ctx, directory.as_deref(), view).await).await?;
+        let mut facts = gather_facts(ctx, sample, SampleFocus::Health, async |view| {
+            read_backups(ctx, directory.as_deref(), view).await
+        })
+        .await?;
         remove_secrets(&mut facts);
+        facts.shorten_keys(&KeyGrouping::default());
 
         let mut recording = Recording {
             form: RECORDING_FORMAT,

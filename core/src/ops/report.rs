@@ -12,10 +12,12 @@ use etcdsh_base::units::quote_argument;
 use etcdsh_base::wait::await_response;
 use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::read_remembered_members;
+use etcdsh_observe::diagnosis::checks::run_checks;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
 use etcdsh_observe::diagnosis::finding::build_rows;
 use etcdsh_observe::diagnosis::{DoctorRow, FindingCode};
 use etcdsh_observe::unreachable_cluster::find_other_members;
+use etcdsh_storage::format::prefix::KeyGrouping;
 use futures_util::future::{join, join3};
 use tokio::time::timeout;
 
@@ -25,6 +27,7 @@ use super::doctor::{ClusterExamination, check_sample, examine_cluster};
 use super::prelude::*;
 use super::status::{HealthOperation, HealthRow, StatusOperation, StatusRow};
 use super::usage::{UsageOperation, UsageRow, build_grouping};
+use super::verdicts::describe_cause;
 
 args! {
     pub struct Args(
@@ -70,6 +73,8 @@ struct PageContent {
     /// The options that select the cluster in a command.
     cluster_options: String,
     time: UtcTimestamp,
+    /// Why the cluster is slow, if it is.
+    cause: Option<String>,
     findings: Fact<Vec<DoctorRow>>,
     /// The facts of `doctor`, with the certificates and the samples of earlier runs.
     facts: Fact<ClusterFacts>,
@@ -106,11 +111,11 @@ impl Operation for ReportOperation {
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<PageReport> {
         let sample = check_sample(args.sample)?;
-        build_grouping(args.depth, "/".to_owned())?;
+        let grouping = build_grouping(args.depth, "/".to_owned())?;
         check_replaceable(&args.path)?;
 
         let mut file = NewFile::create(&args.path, true)?;
-        let content = gather_content(ctx, sample, &args).await?;
+        let content = gather_content(ctx, sample, &grouping, &args).await?;
         let (text, unread) = page::render_page(&content);
         file.write(text.as_bytes())?;
         file.finish()?;
@@ -144,7 +149,12 @@ fn check_replaceable(path: &Path) -> Result<(), BadArgument> {
     ))
 }
 
-async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) -> Result<PageContent> {
+async fn gather_content(
+    ctx: &CallContext<'_>,
+    sample: Duration,
+    grouping: &KeyGrouping,
+    args: &Args,
+) -> Result<PageContent> {
     let profile = ctx.require_settings()?;
     let directory = args.backups.clone().or_else(|| profile.backups.clone());
     let backup_location =
@@ -165,6 +175,8 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
     let (exam, members, backups) =
         join3(examine_cluster(ctx, sample, args.backups.clone()), members, read_backups(&listing, directory)).await;
 
+    let exam = exam.map(|exam| hide_keys(exam, grouping));
+    let cause = exam.as_ref().ok().and_then(|exam| describe_cause("The cluster", &exam.findings));
     let (findings, facts) = split_exam(exam);
     let (members, prefixes) = match members {
         // The keys are read last, so that this load does not affect the findings.
@@ -187,6 +199,7 @@ async fn gather_content(ctx: &CallContext<'_>, sample: Duration, args: &Args) ->
         cluster_id,
         cluster_options: commands::format_cluster_options(profile),
         time: UtcTimestamp::now(),
+        cause,
         findings,
         facts,
         members,
@@ -216,6 +229,15 @@ async fn run_part<O: Operation>(ctx: &CallContext<'_>, given: Record) -> Fact<O:
 
 fn keep_rows<T>(rows: Fact<Vec<T>>, is_wanted: impl Fn(&T) -> bool) -> Fact<Vec<T>> {
     rows.map(|rows| rows.into_iter().filter(is_wanted).collect())
+}
+
+/// Repeats the checks with shortened keys, so that findings show no more of a key than the rest of the report.
+fn hide_keys(mut exam: ClusterExamination, grouping: &KeyGrouping) -> ClusterExamination {
+    if let Some(facts) = &mut exam.facts {
+        facts.shorten_keys(grouping);
+        exam.findings = run_checks(facts);
+    }
+    exam
 }
 
 /// Returns the rows of `doctor`, and its facts.

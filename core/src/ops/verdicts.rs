@@ -1,8 +1,11 @@
 //! The screens of checks: the verdict on a cluster, the members and findings that explain it, and the next step.
 
+use std::cmp::Reverse;
+
 use etcdsh_base::screen::join_with_and;
 use etcdsh_base::severity::Severity;
 use etcdsh_change::report::QuorumReport;
+use etcdsh_observe::diagnosis::cause::find_main_cause;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, MemberFacts};
 use etcdsh_observe::diagnosis::finding::{ClusterFinding, Finding, build_rows};
 use etcdsh_observe::diagnosis::{
@@ -25,6 +28,33 @@ const CAN_WAIT: [FindingCode; 5] = [
 ];
 /// The warnings that are shown in full even without a quorum.
 const ABOUT_OUTAGES: [FindingCode; 2] = [FindingCode::REVISION_LOST, FindingCode::NO_START_AT_BOOT];
+/// The errors that matter more than why a cluster is slow.
+const BEFORE_LOAD: [FindingCode; 5] = [
+    FindingCode::REVISION_LOST,
+    FindingCode::FOREIGN_CLUSTER,
+    FindingCode::DATA_DIFFERS,
+    FindingCode::DATABASE_DELETED,
+    FindingCode::PEER_LINK_DOWN,
+];
+/// The findings that have an answer of their own, besides those of an outage.
+const DISRUPTIONS: [FindingCode; 5] = [
+    FindingCode::SECOND_CLUSTER,
+    FindingCode::ALARM_RAISED,
+    FindingCode::ORPHAN_ALARM,
+    FindingCode::RESTART_LOOP,
+    FindingCode::POD_NOT_MEMBER,
+];
+/// The findings about load that name no cause.
+const SIGNS_OF_LOAD: [FindingCode; 8] = [
+    FindingCode::DB_NEAR_QUOTA,
+    FindingCode::DB_FULL_SOON,
+    FindingCode::MEMBER_LAGGING,
+    FindingCode::HEARTBEATS_LATE,
+    FindingCode::PROPOSALS_FAILING,
+    FindingCode::REQUESTS_FAILING,
+    FindingCode::CLIENTS_NEAR_LIMIT,
+    FindingCode::MEMORY_SHORT,
+];
 
 /// Says in one sentence whether a cluster works.
 pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumReport) -> String {
@@ -252,6 +282,8 @@ pub(super) fn explain_findings(
             alarm
         } else if let Some(answer) = failing {
             answer
+        } else if let Some(answer) = describe_cause(name, findings) {
+            answer
         } else if let Some(problems) = count_problems(&rows) {
             format!("{name} has {problems}.")
         } else {
@@ -272,6 +304,52 @@ pub(super) fn explain_findings(
         screen = screen.with_part(ScreenPart::Abridged(format!("Not checked: {}", unchecked.join(", "))));
     }
     screen
+}
+
+fn comes_before_load(found: &ClusterFinding) -> bool {
+    let is_grave = found.severity == Severity::Error && BEFORE_LOAD.contains(&found.code);
+    is_grave || OUTAGE.contains(&found.code) || DISRUPTIONS.contains(&found.code)
+}
+
+/// Says in one sentence why a cluster is slow, unless it has a worse problem.
+pub(super) fn describe_cause(name: &str, findings: &[ClusterFinding]) -> Option<String> {
+    if findings.iter().any(comes_before_load) {
+        return None;
+    }
+
+    let (_, cause) = find_main_cause(findings)?;
+    Some(format!("{name} {}.", cause.summary))
+}
+
+/// Selects the warnings and errors about outages and load, the most severe first.
+pub(super) fn select_load_findings(findings: &[ClusterFinding]) -> Vec<&ClusterFinding> {
+    let is_relevant = |found: &&ClusterFinding| {
+        found.cause.is_some() || SIGNS_OF_LOAD.contains(&found.code) || comes_before_load(found)
+    };
+    let mut selected: Vec<_> =
+        findings.iter().filter(|found| found.severity != Severity::Info).filter(is_relevant).collect();
+    selected.sort_by_key(|found| (Reverse(found.severity), found.code));
+    selected
+}
+
+/// Returns the answer of `top` and its next step. An outage is explained as by `doctor`.
+pub(super) fn explain_load(name: &str, facts: Option<&ClusterFacts>, findings: &[ClusterFinding]) -> ResultScreen {
+    let Some(facts) = facts else { return explain_findings(name, None, findings, false) };
+    let selected: Vec<_> = select_load_findings(findings).into_iter().cloned().collect();
+
+    if let Some(answer) = describe_cause(name, &selected) {
+        let remedy = find_main_cause(&selected).map(|(found, _)| found.remedy.clone());
+        return ResultScreen::new(answer).with_next(remedy);
+    }
+    if !selected.is_empty() {
+        return explain_findings(name, Some(facts), &selected, false);
+    }
+
+    if facts.members.iter().all(|known| known.both_metrics().is_some()) {
+        ResultScreen::new(format!("{name} shows no sign of overload."))
+    } else {
+        ResultScreen::new(format!("{name} shows no sign of overload, but not all members were measured."))
+    }
 }
 
 /// The circumstances that decide how much room a finding gets on the screen of `doctor`.
@@ -306,6 +384,7 @@ impl Triage {
         }
 
         groups.minor.dedup();
+        groups.unchecked.dedup();
         groups
     }
 

@@ -10,5 +10,6 @@ mod read_operations;
 mod releases;
 pub(crate) mod remedies;
 mod report_page;
+mod slow_causes;
 mod unexpected_members;
 mod upgrade_check;

@@ -3,6 +3,8 @@
 
 mod backups;
 mod certificates;
+mod clients;
+mod cpu;
 mod disk_speed;
 mod growth;
 mod load;
@@ -11,6 +13,7 @@ mod members;
 mod network;
 mod replicas;
 mod settings;
+mod stalls;
 mod storage;
 mod supervisors;
 mod tls_files;
@@ -19,6 +22,7 @@ pub mod upgrade;
 pub use certificates::{RENEW_WITHOUT_HOSTS, check_endpoints, list_used_cas};
 pub use lost_data::list_lost_backups;
 pub use network::{REACH_ALL, diagnose_no_response};
+pub use stalls::{count_recent_elections, count_recent_stalls};
 
 use etcdsh_base::severity::Severity::{Info, Warning};
 use etcdsh_client::profile::HostOrigin;
@@ -45,6 +49,9 @@ pub(super) const SUBJECTS: &[&[FindingCode]] = &[
     backups::CODES,
     lost_data::CODES,
     load::CODES,
+    cpu::CODES,
+    stalls::CODES,
+    clients::CODES,
     supervisors::CODES,
     settings::CODES,
     replicas::CODES,
@@ -59,6 +66,10 @@ pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     storage::check_subject(facts, &mut found);
     found.extend(lost_data::check_lost_revisions(facts));
     backups::check_subject(facts, &mut found);
+    cpu::check_subject(facts, &mut found);
+    // These three relate their findings to those above.
+    stalls::check_subject(facts, &mut found);
+    clients::check_subject(facts, &mut found);
     load::check_subject(facts, &mut found);
     supervisors::check_subject(facts, &mut found);
     settings::check_subject(facts, &mut found);
@@ -164,6 +175,13 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             message,
             "run the command while clients are writing, or with a longer `--sample`, such as 1min",
         );
+    }
+
+    let starved = responding.iter().filter(|(_, known)| disk_speed::is_masked_by_cpu(facts, known));
+    let names = starved.map(|(member, _)| member.member.display_name()).join(", ");
+    if !names.is_empty() {
+        let message = format!("disk latency was not checked for {names}: a lack of CPU time makes syncs seem slow");
+        add("disk latency", message, "run `disk test DIR` on the member's host");
     }
 
     if matches!(facts.backups, BackupFacts::NoLocation) && facts.view.cluster_id != UNKNOWN_CLUSTER {

@@ -10,6 +10,7 @@ pub mod inspection;
 pub mod links;
 pub mod metrics_source;
 mod ports;
+mod probes;
 mod sampling;
 pub mod supervisors;
 
@@ -21,18 +22,23 @@ use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::units::UtcTimestamp;
 use etcdsh_client::profile::{DefaultLimit, HostOrigin, Profile};
 use etcdsh_client::rpc::{CertificateFacts, NO_QUOTA, PresentedCertificates};
+use etcdsh_host::log_summary::LogSummary;
+use etcdsh_host::process_load::ProcessLoad;
 use etcdsh_host::tls_files::TlsFiles;
 use etcdsh_host::{MachineFacts, OutageKind, StartSetting, SupervisorReport};
+use etcdsh_storage::format::prefix::KeyGrouping;
 
 pub use self::backups::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
 pub use self::gather::{add_quotas, gather_ports, gather_ports_and_hosts};
+use self::host_load::HostLoad;
 pub use self::hosts::{add_process_facts, ask_hosts_of_unreached};
 pub use self::ports::{PeerPort, client_port, parse_peer_urls, probe_peer_url, read_endpoints};
-pub use self::sampling::sample_cluster;
-use super::metrics::MemberMetrics;
-use super::samples::DoctorSample;
+pub use self::sampling::{SampleFocus, sample_cluster};
+use super::metrics::{LatencyHistogram, MemberMetrics};
+use super::samples::{DoctorSample, WrittenFile};
 use crate::state::MemberAdvice;
 use crate::view::{ClusterView, MemberFailure, MemberView};
+use crate::write_sample::WriteSample;
 
 /// Time limit for the commands on a member's host, and the shorter one for a member that hangs or is unreachable.
 const HOST_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
@@ -52,6 +58,15 @@ pub struct ClusterFacts {
     pub later: Option<ClusterView>,
     /// The time between them; zero if only one sample was wanted.
     pub window: Duration,
+    /// The writes between them; none if they were not watched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes: Option<Fact<WriteSample>>,
+    /// The time in which a quorum responds to the leader; none with a single voter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum_delay: Option<Duration>,
+    /// The number of leases, or a lower bound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leases: Option<i64>,
     /// The members of the first sample, in its order.
     pub members: Vec<MemberFacts>,
     pub now: UtcTimestamp,
@@ -98,6 +113,15 @@ pub struct MemberFacts {
     pub id: MemberId,
     /// Its metrics in both samples.
     pub metrics: [Fact<MemberMetrics>; 2],
+    /// The time between the two readings of its metrics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<Duration>,
+    /// Its response times to requests that need only a CPU, in seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pings: Vec<f64>,
+    /// What its host knows about its load; none without `hosts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_load: Option<HostLoad>,
     /// Its settings, as far as they are known.
     pub settings: Fact<Vec<StartSetting>>,
     /// True if these are all settings. Otherwise a missing one may come from a variable or a file.
@@ -142,6 +166,9 @@ impl MemberFacts {
         MemberFacts {
             id,
             metrics: [Err(why.to_owned()), Err(why.to_owned())],
+            window: None,
+            pings: Vec::new(),
+            host_load: None,
             settings: Err(why.to_owned()),
             knows_all_settings: false,
             client_port: None,
@@ -186,6 +213,36 @@ impl MemberFacts {
         self.both_metrics().and_then(|(first, later)| later.growth(first, name))
     }
 
+    /// Returns the calls of these gRPC methods between the two samples.
+    pub(crate) fn count_new_requests(&self, methods: &[&str]) -> Option<f64> {
+        let (first, later) = self.both_metrics()?;
+        Some(later.count_requests(methods) - first.count_requests(methods))
+    }
+
+    /// Returns the number of slow requests between the two samples, and that of all. A member applies its own reads, and
+    /// the writes of the whole cluster.
+    pub fn slow_requests(&self) -> Option<(f64, f64)> {
+        let slow = self.growth("etcd_server_slow_apply_total")?;
+        let entries = self.growth("etcd_server_proposals_applied_total").unwrap_or(0.0);
+        // A transaction that only reads is no Raft entry.
+        let all = self.count_new_requests(&["Range"])? + entries.max(self.count_new_requests(&["Txn"])?);
+        Some((slow, all.max(slow)))
+    }
+
+    /// Returns the durations of the writes to a file between the two samples.
+    pub(crate) fn recent_syncs(&self, file: WrittenFile) -> Option<LatencyHistogram> {
+        let (first, later) = self.both_metrics()?;
+        Some(later.histogram(file.histogram_name())?.since(&first.histogram(file.histogram_name())?))
+    }
+
+    pub(crate) fn log_summary(&self) -> Option<&LogSummary> {
+        self.host_load.as_ref()?.log.as_ref().ok()
+    }
+
+    pub(crate) fn process_load(&self) -> Option<&ProcessLoad> {
+        self.host_load.as_ref()?.process.as_ref().ok()
+    }
+
     /// Returns the value of the first of these settings that is set.
     pub fn setting(&self, names: &[&str]) -> Option<&str> {
         let settings = self.settings.as_ref().ok()?;
@@ -205,6 +262,9 @@ impl ClusterFacts {
             view: view.clone(),
             later: None,
             window: Duration::ZERO,
+            writes: None,
+            quorum_delay: None,
+            leases: None,
             members: view
                 .members
                 .iter()
@@ -248,6 +308,41 @@ impl ClusterFacts {
 
     pub fn each_member(&self) -> impl Iterator<Item = (&MemberView, &MemberFacts)> {
         self.view.members.iter().zip(&self.members)
+    }
+
+    /// Returns the time between the two samples of a member's metrics.
+    pub fn window_of(&self, known: &MemberFacts) -> Duration {
+        known.window.unwrap_or(self.window)
+    }
+
+    /// Returns that time as the divisor of a rate.
+    pub(crate) fn seconds_of(&self, known: &MemberFacts) -> f64 {
+        self.window_of(known).as_secs_f64().max(0.1)
+    }
+
+    /// Returns by how much a metric of a member grows in a second.
+    pub(crate) fn rate_of(&self, known: &MemberFacts, name: &str) -> Option<f64> {
+        Some(known.growth(name)? / self.seconds_of(known))
+    }
+
+    /// Reduces all keys to their prefixes, for a file that others may get.
+    pub fn shorten_keys(&mut self, grouping: &KeyGrouping) {
+        if let Some(Ok(writes)) = &mut self.writes {
+            writes.remove_keys();
+            for written in &mut writes.prefixes {
+                written.prefix.0 = grouping.prefix_of(&written.prefix.0).to_vec();
+                written.namespace = None;
+            }
+        }
+
+        let logs = self.members.iter_mut().filter_map(|known| known.host_load.as_mut()?.log.as_mut().ok());
+        for requests in logs.flat_map(|log| &mut log.requests) {
+            let full = requests.prefix.take().unwrap_or_default();
+            let prefix = grouping.prefix_of(full.as_bytes());
+            if !prefix.is_empty() {
+                requests.prefix = Some(String::from_utf8_lossy(prefix).into_owned());
+            }
+        }
     }
 
     /// Returns a member in the second sample.

@@ -11,6 +11,7 @@ use etcdsh_base::severity::Severity;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_client::rpc::AlarmKind;
 
+use super::cause::{CauseKind, SlowdownCause};
 use super::checks::SUBJECTS;
 use crate::refusal::RefusalCode;
 use crate::state::RECOVER_ADVICE;
@@ -143,6 +144,8 @@ pub struct Finding<Code = &'static str> {
     pub refusal: Option<(RefusalCode, RefusedPlans)>,
     /// What could not be checked, in a word or two.
     pub unchecked: Option<&'static str>,
+    /// Set if the finding can explain why the cluster is slow.
+    pub cause: Option<SlowdownCause>,
 }
 
 /// The plans that a finding about a member refuses.
@@ -182,6 +185,7 @@ impl<Code> Finding<Code> {
             member_id: None,
             refusal: None,
             unchecked: None,
+            cause: None,
         }
     }
 
@@ -198,6 +202,10 @@ impl<Code> Finding<Code> {
     pub(crate) fn with_evidence(mut self, name: &'static str, value: impl Into<Value>) -> Self {
         self.evidence.insert(name, value);
         self
+    }
+
+    pub(crate) fn with_cause(self, kind: CauseKind, summary: String) -> Self {
+        Finding { cause: Some(SlowdownCause { kind, summary }), ..self }
     }
 
     pub(crate) fn with_source(self, source: &'static str) -> Self {

@@ -4,17 +4,23 @@ use std::collections::BTreeMap;
 
 /// Families that the checks read.
 const FAMILIES: &[&str] = &[
+    "etcd_debugging_lease_granted_total",
+    "etcd_debugging_lease_revoked_total",
     "etcd_debugging_mvcc_compact_revision",
     "etcd_debugging_mvcc_current_revision",
     "etcd_debugging_mvcc_db_compaction_last",
+    "etcd_debugging_mvcc_events_total",
     "etcd_debugging_mvcc_keys_total",
     "etcd_debugging_mvcc_slow_watcher_total",
     "etcd_debugging_mvcc_total_put_size_in_bytes",
+    "etcd_debugging_mvcc_watch_stream_total",
     "etcd_debugging_mvcc_watcher_total",
     "etcd_disk_backend_commit_duration_seconds",
     "etcd_disk_wal_fsync_duration_seconds",
     "etcd_mvcc_put_total",
     "etcd_network_active_peers",
+    "etcd_network_client_grpc_received_bytes_total",
+    "etcd_network_client_grpc_sent_bytes_total",
     "etcd_network_peer_received_bytes_total",
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_server_feature_enabled",
@@ -28,14 +34,21 @@ const FAMILIES: &[&str] = &[
     "etcd_server_slow_apply_total",
     "go_sched_gomaxprocs_threads",
     "grpc_server_handled_total",
+    "grpc_server_msg_sent_total",
     "process_cpu_seconds_total",
     "process_max_fds",
     "process_open_fds",
+    "process_resident_memory_bytes",
     "process_start_time_seconds",
 ];
 
 /// The histogram of the probes that a member sends to the others.
 pub(crate) const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
+/// The counter of the leaders that a member has seen since its start.
+pub(crate) const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
+pub(crate) const LEASES_GRANTED: &str = "etcd_debugging_lease_granted_total";
+pub(crate) const LEASES_REVOKED: &str = "etcd_debugging_lease_revoked_total";
+pub(crate) const MESSAGES_SENT: &str = "grpc_server_msg_sent_total";
 
 /// Name suffixes of the samples of a histogram.
 const HISTOGRAM_PARTS: [&str; 3] = ["_bucket", "_sum", "_count"];
@@ -79,8 +92,7 @@ impl MemberMetrics {
     /// Parses the families that the checks read. Lines that are not samples are ignored.
     pub(crate) fn parse(page: &str) -> Self {
         // etcd lists each method with each code, though few occur.
-        let is_used =
-            |(name, sample): &(&str, MetricSample)| *name != "grpc_server_handled_total" || sample.value > 0.0;
+        let is_used = |(name, sample): &(&str, MetricSample)| !name.starts_with("grpc_server_") || sample.value > 0.0;
         Self::from_samples(page.lines().filter(|line| is_checked(line)).filter_map(parse_line).filter(is_used))
     }
 
@@ -120,6 +132,17 @@ impl MemberMetrics {
     /// Returns the value of a family without labels.
     pub(crate) fn value(&self, name: &str) -> Option<f64> {
         self.samples(name).first().map(|sample| sample.value)
+    }
+
+    /// Adds up the samples of a gRPC family that belong to these methods.
+    pub(crate) fn sum_of_methods(&self, name: &str, methods: &[&str]) -> f64 {
+        let samples = self.samples(name).iter().filter(|sample| methods.contains(&sample.label("grpc_method")));
+        samples.fold(0.0, |sum, sample| sum + sample.value)
+    }
+
+    /// Returns the number of finished calls of these gRPC methods.
+    pub(crate) fn count_requests(&self, methods: &[&str]) -> f64 {
+        self.sum_of_methods("grpc_server_handled_total", methods)
     }
 
     /// Returns a histogram without further labels.
@@ -258,10 +281,16 @@ impl LatencyHistogram {
         }
     }
 
-    /// Returns the bound that half of the observations do not exceed, in seconds.
-    pub(crate) fn median_bound(&self) -> Option<f64> {
-        let half = self.count() / 2.0;
-        self.buckets.iter().find(|(_, count)| half > 0.0 && *count >= half).map(|(bound, _)| *bound)
+    /// Drops the bucket without an upper bound. Earlier runs do not store it, so all of its observations seem new.
+    pub(crate) fn without_last_bucket(mut self) -> Self {
+        self.buckets.retain(|(bound, _)| bound.is_finite());
+        self
+    }
+
+    /// Returns the bound that this share of the observations does not exceed, in seconds.
+    pub(crate) fn quantile_bound(&self, share: f64) -> Option<f64> {
+        let wanted = self.count() * share;
+        self.buckets.iter().find(|(_, count)| wanted > 0.0 && *count >= wanted).map(|(bound, _)| *bound)
     }
 
     /// Returns the number of observations above a bound.
@@ -318,7 +347,7 @@ nonsense
     fn slow_observations_have_a_range_of_buckets() {
         let histogram = MemberMetrics::parse(PAGE).histogram("etcd_disk_wal_fsync_duration_seconds").unwrap();
         assert_eq!((histogram.count(), histogram.count_above(0.256), histogram.count_above(0.512)), (16.0, 14.0, 0.0));
-        assert_eq!(histogram.median_bound(), Some(0.512));
+        assert_eq!([0.1, 0.5].map(|share| histogram.quantile_bound(share)), [Some(0.256), Some(0.512)]);
         assert_eq!((histogram.range_above(0.256), histogram.range_above(0.512)), (Some((0.256, 0.512)), None));
         let earlier = LatencyHistogram::restore(vec![(0.256, 2.0), (0.512, 10.0), (f64::INFINITY, 10.0)]);
         assert_eq!(histogram.since(&earlier).count(), 6.0);

@@ -1,5 +1,6 @@
 //! Every check on facts about a healthy cluster of three, with one fault each.
 
+mod causes;
 mod evidence;
 mod harmless;
 

@@ -24,9 +24,13 @@ const STATE_FORMAT: u32 = 1;
 /// The file is padded to a multiple of this, so that it has room on a disk that fills up later.
 const RESERVED_BYTES: usize = 32 * 1024;
 /// The findings that need the metrics of their member.
-const FROM_METRICS: [FindingCode; 9] = [
+const FROM_METRICS: [FindingCode; 13] = [
     FindingCode::DISK_SLOW,
     FindingCode::CPU_FULL,
+    FindingCode::CPU_STARVED,
+    FindingCode::DISK_STALLED,
+    FindingCode::READS_LARGE,
+    FindingCode::MANY_WATCHERS_OR_LEASES,
     FindingCode::HEARTBEATS_LATE,
     FindingCode::APPLIES_SLOW,
     FindingCode::PROPOSALS_FAILING,

@@ -73,6 +73,7 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
                 header {
                     h1 { "etcd cluster " (render_name(name)) }
                     p.state.(class) { (state) }
+                    @if let Some(cause) = &content.cause { p { (cause) } }
                     p.note {
                         (format_minutes(time.0))
                         @if let Some(id) = cluster_id { " · cluster ID " (id) }

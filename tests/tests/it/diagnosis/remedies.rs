@@ -45,6 +45,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 10] = [
          cert_rejected disk_almost_full member_lagging leader_unstable heartbeats_late proposals_failing \
          applies_slow cpu_full memory_short peer_slow clock_off backup_folder_missing metrics_unreadable host_unreadable \
          version_faulty version_unsupported versions_differ upgrade_unfinished upgrade_blocked settings_unfit client_port_open \
+         cpu_starved disk_stalled reads_large keys_hot \
          traffic_unencrypted values_large many_watchers_or_leases corruption_checks_off not_checked changes_gap",
     ),
     ("its restart only applies a setting that the user edits first", "fsync_off clients_near_limit settings_differ"),

@@ -12,7 +12,7 @@ use serde_json::Value as Json;
 
 /// Further findings about a busy test host. Two runs of `doctor` may differ in them, and in the numbers of their
 /// messages.
-const LOAD_CODES: [&str; 3] = ["applies_slow", "not_checked", "proposals_failing"];
+const LOAD_CODES: [&str; 2] = ["not_checked", "proposals_failing"];
 
 fn run_cli(cluster: &TestCluster, line: &str) -> ProgramOutput {
     ProgramOutput::run(cluster.command(find_program("etcdsh")).current_dir(cluster.home()).args(line.split(' ')))

@@ -5,6 +5,9 @@ use std::cmp::Reverse;
 use etcdsh_base::severity::Severity::{self, Error, Info, Warning};
 use etcdsh_base::units::ElapsedTime;
 
+use super::cpu::{find_cpu_shortage, measure_pause};
+use super::load::has_many_slow_requests;
+use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode};
 use crate::diagnosis::metrics::LatencyHistogram;
@@ -34,9 +37,7 @@ const MIN_SLOW_WRITES: f64 = 3.0;
 
 /// Returns the writes between the two samples. Only they show how fast the disk is now.
 fn observe_window(facts: &ClusterFacts, known: &MemberFacts, file: WrittenFile) -> Option<ObservedWrites> {
-    let name = file.histogram_name();
-    let (first, later) = known.both_metrics()?;
-    let durations = later.histogram(name)?.since(&first.histogram(name)?);
+    let durations = known.recent_syncs(file)?;
     let period = format!("within {:.0} s", facts.window.as_secs_f64());
     let is_weak = durations.count() < MIN_SLOW_WRITES;
     Some(ObservedWrites { durations, period, is_weak })
@@ -71,6 +72,18 @@ pub(super) fn has_too_few_writes(facts: &ClusterFacts, known: &MemberFacts) -> b
     known.newest_metrics().is_some()
         && !observe_window(facts, known, WrittenFile::Wal).is_some_and(|writes| writes.are_enough())
         && !has_slow_disk(facts, known)
+        && !is_masked_by_cpu(facts, known)
+}
+
+/// Returns whether most syncs of the sample were slow, and by more than pauses of the process explain.
+fn is_steadily_slow(known: &MemberFacts) -> bool {
+    let limit = f64::max(0.128, measure_pause(known).unwrap_or(0.0) * 2.0);
+    known.recent_syncs(WrittenFile::Wal).is_some_and(|syncs| syncs.count_above(limit) > syncs.count() / 2.0)
+}
+
+/// Returns whether the syncs of a member are slow, but may only have waited for a CPU.
+pub(super) fn is_masked_by_cpu(facts: &ClusterFacts, known: &MemberFacts) -> bool {
+    find_slow_writes(facts, known).is_some() && find_cpu_shortage(facts, known).is_some() && !is_steadily_slow(known)
 }
 
 /// Returns whether the disk of a member is slow enough for a warning.
@@ -123,7 +136,15 @@ fn find_slow_writes(facts: &ClusterFacts, known: &MemberFacts) -> Option<SlowWri
 }
 
 pub(super) fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    if is_masked_by_cpu(facts, known) {
+        return None;
+    }
+
     let SlowWrites { severity, threshold, writes, file } = find_slow_writes(facts, known)?;
+    // A disk below the threshold of a warning still deserves one if it is slow throughout, and requests suffer.
+    let is_mostly_slow = writes.durations.count_above(threshold) > writes.durations.count() / 2.0;
+    let severity = if is_mostly_slow && has_many_slow_requests(known) { severity.max(Warning) } else { severity };
+
     let slow = to_integer(writes.durations.count_above(threshold));
     let all = to_integer(writes.durations.count());
     let target = match file {
@@ -144,12 +165,19 @@ pub(super) fn check_speed(facts: &ClusterFacts, member: &MemberView, known: &Mem
             "transfer leadership with `leader move {}`; then move etcd to a faster, dedicated disk",
             next.member.command_name()
         ),
-        None => "move etcd to a faster, dedicated disk, such as an SSD".to_owned(),
+        None => "move etcd to a faster, dedicated disk, such as an SSD; `disk test DIR` measures one".to_owned(),
     };
 
     let effect = if leads { "; the member is the leader, so this delays every write in the cluster" } else { "" };
     let message = format!("{slow} of {all} writes to the {target} took {range} {}{effect}", writes.period);
-    let finding = ClusterFinding::new(severity, FindingCode::DISK_SLOW, message, remedy);
+    let name = member.member.display_name();
+    let (kind, summary) = if is_steadily_slow(known) {
+        (CauseKind::SlowDisk, format!("is slow: the disk of {name} takes {range} for a write"))
+    } else {
+        (CauseKind::UnevenDisk, format!("is slow at times: the disk of {name} took {range} for {slow} of {all} writes"))
+    };
+
+    let finding = ClusterFinding::new(severity, FindingCode::DISK_SLOW, message, remedy).with_cause(kind, summary);
     Some(finding.with_evidence("slow_writes", slow).with_evidence("writes", all))
 }
 

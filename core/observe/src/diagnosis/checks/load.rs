@@ -1,7 +1,10 @@
 //! Load: late heartbeats, waiting entries, failing requests, and the limits of a member's process.
 
 use etcdsh_base::severity::Severity::{Error, Info, Warning};
+use etcdsh_base::units::ByteSize;
 
+use super::clients::{is_victim, list_current_requests, quote_in_message};
+use crate::diagnosis::cause::{CauseKind, find_main_cause};
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::diagnosis::metrics::MetricSample;
@@ -13,22 +16,24 @@ finding_codes! {
     350 REQUESTS_FAILING,
     360 APPLIES_SLOW,
     370 CLIENTS_NEAR_LIMIT,
-    380 CPU_FULL,
     620 VALUES_LARGE,
-    630 MANY_WATCHERS_OR_LEASES,
 }
 
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     for (member, known) in facts.each_member() {
+        found.extend(check_memory_limit(member, known).map(|finding| finding.for_member(member)));
+    }
+
+    let main_cause = find_main_cause(found).filter(|(_, cause)| cause.kind < CauseKind::SlowRequests);
+    let cause = main_cause.map(|(finding, _)| finding.code);
+    for (member, known) in facts.each_member() {
         let checks = [
             check_heartbeats(facts, known),
-            check_applies(facts, member, known),
+            check_applies(facts, member, known, cause),
             check_proposals(facts, member, known),
             check_requests(facts, known),
             check_open_files(known),
-            check_cpu_usage(facts, known),
             check_values(known),
-            check_watchers(known),
         ];
         found.extend(checks.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
@@ -40,7 +45,7 @@ fn count_new(known: &MemberFacts, name: &str) -> Option<i64> {
 }
 
 /// Returns the lower of the values that a gauge had in the two samples.
-fn find_lasting_value(known: &MemberFacts, name: &str) -> Option<i64> {
+pub(super) fn find_lasting_value(known: &MemberFacts, name: &str) -> Option<i64> {
     let (first, later) = known.both_metrics()?;
     Some(to_integer(first.value(name)?.min(later.value(name)?)))
 }
@@ -49,9 +54,15 @@ fn find_lasting_value(known: &MemberFacts, name: &str) -> Option<i64> {
 /// follower.
 const LATE_HEARTBEATS_WARNING: i64 = 5;
 
+const LATE_HEARTBEATS: &str = "etcd_server_heartbeat_send_failures_total";
+
+pub(super) fn has_late_heartbeats(known: &MemberFacts) -> bool {
+    count_new(known, LATE_HEARTBEATS).is_some_and(|late| late >= LATE_HEARTBEATS_WARNING)
+}
+
 fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
-    let late = count_new(known, "etcd_server_heartbeat_send_failures_total")?;
-    let severity = if late >= LATE_HEARTBEATS_WARNING { Warning } else { Info };
+    let late = count_new(known, LATE_HEARTBEATS)?;
+    let severity = if has_late_heartbeats(known) { Warning } else { Info };
     let message = format!(
         "number of late heartbeats in a sample of {:.1} s: {late}; frequent delays can trigger a leader election",
         facts.window.as_secs_f64()
@@ -64,7 +75,40 @@ fn check_heartbeats(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluster
 /// Number of entries that may wait to be applied, and the number from which etcd refuses requests.
 const MAX_WAITING_ENTRIES: [i64; 2] = [1_000, 5_000];
 
-fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+/// The share and the number of slow requests that are a warning.
+const SLOW_SHARE: f64 = 0.05;
+const MIN_SLOW_REQUESTS: f64 = 5.0;
+
+pub(super) fn has_many_slow_requests(known: &MemberFacts) -> bool {
+    known.slow_requests().is_some_and(|(slow, all)| slow >= MIN_SLOW_REQUESTS.max(all * SLOW_SHARE))
+}
+
+fn suggest_for_slow_requests(known: &MemberFacts, cause: Option<FindingCode>) -> String {
+    if let Some(code) = cause {
+        return format!("resolve the finding {code}, which is the likely cause");
+    }
+
+    let requests = if known.log_summary().is_some() { "`top requests`" } else { "`top requests --log FILE`" };
+    format!(
+        "the evidence does not decide between costly requests, disk and CPU: {requests} lists the requests, and `disk test DIR` on the member's host measures the disk"
+    )
+}
+
+/// Names the requests that have taken most of the time themselves, if the log has any.
+fn describe_costly_requests(facts: &ClusterFacts, known: &MemberFacts) -> String {
+    let culprits = list_current_requests(facts, known).into_iter().filter(|requests| !is_victim(requests));
+    match culprits.max_by_key(|requests| requests.total_time) {
+        Some(requests) => format!("mostly {}", quote_in_message(&requests.label())),
+        None => "for an unknown reason".to_owned(),
+    }
+}
+
+fn check_applies(
+    facts: &ClusterFacts,
+    member: &MemberView,
+    known: &MemberFacts,
+    cause: Option<FindingCode>,
+) -> Option<ClusterFinding> {
     let count_waiting = |view: Option<&MemberView>| {
         view.and_then(MemberView::known_status).map(|status| status.raft_index - status.raft_applied_index)
     };
@@ -73,7 +117,8 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
         _ => None,
     };
     let [warning, error] = MAX_WAITING_ENTRIES;
-    let remedy = "find the clients that read large ranges, and check the disk of this member";
+    let remedy = suggest_for_slow_requests(known, cause);
+    let name = member.member.display_name();
 
     if let Some(least) = least
         && least >= warning
@@ -81,15 +126,21 @@ fn check_applies(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts)
         let severity = if least >= error { Error } else { Warning };
         let message =
             format!("{least} Raft entries are waiting to be applied; at {error}, the member starts rejecting requests");
-        return Some(
-            ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("waiting", least),
-        );
+        let summary = format!("is slow: {name} has a backlog of {least} Raft entries");
+        let finding = ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy);
+        return Some(finding.with_evidence("waiting", least).with_cause(CauseKind::SlowRequests, summary));
     }
 
-    let slow = count_new(known, "etcd_server_slow_apply_total")?;
-    let message =
-        format!("number of requests slower than 100 ms in a sample of {:.1} s: {slow}", facts.window.as_secs_f64());
-    Some(ClusterFinding::new(Info, FindingCode::APPLIES_SLOW, message, remedy).with_evidence("slow", slow))
+    let (slow, all) = known.slow_requests().filter(|(slow, _)| *slow > 0.0)?;
+    let severity = if has_many_slow_requests(known) { Warning } else { Info };
+    let message = format!("{slow} of {all} requests took over 100 ms in a sample of {:.1} s", facts.seconds_of(known));
+    let summary =
+        format!("has {:.0} % slow requests on {name}, {}", slow / all * 100.0, describe_costly_requests(facts, known));
+
+    let finding = ClusterFinding::new(severity, FindingCode::APPLIES_SLOW, message, remedy)
+        .with_evidence("slow", to_integer(slow))
+        .with_evidence("share", slow / all);
+    Some(finding.with_cause(CauseKind::SlowRequests, summary))
 }
 
 fn check_proposals(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
@@ -211,19 +262,20 @@ fn check_open_files(known: &MemberFacts) -> Option<ClusterFinding> {
     Some(finding.with_evidence("open_files", open).with_evidence("limit", limit))
 }
 
-fn check_cpu_usage(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
-    let (_, later) = known.both_metrics()?;
-    // Servers before 3.6 do not report their number of CPUs.
-    let cpus = later.value("go_sched_gomaxprocs_threads")?;
-    let used = known.growth("process_cpu_seconds_total")? / facts.window.as_secs_f64().max(0.1);
-    let is_full = used >= cpus * 0.8;
-    if !is_full {
+fn check_memory_limit(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let limit = ByteSize::new(known.process_load()?.memory_limit?);
+    let used = ByteSize(to_integer(known.newest_metrics()?.value("process_resident_memory_bytes")?));
+    // The kernel can reclaim the mapped pages of the database.
+    if used.0.saturating_sub(member.known_status()?.db_size) < limit.0 / 10 * 8 {
         return None;
     }
 
-    let message = format!("the member uses {used:.1} of its {cpus} CPUs");
-    let remedy = "find the clients that read large ranges, or give the member more CPUs";
-    Some(ClusterFinding::new(Warning, FindingCode::CPU_FULL, message, remedy).with_evidence("used", used))
+    let message =
+        format!("the member uses {used} of memory, and is killed if it needs more than its cgroup limit of {limit}");
+    let summary = format!("is short of memory: {} uses {used} of {limit}", member.member.display_name());
+    let remedy = "raise the limit: MemoryMax in a unit, limits.memory in a pod, or --memory in Docker";
+    let finding = ClusterFinding::new(Warning, FindingCode::MEMORY_SHORT, message, remedy);
+    Some(finding.with_evidence("used", used.0).with_evidence("limit", limit.0).with_cause(CauseKind::Memory, summary))
 }
 
 fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
@@ -251,23 +303,4 @@ fn check_values(known: &MemberFacts) -> Option<ClusterFinding> {
 
     let remedy = "`usage` shows the largest keys; store large data outside etcd";
     Some(ClusterFinding::new(Info, FindingCode::VALUES_LARGE, message, remedy))
-}
-
-fn check_watchers(known: &MemberFacts) -> Option<ClusterFinding> {
-    let watchers = to_integer(known.newest_metrics()?.value("etcd_debugging_mvcc_watcher_total")?);
-    let slow = find_lasting_value(known, "etcd_debugging_mvcc_slow_watcher_total");
-
-    let message = if let Some(slow @ 1..) = slow {
-        format!("{slow} of {watchers} watchers are lagging behind")
-    } else if watchers >= 10_000 {
-        format!("the member has {watchers} watchers, which use a lot of memory")
-    } else {
-        return None;
-    };
-
-    let remedy = "find the clients that open the watches, and check that they read and close them";
-    Some(
-        ClusterFinding::new(Info, FindingCode::MANY_WATCHERS_OR_LEASES, message, remedy)
-            .with_evidence("watchers", watchers),
-    )
 }

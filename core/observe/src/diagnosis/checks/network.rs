@@ -9,11 +9,15 @@ use etcdsh_client::profile::{HostOrigin, Profile};
 use etcdsh_host::discovery::NAME_A_CLUSTER;
 use itertools::Itertools;
 
+use super::cpu::{CpuShortage, find_cpu_shortage, find_full_usage, measure_pause};
+use super::stalls::count_logged_elections;
+use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::forwarding::explain_one_way_link;
 use crate::diagnosis::facts::links::is_link_in_use;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, PeerPort, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
-use crate::diagnosis::metrics::ROUND_TRIP;
+use crate::diagnosis::metrics::{LEADER_CHANGES, ROUND_TRIP};
+use crate::diagnosis::samples::WrittenFile;
 use crate::refusal::RefusalCode;
 use crate::state::{RECOVER_ADVICE, SetFaultKind};
 use crate::unreachable_cluster::{NO_RESPONSE_CODES, TIMEOUT_CODES};
@@ -245,7 +249,8 @@ fn check_network(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     check_links(facts, found);
     check_forwarding(facts, found);
     for (member, known) in facts.each_member() {
-        found.extend(check_round_trips(facts, known).map(|finding| finding.for_member(member)));
+        let slow = check_round_trips(facts, member, known).or_else(|| check_quorum_delay(facts, member, known));
+        found.extend(slow.map(|finding| finding.for_member(member)));
     }
     found.extend(check_elections(facts));
     check_clocks(facts, found);
@@ -337,7 +342,7 @@ fn expired_peer(facts: &ClusterFacts, member: &MemberView) -> Option<String> {
 /// Time after its start in which the smoothed round trip time of a member is too low, in seconds.
 const SMOOTHING_TIME: f64 = 120.0;
 
-fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<ClusterFinding> {
+fn check_round_trips(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let (mean, other) = slowest_peer(facts, known)?;
     let timeout = known.setting(&["election-timeout"]).and_then(|text| text.parse::<f64>().ok());
     let limit = timeout.map_or(150.0, |timeout| (timeout / 10.0).min(150.0));
@@ -349,7 +354,56 @@ fn check_round_trips(facts: &ClusterFacts, known: &MemberFacts) -> Option<Cluste
     let timeout = timeout.map(|timeout| format!("; the election timeout is {timeout} ms")).unwrap_or_default();
     let message = format!("a round trip to {other} takes {} ms on average{timeout}", to_integer(mean));
     let remedy = "measure the latency between the two members with ping; if it is this high, set --election-timeout on all members to 10 times the round-trip time";
-    Some(ClusterFinding::new(Warning, FindingCode::PEER_SLOW, message, remedy).with_evidence("milliseconds", mean))
+    let summary = format!("has a network latency of {mean:.0} ms between {} and {other}", member.member.display_name());
+    let finding = ClusterFinding::new(Warning, FindingCode::PEER_SLOW, message, remedy);
+    Some(finding.with_evidence("milliseconds", mean).with_cause(CauseKind::PeerLatency, summary))
+}
+
+/// The delay of a quorum that is too long, in seconds.
+const MAX_QUORUM_DELAY: f64 = 0.035;
+
+/// Returns whether the disk or the CPU of a member could cause a delay of this many seconds.
+fn could_cause_delay(facts: &ClusterFacts, known: &MemberFacts, delay: f64) -> bool {
+    let usual_sync = known.recent_syncs(WrittenFile::Wal).and_then(|syncs| syncs.quantile_bound(0.5));
+    usual_sync.is_some_and(|sync| sync * 2.0 >= delay)
+        || measure_pause(known).is_some_and(|pause| pause >= delay)
+        || find_full_usage(facts, known).is_some()
+        || matches!(find_cpu_shortage(facts, known), Some(CpuShortage::Throttled { .. }))
+}
+
+/// Blames the network for a slow quorum, unless the voters themselves are slow.
+fn check_quorum_delay(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let delay = facts.quorum_delay?.as_secs_f64();
+    if delay < MAX_QUORUM_DELAY || facts.view.leader()?.member.id != known.id {
+        return None;
+    }
+
+    let prompt = facts.each_member().filter(|(voter, known)| {
+        voter.is_serving() && !voter.member.is_learner && !could_cause_delay(facts, known, delay)
+    });
+    if could_cause_delay(facts, known, delay)
+        || prompt.count() + facts.view.list_not_reached().len() < facts.view.quorum_size()
+    {
+        return None;
+    }
+
+    // Whoever has raised the election timeout that far knows of the distance.
+    let milliseconds = delay * 1000.0;
+    let timeout = known.setting(&["election-timeout"]).and_then(|text| text.parse::<f64>().ok());
+    let severity = if timeout.is_some_and(|timeout| timeout >= milliseconds * 30.0) { Info } else { Warning };
+
+    let name = member.member.display_name();
+    let summary = if facts.members.iter().all(|known| known.both_metrics().is_some()) {
+        format!("is slow: the network latency between {name} and its peers is {milliseconds:.0} ms")
+    } else {
+        format!("is slow: {name} waits {milliseconds:.0} ms for its peers, probably for the network")
+    };
+    let message = format!(
+        "a quorum takes {milliseconds:.0} ms to respond to the leader, which delays every write and linearizable read"
+    );
+    let remedy = "confirm the latency between the members with ping, and move them closer together; serializable reads avoid the delay";
+    let finding = ClusterFinding::new(severity, FindingCode::PEER_SLOW, message, remedy);
+    Some(finding.with_evidence("milliseconds", milliseconds).with_cause(CauseKind::PeerLatency, summary))
 }
 
 /// Number of probes that a mean needs. Members send four a minute, and more while a link is down.
@@ -375,7 +429,7 @@ fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, Strin
             _ => f64::INFINITY,
         };
         let to_other = metrics.histogram_where(ROUND_TRIP, |sample| sample.label("To") == to);
-        let median = to_other.and_then(|durations| durations.median_bound()).unwrap_or(f64::INFINITY);
+        let median = to_other.and_then(|durations| durations.quantile_bound(0.5)).unwrap_or(f64::INFINITY);
         Some((median.min(recent).min(sum / count) * 1000.0, other.member.display_name()))
     };
     metrics.list_round_trips().into_iter().filter_map(measure_mean).max_by(|(a, _), (b, _)| a.total_cmp(b))
@@ -384,8 +438,6 @@ fn slowest_peer(facts: &ClusterFacts, known: &MemberFacts) -> Option<(f64, Strin
 /// Number of elections in a quarter of an hour that is too high.
 const MAX_ELECTIONS: i64 = 4;
 const QUARTER: i64 = 900_000_000_000;
-/// The counter of the leaders that a member has seen since its start.
-const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 
 /// The unplanned elections in a time span that ends now.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -422,14 +474,16 @@ fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
         .iter()
         .map(|&(time, term)| ElectionCount::since(facts, time, most.min(current_term - term)))
         .find(ElectionCount::is_too_high);
-    let ElectionCount { elections, span } = from_terms.or_else(|| count_from_start(facts))?;
+    let from_logs = count_logged_elections(facts)
+        .map(|seen| ElectionCount::since(facts, facts.now.0 - QUARTER, seen.min(most - 1)))
+        .filter(ElectionCount::is_too_high);
+    let ElectionCount { elections, span } = from_terms.or_else(|| count_from_start(facts)).or(from_logs)?;
 
     let message = format!("the leader changed {elections} times in {}", ElapsedTime(span).to_words());
-    let remedy = "check the other findings for slow disks, slow networks and high CPU usage; `change list` shows planned restarts";
-    Some(
-        ClusterFinding::new(Warning, FindingCode::LEADER_UNSTABLE, message, remedy)
-            .with_evidence("elections", elections),
-    )
+    let remedy = "`change list` shows planned restarts; otherwise `top --watch` shows whether a disk, a CPU or the network is slow at the next election";
+    let summary = format!("is unstable: its leader changed {elections} times, for an unknown reason");
+    let finding = ClusterFinding::new(Warning, FindingCode::LEADER_UNSTABLE, message, remedy);
+    Some(finding.with_evidence("elections", elections).with_cause(CauseKind::Elections, summary))
 }
 
 /// Counts elections since the start of a member that has run for a short time, if no earlier term is known.

@@ -15,19 +15,30 @@ use etcdsh_client::rpc::{Cluster, ReadConsistency};
 use futures_util::future::{join, join_all};
 
 use super::gather::{ask_auth, read_flags};
+use super::host_load::HostLoadSampling;
 use super::hosts::{add_host_facts, add_process_facts, ask_hosts_of_unreached, read_host};
 use super::metrics_source::{MetricsSource, has_own_metrics};
 use super::ports::{client_port, read_peer_port, read_port};
-use super::{BackupFacts, ClusterFacts, MemberFacts, certificates, forwarding, supervisors};
+use super::{BackupFacts, ClusterFacts, Fact, MemberFacts, certificates, forwarding, probes, supervisors};
 use crate::call::context::CallContext;
 use crate::diagnosis::samples::{ClusterCounters, read_doctor_samples};
 use crate::revision_samples::{find_last_sample, list_terms};
 use crate::unreachable_cluster::observe_with_hosts;
 use crate::view::{ClusterView, MemberFailure, MemberVerdict, MemberView};
+use crate::write_sample::WriteSample;
 use crate::{ObserveDepth, observe_cluster};
 
 /// Time limit of the second sample. A member that does not respond by then is known from the first one.
 const SECOND_SAMPLE_TIMEOUT: DefaultLimit = DefaultLimit::from_millis(500);
+
+/// What a sample is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SampleFocus {
+    /// All checks. The writes are watched only if the database grows fast.
+    Health,
+    /// The load. The writes are always watched, and the TLS files of healthy members are not read.
+    Load,
+}
 
 /// Gathers all facts. The backups are read between the two samples, so that none is newer than the second.
 ///
@@ -36,6 +47,7 @@ const SECOND_SAMPLE_TIMEOUT: DefaultLimit = DefaultLimit::from_millis(500);
 pub async fn sample_cluster(
     ctx: &CallContext<'_>,
     sample: Duration,
+    focus: SampleFocus,
     read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
     diagnose: impl AsyncFnOnce(&mut ClusterView) -> Result<()>,
 ) -> Result<ClusterFacts> {
@@ -51,7 +63,7 @@ pub async fn sample_cluster(
 
     // The diagnosis runs during the first sample, which borrows the view. So it works on a copy.
     let first_metrics = Instant::now();
-    let firsts = join_all(view.members.iter().map(|member| take_first_sample(ctx, cluster, &view, member)));
+    let firsts = join_all(view.members.iter().map(|member| take_first_sample(ctx, cluster, &view, member, focus)));
     let mut diagnosed = view.clone();
     let ((mut samplings, is_auth_enabled), added) =
         join(join(firsts, ask_auth(cluster, &view)), diagnose(&mut diagnosed)).await;
@@ -62,12 +74,20 @@ pub async fn sample_cluster(
     let what = "the second sample is due".to_owned();
     let status = "members are sampled twice to rule out transient problems".to_owned();
     ctx.send_event(&OperationEvent::Waiting { what, status, elapsed: start.elapsed().into() });
-    sleep_cancellable(ctx, (start + sample).saturating_duration_since(Instant::now())).await?;
+    let mut until = start + sample;
+    // A slow cluster uses up the time with its first sample, but needs its rates most.
+    if view.members.iter().all(MemberView::is_serving) {
+        until = until.max(Instant::now() + sample / 2);
+    }
+    let writes = ctx.run_cancellable(Box::pin(observe_until(ctx, &view, &mut samplings, focus, until))).await?;
 
     let second = Arc::new(cluster.with_timeout(cluster.limits().explicit_or(SECOND_SAMPLE_TIMEOUT)));
     let window = first_metrics.elapsed();
     let again = join_all(view.members.iter().zip(&mut samplings).map(async |(member, sampling)| {
-        take_second_sample(ctx, &second, member, sampling).await;
+        let host = sampling.host.take();
+        let load = async { Some(Box::pin(host?.finish(ctx)).await) };
+        let ((), load) = join(take_second_sample(ctx, &second, member, sampling), load).await;
+        sampling.facts.host_load = load;
         // A member that hangs delays both this probe and the second sample, so they run concurrently.
         sampling.facts.peer_port = read_peer_port(cluster, &view, member, &sampling.facts).await;
     }));
@@ -79,9 +99,18 @@ pub async fn sample_cluster(
     let profile = cluster.profile();
     let now = UtcTimestamp::now();
     let newest = later.as_ref().unwrap_or(&view);
+    let members: Vec<_> = samplings.into_iter().map(|sampling| sampling.facts).collect();
+    // These requests come last, so that they do not count as load.
+    let (quorum_delay, leases) =
+        Box::pin(join(probes::measure_quorum_delay(cluster, &view), probes::count_leases(cluster, &view, &members)))
+            .await;
+
     Ok(ClusterFacts {
         window,
-        members: samplings.into_iter().map(|sampling| sampling.facts).collect(),
+        writes,
+        quorum_delay,
+        leases,
+        members,
         now,
         is_auth_enabled,
         earlier_runs: read_doctor_samples(ctx.caller_dirs(), view.cluster_id, newest_counters(newest, now)),
@@ -95,6 +124,24 @@ pub async fn sample_cluster(
         later,
         ..ClusterFacts::from_profile(profile, &view)
     })
+}
+
+/// Pings the members and watches the writes until the second sample is due.
+async fn observe_until(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    samplings: &mut [MemberSampling],
+    focus: SampleFocus,
+    until: Instant,
+) -> Result<Option<Fact<WriteSample>>> {
+    let cluster = ctx.require_cluster()?;
+    let pings = join_all(view.members.iter().zip(samplings).map(async |(member, sampling)| {
+        sampling.facts.pings = probes::ping_member(cluster, member, until).await;
+    }));
+    let (writes, _) = join(probes::watch_writes(cluster, view, focus, until), pings).await;
+
+    sleep_cancellable(ctx, until.saturating_duration_since(Instant::now())).await?;
+    Ok(writes)
 }
 
 /// Asks a configured endpoint for its cluster ID.
@@ -126,8 +173,9 @@ fn newest_counters(view: &ClusterView, now: UtcTimestamp) -> ClusterCounters {
 /// The state of a member between the two samples.
 struct MemberSampling {
     facts: MemberFacts,
-    /// Set if its metrics were read.
-    source: Option<MetricsSource>,
+    /// Where and when its metrics were read.
+    source: Option<(MetricsSource, Instant)>,
+    host: Option<HostLoadSampling>,
 }
 
 async fn take_first_sample(
@@ -135,17 +183,24 @@ async fn take_first_sample(
     cluster: &Arc<Cluster>,
     view: &ClusterView,
     member: &MemberView,
+    focus: SampleFocus,
 ) -> MemberSampling {
     // A member that hangs has already timed out once.
     let is_asked = matches!(view.assess_member(member), MemberVerdict::Healthy | MemberVerdict::Degraded);
     let port = read_port(cluster, if is_asked { client_port(cluster, member) } else { None });
     let host = read_host(ctx, cluster, view, member);
     let supervisor = supervisors::read_supervisor(ctx, view, member);
-    let tls = certificates::read_tls_files(ctx, view, member);
-    let (client_port, host, supervisor, tls, sampling) =
-        futures_util::join!(port, host, supervisor, tls, start_sampling(ctx, cluster, member));
+    let tls = async {
+        match focus {
+            SampleFocus::Health => certificates::read_tls_files(ctx, view, member).await,
+            SampleFocus::Load => None,
+        }
+    };
+    let load = Box::pin(HostLoadSampling::start(ctx, view, member));
+    let (client_port, host, supervisor, tls, load, sampling) =
+        futures_util::join!(port, host, supervisor, tls, load, start_sampling(ctx, cluster, member));
 
-    let MemberSampling { mut facts, source } = sampling;
+    let MemberSampling { mut facts, source, .. } = sampling;
     facts.tls = tls;
     facts.supervisor = supervisor;
     facts.client_port = client_port;
@@ -154,18 +209,18 @@ async fn take_first_sample(
     if !matches!(facts.machine, Some(Err(_))) {
         add_process_facts(ctx, view, member, &mut facts).await;
     }
-    MemberSampling { facts, source }
+    MemberSampling { facts, source, host: load }
 }
 
 /// Reads what a member reports about itself: its metrics, its flags and its member list.
 async fn start_sampling(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &MemberView) -> MemberSampling {
     let mut facts = MemberFacts::unknown(member.member.id, "the member does not respond");
     if member.known_status().is_none() && !has_own_metrics(cluster, member) {
-        return MemberSampling { facts, source: None };
+        return MemberSampling { facts, source: None, host: None };
     }
 
-    let (opened, settings, list) = futures_util::join!(
-        MetricsSource::open(ctx, member, cluster.limits().for_request()),
+    let ((opened, read_at), settings, list) = futures_util::join!(
+        add_end_time(MetricsSource::open(ctx, member, cluster.limits().for_request())),
         read_flags(cluster, member),
         read_list(cluster, member),
     );
@@ -173,7 +228,7 @@ async fn start_sampling(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &
     let mut source = None;
     let metrics = match opened {
         Ok((found, reading)) => {
-            source = Some(found);
+            source = Some((found, read_at));
             facts.clock_offset = reading.clock_offset;
             Ok(reading.metrics)
         }
@@ -182,7 +237,7 @@ async fn start_sampling(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &
     facts.metrics = [metrics, Err("no second sample was taken".to_owned())];
     facts.settings = settings;
     facts.lists = [list, None];
-    MemberSampling { facts, source }
+    MemberSampling { facts, source, host: None }
 }
 
 async fn take_second_sample(
@@ -191,9 +246,11 @@ async fn take_second_sample(
     member: &MemberView,
     sampling: &mut MemberSampling,
 ) {
-    let Some(source) = &sampling.source else { return };
-    let limit = cluster.limits().explicit_or(SECOND_SAMPLE_TIMEOUT);
-    let (metrics, list) = join(source.read(ctx, member, limit), read_list(cluster, member)).await;
+    let Some((source, first_read_at)) = &sampling.source else { return };
+    // A member that is short of CPU time needs the full time limit for its metrics.
+    let read = add_end_time(source.read(ctx, member, ctx.limits().for_request()));
+    let ((metrics, read_at), list) = join(read, read_list(cluster, member)).await;
+    sampling.facts.window = Some(read_at.duration_since(*first_read_at));
 
     // The offset lies in the ranges of both samples.
     if let Ok(reading) = &metrics
@@ -205,6 +262,10 @@ async fn take_second_sample(
 
     sampling.facts.metrics[1] = metrics.map(|reading| reading.metrics);
     sampling.facts.lists[1] = list;
+}
+
+async fn add_end_time<T>(work: impl Future<Output = T>) -> (T, Instant) {
+    (work.await, Instant::now())
 }
 
 async fn read_list(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Vec<MemberId>> {
