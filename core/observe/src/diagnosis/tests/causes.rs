@@ -1,0 +1,168 @@
+//! Which cause gets the blame if several signs meet, and loads that deserve none.
+
+use std::time::Duration;
+
+use etcdsh_base::units::KeyBytes;
+use etcdsh_host::log_summary::{DiskStall, LogSummary, LoggedElection};
+use etcdsh_host::process_load::ProcessLoad;
+
+use super::*;
+use crate::diagnosis::cause::{CauseKind, find_main_cause};
+use crate::diagnosis::facts::host_load::HostLoad;
+use crate::write_sample::{PrefixWrites, WriteCounts, WriteSample};
+
+const RANGES: &str = "grpc_server_handled_total{grpc_method=\"Range\"}";
+const SENT: &str = "etcd_network_client_grpc_sent_bytes_total";
+const SLOW: &str = "etcd_server_slow_apply_total";
+const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
+const KEYS: &str = "etcd_debugging_mvcc_keys_total";
+
+/// Lets counters of the second member grow from 0 within the sample of 4 s.
+fn grow(facts: &mut ClusterFacts, counters: &[(&str, f64)]) {
+    let first: Vec<_> = counters.iter().map(|(name, _)| (*name, 0.0)).collect();
+    set_metrics(facts, &first, counters);
+}
+
+fn hold(facts: &mut ClusterFacts, gauges: &[(&str, f64)]) {
+    set_metrics(facts, gauges, gauges);
+}
+
+fn delay_syncs(facts: &mut ClusterFacts, percent: f64) {
+    grow(facts, &[count_writes(100.0 - percent, 100.0, 100.0), vec![(RANGES, 100.0)]].concat());
+}
+
+fn delay_pings(facts: &mut ClusterFacts) {
+    facts.members[1].pings = vec![0.02, 0.09, 0.05, 0.11, 0.08, 0.03];
+}
+
+fn throttle(facts: &mut ClusterFacts, share: f64) {
+    let process = ProcessLoad { cpu_limit: Some(0.5), throttled_share: Some(share), ..ProcessLoad::default() };
+    facts.members[1].host_load = Some(HostLoad { process: Ok(process), ..HostLoad::unknown("") });
+}
+
+/// Logs a stall of 3 s and an election, by their ages in seconds.
+fn log_stall(facts: &mut ClusterFacts, stall_age: i64, election_age: i64, is_transfer: bool) {
+    let ago = |seconds: i64| UtcTimestamp(now().0 - seconds * 1_000_000_000);
+    let log = LogSummary {
+        stalls: vec![DiskStall { time: ago(stall_age), took: Duration::from_secs(3) }],
+        elections: vec![LoggedElection {
+            time: ago(election_age),
+            term: 5,
+            leader: MemberId(1),
+            is_transfer,
+            is_at_start: false,
+        }],
+        ..LogSummary::default()
+    };
+    facts.members[1].host_load = Some(HostLoad { log: Ok(log), ..HostLoad::unknown("") });
+}
+
+/// Writes the same value to each key several times.
+fn rewrite(facts: &mut ClusterFacts, keys: u64, times: u64, size: u64) {
+    let writes = keys * times;
+    let rewrites = writes - keys;
+    let counts = WriteCounts {
+        writes,
+        rewrites,
+        compared: rewrites,
+        unchanged: rewrites,
+        bytes: writes * size,
+        ..WriteCounts::default()
+    };
+    let prefix = KeyBytes(b"/a`defrag`\n/".to_vec());
+    let prefixes = vec![PrefixWrites { prefix, counts, busiest_writes: times, ..PrefixWrites::default() }];
+    facts.writes = Some(Ok(WriteSample { window: facts.window, total: counts, prefixes, ..WriteSample::default() }));
+}
+
+#[rstest]
+#[case::some_slow_syncs(CauseKind::UnevenDisk, |f: &mut ClusterFacts| delay_syncs(f, 20.0))]
+#[case::throttling_delays_syncs(CauseKind::CpuLimit, |f: &mut ClusterFacts| {
+    delay_syncs(f, 20.0);
+    throttle(f, 0.9);
+})]
+#[case::pauses_delay_syncs(CauseKind::CpuShortage, |f: &mut ClusterFacts| {
+    delay_syncs(f, 20.0);
+    delay_pings(f);
+})]
+#[case::pauses_cannot_delay_all_syncs(CauseKind::SlowDisk, |f: &mut ClusterFacts| {
+    delay_syncs(f, 100.0);
+    delay_pings(f);
+})]
+#[case::reads_use_up_the_limit(CauseKind::LargeReads, |f: &mut ClusterFacts| {
+    grow(f, &[(SENT, 240e6), (RANGES, 12.0)]);
+    throttle(f, 0.9);
+})]
+#[case::slow_requests_alone(CauseKind::SlowRequests, |f: &mut ClusterFacts| grow(f, &[(SLOW, 20.0), (RANGES, 100.0)]))]
+#[case::election_in_a_stall(CauseKind::StallsWithElections, |f: &mut ClusterFacts| log_stall(f, 60, 61, false))]
+#[case::election_at_another_time(CauseKind::Stalls, |f: &mut ClusterFacts| log_stall(f, 60, 200, false))]
+#[case::transfer_in_a_stall(CauseKind::Stalls, |f: &mut ClusterFacts| log_stall(f, 60, 61, true))]
+#[case::slow_quorum(CauseKind::PeerLatency, |f: &mut ClusterFacts| f.quorum_delay = Some(Duration::from_millis(62)))]
+#[case::growing_watchers(CauseKind::Leak, |f: &mut ClusterFacts| set_metrics(f, &[(WATCHERS, 12e3)], &[(WATCHERS, 13e3)]))]
+fn main_cause_is_chosen(#[case] kind: CauseKind, #[case] fault: Fault) {
+    let mut facts = healthy();
+    fault(&mut facts);
+
+    let found = run_checks(&facts);
+    assert_eq!(find_main_cause(&found).map(|(_, cause)| cause.kind), Some(kind), "{found:#?}");
+    let blames_disk = found.iter().any(|finding| finding.code == FindingCode::DISK_SLOW);
+    assert_eq!(blames_disk, matches!(kind, CauseKind::SlowDisk | CauseKind::UnevenDisk));
+}
+
+#[rstest]
+#[case::small_share_of_slow_requests(|f: &mut ClusterFacts| grow(f, &[(SLOW, 20.0), (RANGES, 8000.0)]))]
+#[case::many_small_reads(|f: &mut ClusterFacts| grow(f, &[(SENT, 240e6), (RANGES, 60e3)]))]
+#[case::one_list(|f: &mut ClusterFacts| grow(f, &[(SENT, 45e6), (RANGES, 1.0)]))]
+#[case::backup(|f: &mut ClusterFacts| {
+    grow(f, &[(SENT, 400e6), (RANGES, 3.0), ("grpc_server_msg_sent_total{grpc_method=\"Snapshot\"}", 12_200.0)]);
+})]
+#[case::events_for_many_watchers(|f: &mut ClusterFacts| {
+    let puts = [("etcd_mvcc_put_total", 40.0), ("etcd_debugging_mvcc_total_put_size_in_bytes", 200e3)];
+    grow(f, &[(SENT, 400e6), (RANGES, 3.0), ("etcd_debugging_mvcc_events_total", 80e3), puts[0], puts[1]]);
+})]
+#[case::jitter_on_the_way_to_a_member(|f: &mut ClusterFacts| {
+    delay_syncs(f, 0.0);
+    delay_pings(f);
+})]
+#[case::occasional_throttling(|f: &mut ClusterFacts| throttle(f, 0.25))]
+#[case::stall_of_long_ago(|f: &mut ClusterFacts| log_stall(f, 7200, 7201, false))]
+#[case::undated_stalls(|f: &mut ClusterFacts| {
+    let second = ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"1.024\"}", 1000.0);
+    hold(f, &[count_writes(1000.0, 1000.0, 1004.0), vec![second]].concat());
+})]
+#[case::heartbeats_of_patroni(|f: &mut ClusterFacts| rewrite(f, 4, 8, 500))]
+#[case::node_leases_of_kubernetes(|f: &mut ClusterFacts| rewrite(f, 2000, 2, 600))]
+#[case::writes_to_many_keys(|f: &mut ClusterFacts| rewrite(f, 200, 20, 1000))]
+#[case::watchers_and_leases_of_many_keys(|f: &mut ClusterFacts| {
+    hold(f, &[(WATCHERS, 12e3), (KEYS, 90e3)]);
+    f.leases = Some(12_000);
+})]
+fn ordinary_load_is_no_warning(#[case] load: Fault) {
+    let mut facts = healthy();
+    load(&mut facts);
+
+    let found = codes(&facts);
+    assert!(found.iter().all(|(severity, _)| *severity == Info), "{found:?}");
+}
+
+#[test]
+fn slow_disks_of_the_followers_are_no_network_latency() {
+    let mut facts = healthy();
+    facts.quorum_delay = Some(Duration::from_millis(200));
+    for known in &mut facts.members[1..] {
+        known.metrics = sample_twice(known.id.0, &[], &count_writes(900.0, 920.0, 920.0));
+    }
+    assert_eq!(codes(&facts), [(Warning, FindingCode::DISK_SLOW)]);
+}
+
+#[test]
+fn hot_key_cannot_pose_as_a_command() {
+    let mut facts = healthy();
+    rewrite(&mut facts, 4, 40, 20_000);
+
+    let found = run_checks(&facts);
+    let (finding, cause) = find_main_cause(&found).unwrap();
+    assert_eq!(finding.code, FindingCode::KEYS_HOT);
+    assert!(
+        [&finding.message, &cause.summary].iter().all(|text| text.contains("defrag") && !text.contains(['`', '\n']))
+    );
+}
