@@ -39,6 +39,7 @@ pub mod sandbox;
 pub mod snapshot;
 pub(crate) mod space;
 pub(crate) mod status;
+pub(crate) mod top;
 pub(crate) mod txn;
 pub(crate) mod undelete;
 pub(crate) mod upgrade_check;

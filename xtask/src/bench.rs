@@ -14,6 +14,7 @@ mod report;
 mod run;
 mod scaling;
 mod servers;
+mod top;
 
 use std::fs;
 use std::path::Path;
@@ -33,7 +34,7 @@ const PAGE: &str = "docs/reference/benchmarks.md";
 /// A name for the command line, and the function that measures one table.
 type BenchSubject = (&'static str, fn(&BenchRun) -> Result<BenchTable>);
 
-const SUBJECTS: [BenchSubject; 10] = [
+const SUBJECTS: [BenchSubject; 11] = [
     ("calls", calls::measure),
     ("reads", keys::measure_reads),
     ("files", files::measure),
@@ -42,6 +43,7 @@ const SUBJECTS: [BenchSubject; 10] = [
     ("backups", backups::measure),
     ("compression", compression::measure),
     ("follow", follow::measure),
+    ("top", top::measure),
     ("changes", changes::measure),
     ("recovery", recovery::measure),
 ];

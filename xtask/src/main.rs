@@ -50,7 +50,7 @@ cargo xtask test [--full] NAME…      run the tests whose names contain a NAME,
 cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      build the binaries of the packages, or take those in DIR, and measure time and memory;
                                      subjects (default: all):
-                                     calls, reads, files, writes, scaling, backups, compression, follow, changes, recovery;
+                                     calls, reads, files, writes, scaling, backups, compression, follow, top, changes, recovery;
                                      with --quick, use tiny data; with --check, a missed target is an error;
                                      with --write, update docs/reference/benchmarks.md and the ratios in the README
 cargo xtask dependencies [--advisories]

@@ -7,6 +7,7 @@ pub mod checks;
 pub mod evidence;
 pub mod facts;
 pub mod finding;
+pub mod member_load;
 pub mod metrics;
 pub mod samples;
 #[cfg(test)]

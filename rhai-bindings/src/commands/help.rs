@@ -22,6 +22,8 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("status", "Show the version, database size and raft state of members"),
             ("quorum", "Show whether there is a quorum, and the failure tolerance"),
             ("doctor", "Diagnose current and upcoming problems, with remedies"),
+            ("top", "Show why the cluster is slow, and who causes its load"),
+            ("disk", "Test whether a disk is fast enough for etcd"),
             ("can", "Check whether a member can be restarted or removed safely"),
             ("metrics", "Read the Prometheus metrics of the members"),
             ("hash", "Compare the data of the members"),
@@ -61,15 +63,10 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     (
-        "Membership",
+        "Membership and maintenance",
         &[
             ("member", "List, add, remove, replace, stop and start members"),
             ("leader", "Transfer leadership to another member"),
-        ],
-    ),
-    (
-        "Maintenance",
-        &[
             ("maintain", "Run or schedule backups, checks and defragmentation"),
             ("rolling-restart", "Restart the members one at a time"),
             ("compact", "Discard old revisions of keys"),

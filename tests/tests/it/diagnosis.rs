@@ -11,5 +11,6 @@ mod releases;
 pub(crate) mod remedies;
 mod report_page;
 mod slow_causes;
+mod top;
 mod unexpected_members;
 mod upgrade_check;

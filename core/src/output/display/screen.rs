@@ -9,8 +9,8 @@ use etcdsh_base::value::{Record, Value};
 use parking_lot::Mutex;
 
 use super::table::{INDENT, level_style, pad_text};
-use super::text::{count_columns, wrap_text};
-use super::{ShownColumn, TextLayout, TextTable, format_result};
+use super::text::{count_columns, cut_text, wrap_text};
+use super::{ShownColumn, TextLayout, TextTable, format_cell, format_result};
 
 /// Lists what a script logs of a change. Usually that is only the answer.
 pub fn list_log_events(screen: &ResultScreen) -> Vec<OperationEvent> {
@@ -126,8 +126,12 @@ impl ScreenStyle<'_> {
 
         let mut rows: Vec<Record> = Vec::new();
         for row in value.as_list()?.iter().filter_map(Value::as_record).take(table.max_rows) {
-            let cells = table.columns.iter().filter_map(|(name, heading)| Some((*heading, row.get(name)?.clone())));
-            rows.push(cells.collect());
+            let mut cells = Record::new();
+            for (name, heading) in table.columns {
+                let cell = self.shorten_cell(row.get(name)?, cells.is_empty());
+                cells.push(*heading, cell);
+            }
+            rows.push(cells);
         }
         if rows.is_empty() {
             return None;
@@ -146,6 +150,19 @@ impl ScreenStyle<'_> {
             lines.extend(text.footer());
         }
         Some(lines.join("\n"))
+    }
+
+    /// Keeps one long text from displacing the figures of all rows, and gives each row a label.
+    fn shorten_cell(self, cell: &Value, is_label: bool) -> Value {
+        match (cell, self.layout.width) {
+            (Value::Null, _) if is_label => "(others)".into(),
+            (Value::Text(text), _) if is_label && text.is_empty() => "(none)".into(),
+            (Value::Text(_) | Value::Blob(_), Some(width)) => {
+                let room = usize::from(width) * 3 / 5;
+                cut_text(&format_cell(cell, Kind::Text, room + 1), room).into()
+            }
+            _ => cell.clone(),
+        }
     }
 
     /// Formats a result that has no screen of its own.

@@ -59,12 +59,12 @@ impl CliUser<'_> {
     }
 }
 
-fn build_options(flags: &[&str]) -> SandboxOptions {
+pub(crate) fn build_options(flags: &[&str]) -> SandboxOptions {
     let flags = flags.iter().chain(&["--bcrypt-cost=4"]).map(ToString::to_string).collect();
     SandboxOptions { members: 1, tls: false, flags, ..SandboxOptions::default() }
 }
 
-fn add_user(cluster: &TestCluster, name: &str, grants: &[&str]) {
+pub(crate) fn add_user(cluster: &TestCluster, name: &str, grants: &[&str]) {
     let lines = [format!("role add {name}"), format!("user add {name}:pw"), format!("user grant-role {name} {name}")];
     for line in lines.into_iter().chain(grants.iter().map(|grant| format!("role grant-permission {name} {grant}"))) {
         cluster.run_etcdctl(&line.split(' ').collect::<Vec<_>>());
