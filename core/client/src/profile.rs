@@ -1,6 +1,7 @@
 //! Connection settings. They come in layers: flags, environment variables, the shell's configuration and `config.toml`.
 //! Each layer is a plain record that a front end has read, so the same rules apply to all of them.
 
+mod access_patch;
 mod backups;
 mod discovery;
 mod edit;
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use access_patch::AccessPatch;
 pub use backups::{
     AddressingStyle, CredentialSource, ObjectStorageSettings, find_identity_files, find_object_storage_settings,
 };
@@ -63,7 +65,7 @@ crate::args! {
         key: Option<PathBuf>,
         /// Name expected in the servers' certificates; by default the host of the endpoint.
         server_name: Option<String>,
-        /// SHA-256 in hex of the only server certificate to accept. It replaces verification by a CA.
+        /// SHA-256 in hex of the server certificate to accept, or several with commas. It replaces verification by a CA.
         tls_pin: Option<String>,
         /// User, as NAME or NAME:PASSWORD.
         user: Option<String>,
@@ -261,7 +263,7 @@ impl Profile {
     }
 
     /// Returns true if there is a way to an endpoint.
-    pub(crate) fn has_route(&self, endpoint: &Endpoint) -> bool {
+    pub fn has_route(&self, endpoint: &Endpoint) -> bool {
         self.connects_directly(endpoint) || self.statefulset().is_some_and(|set| set.find_pod(endpoint).is_some())
     }
 

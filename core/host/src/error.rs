@@ -167,10 +167,6 @@ pub enum HostError {
     #[info(code = "host_not_found")]
     #[help("`{list}` lists those of its namespace")]
     NoStatefulSet { set: String, list: String },
-    #[error("the Kubernetes user may not {request} in the namespace {namespace}")]
-    #[info(code = "kubectl_failed")]
-    #[help("ask for the role edit in that namespace")]
-    NotPermitted { request: &'static str, namespace: String },
     #[error("the pod {pod} {why}")]
     #[help("see `kubectl describe pod {pod}`; do not force its deletion while its node may be running")]
     PodUnavailable { pod: String, why: String },
@@ -185,10 +181,8 @@ pub enum HostError {
     HoldUnconfirmed { pod: String, describe: String },
     #[error("cannot reach the volume of {pod} with the access image {image}: {why}")]
     #[info(code = "access_failed")]
-    #[help(
-        "`access_image` under `hosts` in the profile names the image; it needs sh, flock and the GNU tools, and must not have etcd"
-    )]
-    NoAccess { pod: String, image: String, why: String },
+    #[help(remedy.clone())]
+    NoAccess { pod: String, image: String, why: String, remedy: String },
     #[error("the volume of {pod} was not read, because that takes another pod")]
     #[info(code = "disk_not_read")]
     #[help(

@@ -1,5 +1,6 @@
 //! etcd in a StatefulSet: what its objects say, and the pods with which the driver `statefulset` reaches its volumes.
 
+mod access_failure;
 pub(crate) mod bitnami;
 mod layout;
 pub(crate) mod manifests;
@@ -8,13 +9,18 @@ pub(crate) mod obstacles;
 mod pod_log;
 mod pod_spec;
 pub(crate) mod pod_status;
+mod quantity;
+mod quota;
+pub(crate) mod readiness;
 pub(crate) mod runner;
 pub(crate) mod session;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 pub use layout::prepare_with_hosts;
 pub use objects::SetObjects;
 pub use obstacles::check_has_replicas;
 pub use pod_spec::EtcdPod;
+pub use readiness::{RepairObstacle, RepairReadiness, check_readiness};

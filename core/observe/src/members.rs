@@ -239,6 +239,15 @@ async fn ask_all(
 fn client_endpoints(cluster: &Cluster, member: &Member) -> Vec<Endpoint> {
     let tls = cluster.profile().tls.is_set();
     let mut endpoints: Vec<_> = member.client_urls.iter().filter_map(|url| Endpoint::parse(url, tls).ok()).collect();
+
+    // Some charts advertise only a Service, which leads to no particular pod.
+    if !endpoints.is_empty()
+        && !endpoints.iter().any(|endpoint| cluster.profile().has_route(endpoint))
+        && let Some(own) = cluster.profile().find_pod_endpoint(&member.name)
+    {
+        return vec![own];
+    }
+
     endpoints.sort_by_key(|endpoint| !cluster.seed_endpoints().contains(endpoint));
     endpoints.dedup();
     endpoints

@@ -39,7 +39,8 @@ args! {
         statefulset: Option<String>,
         /// With `--statefulset`, the context of kubectl; by default the current one.
         context: Option<String>,
-        /// With `--statefulset`, the image of the pods that reach its volumes; by default debian:12-slim.
+        /// With `--statefulset`, the image of the pods that reach its volumes; by default
+        /// docker.io/library/debian:12-slim.
         access_image: Option<String>,
         /// With `--statefulset`, the Secret that has a client certificate in tls.crt and tls.key; by default that of
         /// the pods.
@@ -90,7 +91,8 @@ impl Operation for ProfileInit {
                   `hosts` to config.toml. It logs in to the host of each other member with ssh, and then tests the \
                   profile. The cluster may be down, and nothing on its hosts is changed.\n\n\
                   With `--statefulset`, it reads the pods with kubectl instead. Commands then reach the members \
-                  through port forwards, and read certificates and the password from their Secrets.\n\n\
+                  through port forwards, and read certificates and the password from their Secrets. The result names \
+                  what would prevent a repair.\n\n\
                   The first profile becomes the default. Connection flags such as `--cert` or `--user` are written \
                   to the profile, but a password is not.",
         search: &["config", "setup", "discover", "kubeadm", "k3s", "rke2", "kubespray", "hosts", "bitnami", "helm"],

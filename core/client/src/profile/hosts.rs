@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use itertools::Itertools;
 
+use super::AccessPatch;
 use super::statefulset::{MemberPod, StatefulSetHosts};
 use crate::args::{Args, BadArgument, complete_args};
 use crate::error::find_similar_name;
@@ -94,6 +95,8 @@ crate::args! {
         kubeconfig: Option<String>,
         /// Image for access to the volumes, with a shell and the GNU tools, and without etcd.
         access_image: Option<String>,
+        /// Merge patch for the pods that reach the volumes, as a table or in JSON.
+        access_patch: Option<AccessPatch>,
         /// The member's pod; by default the one with its name.
         pod: Option<String>,
         /// Secret with the CA certificate, as NAME/KEY.

@@ -7,20 +7,23 @@ use std::path::PathBuf;
 use futures_util::future::{join, join_all};
 
 use super::hosts::{HostSettings, check_peer_urls, check_remote_path, missing_setting};
-use super::{Profile, SecretText, SetLayout, UserCredentials};
+use super::{AccessPatch, Profile, SecretText, SetLayout, UserCredentials};
 use crate::args::BadArgument;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 use crate::kubectl::{ForwardFailure, Kubectl, PodForwards, SecretKey};
 
 /// An image with a shell and the GNU tools, and without etcd.
-pub const DEFAULT_ACCESS_IMAGE: &str = "debian:12-slim";
+pub const DEFAULT_ACCESS_IMAGE: &str = "docker.io/library/debian:12-slim";
+/// The same image, as older profiles name it. CRI-O may reject a name without a registry.
+const SHORT_ACCESS_IMAGE: &str = "debian:12-slim";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatefulSetHosts {
     pub kubectl: Kubectl,
     pub name: String,
     pub access_image: String,
+    pub access_patch: Option<AccessPatch>,
     /// By member name.
     pub members: BTreeMap<String, MemberPod>,
     /// Its present replicas and claims, or why they are unknown. Only calls that need the hosts read them.
@@ -116,6 +119,11 @@ impl StatefulSetHosts {
         let (namespace, name) = split_object_path("statefulset", &set, "NAMESPACE/NAME")?;
         let context = settings.context.ok_or_else(|| missing_setting("context", help))?;
 
+        let access_image = match settings.access_image {
+            Some(image) if image != SHORT_ACCESS_IMAGE => image,
+            _ => DEFAULT_ACCESS_IMAGE.to_owned(),
+        };
+
         let read_secret = |setting, text: Option<String>| -> Result<_, BadArgument> {
             let Some(text) = text else { return Ok(None) };
             let (name, key) = split_object_path(setting, &text, "NAME/KEY")?;
@@ -124,7 +132,8 @@ impl StatefulSetHosts {
         Ok(StatefulSetHosts {
             kubectl: Kubectl::new(context, namespace, settings.kubeconfig),
             name,
-            access_image: settings.access_image.unwrap_or_else(|| DEFAULT_ACCESS_IMAGE.to_owned()),
+            access_image,
+            access_patch: settings.access_patch.map(AccessPatch::validate).transpose()?,
             members,
             layout: None,
             tls_secrets: [

@@ -34,7 +34,7 @@ pub(super) struct TlsSetup {
 #[derive(Clone)]
 enum ServerTrust {
     File { roots: Arc<RootCertStore>, certificates: Vec<CertificateDer<'static>>, path: String },
-    Pin(String),
+    Pin(Vec<String>),
     System,
 }
 
@@ -54,7 +54,7 @@ impl TlsSetup {
     /// With `awaits_renewal`, a file that has expired counts as empty until it is renewed.
     pub(super) fn read(tls: &TlsSettings, awaits_renewal: bool) -> Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let pin = tls.pin.as_deref().map(|text| parse_pin(text).ok_or(TlsSettingError::Pin)).transpose()?;
+        let pin = tls.pin.as_deref().map(|text| parse_pins(text).ok_or(TlsSettingError::Pin)).transpose()?;
 
         // The file is checked even if the pin makes it unnecessary, so that a wrong path is reported.
         let read_trust = |path: &Path| match ServerTrust::read_file(tls, path) {
@@ -135,7 +135,7 @@ impl TlsSetup {
 
     fn build_config(&self) -> Result<ClientConfig, rustls::Error> {
         let policy = match self.reload_trust() {
-            ServerTrust::Pin(pin) => CertificatePolicy::Pin(pin),
+            ServerTrust::Pin(pins) => CertificatePolicy::Pin(pins),
             ServerTrust::File { roots, certificates, path } => {
                 self.ca_policy(roots, certificates, TrustSource::File(path))
             }
@@ -275,6 +275,10 @@ impl HttpsSetup {
             }
         })
     }
+}
+
+fn parse_pins(text: &str) -> Option<Vec<String>> {
+    text.split(',').map(|pin| parse_pin(pin.trim())).collect()
 }
 
 /// Parses a SHA-256 in hex, with or without colons, as openssl prints it.

@@ -23,8 +23,8 @@ pub(super) enum CertificatePolicy {
     /// Accept certificates issued by a trusted CA. A server may also present one of the `certificates` of the cacert
     /// file itself.
     Authorities { webpki: Arc<WebPkiServerVerifier>, certificates: Vec<CertificateDer<'static>>, trusted: TrustSource },
-    /// Accept only the certificate with this SHA-256, in lowercase hex.
-    Pin(String),
+    /// Accept only a certificate whose SHA-256 is one of these, in lowercase hex.
+    Pin(Vec<String>),
     /// Accept none, as without root certificates.
     RejectAll,
     /// Accept none, and record the chain. The handshake ends there, so nothing is sent to the server.
@@ -75,7 +75,9 @@ impl ServerCertVerifier for ServerCertificateVerifier {
                     Err(error) => explain_rejection(error, leaf, intermediates, name, now, trusted),
                 }
             }
-            CertificatePolicy::Pin(pin) if fingerprint_of(leaf) == *pin => return Ok(ServerCertVerified::assertion()),
+            CertificatePolicy::Pin(pins) if pins.contains(&fingerprint_of(leaf)) => {
+                return Ok(ServerCertVerified::assertion());
+            }
             CertificatePolicy::Pin(_) => TlsFailure::Pin { found: fingerprint_of(leaf) },
             CertificatePolicy::Record(chain) => {
                 chain.get_or_init(|| {

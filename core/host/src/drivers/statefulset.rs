@@ -18,6 +18,7 @@ use crate::error::with_state_left;
 use crate::machine::{CommandOutput, EtcdProcess, HostMachine, READ_LOG_LINES, UserProgram, split_path};
 use crate::settings::EtcdSettings;
 use crate::statefulset::obstacles::SetObstacle;
+use crate::statefulset::readiness::HOLD_REQUESTS;
 use crate::statefulset::session::{READ_INTERVAL, SetSession};
 use crate::statefulset::{EtcdPod, SetObjects, bitnami};
 use crate::supervisor::SupervisorReport;
@@ -32,7 +33,6 @@ const MAX_BACK_OFF: Duration = Duration::from_secs(300);
 /// The time after which such a pod is deleted instead, because a new one starts at once.
 const BACK_OFF_PATIENCE: Duration = Duration::from_secs(5);
 const RESTART_REQUESTS: [&str; 2] = ["delete pods", "get pods/log"];
-const HOLD_REQUESTS: [&str; 5] = ["create pods", "patch pods", "create pods/exec", "delete pods", "get pods/log"];
 const SHARED_SETTINGS: &str = "all pods get their settings from the StatefulSet, which etcdsh does not edit";
 
 #[derive(Debug)]
@@ -265,8 +265,14 @@ impl SafetyGuards for PodDriver {
     async fn check_recoverable(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let pod = self.check_set(ctx).await?;
         self.session(ctx)?.check_permitted(&HOLD_REQUESTS).await?;
-        if pod.unavailability().is_none() && self.may_mount(ctx).await? {
+        if pod.unavailability().is_some() {
+            return Ok(());
+        }
+
+        if self.may_mount(ctx).await? {
             self.open_volume(ctx).await?;
+        } else if pod.container_id().is_none() {
+            self.check_access(ctx, &pod).await?;
         }
         Ok(())
     }
@@ -286,7 +292,6 @@ impl SafetyGuards for PodDriver {
         self.check_profile_dirs(ctx).await
     }
 
-    /// An admission policy may forbid the hold, whatever the user's role is.
     async fn check_stays_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let pod = self.read_pod(ctx, READ_INTERVAL).await?;
         if let Err(obstacle) = pod.check_runtime()
@@ -296,10 +301,11 @@ impl SafetyGuards for PodDriver {
         }
 
         self.check_recoverable(ctx).await?;
-        self.read_objects(ctx).await?.check_can_hold(&pod)?;
-        let patch = pod.build_hold(&self.hosts.access_image, "").to_string();
-        self.hosts.kubectl.run(&["patch", "pod", pod.name(), "--dry-run=server", "--patch", &patch], "").await?;
-        Ok(())
+        self.check_access(ctx, &pod).await?;
+        match self.session(ctx)?.try_hold(&pod).await? {
+            Some(obstacle) => Err(obstacle.into()),
+            None => Ok(()),
+        }
     }
 
     async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
@@ -314,7 +320,13 @@ impl SafetyGuards for PodDriver {
         let is_restart = matches!(work, HostWork::Restart | HostWork::RestartWithSetting);
         pod.check_can_restart(is_restart && self.has_peers() && pod.container_id().is_some())?;
 
-        self.session(ctx)?.check_permitted(if is_restart { &RESTART_REQUESTS } else { &HOLD_REQUESTS }).await
+        self.session(ctx)?.check_permitted(if is_restart { &RESTART_REQUESTS } else { &HOLD_REQUESTS }).await?;
+
+        // A release reads the volume first.
+        if pod.held_image().is_some() {
+            self.check_access(ctx, &pod).await?;
+        }
+        Ok(())
     }
 
     /// `stop` and `archive_data` set the guard file.
@@ -430,6 +442,25 @@ impl PodDriver {
             ctx.hosts.open_disks.insert(member);
         }
         Ok(ctx.hosts.open_disks.contains(member))
+    }
+
+    /// Checks that the pod can have an access pod, beside those of the members that are down or that the plan stops.
+    async fn check_access(&self, ctx: &CallerContext<'_>, pod: &EtcdPod) -> Result<()> {
+        let objects = self.read_objects(ctx).await?;
+        objects.check_can_hold(pod)?;
+        // A real run starts them before it stops a member.
+        if ctx.hosts.may_create() {
+            return Ok(());
+        }
+
+        let mut pods = Vec::new();
+        for (name, member) in self.hosts.list_replicas() {
+            let Some(other) = objects.find_pod(&member.pod) else { continue };
+            if other.name() == pod.name() || other.container_id().is_none() || ctx.hosts.open_disks.contains(name) {
+                pods.push(other);
+            }
+        }
+        ctx.run_cancellable(Box::pin(self.session(ctx)?.check_access(ctx, &objects, pods))).await
     }
 
     /// Waits until the kubelet has carried out a hold, or else takes it back. Data are touched only after this.

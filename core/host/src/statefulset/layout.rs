@@ -36,7 +36,8 @@ async fn read_layout(set: &mut StatefulSetHosts) -> Result<SetLayout> {
     };
 
     let (objects, claims) = join(read_objects, set.kubectl.get(&["pvc"])).await;
-    Ok(objects?.build_layout(claims.ok().as_deref(), &mut set.members))
+    let objects = objects?.resolve_settings(&set.kubectl).await;
+    Ok(objects.build_layout(claims.ok().as_deref(), &mut set.members))
 }
 
 impl SetObjects {
@@ -117,13 +118,23 @@ impl EtcdPod {
         };
         let data_dir = find_dir("data-dir");
         let default_wal = data_dir.as_ref().map(|data| format!("{data}/member/wal"));
-        let peer_urls = self.find_setting("initial-advertise-peer-urls");
 
         MemberPod {
             pod: self.name().to_owned(),
             data_dir,
             wal_dir: find_dir("wal-dir").filter(|wal| Some(wal) != default_wal.as_ref()),
-            peer_urls: peer_urls.and_then(|urls| parse_peer_urls(&[urls.to_owned()]).ok()),
+            peer_urls: self.find_peer_urls(),
         }
+    }
+
+    fn find_peer_urls(&self) -> Option<Vec<String>> {
+        if let Some(urls) = self.find_setting("initial-advertise-peer-urls") {
+            return parse_peer_urls(&[urls.to_owned()]).ok();
+        }
+
+        let prefix = format!("{}=", self.name_member());
+        let entries = self.find_setting("initial-cluster")?.split(',');
+        let own: Vec<_> = entries.filter_map(|entry| entry.strip_prefix(&prefix)).map(str::to_owned).collect();
+        if own.is_empty() { None } else { parse_peer_urls(&own).ok() }
     }
 }

@@ -4,6 +4,7 @@ use serde_json::{Value as Json, json};
 
 use super::objects::{get_list, get_named, get_text, get_value};
 use super::pod_status::{HELD_IMAGE, HOLDING_IMAGE_ID};
+use super::quantity::parse_quantity;
 use super::{EtcdPod, bitnami};
 
 /// The label of etcdsh's own pods. Its value is the name of the StatefulSet.
@@ -21,10 +22,10 @@ pub(super) struct SideContainer<'c> {
 }
 
 impl<'c> SideContainer<'c> {
-    pub(super) fn for_access(image: &'c str) -> Self {
+    pub(super) fn for_access(image: &'c str, member: &EtcdPod) -> Self {
         // A quota may demand all four.
-        let resources =
-            json!({ "requests": { "cpu": "10m", "memory": "32Mi" }, "limits": { "cpu": "1", "memory": "256Mi" } });
+        let limits = json!({ "cpu": member.cap_limit("cpu", "1"), "memory": member.cap_limit("memory", "256Mi") });
+        let resources = json!({ "requests": member.build_side_requests(), "limits": limits });
         SideContainer {
             image,
             command: vec!["sh", "-c", "trap exit TERM; sleep infinity & wait"],
@@ -84,6 +85,26 @@ impl EtcdPod {
         })
     }
 
+    /// Returns the requests of a pod beside this one, which are at most its own.
+    pub(super) fn build_side_requests(&self) -> Json {
+        let cap_request = |resource, wanted| {
+            match self.find_resource("requests", resource).or(self.find_resource("limits", resource)) {
+                Some(own) => choose_smaller(own, wanted),
+                // An omitted request would be as large as the limit.
+                None => json!("0"),
+            }
+        };
+        json!({ "cpu": cap_request("cpu", "10m"), "memory": cap_request("memory", "32Mi") })
+    }
+
+    fn cap_limit(&self, resource: &str, wanted: &str) -> Json {
+        self.find_resource("limits", resource).map_or_else(|| json!(wanted), |own| choose_smaller(own, wanted))
+    }
+
+    fn find_resource(&self, kind: &str, resource: &str) -> Option<&Json> {
+        self.container.get("resources")?.get(kind)?.get(resource)
+    }
+
     /// Returns the user that etcd runs as, if the status or the kind of image shows it.
     fn user_id(&self) -> Option<u64> {
         // The status of a held pod has the user of the access image.
@@ -111,4 +132,8 @@ impl EtcdPod {
             "spec": { "containers": [{ "name": self.container_name(), "image": image }] },
         })
     }
+}
+
+fn choose_smaller(own: &Json, wanted: &str) -> Json {
+    std::cmp::min_by_key(own.clone(), json!(wanted), parse_quantity)
 }

@@ -30,6 +30,7 @@ pub(super) fn get_named<'j>(object: &'j Json, pointer: &str, name: &str) -> &'j 
 pub struct SetObjects {
     pub(super) set: Json,
     pub(super) pods: Vec<EtcdPod>,
+    config_maps: Vec<Json>,
     /// The beginning of the commands in remedies.
     pub(super) kubectl: String,
 }
@@ -54,7 +55,31 @@ impl SetObjects {
     pub(super) fn from_items(items: Vec<Json>) -> Option<Self> {
         let set = items.iter().find(|item| get_text(item, "/kind") == "StatefulSet")?.clone();
         let pods = items.into_iter().filter(|item| get_text(item, "/kind") == "Pod").map(EtcdPod::new).collect();
-        Some(SetObjects { set, pods, kubectl: "kubectl".to_owned() })
+        Some(SetObjects { set, pods, config_maps: Vec::new(), kubectl: "kubectl".to_owned() })
+    }
+
+    /// Completes the settings of the pods from their ConfigMaps.
+    pub async fn resolve_settings(self, kubectl: &Kubectl) -> Self {
+        let config_maps = self.read_config_maps(kubectl).await;
+        self.with_config_maps(config_maps)
+    }
+
+    /// If they cannot be read, their settings stay unknown, and the profile has to name the directories.
+    pub(super) async fn read_config_maps(&self, kubectl: &Kubectl) -> Vec<Json> {
+        let pods = self.pod_names();
+        let names: Vec<_> = pods.iter().flat_map(|pod| self.predict_pod(pod).list_config_maps()).unique().collect();
+        if names.is_empty() {
+            return Vec::new();
+        }
+
+        let mut selection = vec!["configmaps"];
+        selection.extend(names.iter().map(String::as_str));
+        kubectl.get(&selection).await.unwrap_or_default()
+    }
+
+    pub(super) fn with_config_maps(self, config_maps: Vec<Json>) -> Self {
+        let pods = self.pods.into_iter().map(|pod| EtcdPod::with_config_maps(pod.object, &config_maps)).collect();
+        SetObjects { pods, config_maps, ..self }
     }
 
     pub fn name(&self) -> &str {
@@ -78,8 +103,18 @@ impl SetObjects {
             return pod.clone();
         }
 
-        let metadata = json!({ "name": name, "namespace": get_value(&self.set, "/metadata/namespace") });
-        EtcdPod::new(json!({ "metadata": metadata, "spec": get_value(&self.set, "/spec/template/spec") }))
+        let template = get_value(&self.set, "/spec/template");
+        let mut labels = get_value(template, "/metadata/labels").as_object().cloned().unwrap_or_default();
+        labels.insert("statefulset.kubernetes.io/pod-name".to_owned(), json!(name));
+        labels.insert("apps.kubernetes.io/pod-index".to_owned(), json!(name.rsplit('-').next()));
+
+        let metadata = json!({
+            "name": name,
+            "namespace": get_value(&self.set, "/metadata/namespace"),
+            "labels": labels,
+            "annotations": get_value(template, "/metadata/annotations"),
+        });
+        EtcdPod::with_config_maps(json!({ "metadata": metadata, "spec": template.get("spec") }), &self.config_maps)
     }
 
     /// Returns the DNS name that Kubernetes gives a pod.

@@ -6,6 +6,7 @@ use etcdsh_base::error::{ErrorInfo, SendState};
 use etcdsh_base::units::escape_word;
 use etcdsh_client::profile::{MemberPod, Profile};
 
+use super::access_failure::suggest_admission;
 use super::objects::{get_list, get_text, get_value};
 use super::{EtcdPod, SetObjects};
 use crate::settings::file_name;
@@ -80,6 +81,33 @@ pub enum SetObstacle {
         "to try it, pass `--allow runtime_untested`: without a confirmation, etcd is started again on its unchanged data"
     )]
     UntestedRuntime { pod: String },
+    #[error("the Kubernetes user may not {requests} in the namespace {namespace}")]
+    #[info(code = "kubectl_failed")]
+    #[help("ask for the role edit in that namespace")]
+    NotPermitted { requests: String, namespace: String },
+    #[error("Kubernetes does not accept the access image in {pod}, by which etcdsh stops its member: {why}")]
+    #[info(code = "kubectl_failed")]
+    #[help("have that policy changed, or set `access_image` under `hosts` in the profile to an image that it permits")]
+    HoldRejected { pod: String, why: String },
+    #[error("Kubernetes does not accept the access pod for {pod}: {why}")]
+    #[info(code = "access_failed")]
+    #[help(suggest_admission())]
+    PodRejected { pod: String, why: String },
+    #[error(
+        "the ResourceQuota {quota} has no room for {pods} access {} ({shortage})",
+        if *.pods == 1 { "pod" } else { "pods" }
+    )]
+    #[info(code = "access_failed")]
+    #[help("have the quota raised. To ask for less CPU or memory, set `access_patch` under `hosts` in the profile")]
+    QuotaFull { quota: String, pods: usize, shortage: String },
+    #[error("with the labels of `access_patch`, the {owner} would select the access pods, which run no etcd")]
+    #[info(code = "access_failed")]
+    #[help("remove one of these labels from the patch, or give it another value: {labels}")]
+    SelectedLabels { owner: String, labels: String },
+    #[error("the driver of the StorageClass {class} lets a second pod mount a volume only if that is shared")]
+    #[info(code = "access_failed")]
+    #[help("make sure that the volumes were created with the parameter shared: \"yes\"")]
+    SingleMount { class: String },
 }
 
 impl SetObstacle {
@@ -156,24 +184,32 @@ impl SetObjects {
 
     /// Checks that a pod can be held, and get other data. Its command then runs in the access image.
     pub(crate) fn check_can_hold(&self, pod: &EtcdPod) -> Result<(), SetObstacle> {
+        self.check_access_modes()?;
+        pod.check_start_script()
+    }
+
+    pub(super) fn check_access_modes(&self) -> Result<(), SetObstacle> {
         let mut modes = get_list(&self.set, "/spec/volumeClaimTemplates")
             .iter()
             .flat_map(|template| get_list(template, "/spec/accessModes"));
         if modes.any(|mode| mode == "ReadWriteOncePod") {
             return Err(SetObstacle::SinglePodClaim { set: self.name().to_owned() });
         }
-
-        let mut programs =
-            pod.command_words().into_iter().flat_map(|word| word.split(['(', '`', ';', '&', '|'])).map(file_name);
-        let is_hidden = !get_list(&pod.container, "/command").is_empty() && pod.etcd_program().is_none();
-        if is_hidden || programs.any(|name| ["etcdctl", "etcdutl", "rm", "mv"].contains(&name)) {
-            return Err(SetObstacle::StartScript { pod: pod.name().to_owned() });
-        }
         Ok(())
     }
 }
 
 impl EtcdPod {
+    pub(super) fn check_start_script(&self) -> Result<(), SetObstacle> {
+        let mut programs =
+            self.command_words().into_iter().flat_map(|word| word.split(['(', '`', ';', '&', '|'])).map(file_name);
+        let is_hidden = !get_list(&self.container, "/command").is_empty() && self.etcd_program().is_none();
+        if is_hidden || programs.any(|name| ["etcdctl", "etcdutl", "rm", "mv"].contains(&name)) {
+            return Err(SetObstacle::StartScript { pod: self.name().to_owned() });
+        }
+        Ok(())
+    }
+
     /// Returns true if an access pod would get the same SELinux level as etcd.
     pub(super) fn has_selinux_level(&self) -> bool {
         let options = "/securityContext/seLinuxOptions";

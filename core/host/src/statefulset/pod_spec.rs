@@ -7,10 +7,10 @@ use etcdsh_client::kubectl::SecretKey;
 use serde_json::Value as Json;
 
 use super::objects::{get_list, get_named, get_text, get_value};
+use super::variables::{
+    ROOT_PASSWORD, expand_variables, find_map_data, hides_variables, list_variable_maps, list_variables,
+};
 use crate::settings::{EtcdSettings, file_name, split_script};
-
-/// The variable in which charts pass the password of root.
-const ROOT_PASSWORD: &str = "ETCD_ROOT_PASSWORD";
 
 #[derive(Debug, Clone)]
 pub struct EtcdPod {
@@ -22,15 +22,38 @@ pub struct EtcdPod {
 
 impl EtcdPod {
     pub(super) fn new(object: Json) -> Self {
+        Self::with_config_maps(object, &[])
+    }
+
+    pub(super) fn with_config_maps(object: Json, config_maps: &[Json]) -> Self {
         let containers = get_list(&object, "/spec/containers")
             .iter()
-            .map(|container| (container.clone(), read_settings(&object, container)));
+            .map(|container| (container.clone(), read_settings(&object, container, config_maps)));
         // A sidecar may have some of etcd's settings too.
         let best = containers.min_by_key(|(container, settings)| {
             (settings.get("listen-client-urls").is_none(), get_text(container, "/name") != "etcd")
         });
         let (container, settings) = best.unwrap_or_default();
-        EtcdPod { object, container, settings }
+        let mut pod = EtcdPod { object, container, settings };
+
+        // The variables stay behind the file's settings, because a start script may read them.
+        if let Some(file) = pod.parse_config_file(config_maps) {
+            pod.settings.all.splice(..0, file.all);
+        }
+        pod
+    }
+
+    fn parse_config_file(&self, config_maps: &[Json]) -> Option<EtcdSettings> {
+        let (name, key) = self.find_file_source("config-file", "configMap")?;
+        EtcdSettings::parse_config_file(find_map_data(config_maps, &name)?.get(key)?.as_str()?)
+    }
+
+    /// Lists the ConfigMaps that may have settings of etcd.
+    pub(super) fn list_config_maps(&self) -> Vec<String> {
+        let containers = get_list(&self.object, "/spec/containers");
+        let mut names: Vec<_> = containers.iter().flat_map(list_variable_maps).map(str::to_owned).collect();
+        names.extend(self.find_file_source("config-file", "configMap").map(|(name, _)| name));
+        names
     }
 
     pub fn name(&self) -> &str {
@@ -108,6 +131,18 @@ impl EtcdPod {
 
     /// Returns the Secret from which the file of a setting comes.
     pub fn find_secret(&self, flag: &str) -> Option<SecretKey> {
+        let (name, key) = self.find_file_source(flag, "secret")?;
+        Some(SecretKey { name, key })
+    }
+
+    /// Lists the Secrets in its volumes.
+    pub fn list_secret_volumes(&self) -> Vec<&str> {
+        let volumes = get_list(&self.object, "/spec/volumes").iter();
+        volumes.flat_map(|volume| list_sources(volume, "secret")).filter_map(name_source).collect()
+    }
+
+    /// Returns the object of this kind from which the file of a setting comes, and the key in it.
+    fn find_file_source(&self, flag: &str, kind: &'static str) -> Option<(String, String)> {
         let path = self.find_setting(flag)?;
         let (mount, volume) = self.find_mount(path)?;
 
@@ -115,8 +150,10 @@ impl EtcdPod {
         let in_volume = Path::new(get_text(mount, "/subPath")).join(below_mount);
         let file = in_volume.to_str()?.trim_end_matches('/');
 
-        let mut sources = get_list(volume, "/projected/sources").iter().chain([volume]);
-        sources.find_map(|source| find_secret_key(source, file))
+        // A source that lists its files is certain to have them.
+        let mut sources: Vec<_> = list_sources(volume, kind).collect();
+        sources.sort_by_key(|source| get_list(source, "/items").is_empty());
+        sources.into_iter().find_map(|source| find_source_key(source, file))
     }
 
     pub fn password_secret(&self) -> Option<SecretKey> {
@@ -129,59 +166,33 @@ impl EtcdPod {
     }
 }
 
-/// Returns the key of a Secret that a volume, or one of its projected sources, shows as this file.
-fn find_secret_key(source: &Json, file: &str) -> Option<SecretKey> {
-    let name = source.pointer("/secret/secretName").or(source.pointer("/secret/name"))?.as_str()?;
-    let key = match get_list(source, "/secret/items") {
+/// Lists the sources of one kind, such as `secret`, that a volume has or projects.
+fn list_sources<'j>(volume: &'j Json, kind: &'static str) -> impl Iterator<Item = &'j Json> {
+    get_list(volume, "/projected/sources").iter().chain([volume]).filter_map(move |source| source.get(kind))
+}
+
+fn name_source(source: &Json) -> Option<&str> {
+    source.get("secretName").or(source.get("name"))?.as_str()
+}
+
+/// Returns the name of a source, and the key that it shows as this file.
+fn find_source_key(source: &Json, file: &str) -> Option<(String, String)> {
+    let key = match get_list(source, "/items") {
         [] => file,
         items => get_text(items.iter().find(|item| get_text(item, "/path") == file)?, "/key"),
     };
-    Some(SecretKey { name: name.to_owned(), key: key.to_owned() })
+    Some((name_source(source)?.to_owned(), key.to_owned()))
 }
 
 fn list_arguments(container: &Json) -> impl Iterator<Item = &str> {
     ["/command", "/args"].into_iter().flat_map(|part| get_list(container, part)).filter_map(Json::as_str)
 }
 
-/// A value that the pod does not show keeps a `$`, and so counts as unknown.
-fn read_settings(pod: &Json, container: &Json) -> EtcdSettings {
-    let name = get_text(pod, "/metadata/name");
-    let mut variables = vec![("HOSTNAME".to_owned(), name.to_owned()), ("hostname".to_owned(), name.to_owned())];
-    for variable in get_list(container, "/env").iter().filter(|variable| get_text(variable, "/name") != ROOT_PASSWORD) {
-        let value = if get_value(variable, "/valueFrom").is_null() {
-            expand_variables(get_text(variable, "/value"), &variables)
-        } else {
-            match get_text(variable, "/valueFrom/fieldRef/fieldPath") {
-                "metadata.name" => name.to_owned(),
-                "metadata.namespace" => get_text(pod, "/metadata/namespace").to_owned(),
-                _ => format!("$({})", get_text(variable, "/name")),
-            }
-        };
-        variables.push((get_text(variable, "/name").to_owned(), value));
-    }
-
+fn read_settings(pod: &Json, container: &Json, config_maps: &[Json]) -> EtcdSettings {
+    let variables = list_variables(pod, container, config_maps);
     let arguments: Vec<_> =
         list_arguments(container).map(|word| expand_variables(word, &variables).replace("\\\n", "")).collect();
     let words: Vec<_> = arguments.iter().flat_map(|word| split_script(word)).collect();
-    let hides_variables = !get_list(container, "/envFrom").is_empty();
+    let hides_variables = hides_variables(container, config_maps);
     EtcdSettings { hides_variables, ..EtcdSettings::new(&words, &variables).with_last_flags() }
-}
-
-/// Replaces `$(NAME)` as Kubernetes does, and `${NAME}` and `$NAME` as a shell does.
-fn expand_variables(text: &str, variables: &[(String, String)]) -> String {
-    let mut parts = text.split('$');
-    let mut expanded = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let (name, rest) = match part.strip_prefix(['(', '{']) {
-            Some(inner) => inner.split_once([')', '}']).unwrap_or_default(),
-            None => part.split_at(
-                part.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(part.len()),
-            ),
-        };
-        match variables.iter().rfind(|(known, _)| known == name) {
-            Some((_, value)) => expanded.extend([value, rest]),
-            None => expanded.extend(["$", part]),
-        }
-    }
-    expanded
 }

@@ -149,9 +149,14 @@ impl EtcdPod {
         Some(escape_text(&format!("cannot pull the image {image}: {message}")))
     }
 
+    /// Returns true if its kubelet has refused it, as on a full node.
+    pub(super) fn is_rejected_by_node(&self) -> bool {
+        get_text(&self.object, "/status/phase") == "Failed" && self.container_status().is_null()
+    }
+
     /// Returns why its container cannot start, or has ended.
     pub(super) fn failure(&self) -> Option<String> {
-        if get_text(&self.object, "/status/phase") == "Failed" && self.container_status().is_null() {
+        if self.is_rejected_by_node() {
             return Some(format!(
                 "was rejected by its node: {}",
                 escape_text(get_text(&self.object, "/status/message"))

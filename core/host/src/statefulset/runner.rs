@@ -27,7 +27,7 @@ pub(crate) async fn run_image(
     let command = [member.etcd_program().unwrap_or("etcd")].into_iter().chain(COPY_FLAGS).collect();
     // The member is stopped, but its requests still count on the node.
     let resources = serde_json::json!({
-        "requests": { "cpu": "10m", "memory": "32Mi" },
+        "requests": member.build_side_requests(),
         "limits": get_value(&member.container, "/resources/limits"),
     });
     let container = SideContainer { image: member.etcd_image(), command, directory, resources, mounts_claims: true };

@@ -12,8 +12,10 @@ use etcdsh_base::wait::{WaitStatus, poll_until, sleep};
 use etcdsh_client::profile::StatefulSetHosts;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use tokio::sync::Mutex as AsyncMutex;
+use serde_json::Value as Json;
+use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 
+use super::access_failure::{AccessFailure, suggest_other_image};
 use super::manifests::{ACCESS_LABEL, SideContainer};
 use super::obstacles::{SetObstacle, has_categories};
 use super::{EtcdPod, SetObjects};
@@ -34,6 +36,9 @@ const READ_CONTEXT: &str = "cat /proc/self/attr/current 2>/dev/null || true";
 pub(crate) struct SetSession {
     pub(super) hosts: StatefulSetHosts,
     objects: AsyncMutex<Option<(Instant, Arc<SetObjects>)>>,
+    config_maps: OnceCell<Vec<Json>>,
+    /// The result of trying the access pods of some pods together, by the names of those.
+    pub(super) access_verdicts: AsyncMutex<BTreeMap<Vec<String>, Option<SetObstacle>>>,
     permitted: AsyncMutex<BTreeSet<&'static str>>,
     /// The UIDs of the pods that this call has seen held, by their names.
     held: Mutex<BTreeMap<String, String>>,
@@ -53,10 +58,11 @@ struct AccessPod {
     opened: AsyncMutex<Option<Result<String, AccessFailure>>>,
 }
 
-#[derive(Clone)]
-enum AccessFailure {
-    Refused(SetObstacle),
-    Failed(String),
+impl AccessPod {
+    /// Names the pod without volumes that may run before it.
+    fn name_probe(&self) -> String {
+        format!("{}-probe", self.shell.pod)
+    }
 }
 
 impl SetSession {
@@ -71,6 +77,8 @@ impl SetSession {
             Arc::new(SetSession {
                 hosts: hosts.clone(),
                 objects: AsyncMutex::default(),
+                config_maps: OnceCell::new(),
+                access_verdicts: AsyncMutex::default(),
                 permitted: AsyncMutex::default(),
                 held: Mutex::default(),
                 created: Mutex::default(),
@@ -99,7 +107,10 @@ impl SetSession {
         }
 
         let pods: Vec<_> = self.access.keys().cloned().collect();
-        let objects = Arc::new(SetObjects::read(&self.hosts.kubectl, &self.hosts.name, &pods).await?);
+        let objects = SetObjects::read(&self.hosts.kubectl, &self.hosts.name, &pods).await?;
+        let config_maps = self.config_maps.get_or_init(|| objects.read_config_maps(&self.hosts.kubectl)).await;
+
+        let objects = Arc::new(objects.with_config_maps(config_maps.clone()));
         *last = Some((Instant::now(), Arc::clone(&objects)));
         Ok(objects)
     }
@@ -135,18 +146,34 @@ impl SetSession {
 
     /// Checks that the user may send these requests, such as `create pods/exec`.
     pub(crate) async fn check_permitted(&self, requests: &[&'static str]) -> Result<()> {
+        match self.find_denial(requests).await? {
+            Some(denial) => Err(denial.into()),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn find_denial(&self, requests: &[&'static str]) -> Result<Option<SetObstacle>> {
         let kubectl = &self.hosts.kubectl;
         let mut permitted = self.permitted.lock().await;
-        let ask = async |request: &'static str| -> Result<()> {
+        let ask = async |request: &'static str| -> Result<_> {
             let line = format!("auth can-i {}", request.replace('/', " --subresource="));
             let answer = kubectl.run(&line.split(' ').collect::<Vec<_>>(), "").await?;
-            let denied = HostError::NotPermitted { request, namespace: kubectl.namespace.clone() };
-            if answer.starts_with("yes") { Ok(()) } else { Err(denied.into()) }
+            Ok(answer.starts_with("yes").then_some(request))
         };
 
-        try_join_all(requests.iter().copied().filter(|request| !permitted.contains(request)).map(ask)).await?;
-        permitted.extend(requests);
-        Ok(())
+        let granted =
+            try_join_all(requests.iter().copied().filter(|request| !permitted.contains(request)).map(ask)).await?;
+        permitted.extend(granted.into_iter().flatten());
+
+        let denied: Vec<_> = requests.iter().copied().filter(|request| !permitted.contains(request)).collect();
+        if denied.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(SetObstacle::NotPermitted { requests: denied.join(", "), namespace: kubectl.namespace.clone() }))
+    }
+
+    pub(super) fn has_access_pod(&self, pod: &EtcdPod) -> bool {
+        self.access.get(pod.name()).is_some_and(|access| self.created.lock().contains(&access.shell.pod))
     }
 
     fn find_access(&self, pod: &EtcdPod) -> Result<&AccessPod> {
@@ -170,7 +197,12 @@ impl SetSession {
             Some(known) => known,
             None => match self.start_access(ctx, pod, access, &machine).await {
                 Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
-                Err(error) => opened.insert(Err(AccessFailure::Failed(error.to_single_line()))).clone(),
+                Err(error) => {
+                    let probe = access.name_probe();
+                    let failure =
+                        AccessFailure::explain(&self.hosts.kubectl, [&access.shell.pod, &probe], &error).await;
+                    opened.insert(Err(failure)).clone()
+                }
                 Ok(started) => opened.insert(started).clone(),
             },
         };
@@ -178,8 +210,8 @@ impl SetSession {
         match result {
             Ok(image_id) => Ok((machine, image_id)),
             Err(AccessFailure::Refused(obstacle)) => Err(obstacle.into()),
-            Err(AccessFailure::Failed(why)) => {
-                Err(HostError::NoAccess { pod: pod.name().to_owned(), image: image.clone(), why }.into())
+            Err(AccessFailure::Failed { why, remedy }) => {
+                Err(HostError::NoAccess { pod: pod.name().to_owned(), image: image.clone(), why, remedy }.into())
             }
         }
     }
@@ -192,16 +224,21 @@ impl SetSession {
         access: &AccessPod,
         machine: &HostMachine,
     ) -> Result<Result<String, AccessFailure>> {
+        let objects = self.read(Duration::MAX).await?;
+        if let Err(obstacle) = self.check_labels(&objects, pod).await {
+            return Ok(Err(AccessFailure::Refused(obstacle)));
+        }
+
         let obstacle = SetObstacle::RandomLevel { pod: pod.name().to_owned() };
         if !obstacle.is_overridden(ctx) && self.would_relabel(ctx, pod).await? {
             return Ok(Err(AccessFailure::Refused(obstacle)));
         }
 
-        let container = SideContainer::for_access(&self.hosts.access_image);
+        let container = SideContainer::for_access(&self.hosts.access_image, pod);
         let started = self.start_pod(ctx, pod, &access.shell.pod, &container).await?;
         let problems = machine.read_output(ctx, &["sh", "-c", CHECK_IMAGE]).await?;
         Ok(match problems.lines().next() {
-            Some(problem) => Err(AccessFailure::Failed(problem.to_owned())),
+            Some(problem) => Err(AccessFailure::Failed { why: problem.to_owned(), remedy: suggest_other_image() }),
             None => Ok(started.image_id().to_owned()),
         })
     }
@@ -215,8 +252,9 @@ impl SetSession {
         }
 
         let kubectl = &self.hosts.kubectl;
-        let name = format!("{}-probe", self.find_access(pod)?.shell.pod);
-        let container = SideContainer { mounts_claims: false, ..SideContainer::for_access(&self.hosts.access_image) };
+        let name = self.find_access(pod)?.name_probe();
+        let container =
+            SideContainer { mounts_claims: false, ..SideContainer::for_access(&self.hosts.access_image, pod) };
         self.start_pod(ctx, pod, &name, &container).await?;
 
         let context = kubectl.run(&["exec", "--container=etcdsh", &name, "--", "sh", "-c", READ_CONTEXT], "").await?;
@@ -238,6 +276,14 @@ impl SetSession {
         if opened.take().is_some() { self.delete_pod(ctx, &access.shell.pod).await } else { Ok(()) }
     }
 
+    pub(super) fn build_pod(&self, beside: &EtcdPod, name: &str, container: &SideContainer<'_>) -> Json {
+        let mut manifest = beside.build_side_pod(&self.hosts.name, name, container);
+        if let Some(patch) = &self.hosts.access_patch {
+            patch.apply(&mut manifest);
+        }
+        manifest
+    }
+
     /// Creates a pod beside a member, and waits until it runs.
     pub(super) async fn start_pod(
         &self,
@@ -246,7 +292,7 @@ impl SetSession {
         name: &str,
         container: &SideContainer<'_>,
     ) -> Result<EtcdPod> {
-        let manifest = beside.build_side_pod(&self.hosts.name, name, container).to_string();
+        let manifest = self.build_pod(beside, name, container).to_string();
         let is_new = self.created.lock().insert(name.to_owned());
         // A caller with a time limit may have given up earlier.
         if is_new || self.read_own_pod(name).await?.is_none() {

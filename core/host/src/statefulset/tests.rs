@@ -152,7 +152,7 @@ fn access_pod_has_the_claim_and_the_user_but_no_secret_or_label(
     #[values("tls-auth-ordered", "bitnami-auth")] name: &str,
 ) {
     let pod = read_pod(name, |_| {});
-    let access = pod.build_side_pod("etcd", "access", &SideContainer::for_access("image"));
+    let access = pod.build_side_pod("etcd", "access", &SideContainer::for_access("image", &pod));
     assert_eq!(
         access["spec"]["volumes"],
         json!([{ "name": "data", "persistentVolumeClaim": { "claimName": "data-etcd-0" } }])

@@ -11,6 +11,7 @@ mod load;
 mod lost_data;
 mod members;
 mod network;
+mod readiness;
 mod replicas;
 mod settings;
 mod stalls;
@@ -55,6 +56,7 @@ pub(super) const SUBJECTS: &[&[FindingCode]] = &[
     supervisors::CODES,
     settings::CODES,
     replicas::CODES,
+    readiness::CODES,
     CODES,
 ];
 
@@ -78,6 +80,7 @@ pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     list_unchecked(facts, &mut found);
     // The advice for a member depends on the causes that were found.
     members::check_subject(facts, &mut found);
+    readiness::check_subject(facts, &mut found);
 
     for finding in &mut found {
         finding.remedy = add_conditions(&facts.view, &finding.remedy);

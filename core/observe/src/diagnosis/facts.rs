@@ -99,6 +99,9 @@ pub struct ClusterFacts {
     pub backups: BackupFacts,
     /// What prevents the upgrade to the next minor version.
     pub upgrade_obstacles: Vec<String>,
+    /// What would prevent a repair; none without a StatefulSet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<etcdsh_host::statefulset::RepairReadiness>,
     /// The endpoints in the settings, each with its failure.
     pub endpoints: Vec<(Endpoint, Option<MemberFailure>)>,
     /// The last revision in the local history, with its time.
@@ -284,6 +287,7 @@ impl ClusterFacts {
             one_way_followers: Vec::new(),
             backups: BackupFacts::NoLocation,
             upgrade_obstacles: Vec::new(),
+            readiness: None,
             endpoints: Vec::new(),
             last_seen_revision: None,
             leftovers: Vec::new(),

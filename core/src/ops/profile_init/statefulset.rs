@@ -1,16 +1,23 @@
 //! The profile of a StatefulSet, from its objects alone, so its pods may be down or missing.
 
+mod certificates;
+mod endpoints;
+mod trial;
+
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_client::kubectl::{Kubectl, SecretKey};
 use etcdsh_client::profile::{DEFAULT_ACCESS_IMAGE, HostDraft, Profile, ProfileDraft, SettingList, split_object_path};
-use etcdsh_host::statefulset::{EtcdPod, SetObjects, prepare_with_hosts};
+use etcdsh_host::statefulset::{EtcdPod, SetObjects, check_readiness, prepare_with_hosts};
 use futures_util::future::join;
 
 use super::members::{HostCheck, InitMemberRow};
 use super::survey::ask_endpoint;
 use super::target::{ProfileTarget, list_flag_settings};
-use super::{Args, TestedProfile, add_given_password, test_connection};
+use super::{Args, TestedProfile, add_given_password};
 use crate::ops::prelude::*;
+use certificates::SetCertificates;
+use endpoints::{PodEndpoint, choose_server_name};
+use trial::try_profile;
 
 /// Refuses arguments for a StatefulSet without one, and those for nodes with one.
 pub(super) fn check_arguments(ctx: &CallContext<'_>, args: &Args) -> Result<()> {
@@ -53,7 +60,7 @@ pub(super) async fn draft_profile(
     let (namespace, name) = split_object_path("statefulset", set, "NAMESPACE/NAME")?;
     let kubectl = pin_context(ctx, args, namespace).await?;
     let names = SetObjects::read(&kubectl, &name, &[]).await?.pod_names();
-    let objects = SetObjects::read(&kubectl, &name, &names).await?;
+    let objects = SetObjects::read(&kubectl, &name, &names).await?.resolve_settings(&kubectl).await;
     let pods: Vec<_> = names.iter().map(|pod| objects.predict_pod(pod)).collect();
     let Some(first) = pods.first() else {
         let scale = kubectl.suggest(&format!("scale statefulset {name} --replicas NUMBER"));
@@ -62,10 +69,24 @@ pub(super) async fn draft_profile(
     };
     check_forwardable(first)?;
 
-    let members = pods.iter().map(|pod| build_member_row(&objects, pod)).collect::<Result<Vec<_>>>()?;
-    let endpoints: Vec<_> = members.iter().filter_map(|row| Some(row.endpoint.as_ref()?.to_string())).collect();
-    let mut settings = list_flag_settings(ctx.require_settings()?);
-    settings.insert(0, ("endpoints", endpoints.into()));
+    let certificates = SetCertificates::read(&kubectl, &pods, args.tls_secret.clone()).await?;
+    let mut members = Vec::new();
+    let mut endpoints = Vec::new();
+    for pod in &pods {
+        let chosen = PodEndpoint::choose(&objects, pod, &certificates.parse_setting(pod, "cert-file"))?;
+        members.push(build_member_row(&objects, pod, chosen.endpoint.clone()));
+        endpoints.push(chosen);
+    }
+
+    let caller = ctx.require_settings()?;
+    let urls: Vec<_> = endpoints.iter().map(|chosen| chosen.endpoint.to_string()).collect();
+    let mut settings = list_flag_settings(caller);
+    settings.insert(0, ("endpoints", urls.into()));
+    if caller.find_flag("server_name").is_none()
+        && let Some(name) = choose_server_name(&objects, &endpoints)
+    {
+        settings.push(("server_name", name.into()));
+    }
 
     let mut common: SettingList = vec![
         ("driver", "statefulset".into()),
@@ -76,7 +97,11 @@ pub(super) async fn draft_profile(
         common.push(("kubeconfig", files.clone().into()));
     }
     common.push(("access_image", args.access_image.as_deref().unwrap_or(DEFAULT_ACCESS_IMAGE).into()));
-    common.extend(list_secrets(args, &kubectl, first).await?);
+    // No flag could give it again.
+    if let Some(patch) = target.read_existing(ctx).and_then(|old| old.statefulset()?.access_patch.clone()) {
+        common.push(("access_patch", patch.to_text().into()));
+    }
+    common.extend(list_secrets(args, &certificates, &pods)?);
 
     let hosts = pods.iter().map(describe_host).collect();
     let draft = ProfileDraft { name: target.name.clone(), is_default: false, settings, common, hosts };
@@ -84,29 +109,27 @@ pub(super) async fn draft_profile(
     // The draft is tested as the profile that it would become.
     let mut profile = draft.edit_file(&target.file)?.resolve_profile(ctx.caller_dirs())?;
     add_given_password(ctx, &mut profile)?;
-    let advice = describe_obstacle(&profile, &objects, first).into_iter().collect();
-
     let profile = prepare_with_hosts(profile).await?;
-    let (connected, ()) =
-        join(test_connection(&profile, None, &members), warn_of_missing_replicas(ctx, &profile)).await;
-    let connected = connected.map_err(|problem| {
-        format!("{problem}; for other credentials, repeat the command with `--force`, and with `--tls-secret` or `--password-secret`")
-    });
+
+    let is_user_given = args.tls_secret.is_some() || caller.find_flag("user").or(caller.find_flag("cert")).is_some();
+    let trial = Box::pin(try_profile(&profile, &members, is_user_given));
+    let (connected, ()) = join(trial, warn_of_missing_replicas(ctx, &profile)).await;
+    let advice = describe_obstacles(ctx, &profile).await;
     Ok(TestedProfile { draft, members, connected, is_omitted: false, advice, tls: None })
 }
 
-fn build_member_row(objects: &SetObjects, pod: &EtcdPod) -> Result<InitMemberRow> {
+fn build_member_row(objects: &SetObjects, pod: &EtcdPod, endpoint: Endpoint) -> InitMemberRow {
     let (state, error) = match objects.find_pod(pod.name()) {
         Some(existing) => (HostCheck::Verified, existing.describe_problem()),
         None => (HostCheck::Unmanaged, Some("its pod is missing".to_owned())),
     };
-    Ok(InitMemberRow {
+    InitMemberRow {
         name: pod.name_member().to_owned(),
-        endpoint: Some(choose_endpoint(objects, pod)?),
+        endpoint: Some(endpoint),
         host: Some(pod.name().to_owned()),
         state,
         error,
-    })
+    }
 }
 
 async fn warn_of_missing_replicas(ctx: &CallContext<'_>, profile: &Profile) {
@@ -153,36 +176,10 @@ fn check_forwardable(pod: &EtcdPod) -> Result<(), BadArgument> {
     Ok(())
 }
 
-/// Returns the advertised URL that names the pod, or else one with its name in Kubernetes.
-fn choose_endpoint(objects: &SetObjects, pod: &EtcdPod) -> Result<Endpoint, BadArgument> {
-    let list_urls =
-        |flag| pod.find_setting(flag).unwrap_or_default().split(',').filter_map(|url| Endpoint::parse(url, false).ok());
-    if let Some(own) = list_urls("advertise-client-urls").find(|url| url.host().split('.').next() == Some(pod.name())) {
-        return Ok(own);
-    }
-
-    let (port, uses_tls) = match list_urls("listen-client-urls").next() {
-        Some(url) => (url.port(), url.uses_tls()),
-        None => (2379, pod.find_setting("cert-file").is_some()),
-    };
-    Endpoint::parse(&format!("{}:{port}", objects.name_host(pod.name())), uses_tls)
-}
-
-async fn list_secrets(args: &Args, kubectl: &Kubectl, pod: &EtcdPod) -> Result<SettingList> {
-    let name_key = |name: &String, key: &str| SecretKey { name: name.clone(), key: key.to_owned() };
-    let server = pod.find_secret("cert-file");
-    let trusted = pod.find_secret("trusted-ca-file");
-    let (cert, key) = match &args.tls_secret {
-        Some(name) => (Some(name_key(name, "tls.crt")), Some(name_key(name, "tls.key"))),
-        None if pod.find_setting("trusted-ca-file").is_some() => (server.clone(), pod.find_secret("key-file")),
-        None => (None, None),
-    };
-
-    // The CA that etcd trusts is that of its clients, and need not have issued its own certificate.
-    let beside = server.iter().chain(&cert).map(|secret| name_key(&secret.name, "ca.crt"));
-    let authorities: Vec<_> = beside.chain(trusted).chain(server.clone()).collect();
-    let secrets = kubectl.read_secrets(&authorities.iter().collect::<Vec<_>>()).await?;
-    let cacert = authorities.into_iter().find(|authority| authority.find_value(&secrets).is_ok());
+fn list_secrets(args: &Args, certificates: &SetCertificates, pods: &[EtcdPod]) -> Result<SettingList> {
+    let Some(pod) = pods.first() else { return Ok(Vec::new()) };
+    let cacert = certificates.choose_authority(pods);
+    let (cert, key) = certificates.choose_identity(pod).unzip();
 
     let password = match &args.password_secret {
         Some(text) => {
@@ -211,8 +208,13 @@ fn describe_host(pod: &EtcdPod) -> HostDraft {
 }
 
 /// Says early what a later outage would show.
-fn describe_obstacle(profile: &Profile, objects: &SetObjects, pod: &EtcdPod) -> Option<String> {
-    let members: Vec<_> = profile.statefulset()?.members.values().collect();
-    let obstacle = objects.check_set(&members).and_then(|()| pod.check_can_restart(members.len() > 1)).err()?;
-    Some(format!("restarts and restores can be refused, because {obstacle}: {}", obstacle.help()?))
+async fn describe_obstacles(ctx: &CallContext<'_>, profile: &Profile) -> Vec<String> {
+    let readiness = check_readiness(ctx, profile).await.unwrap_or_default();
+
+    let mut lines = Vec::new();
+    for obstacle in readiness.obstacles {
+        lines.push(format!("{}; {}", obstacle.message, obstacle.remedy));
+    }
+    lines.extend(readiness.unchecked.map(|why| format!("whether a repair would work was not checked: {why}")));
+    lines
 }

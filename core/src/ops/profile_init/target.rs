@@ -86,14 +86,18 @@ impl ProfileTarget {
         let mut tls = TlsSettings { cacert, cert, key, server_name, pin, ..TlsSettings::default() };
 
         if self.exists && tls.cert.is_none() && !args.ssh.is_empty() && !args.copy_key {
-            let flags = [("profile", Value::from(self.name.as_str()))].into_iter().collect();
-            let old = resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, ctx.caller_dirs());
-            let TlsSettings { cert, key, .. } = old.unwrap_or_default().tls;
+            let TlsSettings { cert, key, .. } = self.read_existing(ctx).unwrap_or_default().tls;
             tls = TlsSettings { cert, key, ..tls };
         }
 
         let user = if caller.find_flag("user").is_some() { caller.user.clone() } else { None };
         Ok(Profile { tls, user, limits: caller.limits, ..Profile::default() })
+    }
+
+    /// Reads the profile that would be replaced.
+    pub(super) fn read_existing(&self, ctx: &CallContext<'_>) -> Option<Profile> {
+        let flags = [("profile", Value::from(self.name.as_str()))].into_iter().collect();
+        resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, ctx.caller_dirs()).ok()
     }
 
     /// The remedy for missing `hosts` names no profile, so the one in use may have been meant.

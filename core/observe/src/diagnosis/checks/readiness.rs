@@ -1,0 +1,27 @@
+//! What would keep etcdsh from repairing the cluster of a StatefulSet.
+
+use etcdsh_base::severity::Severity::{Info, Warning};
+
+use crate::diagnosis::facts::ClusterFacts;
+use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
+
+finding_codes! {
+    455 REPAIR_BLOCKED,
+}
+
+pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
+    let Some(readiness) = &facts.readiness else { return };
+
+    let may_need_repair = facts.view.members.iter().any(|member| !facts.is_running(member));
+    let severity = if may_need_repair { Warning } else { Info };
+    for obstacle in &readiness.obstacles {
+        found.push(ClusterFinding::new(severity, FindingCode::REPAIR_BLOCKED, &obstacle.message, &obstacle.remedy));
+    }
+
+    if let Some(why) = &readiness.unchecked {
+        let message = format!("whether a repair would work was not checked: {why}");
+        let remedy = "make sure that kubectl works, and run the command again";
+        let finding = ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy);
+        found.push(ClusterFinding { unchecked: Some("repairs"), ..finding });
+    }
+}
