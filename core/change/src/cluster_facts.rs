@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use etcdsh_base::error::Result;
 use etcdsh_base::value::{Value, parse_time};
+use etcdsh_host::statefulset::check_readiness;
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, SampleFocus, sample_cluster};
@@ -22,7 +23,10 @@ pub async fn gather_facts(
     focus: SampleFocus,
     read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
 ) -> Result<ClusterFacts> {
-    let facts = sample_cluster(ctx, sample, focus, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
+    let mut facts = sample_cluster(ctx, sample, focus, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
+    if focus == SampleFocus::Health {
+        facts.readiness = check_readiness(ctx, ctx.require_cluster()?.profile()).await;
+    }
     Ok(ClusterFacts { own_elections: list_own_elections(&ctx.caller_dirs().state, &facts.view), ..facts })
 }
 

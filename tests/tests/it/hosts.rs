@@ -1,6 +1,7 @@
 //! Host drivers with real etcd processes: stop, start, restart, and the archive of old data.
 
 mod blocking_host;
+mod charts;
 mod commands;
 mod container_units;
 mod cut_off_kubelet;

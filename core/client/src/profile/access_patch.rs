@@ -6,10 +6,12 @@ use crate::args::{BadArgument, Kind, Typed};
 
 /// The only container of those pods.
 const CONTAINER: &str = "etcdsh";
+/// The label and the annotation that keep service meshes from adding another.
+const SIDECAR_SWITCHES: [&str; 2] = ["sidecar.istio.io/inject", "linkerd.io/inject"];
 
 // The fields that a patch may set. The others decide which data the pod reaches, who owns them, what runs on them, and
 // whether the pod sees etcd's file locks.
-const POD_FIELDS: [&str; 11] = [
+const POD_FIELDS: [&str; 10] = [
     "affinity",
     "automountServiceAccountToken",
     "dnsConfig",
@@ -19,7 +21,6 @@ const POD_FIELDS: [&str; 11] = [
     "nodeSelector",
     "priorityClassName",
     "serviceAccountName",
-    "terminationGracePeriodSeconds",
     "tolerations",
 ];
 const CONTAINER_FIELDS: [&str; 4] = ["imagePullPolicy", "livenessProbe", "readinessProbe", "resources"];
@@ -35,6 +36,7 @@ const SECURITY_FIELDS: [&str; 7] = [
 
 /// A JSON merge patch (RFC 7396) for a pod, except that an entry of `containers` is merged into the pod's container.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+#[serde(transparent)]
 pub struct AccessPatch(Json);
 
 impl Typed for AccessPatch {
@@ -79,7 +81,9 @@ impl AccessPatch {
 /// Returns the first field at or below a path that a patch may not set.
 fn find_fixed_field(value: &Json, path: &[&str]) -> Option<String> {
     let is_open = match path {
-        ["metadata", "labels" | "annotations", name] => !name.starts_with("etcdsh.io/"),
+        ["metadata", "labels" | "annotations", name] => {
+            !name.starts_with("etcdsh.io/") && !SIDECAR_SWITCHES.contains(name)
+        }
         ["spec", "containers", "0", "name"] => *value == CONTAINER,
         ["spec", "containers", "0", field] => CONTAINER_FIELDS.contains(field),
         ["spec", "securityContext", field] | ["spec", "containers", "0", "securityContext", field] => {

@@ -35,7 +35,8 @@ pub enum SetObstacle {
     PodMissing { pod: String, set: String, is_waiting: bool, kubectl: String },
     #[error("the rollout of the StatefulSet {set} is unfinished, so Kubernetes may restart {pod} at any time")]
     #[help(
-        "wait for the rollout; if it is stuck, pause it with `{kubectl} patch statefulset {set} -p '{PAUSE_PATCH}'`, and set \
+        "wait for the rollout; if it is stuck, run `{kubectl} rollout undo statefulset/{set}`, or pause it with \
+         `{kubectl} patch statefulset {set} -p '{PAUSE_PATCH}'`, and set \
          RollingUpdate again after the repair"
     )]
     Rollout { set: String, pod: String, kubectl: String },
@@ -93,13 +94,10 @@ pub enum SetObstacle {
     #[info(code = "access_failed")]
     #[help(suggest_admission())]
     PodRejected { pod: String, why: String },
-    #[error(
-        "the ResourceQuota {quota} has no room for {pods} access {} ({shortage})",
-        if *.pods == 1 { "pod" } else { "pods" }
-    )]
+    #[error("the ResourceQuota {quota} has no room for {pods} ({shortage})")]
     #[info(code = "access_failed")]
     #[help("have the quota raised. To ask for less CPU or memory, set `access_patch` under `hosts` in the profile")]
-    QuotaFull { quota: String, pods: usize, shortage: String },
+    QuotaFull { quota: String, pods: String, shortage: String },
     #[error("with the labels of `access_patch`, the {owner} would select the access pods, which run no etcd")]
     #[info(code = "access_failed")]
     #[help("remove one of these labels from the patch, or give it another value: {labels}")]

@@ -1,6 +1,7 @@
 //! Whether a ResourceQuota has room for several pods at once. The API server's dry run counts each one alone.
 //! Everything here is pure.
 
+use etcdsh_base::screen::format_count;
 use etcdsh_base::units::escape_word;
 use serde_json::Value as Json;
 
@@ -29,7 +30,7 @@ pub(super) fn check_quota(quota: &Json, pods: &[Json]) -> Result<(), SetObstacle
     }
     Err(SetObstacle::QuotaFull {
         quota: escape_word(get_text(quota, "/metadata/name")),
-        pods: counted.len(),
+        pods: format_count(counted.len(), "access pod"),
         shortage: shortages.join("; "),
     })
 }

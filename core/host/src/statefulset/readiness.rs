@@ -233,10 +233,12 @@ impl SetSession {
     }
 }
 
-/// Returns why kubectl has failed, unless it has not run to its end.
+/// Returns why the API server has rejected a request. kubectl has the same exit code if it has got no response.
 fn read_rejection(error: KubectlError) -> Result<String, KubectlError> {
+    let is_response =
+        |output: &str| ["Error from server", " is invalid", " is forbidden"].iter().any(|form| output.contains(form));
     match error {
-        KubectlError::Failed { output, .. } => Ok(output),
+        KubectlError::Failed { output, .. } if is_response(&output) => Ok(output),
         other => Err(other),
     }
 }

@@ -1,5 +1,7 @@
 //! The decisions of the driver, on objects that were recorded from the StatefulSets of the end-to-end tests.
 
+mod readiness;
+
 use etcdsh_base::error::ErrorInfo;
 use etcdsh_client::profile::MemberPod;
 use rstest::rstest;
@@ -48,6 +50,36 @@ fn settings_come_from_the_pod_or_the_template(
     assert!(pod.find_setting("initial-advertise-peer-urls").unwrap().contains("://etcd-2.etcd"));
     assert_eq!(pod.find_secret("key-file").or(pod.password_secret()).map(|it| it.to_string()).as_deref(), secret);
     assert_eq!((pod.is_bitnami(), pod.listens_on_loopback()), (name.starts_with("bitnami"), true));
+}
+
+#[test]
+fn missing_pod_gets_its_settings_from_config_maps_and_the_template() {
+    let container = json!({
+        "args": ["--config-file=/etc/etcd/etcd.yaml", "--name=$(TEAM)-$(INDEX)", "--data-dir=/ignored"],
+        "envFrom": [{ "prefix": "ETCD_", "configMapRef": { "name": "common" } }],
+        "env": [
+            { "name": "TEAM", "valueFrom": { "fieldRef": { "fieldPath": "metadata.annotations['a.example/team']" } } },
+            { "name": "INDEX", "valueFrom": { "fieldRef": { "fieldPath": "metadata.labels['apps.kubernetes.io/pod-index']" } } },
+            { "name": "ETCD_WAL_DIR", "valueFrom": { "configMapKeyRef": { "name": "files", "key": "wal" } } },
+        ],
+        "volumeMounts": [{ "name": "config", "mountPath": "/etc/etcd" }],
+    });
+    let template = json!({
+        "metadata": { "annotations": { "a.example/team": "blue" } },
+        "spec": { "containers": [container], "volumes": [{ "name": "config", "configMap": { "name": "files" } }] },
+    });
+    let config_maps = vec![
+        json!({ "metadata": { "name": "common" }, "data": { "LOGGER": "zap", "WAL_DIR": "/old", "ROOT_PASSWORD": "x" } }),
+        json!({ "metadata": { "name": "files" }, "data": { "wal": "/wal", "etcd.yaml": "data-dir: /data\r\n" } }),
+    ];
+
+    let objects =
+        SetObjects::from_items(vec![json!({ "kind": "StatefulSet", "spec": { "template": template } })]).unwrap();
+    assert_eq!(objects.predict_pod("etcd-2").find_setting("wal-dir"), None);
+
+    let pod = objects.with_config_maps(config_maps).predict_pod("etcd-2");
+    let found = ["name", "data-dir", "wal-dir", "logger", "root-password"].map(|flag| pod.find_setting(flag));
+    assert_eq!(found, [Some("blue-2"), Some("/data"), Some("/wal"), Some("zap"), None]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod changes;
 mod interruptions;
 mod outages;
 mod platforms;
+mod readiness;
 mod scaling;
 
 use etcdsh_tests::ProgramOutput;

@@ -27,17 +27,21 @@ pub(super) async fn try_profile(
     };
 
     let users = join_all(profile.endpoints.iter().map(|endpoint| find_limited_user(profile, endpoint))).await;
-    let Some(cluster) = users.into_iter().flatten().next() else { return Ok(responded) };
+    let Some(user) = users.into_iter().flatten().next() else { return Ok(responded) };
 
     let remedy = suggest_repetition(suggest_root_flags(profile));
     let message =
         format!("{responded}, but the profile lacks etcd's role root, which backups and repairs need; {remedy}");
-    let permissions = cluster.read_own_permissions(cluster.call_deadline()).await.unwrap_or_default();
-    if is_user_given || !permissions.is_empty() { Ok(message) } else { Err(message) }
+    if is_user_given || user.has_permissions { Ok(message) } else { Err(message) }
 }
 
-/// Returns the connection to an endpoint, if that denies a request which needs the role root.
-async fn find_limited_user(profile: &Profile, endpoint: &Endpoint) -> Option<Cluster> {
+/// A user without the role root.
+struct LimitedUser {
+    has_permissions: bool,
+}
+
+/// Sends a request that needs the role root.
+async fn find_limited_user(profile: &Profile, endpoint: &Endpoint) -> Option<LimitedUser> {
     let cluster = Cluster::new(Profile { endpoints: vec![endpoint.clone()], ..profile.clone() }).ok()?;
     let node = cluster.node(endpoint).ok()?;
 
@@ -47,7 +51,12 @@ async fn find_limited_user(profile: &Profile, endpoint: &Endpoint) -> Option<Clu
         Ok(_) => node.user_names(cluster.call_deadline()).await.err()?,
         Err(error) => error,
     };
-    DENIALS.contains(&error.code()).then_some(cluster)
+    if !DENIALS.contains(&error.code()) {
+        return None;
+    }
+
+    let permissions = node.read_own_permissions(cluster.call_deadline()).await.unwrap_or_default();
+    Some(LimitedUser { has_permissions: !permissions.is_empty() })
 }
 
 /// Describes the first failure that a flag can remove.
