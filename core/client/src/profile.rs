@@ -36,7 +36,7 @@ pub use layers::{
 };
 pub use limits::{DefaultLimit, TimeLimits};
 pub use read_only_hosts::{HostOrigin, ReadOnlyHosts};
-pub use set_layout::SetLayout;
+pub use set_layout::{DataClaim, SetLayout};
 pub use statefulset::{DEFAULT_ACCESS_IMAGE, MemberPod, StatefulSetHosts, split_object_path};
 pub use stored_profile::StoredProfile;
 pub use summary::{EffectiveSetting, ProfileSummary, SettingOrigin, describe_profiles};

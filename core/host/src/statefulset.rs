@@ -2,6 +2,8 @@
 
 mod access_failure;
 pub(crate) mod bitnami;
+mod claims;
+mod client_pod;
 mod layout;
 pub(crate) mod manifests;
 mod objects;
@@ -12,6 +14,7 @@ pub(crate) mod pod_status;
 mod quantity;
 mod quota;
 pub(crate) mod readiness;
+mod rollback;
 pub(crate) mod runner;
 pub(crate) mod session;
 mod supervisor;

@@ -293,7 +293,7 @@ fn build_layout(line: &ScenarioLine<'_>) -> SetLayout {
         positions: (1..=known).map(|position| (format!("m{position}"), position)).collect(),
         claims: line.has("claims").then_some(claims),
         unscheduled: line.get_list("unscheduled", locate).into_iter().collect(),
-        other_repair: None,
+        ..SetLayout::default()
     }
 }
 

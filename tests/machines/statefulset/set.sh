@@ -77,7 +77,7 @@ kind: PersistentVolume
 metadata: {name: $volume, labels: {set: $namespace}}
 spec:
   storageClassName: $namespace
-  capacity: {storage: 1Gi}
+  capacity: {storage: 8Gi}
   accessModes: [ReadWriteOnce]
   local: {path: $dir/$volume}
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node1]}]}]}}
@@ -157,7 +157,7 @@ read -r kind switches <"$dir/kind"
 # A kind defines $service, $selector, $labels, $data_path, create_dependencies, print_pod and finish_set.
 . "$here/$kind.sh"
 domain=$service.$namespace.svc.cluster.local scheme=$(choose tls https http) ordinals=$(choose single 0 '0 1 2')
-claim="{storageClassName: $namespace, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}"
+claim="{storageClassName: $namespace, accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Gi}}}"
 
 case $verb in
 create | delete | etcdctl | damage) "$verb" "$@" ;;

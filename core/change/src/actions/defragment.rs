@@ -12,7 +12,7 @@ use etcdsh_base::value::Value;
 use etcdsh_base::version::Version;
 use etcdsh_base::wait::{WaitStatus, await_response, poll_until};
 use etcdsh_observe::call::context::CallContext;
-use etcdsh_observe::diagnosis::checks::REACH_ALL;
+use etcdsh_observe::diagnosis::checks::{REACH_ALL, add_wal_space};
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::refusal::{MAX_OTHERS_LAG, RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, MemberView};
@@ -209,12 +209,31 @@ pub(super) async fn check_room_to_defragment(
     match host.check_free_space(ctx, status.db_in_use.unsigned_abs(), 0).await {
         Err(error) if error.code() != RefusalCode::DiskFull.word() => {
             ctx.check_cancelled()?;
-            let message = format!("cannot determine the free disk space of {}: {error}", member.member.display_name());
+            let unknown = format!("cannot determine the free disk space of {}: {error}", member.member.display_name());
+            let message = describe_small_claim(ctx, member).unwrap_or(unknown);
             ctx.send_event(&OperationEvent::Warning { message });
             Ok(())
         }
         checked => checked,
     }
+}
+
+/// Describes a claim that cannot hold the copy. That is no refusal, because not every volume enforces its size.
+fn describe_small_claim(ctx: &CallContext<'_>, member: &MemberView) -> Option<String> {
+    let claim = ctx.cluster.as_ref()?.profile().layout()?.data_claims.get(&member.member.name)?;
+    let status = member.known_status()?;
+    let needed = add_wal_space(claim, status.db_size.saturating_add(status.db_in_use));
+    if needed <= claim.size {
+        return None;
+    }
+
+    Some(format!(
+        "the defragmentation of {} can fill its volume: it needs up to {}, but the claim {} has {}",
+        member.member.display_name(),
+        ByteSize(needed),
+        claim.name,
+        ByteSize(claim.size)
+    ))
 }
 
 pub(super) async fn wait_until_defragmented(run: &Executor<'_>, id: MemberId, what: &str, status: &str) -> Result<()> {

@@ -84,12 +84,14 @@ pub fn advise_on_cluster(
     (ClusterAdvice { members, remedy, is_down: is_down(&diagnosis), set_faults }, warning)
 }
 
-/// Returns what to do about a member that is down, if the installation of its StatefulSet rules out every repair.
+/// Returns what to do about a member that is down, if a rollout or the installation of its StatefulSet rules out a repair.
 fn find_other_repair(evidence: &ClusterEvidence, member: &DiagnosedMember<'_>) -> Option<String> {
     if member.is_serving || evidence.is_not_reached(member) {
         return None;
     }
-    evidence.layout.as_ref()?.other_repair.clone()
+
+    let layout = evidence.layout.as_ref()?;
+    layout.rollbacks.get(&member.name).or(layout.other_repair.as_ref()).cloned()
 }
 
 /// Returns the remedy for one member. `whole` is the remedy for all of them, if there is one.

@@ -19,10 +19,27 @@ pub struct SetLayout {
     pub positions: BTreeMap<String, usize>,
     /// The claims that a pod could start on, by its position; none if they cannot be listed.
     pub claims: Option<BTreeMap<usize, Vec<String>>>,
+    /// The claims that have the databases, by the names of their members.
+    pub data_claims: BTreeMap<String, DataClaim>,
+    /// What to do about the pods that a rollout keeps from starting, by the names of their members.
+    pub rollbacks: BTreeMap<String, String>,
     /// The pods that no node takes.
     pub unscheduled: BTreeSet<usize>,
     /// What to do instead, if the way in which it is installed rules out every repair.
     pub other_repair: Option<String>,
+}
+
+/// The claim that has the data directory of a member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct DataClaim {
+    pub name: String,
+    /// In bytes. Not every kind of volume enforces it.
+    pub size: i64,
+    pub has_wal: bool,
+    pub storage_class: Option<String>,
+    /// The beginning of the printed commands.
+    pub kubectl: String,
 }
 
 impl SetLayout {

@@ -29,8 +29,8 @@ pub struct StatefulSetHosts {
     /// Its present replicas and claims, or why they are unknown. Only calls that need the hosts read them.
     pub layout: Option<Result<SetLayout, String>>,
     /// For `cacert`, `cert` and `key`.
-    tls_secrets: [Option<SecretKey>; 3],
-    password_secret: Option<SecretKey>,
+    pub tls_secrets: [Option<SecretKey>; 3],
+    pub password_secret: Option<SecretKey>,
     pub(crate) forwards: PodForwards,
 }
 

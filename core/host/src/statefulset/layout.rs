@@ -67,6 +67,12 @@ impl SetObjects {
             if let Some(position) = layout.locate_pod(&member.pod) {
                 layout.positions.insert(name.clone(), position);
             }
+            if let Some(claim) = self.find_data_claim(member, claims.unwrap_or_default()) {
+                layout.data_claims.insert(name.clone(), claim);
+            }
+            if let Some(rollback) = self.find_pod(&member.pod).and_then(|pod| self.suggest_rollback(pod)) {
+                layout.rollbacks.insert(name.clone(), rollback);
+            }
         }
 
         layout.other_repair = self.suggest_other_repair(&members.values().collect::<Vec<_>>());

@@ -215,6 +215,51 @@ fn layout_has_the_live_replicas_and_the_claims_with_data() {
     assert_eq!(layout.locate_member("", &["http://etcd-4.etcd:2380".to_owned()]), Some(5));
 }
 
+#[test]
+fn claim_has_the_size_that_it_got() {
+    let objects = SetObjects::from_items(read_items("plain")).unwrap();
+    let claims = [json!({
+        "metadata": { "name": "data-etcd-1" },
+        "spec": { "resources": { "requests": { "storage": "8Gi" } } },
+        "status": { "capacity": { "storage": "1500M" } },
+    })];
+
+    let found = objects.build_layout(Some(&claims), &mut [].into()).data_claims;
+    assert_eq!((found.len(), found["etcd-1"].size, found["etcd-1"].has_wal), (1, 1_500_000_000, true));
+}
+
+#[rstest]
+#[case::stuck("old", "new", "", Some("rollout undo statefulset/etcd"))]
+#[case::undone("old", "old", "", Some("run `kubectl delete pod etcd-2`, so"))]
+#[case::no_rollout("new", "new", "", None)]
+#[case::has_run("old", "new", "containerd://1", None)]
+fn rollback_is_only_for_a_pod_that_never_ran(
+    #[case] current: &str,
+    #[case] update: &str,
+    #[case] container: &str,
+    #[case] expected: Option<&str>,
+) {
+    let mut objects = SetObjects::from_items(read_items("plain")).unwrap();
+    objects.set["status"] = json!({ "currentRevision": current, "updateRevision": update });
+    let pod = read_pod("failed-pull", |pod| {
+        pod["metadata"]["labels"]["controller-revision-hash"] = "new".into();
+        pod["status"]["containerStatuses"][0]["containerID"] = container.into();
+    });
+
+    let remedy = objects.suggest_rollback(&pod);
+    assert_eq!(remedy.is_some(), expected.is_some(), "{remedy:?}");
+    assert!(remedy.unwrap_or_default().contains(expected.unwrap_or_default()));
+}
+
+#[rstest]
+#[case(json!({ "runAsUser": 1000, "fsGroup": 2000 }), [1000, 2000])]
+#[case(json!({ "runAsUser": 0, "fsGroup": 0 }), [65532, 65532])]
+#[case(json!({}), [65532, 65532])]
+fn client_runs_as_the_member_unless_that_is_root(#[case] context: Json, #[case] expected: [u64; 2]) {
+    let spec = read_pod("plain", |pod| pod["spec"]["securityContext"] = context).build_client_spec();
+    assert_eq!(["runAsUser", "fsGroup"].map(|name| spec["securityContext"][name].as_u64().unwrap()), expected);
+}
+
 #[rstest]
 #[case("system_u:system_r:container_t:s0:c12,c345\0", true)]
 #[case("system_u:system_r:spc_t:s0", false)]

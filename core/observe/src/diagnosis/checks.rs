@@ -3,6 +3,7 @@
 
 mod backups;
 mod certificates;
+mod claims;
 mod clients;
 mod cpu;
 mod disk_speed;
@@ -21,6 +22,7 @@ mod tls_files;
 pub mod upgrade;
 
 pub use certificates::{RENEW_WITHOUT_HOSTS, check_endpoints, list_used_cas};
+pub use claims::add_wal_space;
 pub use lost_data::list_lost_backups;
 pub use network::{REACH_ALL, diagnose_no_response};
 pub use stalls::{count_recent_elections, count_recent_stalls};
@@ -47,6 +49,7 @@ pub(super) const SUBJECTS: &[&[FindingCode]] = &[
     certificates::CODES,
     tls_files::CODES,
     storage::CODES,
+    claims::CODES,
     backups::CODES,
     lost_data::CODES,
     load::CODES,
@@ -66,6 +69,7 @@ pub fn run_checks(facts: &ClusterFacts) -> Vec<ClusterFinding> {
     network::check_subject(facts, &mut found);
     found.extend(check_tls(facts));
     storage::check_subject(facts, &mut found);
+    found.extend(claims::check_sizes(facts));
     found.extend(lost_data::check_lost_revisions(facts));
     backups::check_subject(facts, &mut found);
     cpu::check_subject(facts, &mut found);

@@ -14,13 +14,14 @@ mod probes;
 mod sampling;
 pub mod supervisors;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::units::UtcTimestamp;
-use etcdsh_client::profile::{DefaultLimit, HostOrigin, Profile};
+use etcdsh_client::profile::{DataClaim, DefaultLimit, HostOrigin, Profile};
 use etcdsh_client::rpc::{CertificateFacts, NO_QUOTA, PresentedCertificates};
 use etcdsh_host::log_summary::LogSummary;
 use etcdsh_host::process_load::ProcessLoad;
@@ -84,6 +85,9 @@ pub struct ClusterFacts {
     /// The command that brings the profile up to date with the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub init_command: Option<String>,
+    /// In a StatefulSet, the claims that have the databases, by the names of their members.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<String, DataClaim>,
     /// Whether authentication is enabled; none if no member reported it.
     pub is_auth_enabled: Option<bool>,
     /// The samples of earlier runs on this host, the oldest first.
@@ -280,6 +284,7 @@ impl ClusterFacts {
             has_hosts: false,
             read_only_hosts: None,
             init_command: None,
+            claims: BTreeMap::new(),
             is_auth_enabled: None,
             earlier_runs: Vec::new(),
             own_elections: Vec::new(),
@@ -306,6 +311,7 @@ impl ClusterFacts {
             has_hosts: profile.can_control_hosts(),
             read_only_hosts: profile.read_only_hosts.as_ref().map(|hosts| hosts.origin),
             init_command: profile.format_init_command(&responding),
+            claims: profile.layout().map(|layout| layout.data_claims.clone()).unwrap_or_default(),
             ..ClusterFacts::from_view(view)
         }
     }

@@ -48,6 +48,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 10] = [
          cpu_starved disk_stalled reads_large keys_hot \
          traffic_unencrypted values_large many_watchers_or_leases corruption_checks_off not_checked changes_gap",
     ),
+    ("it needs a storage class that can expand volumes", "claim_too_small"),
     ("its restart only applies a setting that the user edits first", "fsync_off clients_near_limit settings_differ"),
     (
         "the user has to choose a member, an address or a machine",
