@@ -2,9 +2,14 @@
 
 mod cronjob;
 mod install;
+mod node_pod;
 mod parts;
+mod pod_profile;
+mod pod_role;
 mod pod_storage;
 mod problems;
+mod set_claim;
+mod set_pod;
 
 use etcdsh_base::args::{Args as _, complete_args};
 use etcdsh_base::caller_dirs::CallerDirs;
@@ -39,7 +44,7 @@ args! {
         dry_run: bool,
         /// Check that the command works unattended, then write systemd units and start their timer.
         install: bool,
-        /// With `--install`: print a CronJob for a kubeadm cluster instead of writing systemd units.
+        /// With `--install`: print a CronJob for kubeadm or a StatefulSet instead of writing systemd units.
         cronjob: bool,
         /// With `--install`: also run `backup follow` as a service, like the `follow` setting.
         follow: bool,
@@ -51,6 +56,13 @@ args! {
         run_as: Option<String>,
         /// With `--cronjob`: the container image; by default etcdsh, tagged with the current version.
         image: Option<String>,
+        /// With `--cronjob` for a StatefulSet: an existing volume claim for the backups. By default the manifest has a
+        /// new one, unless they go to a bucket.
+        claim: Option<String>,
+        /// With `--cronjob`: an existing service account whose cloud role has access to the bucket.
+        service_account: Option<String>,
+        /// With `--cronjob`: an AWS role with access to the bucket, for a new service account.
+        role_arn: Option<String>,
     }
 }
 
@@ -175,9 +187,15 @@ impl Operation for MaintainOperation {
                 install = true,
                 metrics_file = "/var/lib/node_exporter/etcdsh.prom"
             ),
-            example!("Print a CronJob for a kubeadm cluster", install = true, cronjob = true),
+            example!("Print a CronJob for a kubeadm cluster or a StatefulSet", install = true, cronjob = true),
         ],
-        value_names: &[("units", "DIR"), ("run_as", "USER")],
+        value_names: &[
+            ("units", "DIR"),
+            ("run_as", "USER"),
+            ("claim", "NAME"),
+            ("service_account", "NAME"),
+            ("role_arn", "ARN"),
+        ],
         ..changes(Capability::Maintain)
     };
     const CONDENSE: fn(Value) -> Value = condense_report;

@@ -60,7 +60,11 @@ pub(super) fn check_options(args: &Args) -> Result<(), BadArgument> {
         refuse_if_given("run_as", args.run_as.is_some(), needed)?;
     }
     if !args.cronjob {
-        refuse_if_given("image", args.image.is_some(), "`--install --cronjob`")?;
+        let needed = "`--install --cronjob`";
+        refuse_if_given("image", args.image.is_some(), needed)?;
+        refuse_if_given("claim", args.claim.is_some(), needed)?;
+        refuse_if_given("service_account", args.service_account.is_some(), needed)?;
+        refuse_if_given("role_arn", args.role_arn.is_some(), needed)?;
     }
     Ok(())
 }

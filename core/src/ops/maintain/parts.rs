@@ -528,7 +528,7 @@ fn find_member_without_quorum(view: &ClusterView) -> Option<MemberId> {
 
 /// Returns the refusal that a request for a snapshot would get. The list of users needs the same role, and costs
 /// nothing.
-async fn find_missing_rights(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Error> {
+pub(super) async fn find_missing_rights(cluster: &Arc<Cluster>, view: &ClusterView) -> Option<Error> {
     let node = cluster.node(view.list_serving_voters().first()?.endpoint.as_ref()?).ok()?;
     node.user_names(cluster.call_deadline()).await.err().filter(|error| error.code() == codes::PERMISSION_DENIED)
 }

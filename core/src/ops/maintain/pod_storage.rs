@@ -20,17 +20,30 @@ const CREDENTIALS_FILE: AwsFile =
 /// The variables that a pod reads from its Secret.
 const KEY_VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
-/// Returns the settings of a bucket URL, including those that the caller has in variables.
+/// Returns the settings of a bucket URL, including those that the caller has in variables. With `has_role`, a web
+/// identity takes the place of access keys.
 ///
 /// # Errors
 /// The settings are invalid, or depend on a profile in `~/.aws`.
-pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) -> Result<ObjectStorageSettings> {
+pub(super) fn resolve_storage(
+    url: &Path,
+    profile: &Profile,
+    has_role: bool,
+    dirs: &CallerDirs,
+) -> Result<ObjectStorageSettings> {
     let variable = |names: &[&str]| names.iter().find_map(|name| dirs.variables.read(name));
-    let configured = find_object_storage_settings(url, Some(profile), dirs)?;
-    let aws_profile = variable(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]).filter(|name| name != "default");
-    if let Some(name) = configured.aws_profile.clone().or(aws_profile) {
+    let mut configured = find_object_storage_settings(url, Some(profile), dirs)?;
+    if has_role && configured.credentials == CredentialSource::Keys {
+        configured.credentials = CredentialSource::WebIdentity;
+    }
+
+    // Only the dry run on a node needs keys as the pod gets them. On a workstation, kubectl may need the AWS profile.
+    let needs_keys = configured.credentials == CredentialSource::Keys && profile.statefulset().is_none();
+    let exported = variable(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]).filter(|name| name != "default");
+    let aws_profile = configured.aws_profile.clone().or(exported);
+    if needs_keys && let Some(name) = &aws_profile {
         return Err(refuse_install(
-            format!("{} uses the AWS profile {}, but a pod has no ~/.aws", url.display(), escape_word(&name)),
+            format!("{} uses the AWS profile {}, but a pod has no ~/.aws", url.display(), escape_word(name)),
             "remove aws_profile and AWS_PROFILE, set endpoint and region in the profile's [store] table, and export \
              the access keys that the Secret will contain",
         ));
@@ -46,13 +59,13 @@ pub(super) fn resolve_storage(url: &Path, profile: &Profile, dirs: &CallerDirs) 
         ..configured
     };
 
-    check_default_aws_profile(&settings, dirs)?;
+    check_aws_profile(aws_profile.as_deref().unwrap_or("default"), &settings, dirs)?;
     dirs.variables.check_reads()?;
     Ok(settings)
 }
 
-/// Refuses settings that only the default AWS profile has. Without them, a pod would contact another server.
-fn check_default_aws_profile(settings: &ObjectStorageSettings, dirs: &CallerDirs) -> Result<()> {
+/// Refuses settings that only an AWS profile has. Without them, a pod would contact another server.
+fn check_aws_profile(aws_profile: &str, settings: &ObjectStorageSettings, dirs: &CallerDirs) -> Result<()> {
     let candidates = [
         ("endpoint_url", "endpoint", settings.endpoint.is_none()),
         ("services", "endpoint", settings.endpoint.is_none()),
@@ -62,7 +75,7 @@ fn check_default_aws_profile(settings: &ObjectStorageSettings, dirs: &CallerDirs
     ];
 
     for path in [CONFIG_FILE, CREDENTIALS_FILE].map(|file| locate_aws_file(file, dirs)) {
-        let names = list_default_names(&std::fs::read_to_string(&path).unwrap_or_default());
+        let names = list_setting_names(aws_profile, &std::fs::read_to_string(&path).unwrap_or_default());
         for (aws_name, own_name, is_missing) in candidates {
             if is_missing && names.iter().any(|name| name == aws_name) {
                 return Err(refuse_install(
@@ -75,14 +88,14 @@ fn check_default_aws_profile(settings: &ObjectStorageSettings, dirs: &CallerDirs
     Ok(())
 }
 
-/// Lists the names of the settings of the default profile in an AWS file.
-fn list_default_names(text: &str) -> Vec<String> {
+/// Lists the names of the settings of a profile in an AWS file.
+fn list_setting_names(aws_profile: &str, text: &str) -> Vec<String> {
     let mut names = Vec::new();
-    let mut is_default = false;
+    let mut is_inside = false;
     for line in text.lines().map(str::trim) {
         if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            is_default = header.replace('"', "").split_whitespace().last() == Some("default");
-        } else if is_default && let Some((name, _)) = line.split_once('=') {
+            is_inside = header.replace('"', "").split_whitespace().last() == Some(aws_profile);
+        } else if is_inside && let Some((name, _)) = line.split_once('=') {
             names.push(name.trim().to_ascii_lowercase());
         }
     }
