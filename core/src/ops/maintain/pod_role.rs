@@ -16,6 +16,8 @@ const ROLE_ANNOTATION: &str = "eks.amazonaws.com/role-arn";
 pub(super) struct PodCredentials {
     /// The backup locations in object storage, with the settings that the pods get.
     pub(super) stores: Vec<(PathBuf, ObjectStorageSettings)>,
+    /// The role of a new service account.
+    role_arn: Option<String>,
 }
 
 impl PodCredentials {
@@ -39,8 +41,10 @@ impl PodCredentials {
             stores.push((url.clone(), resolve_storage(url, profile, has_role, dirs)?));
         }
 
-        let credentials = PodCredentials { stores };
-        if args.role_arn.is_some() && !credentials.uses(CredentialSource::WebIdentity) {
+        let mut credentials = PodCredentials { stores, role_arn: None };
+        if credentials.uses(CredentialSource::WebIdentity) {
+            credentials.role_arn = args.role_arn.clone().or_else(|| dirs.variables.read("AWS_ROLE_ARN"));
+        } else if args.role_arn.is_some() {
             let help = "pass `--backups s3://BUCKET/PREFIX`, and do not set credentials = \"metadata\" for it";
             return Err(BadArgument::invalid("role_arn", "applies to no backup location", help).into());
         }
@@ -81,7 +85,7 @@ impl CronjobRequest<'_> {
         }
 
         let mut metadata = self.build_metadata(&self.name);
-        if let Some(arn) = &self.args.role_arn {
+        if let Some(arn) = &self.credentials.role_arn {
             metadata = merge_fields(metadata, &json!({"annotations": {ROLE_ANNOTATION: arn}}));
         }
         Some(json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}))
@@ -101,14 +105,15 @@ impl CronjobRequest<'_> {
         let mut notes = Vec::new();
         if credentials.uses(CredentialSource::Keys) {
             notes.push(format!(
-                "create the Secret {name} in {namespace}: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from it"
+                "create the Secret {name} in {namespace}: the pods read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY \
+                 from it. For a cloud role instead, pass `--role-arn` or `--service-account`"
             ));
         }
         if !self.has_own_account() {
             return notes;
         }
 
-        notes.push(if self.args.role_arn.is_some() {
+        notes.push(if credentials.role_arn.is_some() {
             format!("the trust policy of the role has to allow system:serviceaccount:{namespace}:{name}")
         } else if credentials.uses(CredentialSource::WebIdentity) {
             format!("the service account {name} has no role yet: pass `--role-arn`, or annotate it with {ROLE_ANNOTATION}")
