@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Once, OnceLock};
 use std::time::Instant;
 
 use serde_json::Value as Json;
@@ -94,6 +94,28 @@ impl TestStatefulSet {
         ] {
             run_command(self.command("install").arg("-D").arg(file).arg(directory.join(name)), "").expect("a copy");
         }
+    }
+
+    /// Copies a program to `/opt/kit` on the node.
+    pub fn copy_program(&self, program: &Path) {
+        let kit = self.node.root_dir(1).join("opt/kit");
+        run_command(self.command("install").arg(program).arg(kit), "").expect("a copy");
+    }
+
+    /// Gives the node an image with this build of etcdsh and without a shell, and returns its name.
+    pub fn import_etcdsh(&self) -> &'static str {
+        static IMPORT: Once = Once::new();
+        IMPORT.call_once(|| {
+            let etcdsh = find_program("etcdsh");
+            self.copy_program(&etcdsh);
+
+            // The build may need a newer glibc than the node has.
+            let script = r#"mkdir "$1" && cp -L --parents $(ldd "$0" | grep -o '/[^ ]*') "$1""#;
+            let libraries = self.node.root_dir(1).join("opt/kit/libraries");
+            run_command(self.command("sh").args(["-c", script]).arg(etcdsh).arg(libraries), "").expect("a copy");
+            self.run_shell(&format!("{SCRIPTS}/node.sh etcdsh"));
+        });
+        "localhost/etcdsh:1"
     }
 
     /// Returns a command of the user on the workstation.
@@ -191,7 +213,7 @@ impl TestStatefulSet {
     pub fn run_as_user(&self, line: &str) {
         println!("$ {line}");
         run_command(self.command("sh").args(["-c", line]), "").expect("the command works");
-        if line.contains(" scale ") {
+        if line.contains(" scale statefulset ") {
             self.generation.fetch_add(1, Ordering::Relaxed);
         }
     }

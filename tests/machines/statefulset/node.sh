@@ -2,6 +2,7 @@
 # Prepares node1 for the StatefulSets of set.sh, after kubeadm.sh. It runs on that node.
 #
 #   node.sh prepare      builds the images, and starts DNS for the node and its pods
+#   node.sh etcdsh       builds an image like the packaged one from /opt/kit/etcdsh, with the libraries in /opt/kit/libraries
 #   node.sh kubeconfig   prints a kubeconfig for the user `operator`, who has the role `edit` in the namespace of each set
 set -euo pipefail
 here=$(dirname "$0") kit=/opt/kit dns=10.97.0.10
@@ -43,6 +44,15 @@ build_images() (
     rm -r "$PWD"
 )
 
+build_etcdsh_image() (
+    cd "$(mktemp -d)"
+    mv $kit/libraries root
+    install -D -t root/usr/bin $kit/etcdsh
+    chmod -R a+rX root
+    import_root localhost/etcdsh:1 '"User": "65532:65532", "Entrypoint": ["/usr/bin/etcdsh"]'
+    rm -r "$PWD"
+)
+
 # Keeps a file in /run/names for each headless service.
 watch_names() {
     local template='{{.metadata.namespace}} {{index .metadata.labels "kubernetes.io/service-name"}}
@@ -67,6 +77,7 @@ prepare)
     systemd-run --quiet --unit dns "$here/dns.pl" $dns /run/names
     ;;
 images) build_images ;;
+etcdsh) build_etcdsh_image ;;
 names) watch_names ;;
 kubeconfig) kubeadm kubeconfig user --config ~/kubeadm.yaml --client-name operator ;;
 esac

@@ -124,7 +124,7 @@ create() {
 
 delete() {
     stop_writer
-    kubectl delete statefulsets --all
+    kubectl delete statefulsets,deployments,cronjobs --all
     kubectl delete pods --all --grace-period 1
     kubectl delete namespace "$namespace" --wait=false
     command kubectl delete pv -l "set=$namespace" --wait=false

@@ -2,6 +2,7 @@
 
 mod install;
 mod monitoring;
+mod statefulset;
 mod week;
 
 use std::process::{Child, Command, Stdio};

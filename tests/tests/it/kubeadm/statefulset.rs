@@ -2,6 +2,7 @@
 
 mod access;
 mod changes;
+mod cronjob;
 mod interruptions;
 mod outages;
 mod platforms;
@@ -51,9 +52,13 @@ fn find_printed_command(output: &ProgramOutput, start: &str) -> Option<String> {
 
 /// Saves `saved.db`, and checks that a restore brings back exactly that state, and archives the later one.
 fn check_restore<T>(set: &TestStatefulSet, restore: impl FnOnce() -> T) -> T {
-    let saved = set.wait_for_stored_write();
     let _ = std::fs::remove_file(set.home.path().join("saved.db"));
-    set.run_etcdsh("snapshot save saved.db");
+    check_backup_and_restore(set, || drop(set.run_etcdsh("snapshot save saved.db")), restore)
+}
+
+fn check_backup_and_restore<T>(set: &TestStatefulSet, save: impl FnOnce(), restore: impl FnOnce() -> T) -> T {
+    let saved = set.wait_for_stored_write();
+    save();
     // This write may have begun before the snapshot.
     set.wait_for_write();
     let undone = set.wait_for_stored_write();

@@ -119,6 +119,13 @@ fn cronjob_is_checked_with_the_object_storage_settings_of_its_pod() {
         assert!(output.stdout.contains(&part), "{part}: {}", output.stdout);
     }
     assert!(!output.stdout.contains(etcdsh_tests::s3::SECRET_KEY) && !output.stdout.contains(NODE_SELECTOR));
+
+    let with_role = install("credentials = \"web-identity\"", &[("AWS_ROLE_ARN", "arn:aws:iam::1:role/a")]);
+    for part in ["kind: \"ServiceAccount\"", "serviceAccountName: \"etcdsh-prod\"", ":role/a", "s3://bucket/prod"] {
+        assert!(with_role.stdout.contains(part), "{part}: {with_role:?}");
+    }
+    assert!(!with_role.stdout.contains("secretRef") && !with_role.stderr.contains("Secret"), "{with_role:?}");
+
     home.write_file(".aws/config", "[profile other]\nregion = a\n[default]\ns3 =\n  addressing_style = path\n");
     for (refused, cause) in [
         (install("aws_profile = \"other\"", &[]), "aws_profile"),

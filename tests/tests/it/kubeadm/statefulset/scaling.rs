@@ -121,3 +121,20 @@ fn claim_on_a_lost_node_is_deleted_after_its_member() {
     follow_recovery(&set, &health);
     set.check_healthy();
 }
+
+#[test]
+#[ignore = "slow"]
+fn rollout_to_a_missing_image_is_undone() {
+    let set = create_with_profile("plain ordered");
+    set.run_shell("kubectl set image statefulset/etcd etcd=localhost/missing:1");
+    set.wait_for_status(2, "ImagePull");
+
+    check_failure(&set.try_etcdsh("doctor"), &["rollout undo"]);
+    follow_kubectl(&set, &set.try_etcdsh("health"));
+    set.wait_for_shell("kubectl wait statefulset/etcd --for 'jsonpath={.status.observedGeneration}=3'");
+
+    // With OrderedReady, the controller keeps the pod that is not ready.
+    follow_kubectl(&set, &set.try_etcdsh("health"));
+    set.wait_for_status(2, "\"ready\":true");
+    set.run_etcdsh("health");
+}
