@@ -14,6 +14,7 @@
 )]
 
 mod boot;
+pub mod client_traffic;
 mod data_dirs;
 pub mod discovery;
 mod disk_copy;
@@ -23,12 +24,14 @@ mod error;
 mod inspect;
 mod local_copy;
 pub mod log_line;
+pub mod log_summary;
 mod machine;
 mod member_log;
 mod metrics_port;
 mod next_start;
 mod port_probe;
 mod process;
+pub mod process_load;
 pub mod process_tree;
 pub mod releases;
 pub mod sandbox;

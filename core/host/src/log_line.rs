@@ -2,7 +2,7 @@
 //! a container runtime may have wrapped it.
 
 use chrono::{DateTime, FixedOffset, NaiveDateTime};
-use etcdsh_base::units::UtcTimestamp;
+use etcdsh_base::units::{UtcTimestamp, escape_word};
 use serde_json::{Map, Value as Json};
 
 etcdsh_base::choice! {
@@ -47,9 +47,20 @@ impl LogLine {
     pub fn parse(line: &str, zone: FixedOffset) -> Self {
         if line.contains('\x1b') {
             let plain = strip_ansi_escapes::strip_str(line);
-            return Self::parse_wrapped(&plain, None, zone);
+            return Self::parse_labelled(&plain, zone);
         }
-        Self::parse_wrapped(line, None, zone)
+        Self::parse_labelled(line, zone)
+    }
+
+    /// Other text can look like a label, so one counts only if a line with a time follows it.
+    fn parse_labelled(line: &str, zone: FixedOffset) -> Self {
+        let whole = Self::parse_wrapped(line, None, zone);
+        if whole.time.is_some() {
+            return whole;
+        }
+
+        let inner = strip_label(line).map(|rest| Self::parse_wrapped(rest, None, zone));
+        inner.filter(|inner| inner.time.is_some()).unwrap_or(whole)
     }
 
     fn parse_wrapped(line: &str, outer_time: Option<UtcTimestamp>, zone: FixedOffset) -> Self {
@@ -88,6 +99,33 @@ pub(crate) fn split_log_prefix(line: &str) -> (Option<UtcTimestamp>, &str) {
         return (None, rest);
     }
     (None, line)
+}
+
+/// Returns true if a container runtime has split a long line, and this is not its last part.
+pub(crate) fn is_partial_line(line: &str) -> bool {
+    line.split_once(' ').is_some_and(|(_, rest)| rest.starts_with("stderr P ") || rest.starts_with("stdout P "))
+}
+
+/// Escapes a name that a client has chosen. In a message, backticks would mark a command.
+pub(crate) fn escape_name(name: &str) -> String {
+    escape_word(name).replace('`', "\\u{60}")
+}
+
+/// Strips the source that `kubectl logs --prefix`, `docker compose logs`, the other formats of journalctl or a log
+/// collector put before a line.
+fn strip_label(line: &str) -> Option<&str> {
+    let (first, rest) = line.split_once(' ')?;
+    if first.starts_with("[pod/") {
+        return Some(rest);
+    }
+    if let Some(rest) = rest.trim_start().strip_prefix("| ") {
+        return Some(rest);
+    }
+
+    match line.find(r#"{"level":"#) {
+        Some(start) => line.get(start..),
+        None => line.split_once("]: ").map(|(_, rest)| rest),
+    }
 }
 
 /// Strips `stderr F`: the stream, and whether the line is full or partial.
@@ -196,8 +234,11 @@ fn parse_json_time(time: &Json) -> Option<UtcTimestamp> {
     span.as_nanos().try_into().ok().map(UtcTimestamp)
 }
 
-fn parse_zoned_time(text: &str) -> Option<UtcTimestamp> {
-    DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M:%S%.f%#z").ok()?.timestamp_nanos_opt().map(UtcTimestamp)
+pub(crate) fn parse_zoned_time(text: &str) -> Option<UtcTimestamp> {
+    // The first parser is much faster, but needs a colon in the zone.
+    let time =
+        DateTime::parse_from_rfc3339(text).or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M:%S%.f%#z"));
+    time.ok()?.timestamp_nanos_opt().map(UtcTimestamp)
 }
 
 fn parse_local_time(text: &str, format: &str, zone: FixedOffset) -> Option<UtcTimestamp> {
@@ -229,6 +270,10 @@ mod tests {
     #[case(r#"Jan  2 04:04:05 node1 etcd[7]: {"level":"warn","ts":"2026-01-02T03:04:05Z","msg":"too slow"}"#)]
     #[case(r#"{"log":"2026-01-02 03:04:05.0 W | too slow\n","stream":"stderr","time":"2026-01-02T03:04:05Z"}"#)]
     #[case(r#"{"__REALTIME_TIMESTAMP":"1767323045000000","PRIORITY":"4","MESSAGE":"too slow"}"#)]
+    #[case("etcd-1  | 2026-01-02 04:04:05.000000 W | too slow")]
+    #[case("[pod/etcd-0/etcd] 2026-01-02 04:04:05.000000 W | too slow")]
+    #[case("Fri 2026-01-02 04:04:05 CET node1 etcd[7]: 2026-01-02 04:04:05.000000 W | too slow")]
+    #[case(r#"etcd-0 etcd {"level":"warn","ts":"2026-01-02T03:04:05Z","msg":"too slow"}"#)]
     fn all_formats_give_the_same_line(#[case] line: &str) {
         let parsed = parse(line);
         assert_eq!(format_rfc3339(parsed.time.unwrap().0), "2026-01-02T03:04:05Z");

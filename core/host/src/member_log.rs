@@ -2,14 +2,17 @@
 
 use chrono::{FixedOffset, Offset, Utc};
 use etcdsh_base::caller::CallerContext;
-use etcdsh_base::error::Result;
+use etcdsh_base::error::{Error, Result};
 use etcdsh_base::units::{UtcTimestamp, escape_word};
 
 use crate::log_line::LogLine;
-use crate::{MemberDriver, MemberSite};
+use crate::log_summary::{LogSummarizer, LogSummary, find_first_time};
+use crate::{HostError, MemberDriver, MemberSite};
 
 /// The numbers of lines that are read, one after the other, until they reach back to a point in time.
 const GROWING_COUNTS: [usize; 3] = [1_000, 10_000, 100_000];
+/// The number of lines that a summary reads first. They show how long the lines are.
+const FIRST_SUMMARY_COUNT: usize = 300;
 
 impl MemberDriver {
     /// Reads the last lines of the log, the oldest first.
@@ -42,6 +45,46 @@ impl MemberDriver {
         let member = escape_word(self.member_name());
         ctx.warn(format!("only the last {} lines of {member} were read; `--lines` reads more", lines.len()));
         Ok(lines)
+    }
+
+    /// Summarizes the log since a point in time, or as much of its end as has about `max_bytes`.
+    pub async fn summarize_log(
+        &self,
+        ctx: &CallerContext<'_>,
+        since: UtcTimestamp,
+        max_bytes: usize,
+    ) -> Result<LogSummary> {
+        let mut count = FIRST_SUMMARY_COUNT;
+        let (text, zone) = tokio::join!(self.read_log_history(ctx, count), self.read_time_zone(ctx));
+        let zone = zone.unwrap_or(Utc.fix());
+        let mut text = text?;
+
+        let is_cut_short = loop {
+            let lines = text.lines().count();
+            if lines < count || find_first_time(text.lines(), zone).is_some_and(|oldest| oldest < since) {
+                break false;
+            }
+            if text.len() > max_bytes / 2 {
+                break true;
+            }
+
+            count = (lines * 10).min(lines.saturating_mul(max_bytes) / text.len());
+            text = self.read_log_history(ctx, count).await?;
+        };
+
+        // On this thread, the work would delay requests whose time is measured.
+        let summarizing = tokio::task::spawn_blocking(move || {
+            let mut summarizer = LogSummarizer::new(Some(since), zone);
+            summarizer.add_text(&text);
+            summarizer.finish()
+        });
+        let summary = summarizing.await.map_err(Error::internal)?;
+
+        if summary.from.is_none() {
+            let what = format!("a readable log of {}", escape_word(self.member_name()));
+            return Err(HostError::NotFound { what, place: self.machine_name() }.into());
+        }
+        Ok(LogSummary { to: summary.to.max(Some(UtcTimestamp::now())), is_cut_short, ..summary })
     }
 
     async fn read_time_zone(&self, ctx: &CallerContext<'_>) -> Option<FixedOffset> {

@@ -2,7 +2,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod exec;
-mod host_selection;
+pub(super) mod host_selection;
 mod join;
 mod learner;
 pub(crate) mod logs;

@@ -6,6 +6,7 @@ mod disk_test;
 pub(crate) mod doctor;
 pub(crate) mod doctor_faults;
 mod hash;
+mod host_load;
 mod read_operations;
 mod releases;
 pub(crate) mod remedies;

@@ -363,7 +363,7 @@ impl OperationTarget {
             OperationTarget::ClusterIf(switches) => {
                 switches.iter().any(|switch| args.get(switch) == Some(&Value::Bool(true)))
             }
-            OperationTarget::Settings(arguments) => {
+            OperationTarget::ClusterUnless(arguments) | OperationTarget::Settings(arguments) => {
                 arguments.iter().all(|name| args.get(name).is_none_or(|value| *value == Value::Null))
             }
             OperationTarget::Nothing => false,
@@ -378,9 +378,10 @@ impl OperationTarget {
     /// Returns the parameters that select the data source, in addition to the operation's own.
     pub fn source_params(self) -> impl Iterator<Item = &'static Param> {
         let (cluster, file) = match self {
-            OperationTarget::Cluster | OperationTarget::ClusterIf(_) | OperationTarget::Settings(_) => {
-                (ConnectionSettings::PARAMS, [].as_slice())
-            }
+            OperationTarget::Cluster
+            | OperationTarget::ClusterIf(_)
+            | OperationTarget::ClusterUnless(_)
+            | OperationTarget::Settings(_) => (ConnectionSettings::PARAMS, [].as_slice()),
             OperationTarget::ClusterOrFile => (ConnectionSettings::PARAMS, FileSourceArgs::PARAMS),
             OperationTarget::Nothing => ([].as_slice(), [].as_slice()),
         };

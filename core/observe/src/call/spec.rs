@@ -166,6 +166,8 @@ pub enum OperationTarget {
     ClusterOrFile,
     /// A running cluster if one of these switches is on; otherwise only its arguments.
     ClusterIf(&'static [&'static str]),
+    /// A running cluster, unless one of these arguments is given.
+    ClusterUnless(&'static [&'static str]),
     /// The settings of a cluster, without a connection, unless one of these arguments is given.
     Settings(&'static [&'static str]),
     /// Only its arguments.

@@ -5,6 +5,7 @@ mod backups;
 pub mod certificates;
 pub mod forwarding;
 mod gather;
+pub mod host_load;
 mod hosts;
 pub mod inspection;
 pub mod links;

@@ -7,7 +7,7 @@ use etcdsh_observe::unreachable_cluster::observe_with_hosts;
 use crate::ops::prelude::*;
 
 /// Returns all hosts of the profile, of which there is at least one.
-pub(super) fn list_hosts(ctx: &CallContext<'_>) -> Result<Vec<MemberDriver>> {
+pub(crate) fn list_hosts(ctx: &CallContext<'_>) -> Result<Vec<MemberDriver>> {
     let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
     if hosts.is_empty() {
         return Err(HostNotConfigured { member: "any member".to_owned() }.into());

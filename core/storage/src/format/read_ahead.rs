@@ -46,7 +46,7 @@ impl ReadControl {
     }
 
     /// Sets the number of bytes read from the front of the file.
-    pub(super) fn set_bytes_read(&self, done: u64) {
+    pub fn set_bytes_read(&self, done: u64) {
         self.bytes_read.store(done, Ordering::Relaxed);
     }
 

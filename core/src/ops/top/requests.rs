@@ -1,0 +1,234 @@
+//! The operation `top requests`.
+
+use std::cmp::Reverse;
+use std::fs::File;
+
+use etcdsh_base::units::{ShareOfWhole, format_minutes};
+use etcdsh_host::log_summary::{LogSummary, SlowRequests, summarize_log_file};
+use etcdsh_observe::diagnosis::facts::host_load::find_log_period_start;
+use futures_util::future::join_all;
+use itertools::Itertools;
+
+use crate::ops::member::host_selection::list_hosts;
+use crate::ops::prelude::*;
+
+/// About the most bytes that are read of the logs of all members together.
+const LOG_BYTES: usize = 18 << 20;
+
+args! {
+    pub struct Args() {
+        /// Read this saved log of a member, without a cluster.
+        log: Option<PathBuf>,
+        /// Count the requests from this time on; a duration such as 1hr means that long ago. The default is 15min, or
+        /// the whole file of `--log`.
+        since: Option<UtcTimestamp>,
+        /// Return at most this many rows.
+        limit: i64 = 20,
+    }
+}
+
+record! {
+    /// The slow requests of a member with one operation and key prefix.
+    pub struct TopRequestRow {
+        /// The operation, such as range, put, delete, txn or lease_grant.
+        operation: String,
+        /// The prefix of the keys, or of the first key of a transaction; null if there is none, or the log lacks it.
+        prefix: Option<String>,
+        /// The member's name; null for a saved log.
+        member: Option<String>,
+        /// The number of requests.
+        count: i64,
+        /// The duration of the slowest one.
+        longest: ElapsedTime,
+        /// The size of the largest response.
+        response: ByteSize,
+        /// The most frequent client. From 3.5 on, etcd logs it for requests of over 300 ms.
+        client: Option<String>,
+        /// The share of their time in which they waited for Raft. If it is high, something else has delayed them.
+        raft_wait: Option<ShareOfWhole>,
+        /// The most frequent user. etcd logs it only for writes.
+        user: Option<String>,
+        /// The size of the largest request.
+        request: ByteSize,
+        /// The time of the last one.
+        last: Option<UtcTimestamp>,
+    }
+}
+
+pub(crate) struct TopRequests;
+
+impl Operation for TopRequests {
+    const SPEC: OperationSpec = OperationSpec {
+        name: "top requests",
+        summary: "List the slow requests in the members' logs, by operation and key prefix.",
+        details: "etcd logs requests that take over 100 ms. Those with the most bytes come first, because small ones \
+                  have usually waited for something else. The logs are read through `hosts` in the profile, and the \
+                  cluster needs no quorum. A saved log may have any size, and the prefixes of journalctl or a \
+                  container runtime; times without a zone are taken as UTC. No value is shown.",
+        search: &["slowlog", "took too long", "expensive", "latency"],
+        target: OperationTarget::ClusterUnless(&["log"]),
+        examines_hosts: true,
+        read_only_hosts: HostReading::Always,
+        runs_after_expiry: true,
+        value_names: &[("log", "FILE")],
+        row_noun: "slow requests",
+        examples: &[
+            example!("Show what was slow in the last hour", since = "1hr"),
+            example!("Read a saved log", log = "etcd.log"),
+        ],
+        ..READS
+    };
+    type Args = Args;
+    type Report = Vec<TopRequestRow>;
+
+    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<Vec<TopRequestRow>> {
+        let limit = check_row_limit(args.limit)?;
+
+        if let Some(path) = &args.log {
+            let summary = read_saved_log(ctx, path, args.since).await?;
+            let name = escape_word(&path.file_name().unwrap_or_default().to_string_lossy());
+            ctx.show(describe_logs(&name, &[&summary], limit));
+            return Ok(summary.requests.iter().take(limit).map(|group| TopRequestRow::new(None, group)).collect());
+        }
+
+        let logs = read_member_logs(ctx, args.since.unwrap_or_else(find_log_period_start)).await?;
+        let members: Vec<_> = logs.iter().map(|(member, summary)| (member.as_str(), summary)).collect();
+        let summaries: Vec<_> = logs.iter().map(|(_, summary)| summary).collect();
+        ctx.show(describe_logs(&ctx.name_source(), &summaries, limit));
+        Ok(list_request_rows(&members).into_iter().take(limit).collect())
+    }
+}
+
+pub(super) fn check_row_limit(limit: i64) -> Result<usize, BadArgument> {
+    let positive = usize::try_from(limit).ok().filter(|limit| *limit > 0);
+    positive.ok_or_else(|| BadArgument::invalid("limit", "is not positive", "pass a number such as 100"))
+}
+
+async fn read_saved_log(ctx: &CallContext<'_>, path: &Path, since: Option<UtcTimestamp>) -> Result<LogSummary> {
+    let file = path.to_owned();
+    let cancel = ctx.cancel_token().clone();
+    let reading = file_source::run_on_files(ctx, path, move |control| {
+        let proceed = |bytes: u64| {
+            control.set_bytes_read(bytes);
+            !cancel.is_cancelled()
+        };
+        Ok(File::open(file).and_then(|mut input| summarize_log_file(&mut input, since, &proceed)))
+    });
+    let result = reading.await?;
+    ctx.check_cancelled()?;
+
+    let Some(summary) = result.map_err(|source| SavedLogUnreadable { path: path.to_owned(), source })? else {
+        let help = "pass the log of a member as text; unpack a compressed one first";
+        return Err(BadArgument::invalid("log", "has no line of an etcd log", help).into());
+    };
+    if since.is_some() && summary.from.is_none() {
+        let help = "omit it, or save the log with `journalctl -o short-iso`";
+        return Err(BadArgument::invalid("since", "needs a log with full dates", help).into());
+    }
+    Ok(summary)
+}
+
+/// Fails only if no log can be read.
+async fn read_member_logs(ctx: &CallContext<'_>, since: UtcTimestamp) -> Result<Vec<(String, LogSummary)>> {
+    let hosts = list_hosts(ctx)?;
+    let results = join_all(hosts.iter().map(|host| host.summarize_log(ctx, since, LOG_BYTES / hosts.len()))).await;
+    let has_log = results.iter().any(Result::is_ok);
+
+    let mut logs = Vec::new();
+    for (host, result) in hosts.iter().zip(results) {
+        let member = escape_word(host.member_name());
+        match result {
+            Ok(summary) => {
+                if summary.is_cut_short
+                    && let Some(from) = summary.from
+                {
+                    ctx.warn(format!(
+                        "the log of {member} is long, and was only read from {} on; `--log` reads all of a saved one",
+                        format_minutes(from.0)
+                    ));
+                }
+                logs.push((host.member_name().to_owned(), summary));
+            }
+            Err(error) if has_log => ctx.warn(format!("the log of {member} was not read: {}", error.to_single_line())),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(logs)
+}
+
+/// Lists the slow requests of these members, the heaviest first.
+pub(super) fn list_request_rows(members: &[(&str, &LogSummary)]) -> Vec<TopRequestRow> {
+    let all = members.iter().flat_map(|(member, log)| log.requests.iter().map(move |group| (*member, group)));
+    let ranked = all.sorted_by_key(|(_, group)| Reverse(group.weight()));
+    ranked.map(|(member, group)| TopRequestRow::new(Some(member), group)).collect()
+}
+
+impl TopRequestRow {
+    fn new(member: Option<&str>, group: &SlowRequests) -> Self {
+        TopRequestRow {
+            operation: group.operation.clone(),
+            prefix: group.prefix.clone(),
+            member: member.map(str::to_owned),
+            count: i64::try_from(group.count).unwrap_or(i64::MAX),
+            longest: group.longest.into(),
+            response: ByteSize::new(group.largest_response),
+            client: group.client.clone(),
+            raft_wait: group.raft_wait.map(ShareOfWhole),
+            user: group.user.clone(),
+            request: ByteSize::new(group.largest_request),
+            last: group.last,
+        }
+    }
+}
+
+fn describe_logs(source: &str, logs: &[&LogSummary], limit: usize) -> ResultScreen {
+    let count: u64 = logs.iter().map(|log| log.slow_count).sum();
+    let requests = if count == 0 { "no slow requests".to_owned() } else { format_count(count, "slow request") };
+    let mut screen =
+        ResultScreen::new(format!("{source} has {requests}{}.", describe_period(logs).unwrap_or_default()));
+
+    let groups: usize = logs.iter().map(|log| log.requests.len()).sum();
+    if groups > 0 {
+        screen = screen.with_part(ScreenPart::Columns(&[]));
+    }
+    if groups > limit {
+        screen = screen.with_lines([format!("These are {limit} of {groups} rows; `--limit` shows more.")]);
+    }
+    screen.with_lines(describe_stalls(logs)).with_lines(describe_elections(logs))
+}
+
+fn describe_period(logs: &[&LogSummary]) -> Option<String> {
+    let from = logs.iter().filter_map(|log| log.from).min()?;
+    let to = logs.iter().filter_map(|log| log.to).max()?;
+    let seconds = (to.0.saturating_sub(from.0) / 1_000_000_000).max(1);
+    Some(format!(" in the {} from {}", ElapsedTime(seconds * 1_000_000_000).to_words(), format_minutes(from.0)))
+}
+
+fn describe_stalls(logs: &[&LogSummary]) -> Option<String> {
+    let count: u64 = logs.iter().map(|log| log.stall_count).sum();
+    if count == 0 {
+        return None;
+    }
+
+    let mut line = format_count(count, "disk stall");
+    if let Some(last) = logs.iter().flat_map(|log| &log.stalls).max_by_key(|stall| stall.time) {
+        line +=
+            &format!("; the last took {} at {}", ElapsedTime::from(last.took).to_words(), format_minutes(last.time.0));
+    }
+    Some(line + ".")
+}
+
+fn describe_elections(logs: &[&LogSummary]) -> Option<String> {
+    let elections = logs.iter().flat_map(|log| &log.elections).filter(|election| !election.is_at_start);
+    let last = elections.map(|election| election.time).max()?;
+    Some(format!("The last election was at {}.", format_minutes(last.0)))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("cannot read the log {}", path.display())]
+#[info(code = "file_unreadable", argument = "log", sent = SendState::Never)]
+#[help("check the path and its permissions")]
+struct SavedLogUnreadable {
+    path: PathBuf,
+    source: std::io::Error,
+}
