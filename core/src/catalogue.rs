@@ -21,6 +21,8 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::top::TopOperation>(),
     make_entry::<ops::top::members::TopMembers>(),
     make_entry::<ops::top::keys::TopKeys>(),
+    make_entry::<ops::top::clients::TopClients>(),
+    make_entry::<ops::top::requests::TopRequests>(),
     make_entry::<ops::metrics::MetricsOperation>(),
     make_entry::<ops::maintain::MaintainOperation>(),
     make_entry::<ops::report::ReportOperation>(),

@@ -6,12 +6,12 @@ use etcdsh_base::wait::sleep;
 
 use super::facts::metrics_source::read_all_metrics;
 use super::facts::{Fact, MemberFacts};
+use super::samples::WrittenFile;
 use crate::call::context::CallContext;
 use crate::view::MemberView;
 
 const READ_METHODS: &[&str] = &["Range", "RangeStream"];
 const WRITE_METHODS: &[&str] = &["Put", "DeleteRange", "Txn"];
-const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// Requests and bytes are per second. A figure is none if its metric is missing, or nothing was measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -53,7 +53,7 @@ impl MemberLoad {
         }
 
         let to_rate = |count: f64| if window.is_zero() { None } else { Some(count / window.as_secs_f64()) };
-        let request_rate = |methods: &[&str]| to_rate(later.count_requests(methods) - first.count_requests(methods));
+        let request_rate = |methods: &[&str]| to_rate(facts.count_new_requests(methods)?);
         let counter_rate = |name: &str| to_rate(facts.growth(name)?);
         let slow_share = match facts.slow_requests() {
             Some((slow, all)) if all > 0.0 => Some((slow / all).min(1.0)),
@@ -75,8 +75,7 @@ impl MemberLoad {
 }
 
 fn find_fsync_bound(facts: &MemberFacts) -> Option<Duration> {
-    let (first, later) = facts.both_metrics()?;
-    let syncs = later.histogram(FSYNC)?.since(&first.histogram(FSYNC)?);
+    let syncs = facts.recent_syncs(WrittenFile::Wal)?;
     let (highest, _) = syncs.buckets().iter().rfind(|(bound, _)| bound.is_finite())?;
     Duration::try_from_secs_f64(syncs.quantile_bound(0.99)?.min(*highest)).ok()
 }
@@ -87,6 +86,8 @@ mod tests {
 
     use super::*;
     use crate::diagnosis::metrics::MemberMetrics;
+
+    const FSYNC: &str = "etcd_disk_wal_fsync_duration_seconds";
 
     /// Each sample has the start of the process, and one number for all counters.
     fn measure(samples: [(u32, u32); 2]) -> Fact<MemberLoad> {
