@@ -11,6 +11,7 @@ pub mod column_order;
 pub mod command;
 pub mod complete;
 pub mod display;
+mod environment;
 pub mod error;
 pub mod examples;
 pub mod group_command;

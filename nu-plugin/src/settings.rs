@@ -11,6 +11,7 @@ use etcdsh_core::value::{Record, Value};
 use nu_plugin::EngineInterface;
 use nu_protocol::{ShellError, Value as NuValue};
 
+use crate::environment::list_variables;
 use crate::log::read_env;
 use crate::value::NuValueReader;
 
@@ -34,6 +35,9 @@ impl<'a> CallerShell<'a> {
         let cwd = engine.get_current_dir().map_err(wrap_shell_error)?;
         let later = engine.clone();
         let variables = CallerVariables::new(move |name| read_env_var(&later, name));
+        let later = engine.clone();
+        let variables = variables.with_list(move || list_variables(&later));
+
         let dirs = CallerDirs::from_env(PathBuf::from(cwd), |name| variables.read_exactly(name));
         variables.check_reads()?;
 

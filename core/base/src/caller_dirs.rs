@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use crate::error::{ErrorInfo, Result, SendState};
+use crate::program::{ProgramEnvironment, VariableMap};
 
 /// The directory with a state directory for each StatefulSet. The state is stored by URLs and IDs, and one chart gives
 /// the same ones to its clusters in staging and in production.
@@ -31,11 +32,15 @@ pub struct CallerDirs {
 }
 
 type VariableFn = dyn Fn(&str) -> Result<Option<String>, String> + Send + Sync;
+type VariableListFn = dyn Fn() -> Result<VariableMap, String> + Send + Sync;
 
 /// Reads variables of the caller when they are needed. In Nushell each one costs a round trip.
 #[derive(Clone, Default)]
 pub struct CallerVariables {
     read: Option<Arc<VariableFn>>,
+    /// Present if the caller's variables are not those of this process.
+    list: Option<Arc<VariableListFn>>,
+    listed: Arc<OnceLock<Arc<VariableMap>>>,
     /// The first variable that could not be read, with the cause.
     failure: Arc<OnceLock<(String, String)>>,
 }
@@ -49,7 +54,26 @@ struct VariableUnreadable(String, String);
 impl CallerVariables {
     /// Creates variables whose reading can fail, with a cause.
     pub fn new(read: impl Fn(&str) -> Result<Option<String>, String> + Send + Sync + 'static) -> Self {
-        CallerVariables { read: Some(Arc::new(read)), failure: Arc::default() }
+        CallerVariables { read: Some(Arc::new(read)), ..CallerVariables::default() }
+    }
+
+    /// Adds the function that lists all variables, for a caller in another process. It is called at most once.
+    #[must_use]
+    pub fn with_list(self, list: impl Fn() -> Result<VariableMap, String> + Send + Sync + 'static) -> Self {
+        CallerVariables { list: Some(Arc::new(list)), ..self }
+    }
+
+    /// If they cannot be listed, a program gets none: outdated ones could select another account.
+    fn read_all(&self) -> Option<Arc<VariableMap>> {
+        let list = self.list.as_ref()?;
+        let listed = self.listed.get_or_init(|| match list() {
+            Ok(variables) => Arc::new(variables),
+            Err(cause) => {
+                let _ = self.failure.set(("list".to_owned(), cause));
+                Arc::default()
+            }
+        });
+        Some(Arc::clone(listed))
     }
 
     /// Returns false for a caller that has no environment.
@@ -141,6 +165,14 @@ impl CallerDirs {
     #[must_use]
     pub fn with_variables(self, read: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
         CallerDirs { variables: CallerVariables::new(move |name| Ok(read(name))), ..self }
+    }
+
+    /// Returns the environment in which the caller would start a program.
+    pub fn environment(&self) -> ProgramEnvironment {
+        match self.variables.read_all() {
+            Some(variables) => ProgramEnvironment { variables: Some(variables), directory: Some(self.cwd.clone()) },
+            None => ProgramEnvironment::default(),
+        }
     }
 
     /// Returns the absolute path: `~` is the caller's home directory, and a relative path is resolved against the

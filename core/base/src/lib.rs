@@ -25,6 +25,7 @@ pub mod id;
 pub mod key_rows;
 pub mod member;
 pub mod memory;
+pub mod program;
 pub mod progress;
 pub mod random;
 pub mod reading;

@@ -20,6 +20,7 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::file::{FileWriteError, SparseFile};
+use etcdsh_base::program::ProgramEnvironment;
 use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::{DefaultLimit, TimeLimits};
 use itertools::Itertools;
@@ -94,6 +95,7 @@ pub(crate) struct HostMachine {
     /// True if ssh shows the server's messages about a login, even if the user's configuration hides them.
     pub(crate) shows_login_messages: bool,
     programs: Vec<PathBuf>,
+    environment: ProgramEnvironment,
     /// The directory for ssh's control sockets.
     sockets: PathBuf,
     connect_timeout: Duration,
@@ -147,6 +149,7 @@ impl HostMachine {
             sudo: false,
             is_read_only: false,
             programs: dirs.programs.clone(),
+            environment: dirs.environment(),
             sockets: dirs.state.join("ssh"),
             connect_timeout,
             timeout: connect_timeout * 3,
@@ -505,12 +508,12 @@ impl HostMachine {
             }
             Transport::Local => {
                 let name = words.first().copied().unwrap_or_default();
-                let mut command = Command::new(self.find_program(name)?);
+                let mut command = Command::from(self.environment.command(self.find_program(name)?));
                 command.arg0(name).args(words.iter().skip(1));
                 command
             }
             Transport::Ssh(host) => {
-                let mut command = Command::new(self.find_program("ssh")?);
+                let mut command = Command::from(self.environment.command(self.find_program("ssh")?));
                 command.args(self.ssh_options(host)).arg("--").arg(host).arg(shell_line(&words));
                 command
             }

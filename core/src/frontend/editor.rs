@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
@@ -40,7 +40,7 @@ fn run_in_shell(
     process_group: Option<Pid>,
     terminal: Option<File>,
 ) -> io::Result<ExitStatus> {
-    let mut command = Command::new("/bin/sh");
+    let mut command = dirs.environment().command("/bin/sh");
     command.args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(path).current_dir(&dirs.cwd);
     command.env("PATH", std::env::join_paths(&dirs.programs).map_err(io::Error::other)?);
     if let Some(group) = process_group {

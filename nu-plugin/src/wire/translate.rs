@@ -46,6 +46,7 @@ pub(super) fn decode_input(message: &mut Tree) -> Result<PluginInput> {
         change_at(message, path, &mut simplify_pipeline)?;
     }
     change_at(message, "Data.1.Raw.Ok", &mut compact_bytes)?;
+    change_at(message, "EngineCallResponse.1.ValueMap", &mut simplify_environment)?;
 
     let decoded = from_tree(message)?;
     match find_lost_field(message, &to_tree(&decoded)?) {
@@ -71,6 +72,17 @@ pub(super) fn unseal_closures(message: &impl Serialize) -> Result<Vec<u8>> {
     let mut tree = to_tree(message)?;
     unseal(&mut tree)?;
     write_tree(&tree)
+}
+
+/// Drops the configuration, which is large, and any variable of an unknown type. No program would get them.
+fn simplify_environment(environment: &mut Tree) -> Result<()> {
+    if let Tree::Map(variables) = environment {
+        variables.retain_mut(|(name, value)| {
+            let is_config = name.as_str() == Some("config");
+            !is_config && simplify_value(value).is_ok() && from_tree::<Value>(value).is_ok()
+        });
+    }
+    Ok(())
 }
 
 fn simplify_pipeline(header: &mut Tree) -> Result<()> {

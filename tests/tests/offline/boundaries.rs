@@ -59,6 +59,19 @@ fn only_a_running_step_sends_changing_requests() {
 }
 
 #[test]
+fn programs_are_started_only_through_an_environment() {
+    // The binary is its own caller.
+    let mut sources = read_product_sources();
+    sources.retain(|(path, _)| !path.starts_with("rhai-bindings"));
+
+    assert_eq!(
+        find_lines(&sources, &[" Command::new", "(Command::new", ":Command::new"]),
+        ["core/base/src/program.rs: let mut command = Command::new(program);"],
+        "use `dirs.environment().command(…)`"
+    );
+}
+
+#[test]
 fn only_one_front_end_depends_on_each_language() {
     let dependencies = |directory: &str| {
         let manifest = std::fs::read_to_string(work_tree_root().join(directory).join("Cargo.toml")).unwrap();

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use chrono::{Offset, Utc};
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::program::ProgramEnvironment;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions, kill_process, waitid, waitpid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
@@ -49,13 +50,13 @@ impl ProcessHandle {
             let stdout = log.try_clone()?;
             let stderr = log.try_clone()?;
             command.args(["-c", r#"read -r _ && exec "$0" "$@" </dev/null"#]).arg(program).args(args);
-            command.env_clear().envs(environment.iter().cloned());
+            command.envs(environment.iter().cloned());
             command.stdin(Stdio::piped()).stdout(stdout).stderr(stderr).spawn()
         };
 
-        let mut direct = Command::new("/bin/sh");
+        let mut direct = ProgramEnvironment::empty().command("/bin/sh");
         let spawned = if detached {
-            let mut in_session = Command::new("setsid");
+            let mut in_session = ProgramEnvironment::empty().command("setsid");
             in_session.arg("/bin/sh");
             // setsid(1) replaces itself by the program. Without setsid, the process gets its own process group.
             start(in_session).or_else(|_| {
@@ -170,7 +171,11 @@ fn read_process_stat(pid: Pid) -> Option<ProcessStat> {
 #[cfg(not(target_os = "linux"))]
 fn read_process_stat(pid: Pid) -> Option<ProcessStat> {
     let number = pid.as_raw_nonzero().to_string();
-    let output = Command::new("ps").args(["-o", "state=", "-o", "lstart=", "-p", &number]).output().ok()?;
+    let output = ProgramEnvironment::empty()
+        .command("ps")
+        .args(["-o", "state=", "-o", "lstart=", "-p", &number])
+        .output()
+        .ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     let (state, started) = text.trim().split_once(char::is_whitespace)?;
     Some(ProcessStat { state: state.chars().next()?, started: started.trim().to_owned() })
@@ -257,9 +262,9 @@ fn find_in_dir(directory: &Path) -> Vec<EtcdBinary> {
 /// Runs `etcd --version` to identify a binary.
 fn identify_binary(path: PathBuf) -> Result<EtcdBinary, SandboxError> {
     let unusable = |problem: String| SandboxError::EtcdUnusable { path: path.clone(), problem };
-    let output = Command::new(&path)
+    let output = ProgramEnvironment::empty()
+        .command(&path)
         .arg("--version")
-        .env_clear()
         .stdin(Stdio::null())
         .output()
         .map_err(|error| unusable(format!("the binary cannot be run: {error}")))?;

@@ -7,6 +7,7 @@ use etcdsh_base::args::Args as _;
 use etcdsh_base::caller_dirs::{CallerDirs, is_bucket_url};
 use etcdsh_base::event::StepOutcome::{Done, Skipped};
 use etcdsh_base::file::{FileWriteError, NewFile, StagingDir};
+use etcdsh_base::program::ProgramEnvironment;
 use etcdsh_client::profile::{ConnectionSettings, Profile};
 use itertools::Itertools;
 use tokio::process::Command;
@@ -269,13 +270,13 @@ impl ServiceSetup {
 
     /// Returns a command with the user and the variables of the service, and no others.
     fn build_command(&self, dirs: &CallerDirs, program: &Path) -> Result<Command> {
-        let mut command = Command::new(program);
+        let mut command = ProgramEnvironment::empty().command(program);
         if let Some(user) = &self.other_user {
-            command = Command::new(require_program(dirs, "runuser")?);
+            command = ProgramEnvironment::empty().command(require_program(dirs, "runuser")?);
             command.args(["-u", user, "--"]).arg(program);
         }
-        command.env_clear().env("PATH", SERVICE_PATH).envs(self.variables.clone()).current_dir("/");
-        Ok(command)
+        command.env("PATH", SERVICE_PATH).envs(self.variables.clone()).current_dir("/");
+        Ok(command.into())
     }
 
     /// Checks write access to the directories, which a dry run does not test.
@@ -451,7 +452,8 @@ async fn verify_units(ctx: &CallContext<'_>, files: &[(String, String)]) -> Resu
     let staging = StagingDir::create_beside(&dirs.state.join("units"))?;
     write_units(staging.path(), files, false)?;
     let paths = files.iter().map(|(name, _)| staging.path().join(name));
-    let output = run_program(ctx, Command::new(program).args(["verify", "--man=no"]).args(paths)).await?;
+    let mut command = Command::from(dirs.environment().command(program));
+    let output = run_program(ctx, command.args(["verify", "--man=no"]).args(paths)).await?;
     if !output.status.success() {
         let problem =
             format!("nothing was installed, because systemd rejects the units: {}", join_error_lines(&output));
@@ -496,7 +498,8 @@ async fn start_units(ctx: &CallContext<'_>, units: &[&str]) -> Result<MaintainSt
     let start = Instant::now();
     let program = require_program(ctx.caller_dirs(), "systemctl")?;
     for (verb, units) in [("daemon-reload", &[][..]), ("enable", units), ("restart", units), ("is-active", units)] {
-        let output = run_program(&ctx.without_cancellation(), Command::new(&program).arg(verb).args(units)).await?;
+        let mut command = Command::from(ctx.caller_dirs().environment().command(&program));
+        let output = run_program(&ctx.without_cancellation(), command.arg(verb).args(units)).await?;
         if !output.status.success() {
             let problem = format!("the units were written, but systemctl {verb} failed: {}", join_error_lines(&output));
             return Err(refuse_install(problem, "check systemctl status for the cause, and repeat the installation"));

@@ -1,0 +1,48 @@
+//! The environment of the programs that core starts. The plugin's own variables are those of its start, and its working
+//! directory is that of its binary, so no other file creates a `Command`.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+
+/// Environment variables by name.
+pub type VariableMap = BTreeMap<String, String>;
+
+/// The variables and the working directory of a program. By default they are those of this process;
+/// [`crate::caller_dirs::CallerDirs::environment`] returns the caller's.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct ProgramEnvironment {
+    pub(crate) variables: Option<Arc<VariableMap>>,
+    pub(crate) directory: Option<PathBuf>,
+}
+
+impl ProgramEnvironment {
+    /// Returns an environment without variables, for a program that must not depend on the caller's.
+    pub fn empty() -> Self {
+        ProgramEnvironment { variables: Some(Arc::default()), directory: None }
+    }
+
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        if let Some(variables) = &self.variables {
+            command.env_clear().envs(variables.iter());
+        }
+
+        // A long call may outlast its directory.
+        if let Some(directory) = &self.directory
+            && directory.is_dir()
+        {
+            command.current_dir(directory);
+        }
+        command
+    }
+}
+
+/// Variables may hold secrets.
+impl std::fmt::Debug for ProgramEnvironment {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ProgramEnvironment")
+    }
+}
