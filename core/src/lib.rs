@@ -43,7 +43,7 @@ pub use etcdsh_backup as backup;
 pub use etcdsh_base::*;
 pub use etcdsh_change as change;
 pub use etcdsh_client::{location, profile, rpc, signing, transport};
-pub use etcdsh_host::{self as host, process_tree, releases, sandbox};
+pub use etcdsh_host::{self as host, releases, sandbox};
 pub use etcdsh_observe::call::{confirmation, context, data_source, operation, spec};
 pub use etcdsh_observe::replay::Replay;
 pub use etcdsh_observe::{self as observe, file_source};

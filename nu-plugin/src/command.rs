@@ -1,11 +1,12 @@
 //! Nushell commands for the operations of the catalogue.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use etcdsh_core::args::{DRY_RUN, Kind};
+use etcdsh_core::caller_dirs::TerminalGroup;
 use etcdsh_core::catalogue::COMMAND_PARAM;
 use etcdsh_core::change::engine::shared_lock::list_closure_variables;
 use etcdsh_core::codes;
@@ -71,7 +72,10 @@ impl OperationCommand {
 
     fn open_source(&self, plugin: &EtcdPlugin, shell: &CallerShell<'_>, settings: Record) -> Result<DataSource> {
         let source = shell.resolve_source(settings)?;
+
+        // kubectl may have to log in, which only the call itself lets it do.
         if let DataSource::Cluster(profile) = &source
+            && profile.statefulset().is_none()
             && self.entry.spec.target.connects()
         {
             plugin.driver()?.get_or_connect(profile.clone())?;
@@ -95,7 +99,11 @@ impl OperationCommand {
         let options = ClusterOptions::from_settings(&flags);
         spans.cluster_options = options.clone();
 
-        let shell = CallerShell::new(engine)?;
+        let mut shell = CallerShell::new(engine)?;
+        if std::io::stderr().is_terminal() {
+            shell.dirs.terminal_group = getpgid(getppid()).ok().map(TerminalGroup);
+        }
+
         let is_multi_cluster = selects_multiple_clusters(&flags);
         let demand = VerdictDemand::take_from(&mut args, self.entry, is_multi_cluster)?;
         let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(engine, input)?, &shell.dirs)?;

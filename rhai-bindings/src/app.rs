@@ -12,7 +12,7 @@ use std::sync::Arc;
 use clap::FromArgMatches;
 use etcdsh_core::Replay;
 use etcdsh_core::args::BadArgument;
-use etcdsh_core::caller_dirs::CallerDirs;
+use etcdsh_core::caller_dirs::{CallerDirs, TerminalGroup};
 use etcdsh_core::codes;
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::output::monitoring::NagiosState;
@@ -426,8 +426,13 @@ fn write_manual(directory: &Path) -> Result<i32, String> {
 
 impl CommandRunner {
     fn session_setup(&self, flags: etcdsh_core::value::Record, capabilities: GrantedCapabilities) -> SessionSetup {
+        let mut dirs = CallerDirs::from_env(current_directory(), read_env).with_variables(read_env);
+        if io::stderr().is_terminal() {
+            dirs.terminal_group = Some(TerminalGroup(rustix::process::getpgrp()));
+        }
+
         SessionSetup {
-            dirs: CallerDirs::from_env(current_directory(), read_env).with_variables(read_env),
+            dirs,
             env: Box::new(read_env),
             flags,
             capabilities,

@@ -29,7 +29,13 @@ pub struct CallerDirs {
     pub programs: Vec<PathBuf>,
     /// Variables that few calls need: those for object storage and encryption keys.
     pub variables: CallerVariables,
+    /// Present if the programs that log in may prompt.
+    pub terminal_group: Option<TerminalGroup>,
 }
+
+/// The process group in which a program can read from the caller's terminal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TerminalGroup(pub rustix::process::Pid);
 
 type VariableFn = dyn Fn(&str) -> Result<Option<String>, String> + Send + Sync;
 type VariableListFn = dyn Fn() -> Result<VariableMap, String> + Send + Sync;
@@ -155,6 +161,7 @@ impl CallerDirs {
             state: xdg_dir("XDG_STATE_HOME", ".local/state").join("etcdsh"),
             system_config: cwd.join(var("ETCDSH_SYSTEM_CONFIG").as_deref().unwrap_or("/etc/etcdsh/config.toml")),
             variables: CallerVariables::default(),
+            terminal_group: None,
             etcd,
             home,
             cwd,
@@ -165,6 +172,11 @@ impl CallerDirs {
     #[must_use]
     pub fn with_variables(self, read: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
         CallerDirs { variables: CallerVariables::new(move |name| Ok(read(name))), ..self }
+    }
+
+    /// Looks for a binary in the caller's `PATH`.
+    pub fn find_program(&self, name: &str) -> Option<PathBuf> {
+        self.programs.iter().map(|directory| directory.join(name)).find(|path| path.is_file())
     }
 
     /// Returns the environment in which the caller would start a program.

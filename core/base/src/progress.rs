@@ -158,7 +158,8 @@ impl ProgressDisplay {
         if event.is_permanent() || (is_step && !self.erasable) {
             return format!("{}{}\n", self.erase_line(), event.to_line());
         }
-        if !self.erasable {
+        // The line would overwrite the prompt of a login.
+        if !self.erasable || crate::login_program::is_terminal_lent() {
             return String::new();
         }
 

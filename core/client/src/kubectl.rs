@@ -1,28 +1,30 @@
 //! Access to Kubernetes through the user's kubectl, which brings its contexts, login plugins and proxies.
 
 mod forward;
+mod login;
 mod secrets;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use itertools::Itertools;
+use parking_lot::Mutex;
 use serde_json::Value as Json;
-use tokio::io::AsyncWriteExt;
 
 use crate::caller_dirs::CallerDirs;
-use crate::error::{ErrorInfo, Result, SendState};
+use crate::error::{CallInterrupted, ErrorInfo, Result, SendState};
+use crate::login_program::{LentTerminal, LoginProgram, summarize_error_output};
 use crate::profile::{DefaultLimit, TimeLimits};
-use crate::units::{ElapsedTime, escape_text, quote_argument};
+use crate::units::{ElapsedTime, quote_argument};
 
 pub(crate) use forward::{ForwardFailure, PodForwards};
+use login::KubectlCaller;
 pub use secrets::SecretKey;
 
 /// The time limit of a request. A login plugin may take some seconds.
 const REQUEST_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
-/// The most characters of an error of kubectl that are shown.
-const MAX_MESSAGE: usize = 500;
 
 /// kubectl, for one namespace of one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,6 +37,7 @@ pub struct Kubectl {
     /// The caller's `PATH`, which need not be that of the plugin's process.
     programs: Vec<PathBuf>,
     pub limits: TimeLimits,
+    caller: KubectlCaller,
 }
 
 impl Kubectl {
@@ -46,6 +49,7 @@ impl Kubectl {
     pub fn set_caller(&mut self, dirs: &CallerDirs, limits: TimeLimits) {
         self.limits = limits;
         self.programs.clone_from(&dirs.programs);
+        self.caller.environment = Arc::new(Mutex::new(dirs.environment()));
 
         let files = self.kubeconfig.take().or_else(|| dirs.variables.read("KUBECONFIG"));
         self.kubeconfig = files.map(|files| {
@@ -68,7 +72,7 @@ impl Kubectl {
         let kubectl = candidates.find(|path| path.is_file()).ok_or(KubectlError::Missing)?;
 
         let mut words = launcher.iter().map(PathBuf::from).chain([kubectl]);
-        let mut command = Command::new(words.next().unwrap_or_default());
+        let mut command = self.caller.environment.lock().command(words.next().unwrap_or_default());
         command.args(words).arg(format!("--context={}", self.context)).arg(format!("--namespace={}", self.namespace));
         command.args(arguments);
         if let Some(files) = &self.kubeconfig {
@@ -88,28 +92,36 @@ impl Kubectl {
     /// # Errors
     /// It failed, or took too long.
     pub async fn run(&self, arguments: &[&str], input: &str) -> Result<String, KubectlError> {
+        self.run_with(arguments, input, None).await
+    }
+
+    async fn run_with(
+        &self,
+        arguments: &[&str],
+        input: &str,
+        terminal: Option<LentTerminal>,
+    ) -> Result<String, KubectlError> {
         tracing::debug!(?arguments, "kubectl");
         let verb = arguments.first().copied().unwrap_or_default();
-        let mut command = tokio::process::Command::from(self.build_command(&[], arguments)?);
-        let run = async {
-            let mut child = command.kill_on_drop(true).spawn()?;
-            if let Some(mut stdin) = child.stdin.take() {
-                // If it ends without reading its input, its error output tells why.
-                let _ = stdin.write_all(input.as_bytes()).await;
-            }
-            child.wait_with_output().await
-        };
+        let is_in_foreground = terminal.is_some();
 
-        let limit = self.limits.at_least(REQUEST_TIMEOUT);
-        let problem = match tokio::time::timeout(limit, run).await {
-            Ok(Ok(done)) if done.status.success() => return Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
+        let command = self.build_command(&[], arguments)?;
+        let program =
+            LoginProgram { command, input, time_limit: self.time_limit(), output_limit: usize::MAX, terminal };
+        let done = Box::pin(program.run()).await.map_err(|error| self.explain(verb, &error.to_string()))?;
+
+        match done.status {
+            None => Err(self.explain_timeout(verb, &done.stderr)),
+            Some(status) if status.success() => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
             // It answers "no" with an exit code.
-            Ok(Ok(done)) if verb == "auth" && done.stdout.starts_with(b"no") => return Ok("no".to_owned()),
-            Ok(Ok(done)) => String::from_utf8_lossy(&done.stderr).into_owned(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => describe_timeout(limit),
-        };
-        Err(self.explain(verb, &problem))
+            Some(_) if verb == "auth" && done.stdout.starts_with(b"no") => Ok("no".to_owned()),
+            Some(_) if is_in_foreground && done.was_interrupted() => Err(KubectlError::Interrupted),
+            Some(_) => Err(self.explain(verb, &done.stderr)),
+        }
+    }
+
+    fn time_limit(&self) -> Duration {
+        self.limits.at_least(REQUEST_TIMEOUT)
     }
 
     /// Reads objects such as `pod/etcd-0`, and omits those that do not exist.
@@ -129,19 +141,23 @@ impl Kubectl {
         })
     }
 
-    /// Makes an error of kubectl's error output, which repeats itself in lines of its log.
+    /// Makes an error of kubectl's error output.
     pub fn explain(&self, verb: &str, output: &str) -> KubectlError {
-        let is_log = |line: &&str| line.starts_with(['E', 'W', 'I']) && line.contains(".go:");
-        let lines: Vec<_> = output.lines().filter(|line| !is_log(line)).collect();
-        let text = if lines.is_empty() { output.to_owned() } else { lines.join(" ") };
-        let shortened: String = text.trim().trim_start_matches("error: ").chars().take(MAX_MESSAGE).collect();
-        let output = escape_text(&shortened.replace('`', "'"));
+        KubectlError::Failed {
+            verb: verb.to_owned(),
+            output: summarize_error_output(output),
+            test: self.suggest("get pods"),
+        }
+    }
+
+    /// The output may be the prompt of a login that nobody has seen.
+    fn explain_timeout(&self, verb: &str, printed: &str) -> KubectlError {
+        let mut output = format!("no response within {}", ElapsedTime::from(self.time_limit()));
+        if !printed.trim().is_empty() {
+            output = format!("{output}, after this message: {}", summarize_error_output(printed));
+        }
         KubectlError::Failed { verb: verb.to_owned(), output, test: self.suggest("get pods") }
     }
-}
-
-fn describe_timeout(limit: Duration) -> String {
-    format!("no response within {}", ElapsedTime::from(limit))
 }
 
 #[derive(Debug, Clone, thiserror::Error, ErrorInfo)]
@@ -150,6 +166,9 @@ pub enum KubectlError {
     #[info(code = "program_not_found", sent = SendState::Never)]
     #[help("install kubectl, or add its directory to PATH")]
     Missing,
+    #[error("interrupted during the login to Kubernetes")]
+    #[info(code = CallInterrupted::CODE, sent = SendState::Never)]
+    Interrupted,
     #[error("kubectl {verb} failed: {output}")]
     #[info(code = "kubectl_failed")]
     #[help(if output.contains("cannot") && output.contains("forbidden"), "ask for the role edit in that namespace")]
@@ -157,6 +176,26 @@ pub enum KubectlError {
         if ["logged in", "Unauthorized", "credentials"].iter().any(|words| output.contains(words)),
         "log in to Kubernetes again, so that `{test}` works"
     )]
-    #[help("remove that cause, and make sure that `{test}` works without a prompt")]
+    #[help("remove that cause or log in, and make sure that `{test}` works without a prompt")]
     Failed { verb: String, output: String, test: String },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_of_a_plugin_appears_once_and_leaves_room_for_the_conclusion() {
+        let attempt = "\nThe session has expired\r\nE0101 10:00:00.1 7 memcache.go:265] no API groups\n";
+        let conclusion = "Unable to connect to the server: getting credentials: exec: executable aws failed";
+        let explain = |output: &str| Kubectl::default().explain("get", &format!("{output}\n{conclusion}\n"));
+
+        let repeated = explain(&attempt.repeat(5));
+        assert!(repeated.to_string().ends_with(&format!("failed: The session has expired {conclusion}")), "{repeated}");
+
+        let long = explain(&"ä".repeat(5000));
+        assert!(long.to_string().chars().count() < 1100);
+        assert_eq!(long.help(), repeated.help());
+        assert_ne!(long.help(), Kubectl::default().explain("get", "no route").help());
+    }
 }

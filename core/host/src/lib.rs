@@ -32,7 +32,6 @@ mod next_start;
 mod port_probe;
 mod process;
 pub mod process_load;
-pub mod process_tree;
 pub mod releases;
 pub mod sandbox;
 mod settings;

@@ -407,10 +407,10 @@ impl OperationRunner {
         let mut file = None;
         match source {
             Some(DataSource::Cluster(profile)) if !entry.spec.target.connects() => {
-                settings = Some(Arc::new(choose_hosts(&entry.spec, profile)));
+                settings = Some(Arc::new(choose_hosts(&entry.spec, profile.with_prompts(dirs, &cancel))));
             }
             Some(DataSource::Cluster(profile)) => {
-                let connected = self.connect_for(&entry.spec, profile, usage)?;
+                let connected = self.connect_for(&entry.spec, profile.with_prompts(dirs, &cancel), usage)?;
                 self.warn_of_plaintext(connected.profile(), events);
                 cluster = Some(connected);
             }
@@ -506,6 +506,9 @@ impl OperationRunner {
         let identity = profile.cache_key();
         let mut clusters = self.clusters.lock();
         if let Some(known) = clusters.get(&identity) {
+            if let Some((earlier, current)) = known.profile().statefulset().zip(profile.statefulset()) {
+                earlier.kubectl.adopt_environment(&current.kubectl);
+            }
             return Ok(Arc::clone(known));
         }
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::frontend::blocking::OperationCall;
@@ -143,9 +144,12 @@ fn list_rows(
     describe: fn(&Record) -> Option<(String, String)>,
 ) -> Option<FoundNames> {
     let session = cluster.session();
+    // A login must not prompt while the user types.
+    let dirs = CallerDirs { terminal_group: None, ..session.setup.dirs.clone() };
+
     let result = session.driver().ok()?.run_call(OperationCall {
         source: Some(source.without_discovery()),
-        ..OperationCall::new(find_entry(operation)?, Record::new(), &session.setup.dirs)
+        ..OperationCall::new(find_entry(operation)?, Record::new(), &dirs)
     });
     let Ok(OperationOutput::Value(Value::List(rows))) = result else { return None };
 

@@ -23,9 +23,9 @@ declare_codes! {
             from a location.",
     }
     STORE_CREDENTIALS_MISSING = "store_credentials_missing" {
-        meaning: "No usable credentials for the object storage were found.",
-        remedy: "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. For an IAM role, set `credentials` in the `[store]` \
-            table.",
+        meaning: "No usable credentials for the object storage were found, or their source has failed.",
+        remedy: "Repair the source that the message names, or log in again. If there is none, set AWS_ACCESS_KEY_ID \
+            and AWS_SECRET_ACCESS_KEY, or `credentials` in the `[store]` table.",
     }
     STORE_DENIED = "store_denied" {
         meaning: "The object storage has denied the request.",

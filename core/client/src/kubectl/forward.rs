@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Kubectl, KubectlError, REQUEST_TIMEOUT, describe_timeout};
+use super::{Kubectl, KubectlError};
 
-/// Runs a command until standard input ends, which it also does when this process is killed. `kill 0` ends the process
-/// group.
-const LAUNCHER: [&str; 4] = ["/bin/sh", "-c", r#"{ "$@"; kill 0; } 2>&1 </dev/null & read -r _; kill 0"#, "sh"];
+/// Runs a command until standard input ends, which it also does when this process is killed. `kill` ends the process
+/// group. The terminal suspends that group if a login plugin prompts, but this shell must go on.
+const LAUNCHER: [&str; 4] =
+    ["/bin/sh", "-c", r#"{ "$@"; kill -9 0; } 2>&1 </dev/null & trap '' TTIN TTOU; read -r _; kill -9 0"#, "sh"];
 /// The time for which a failure is reported again, so that polling does not start one kubectl after another.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The time in which kubectl says why it has closed a connection.
@@ -30,7 +31,8 @@ pub(crate) enum ForwardFailure {
 
 #[derive(Clone)]
 enum ForwardState {
-    Starting,
+    /// With the time at which it is given up.
+    Starting(Instant),
     Listening(u16),
     /// It has worked, so another one is started at once.
     Lost,
@@ -69,17 +71,32 @@ impl PodForwards {
     pub(crate) async fn open(&self, kubectl: &Kubectl, pod: &str, port: u16) -> Result<u16, ForwardFailure> {
         let key = (pod.to_owned(), port);
         let mut state = self.find_or_start(kubectl, &key).map_err(ForwardFailure::Failed)?;
-        let limit = kubectl.limits.at_least(REQUEST_TIMEOUT);
-        let _ = tokio::time::timeout(limit, state.wait_for(|state| !matches!(state, ForwardState::Starting))).await;
+        let has_started = |state: &ForwardState| !matches!(state, ForwardState::Starting(_));
+
+        let found = state.borrow().clone();
+        if let ForwardState::Starting(deadline) = found {
+            let is_overdue = tokio::time::timeout_at(deadline.into(), state.wait_for(has_started)).await.is_err();
+            if is_overdue {
+                // It may wait for a login. Its output tells that once it has ended.
+                self.0.lock().retain(|_, forward| !forward.state.same_channel(&state));
+                let _ = tokio::time::timeout(kubectl.time_limit(), state.wait_for(has_started)).await;
+            }
+        }
 
         let reached = state.borrow().clone();
-        let problem = match reached {
+        let error = match reached {
             ForwardState::Listening(local) => return Ok(local),
             ForwardState::Ended(failure, _) => return Err(failure),
-            ForwardState::Lost => "it has lost its connection".to_owned(),
-            ForwardState::Starting => describe_timeout(limit),
+            ForwardState::Lost => kubectl.explain("port-forward", "it has lost its connection"),
+            ForwardState::Starting(_) => kubectl.explain_timeout("port-forward", ""),
         };
-        Err(ForwardFailure::Failed(kubectl.explain("port-forward", &problem)))
+        Err(ForwardFailure::Failed(error))
+    }
+
+    pub(crate) fn is_listening(&self, pod: &str, port: u16) -> bool {
+        let table = self.0.lock();
+        let forward = table.get(&(pod.to_owned(), port));
+        forward.is_some_and(|forward| matches!(*forward.state.borrow(), ForwardState::Listening(_)))
     }
 
     /// After a lost connection, waits briefly for the forward to end. Returns whether it has.
@@ -99,7 +116,7 @@ impl PodForwards {
     ) -> Result<watch::Receiver<ForwardState>, KubectlError> {
         let mut table = self.0.lock();
         let is_current = |forward: &&PortForward| match &*forward.state.borrow() {
-            ForwardState::Starting | ForwardState::Listening(_) => true,
+            ForwardState::Starting(_) | ForwardState::Listening(_) => true,
             ForwardState::Lost => false,
             ForwardState::Ended(_, time) => time.elapsed() < RESTART_DELAY,
         };
@@ -113,7 +130,7 @@ impl PodForwards {
         let started = kubectl.build_command(&LAUNCHER, &arguments)?.spawn();
         let mut child = started.map_err(|error| kubectl.explain("port-forward", &error.to_string()))?;
 
-        let (sender, state) = watch::channel(ForwardState::Starting);
+        let (sender, state) = watch::channel(ForwardState::Starting(Instant::now() + kubectl.time_limit()));
         table.insert(key.clone(), PortForward { state: state.clone(), _input: child.stdin.take() });
         let kubectl = kubectl.clone();
         std::thread::spawn(move || follow_output(child, &kubectl, &pod, &sender));
@@ -143,7 +160,9 @@ fn follow_output(mut child: Child, kubectl: &Kubectl, pod: &str, sender: &watch:
     }
 
     let was_listening = matches!(*sender.borrow(), ForwardState::Listening(_));
+    let is_overdue = matches!(*sender.borrow(), ForwardState::Starting(deadline) if deadline <= Instant::now());
     match problem {
+        Some(text) if is_overdue => end(ForwardFailure::Failed(kubectl.explain_timeout("port-forward", &text))),
         Some(text) if text.contains("pod is not running") => {
             end(ForwardFailure::Closed(format!("the pod {pod} has not started")))
         }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use futures_util::future::{join, join_all};
+use tokio_util::sync::CancellationToken;
 
 use super::hosts::{HostSettings, check_peer_urls, check_remote_path, missing_setting};
-use super::{AccessPatch, Profile, SecretText, SetLayout, UserCredentials};
+use super::{AccessPatch, HostsConfig, Profile, SecretText, SetLayout, UserCredentials};
 use crate::args::BadArgument;
+use crate::caller_dirs::CallerDirs;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 use crate::kubectl::{ForwardFailure, Kubectl, PodForwards, SecretKey};
@@ -78,6 +80,15 @@ pub fn split_object_path(setting: &str, text: &str, form: &str) -> Result<(Strin
 }
 
 impl Profile {
+    /// Lets kubectl log in on the caller's terminal when the profile is prepared.
+    #[must_use]
+    pub fn with_prompts(mut self, dirs: &CallerDirs, cancel: &CancellationToken) -> Self {
+        if let Some(HostsConfig::StatefulSet(set)) = &mut self.hosts {
+            set.kubectl.allow_prompts(dirs, cancel);
+        }
+        self
+    }
+
     pub fn layout(&self) -> Option<&SetLayout> {
         self.statefulset()?.layout()
     }
@@ -164,6 +175,8 @@ impl StatefulSetHosts {
     /// Reads the Secrets and starts the forwards, so that neither counts against the timeout of a request.
     pub(super) async fn prepare(&self, profile: &mut Profile) -> Result<()> {
         let endpoints = profile.endpoints.clone();
+        self.log_in_for_forwards(&endpoints).await?;
+
         let starts = endpoints
             .iter()
             .filter_map(|endpoint| Some(self.forwards.open(&self.kubectl, self.find_pod(endpoint)?, endpoint.port())));
@@ -175,6 +188,18 @@ impl StatefulSetHosts {
             Some(Err(ForwardFailure::Failed(error))) if have_all_failed => Err(Error::from(error)),
             _ => Ok(()),
         }
+    }
+
+    /// A forward runs in the background, so it cannot log in itself.
+    async fn log_in_for_forwards(&self, endpoints: &[Endpoint]) -> Result<()> {
+        for endpoint in endpoints {
+            if let Some(pod) = self.find_pod(endpoint)
+                && !self.forwards.is_listening(pod, endpoint.port())
+            {
+                return Ok(self.kubectl.log_in(&format!("pod/{pod}")).await?);
+            }
+        }
+        Ok(())
     }
 
     /// Files and users that the caller names take precedence.
@@ -192,6 +217,10 @@ impl StatefulSetHosts {
         }
 
         let wanted: Vec<_> = files.iter().map(|(_, secret)| *secret).chain(password).collect();
+        if let Some(first) = wanted.first() {
+            self.kubectl.log_in(&format!("secret/{}", first.name)).await?;
+        }
+
         let secrets = self.kubectl.read_secrets(&wanted).await?;
         for (path, secret) in files {
             let name = path.insert(PathBuf::from(format!("secret:{secret}")));

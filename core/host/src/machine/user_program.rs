@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::{CallInterrupted, ErrorInfo, Result, SendState};
+use etcdsh_base::process_tree::TERMINATION_GRACE;
 use etcdsh_base::units::ElapsedTime;
 use etcdsh_base::wait::sleep;
 use etcdsh_client::kubectl::Kubectl;
@@ -13,7 +14,6 @@ use tokio::process::Command;
 
 use super::{CommandOutput, HostMachine, LONG_OUTPUT_BYTES, exchange_limited_io, io_error};
 use crate::HostError;
-use crate::process_tree::TERMINATION_GRACE;
 
 /// What kubectl adds to the error output of a program that has failed, before its exit code.
 const KUBECTL_EXIT: &str = "command terminated with exit code ";

@@ -25,6 +25,8 @@ pub async fn prepare_with_hosts(profile: Profile) -> Result<Profile> {
 
 /// Reads the layout, and adds the pods that the profile lacks.
 async fn read_layout(set: &mut StatefulSetHosts) -> Result<SetLayout> {
+    set.kubectl.log_in(&format!("statefulset/{}", set.name)).await?;
+
     let known: Vec<_> = set.members.values().map(|member| member.pod.clone()).collect();
     let read_objects = async {
         let objects = SetObjects::read(&set.kubectl, &set.name, &known).await?;

@@ -236,7 +236,8 @@ impl SharedCall<'_> {
     fn wait_for_turn(&self, profile: &Profile) -> Option<TransferTurn<'_>> {
         match self.mode.pace {
             ClusterPace::Limited if !self.cancel.is_cancelled() => {
-                let cluster = self.runner.connect(profile.clone(), ConnectionUse::Once, false).ok()?;
+                let prompting = profile.clone().with_prompts(self.dirs, self.cancel);
+                let cluster = self.runner.connect(prompting, ConnectionUse::Once, false).ok()?;
                 let limit = profile.limits.for_probe().max(profile.limits.for_connecting());
                 let ask = cluster.list_members(ReadConsistency::Serializable, Instant::now() + limit);
                 let list = self.runner.block_on(self.cancel.run_until_cancelled(ask));

@@ -59,6 +59,7 @@ pub(super) async fn draft_profile(
 ) -> Result<TestedProfile> {
     let (namespace, name) = split_object_path("statefulset", set, "NAMESPACE/NAME")?;
     let kubectl = pin_context(ctx, args, namespace).await?;
+    kubectl.log_in(&format!("statefulset/{name}")).await?;
     let names = SetObjects::read(&kubectl, &name, &[]).await?.pod_names();
     let objects = SetObjects::read(&kubectl, &name, &names).await?.resolve_settings(&kubectl).await;
     let pods: Vec<_> = names.iter().map(|pod| objects.predict_pod(pod)).collect();
@@ -159,6 +160,7 @@ async fn pin_context(ctx: &CallContext<'_>, args: &Args, namespace: String) -> R
     let mut kubectl =
         Kubectl::new(args.context.clone().unwrap_or_default(), namespace, dirs.variables.read("KUBECONFIG").or(usual));
     kubectl.set_caller(dirs, ctx.limits());
+    kubectl.allow_prompts(dirs, ctx.cancel_token());
     if kubectl.context.is_empty() {
         kubectl.context = kubectl.run(&["config", "current-context"], "").await?.trim().to_owned();
     }

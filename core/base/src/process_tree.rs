@@ -33,6 +33,17 @@ impl ProcessTree {
         }
     }
 
+    /// Starts with all descendants.
+    pub(crate) fn watch_all(root: Pid) -> Self {
+        ProcessTree { root: root.as_raw_nonzero().get(), earlier: BTreeSet::new(), found: Mutex::default() }
+    }
+
+    /// Returns the IDs of the processes that still run.
+    pub(crate) fn list_running(&self) -> Vec<i32> {
+        self.signal_running(None);
+        self.found.lock().iter().map(|(id, _)| *id).collect()
+    }
+
     /// Sends a signal, if one is given, to all processes that still run. Returns whether there is one.
     pub fn signal_running(&self, signal: Option<Signal>) -> bool {
         let mut children = list_children();
