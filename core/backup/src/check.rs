@@ -68,7 +68,10 @@ async fn read_backup(ctx: &CallContext<'_>, BackupFile { path, metadata }: &Back
         Err(error)
             if ctx.cancel_token().is_cancelled()
                 || error.is_retryable()
-                || matches!(error.code(), codes::STORE_DENIED | codes::DISK_FULL | codes::FILE_FAILED) =>
+                || matches!(
+                    error.code(),
+                    codes::STORE_DENIED | codes::STORE_CREDENTIALS_MISSING | codes::DISK_FULL | codes::FILE_FAILED
+                ) =>
         {
             return Err(error);
         }

@@ -51,10 +51,6 @@ pub struct LoginOutput {
 }
 
 impl LoginOutput {
-    pub fn has_succeeded(&self) -> bool {
-        self.status.is_some_and(|status| status.success())
-    }
-
     /// Ctrl-C may reach the program before it cancels the call.
     pub fn was_interrupted(&self) -> bool {
         self.status.is_some_and(|status| status.signal() == Some(Signal::INT.as_raw()))

@@ -1,11 +1,13 @@
 //! A backup location: a directory, or a prefix in a bucket. Both support the same few operations, and files are written
 //! atomically.
 //!
-//! `directory.rs` has the file system calls. The module `s3` contains everything specific to S3 and its library, and
-//! `aws_settings.rs` finds the endpoint and the credentials.
+//! `directory.rs` has the file system calls. The module `s3` contains everything specific to S3 and its library.
+//! `aws_settings.rs` finds the endpoint, and `credential_choice.rs` the source of the credentials.
 
 mod aws_settings;
+mod credential_choice;
 mod directory;
+mod key_program;
 mod s3;
 
 use std::fs::File;

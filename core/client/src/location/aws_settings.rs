@@ -12,10 +12,11 @@ use hyper_util::client::proxy::matcher::Matcher;
 use itertools::Itertools;
 use zeroize::Zeroizing;
 
+use super::credential_choice::{CredentialChoice, Credentials, KeyOrigin};
 use crate::caller_dirs::CallerDirs;
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, Result};
-use crate::profile::{AddressingStyle, CredentialSource, ObjectStorageSettings, SecretText};
+use crate::profile::{AddressingStyle, ObjectStorageSettings, SecretText};
 use crate::text_file::{decode_text, read_text};
 use crate::units::escape_word;
 
@@ -25,6 +26,7 @@ pub(super) struct BucketAccess {
     /// The base URL of its objects.
     pub(super) url: String,
     pub(super) region: String,
+    pub(super) origin: KeyOrigin,
     pub(super) credentials: Credentials,
     pub(super) cacert: Option<PathBuf>,
     pub(super) proxies: Matcher,
@@ -33,15 +35,6 @@ pub(super) struct BucketAccess {
     pub(super) has_customer_key: bool,
     pub(super) sends_checksum_header: bool,
     pub(super) timeout: Duration,
-}
-
-#[derive(Debug)]
-pub(super) enum Credentials {
-    /// Access keys, and their profile if they come from a file. The file is reread, because other tools renew session
-    /// tokens.
-    Keys(AccessKeys, Option<AwsProfile>),
-    /// Credentials issued by a service. These are its settings, under their AWS names.
-    Service(Vec<(&'static str, String)>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,17 +46,22 @@ pub(super) struct AccessKeys {
 
 impl AccessKeys {
     /// Reads the keys by the names that they have in a file. Returns `None` if there are no keys.
-    fn read(origin: &str, find: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, AccessError> {
-        let [id, secret, token] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(find);
-        let invalid = |problem| AccessError::InvalidKeys { origin: origin.to_owned(), problem };
+    pub(super) fn read(origin: &KeyOrigin, find: impl Fn(&str) -> Option<String>) -> Result<Option<Self>> {
+        let parts = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"].map(find);
+        Ok(Self::from_parts(parts)
+            .map_err(|problem| AccessError::InvalidKeys { origin: origin.to_string(), problem })?)
+    }
+
+    /// Checks the ID, the secret and the token. A problem continues a sentence about their source.
+    pub(super) fn from_parts([id, secret, token]: [Option<String>; 3]) -> Result<Option<Self>, &'static str> {
         if [&id, &token].into_iter().flatten().any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(invalid("has an access key ID or a session token that contains spaces or special characters"));
+            return Err("has an access key ID or a session token that contains spaces or special characters");
         }
 
         match [id, secret, token].map(|text| text.map(SecretText::new)) {
             [Some(id), Some(secret), token] => Ok(Some(AccessKeys { id, secret, token })),
             [None, None, _] => Ok(None),
-            _ => Err(invalid("sets only one of the access key ID and the secret access key")),
+            _ => Err("sets only one of the access key ID and the secret access key"),
         }
     }
 }
@@ -71,13 +69,13 @@ impl AccessKeys {
 /// A profile in the files of AWS's tools.
 #[derive(Debug, Clone)]
 pub(super) struct AwsProfile {
-    name: String,
+    pub(super) name: String,
     /// The config file, and the credentials file, which takes precedence.
     files: [PathBuf; 2],
 }
 
 /// The settings of a profile. Nested ones are among them under their own names.
-type AwsValues = BTreeMap<String, Zeroizing<String>>;
+pub(super) type AwsValues = BTreeMap<String, Zeroizing<String>>;
 
 impl AwsProfile {
     fn read_values(&self) -> Result<AwsValues, AccessError> {
@@ -105,14 +103,7 @@ impl AwsProfile {
             return Ok(None);
         }
 
-        let origin = format!("the AWS profile {}", escape_word(&self.name));
-        Ok(AccessKeys::read(&origin, |name| values.get(name).map(|text| text.to_string()))?)
-    }
-
-    /// Returns true if the profile gets its keys in a way that only AWS's tools support.
-    fn needs_external_tool(&self) -> bool {
-        let Ok(values) = self.read_values() else { return false };
-        ["role_arn", "sso_session", "sso_start_url", "credential_process"].iter().any(|name| values.contains_key(*name))
+        AccessKeys::read(&KeyOrigin::Profile(self.name.clone()), |name| values.get(name).map(|text| text.to_string()))
     }
 }
 
@@ -194,6 +185,10 @@ pub(super) fn resolve_access(
     let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
     let endpoint = check_endpoint(&endpoint.unwrap_or_else(|| format!("s3.{region}.{domain}")), allows_http)?;
 
+    let token_service = format!("sts.{region}.{domain}");
+    let choice = CredentialChoice { settings, dirs, profile: &profile, values: &values, token_service, allows_http };
+    let (origin, credentials) = choice.choose()?;
+
     let cacert = choose(&None, &["AWS_CA_BUNDLE"], "ca_bundle").map(|path| dirs.absolute_path(&path));
     Ok(BucketAccess {
         url: if is_virtual {
@@ -202,7 +197,8 @@ pub(super) fn resolve_access(
             format!("{endpoint}/{bucket}")
         },
         region,
-        credentials: find_credentials(settings, profile, allows_http, dirs)?,
+        origin,
+        credentials,
         cacert: settings.cacert.clone().or(cacert),
         proxies: find_proxies(settings, allows_http, dirs),
         encryption: list_encryption_settings(settings)?,
@@ -213,7 +209,7 @@ pub(super) fn resolve_access(
 }
 
 /// Returns an endpoint with its scheme, and without a slash at its end.
-fn check_endpoint(text: &str, allows_http: bool) -> Result<String, AccessError> {
+pub(super) fn check_endpoint(text: &str, allows_http: bool) -> Result<String, AccessError> {
     let url = if text.contains("://") { text.to_owned() } else { format!("https://{text}") };
     if url.contains(['@', '?', '#']) {
         return Err(AccessError::InvalidEndpoint);
@@ -234,50 +230,6 @@ fn check_endpoint(text: &str, allows_http: bool) -> Result<String, AccessError> 
         return Err(AccessError::Plaintext { url });
     }
     Ok(format!("{scheme}://{authority}{}", uri.path().trim_end_matches('/')))
-}
-
-fn find_credentials(
-    settings: &ObjectStorageSettings,
-    profile: AwsProfile,
-    allows_http: bool,
-    dirs: &CallerDirs,
-) -> Result<Credentials> {
-    let variable = |name: &str| dirs.variables.read(&name.to_ascii_uppercase());
-    let read_all =
-        |names: &[&'static str]| -> Vec<_> { names.iter().filter_map(|name| Some((*name, variable(name)?))).collect() };
-
-    match settings.credentials {
-        CredentialSource::Keys => {
-            if settings.aws_profile.is_none()
-                && let Some(keys) = AccessKeys::read("the environment", variable)?
-            {
-                return Ok(Credentials::Keys(keys, None));
-            }
-            let keys = profile.read_keys()?.ok_or_else(|| AccessError::KeysMissing {
-                profile: escape_word(&profile.name),
-                needs_external_tool: profile.needs_external_tool(),
-            })?;
-            Ok(Credentials::Keys(keys, Some(profile)))
-        }
-        CredentialSource::WebIdentity => {
-            let mut found = read_all(&["aws_web_identity_token_file", "aws_role_arn"]);
-            // Without both, the library would fall back to the instance metadata service.
-            if found.len() < 2 {
-                return Err(AccessError::WebIdentityMissing.into());
-            }
-
-            found.extend(read_all(&["aws_role_session_name"]));
-            if let Some(url) = variable("aws_endpoint_url_sts") {
-                found.push(("aws_endpoint_url_sts", check_endpoint(&url, allows_http)?));
-            }
-            Ok(Credentials::Service(found))
-        }
-        CredentialSource::Metadata => Ok(Credentials::Service(read_all(&[
-            "aws_container_credentials_relative_uri",
-            "aws_container_credentials_full_uri",
-            "aws_container_authorization_token_file",
-        ]))),
-    }
 }
 
 fn find_proxies(settings: &ObjectStorageSettings, allows_http: bool, dirs: &CallerDirs) -> Matcher {
@@ -332,27 +284,11 @@ fn read_customer_key(path: &Path) -> Result<String, AccessError> {
 /// The object storage settings are incomplete or invalid. No message shows a value that may be secret.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "invalid_config")]
-enum AccessError {
-    #[error("no object storage credentials were found in the environment or in the AWS profile {profile}")]
-    #[info(code = "store_credentials_missing")]
-    #[help(
-        if *needs_external_tool,
-        "the AWS profile uses a role, single sign-on or a credential process, which etcdsh does not support. Set the \
-         variables that this command prints: aws configure export-credentials --format env"
-    )]
-    #[help(
-        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or write them to ~/.aws/credentials. To use the IAM role of \
-         a pod or an instance, set credentials = \"web-identity\" or \"metadata\" in the profile's [store] table"
-    )]
-    KeysMissing { profile: String, needs_external_tool: bool },
+pub(super) enum AccessError {
     #[error("{origin} {problem}")]
     #[info(code = "store_credentials_missing")]
     #[help("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_SESSION_TOKEN for temporary keys")]
     InvalidKeys { origin: String, problem: &'static str },
-    #[error("web identity credentials require the variables AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN")]
-    #[info(code = "store_credentials_missing")]
-    #[help("give the pod a service account with an IAM role")]
-    WebIdentityMissing,
     #[error("there is no AWS profile named {name}")]
     #[info(code = "store_credentials_missing")]
     #[help("add the profile to {}, or correct AWS_PROFILE or the setting aws_profile", path.display())]
@@ -385,21 +321,27 @@ mod tests {
     const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "VARIABLE"), ("AWS_SECRET_ACCESS_KEY", "SECRET")];
     const CONFIG: &str = "\u{feff}[default]\r\nregion = eu-west-1\r\n\r\n[profile  minio ] # ours\r\nsts =\r\n  endpoint_url = no\r\n\
                           services = own\r\ns3 =\r\n  addressing_style = virtual\r\n[services own]\r\ns3 =\r\n\
-                          \tendpoint_url = https://minio:9000/\r\nsts =\r\n\tendpoint_url = no\r\n[profile role]\r\nrole_arn = x";
+                          \tendpoint_url = https://minio:9000/\r\nsts =\r\n\tendpoint_url = no\r\n[profile role]\r\nrole_arn = x\n\
+                          [profile sso]\nsso_session = s\n[profile process]\ncredential_process = aws SECRET\n\
+                          [profile chained]\nrole_arn = x\ncredential_source = Ec2InstanceMetadata\n[profile bare]\noutput = json";
     const CREDENTIALS: &str = "[default]\n; old\n  aws_access_key_id=FILE\n  aws_secret_access_key=SECRET\n\
                                [minio]\naws_access_key_id = MINIO\naws_secret_access_key = SECRET\naws_session_token = SECRET==";
 
     fn resolve(store: &str, variables: &[(&'static str, &'static str)]) -> Result<BucketAccess> {
         let home = tempfile::tempdir().unwrap();
         let store = format!("store = {{ {store} }}");
-        for (path, text) in
-            [(".aws/config", CONFIG), (".aws/credentials", CREDENTIALS), (".config/etcdsh/config.toml", &store)]
-        {
+        for (path, text) in [
+            ("bin/aws", ""),
+            (".aws/config", CONFIG),
+            (".aws/credentials", CREDENTIALS),
+            (".config/etcdsh/config.toml", &store),
+        ] {
             std::fs::create_dir_all(home.path().join(path).parent().unwrap()).unwrap();
             std::fs::write(home.path().join(path), text).unwrap();
         }
         let variables = BTreeMap::from_iter(variables.iter().copied());
         let dirs = CallerDirs::from_env("/".into(), |name| (name == "HOME").then(|| home.path().display().to_string()));
+        let dirs = CallerDirs { programs: vec![home.path().join("bin")], ..dirs };
         let dirs = dirs.with_variables(move |name| variables.get(name).map(|value| (*value).to_owned()));
         let access = resolve_access(&find_object_storage_settings("s3://etcd".as_ref(), None, &dirs)?, "etcd", &dirs);
         assert!(!format!("{access:?}").contains("SECRET\""), "{access:?}");
@@ -434,10 +376,38 @@ mod tests {
         assert_eq!(describe("endpoint = 'ceph/s3/'", &[("AWS_ENDPOINT_URL", "other")]), "https://ceph/s3/etcd FILE");
     }
 
+    #[rstest::rstest]
+    #[case("", "default", true, "Profile")]
+    #[case("", "bare", true, "WebIdentity")]
+    #[case("", "bare", false, "store_credentials_missing")]
+    #[case("", "role", true, "AwsCli")]
+    #[case("", "sso", false, "AwsCli")]
+    #[case("", "chained", false, "AwsCli")]
+    #[case("", "process", false, "Process")]
+    #[case("credentials = 'metadata'", "sso", true, "Instance")]
+    #[case("credentials = 'metadata'", "chained", false, "AwsCli")]
+    fn metadata_is_used_only_if_the_settings_say_so(
+        #[case] store: &str,
+        #[case] profile: &'static str,
+        #[case] has_web_identity: bool,
+        #[case] expected: &str,
+    ) {
+        let role = if has_web_identity { "r" } else { "" };
+        let variables = [("AWS_PROFILE", profile), ("AWS_WEB_IDENTITY_TOKEN_FILE", "/t"), ("AWS_ROLE_ARN", role)];
+        let access = resolve(store, &variables);
+        if let Ok(BucketAccess { credentials: Credentials::Program(program), .. }) = &access {
+            assert_eq!(program.may_use_metadata, !store.is_empty());
+        }
+
+        let found = access.map_or_else(|error| error.code().to_owned(), |access| format!("{:?}", access.origin));
+        assert!(found.starts_with(expected), "{found}");
+    }
+
     #[test]
-    fn no_service_is_asked_for_credentials_unless_the_settings_say_so() {
+    fn incomplete_source_does_not_fall_back_to_another() {
         let pod = [("AWS_PROFILE", "role"), ("AWS_WEB_IDENTITY_TOKEN_FILE", "/t"), ("AWS_ROLE_ARN", "r")];
-        assert_eq!(describe("", &pod), "store_credentials_missing");
+        let container = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://127.0.0.1:9")];
+        assert_eq!(describe("credentials = 'metadata'", &container), "store_credentials_missing");
         assert_eq!(describe("credentials = 'web-identity'", &pod[..2]), "store_credentials_missing");
         assert_eq!(describe("credentials = 'web-identity'", &pod), "https://etcd.s3.us-east-1.amazonaws.com");
         assert_eq!(describe("", &KEYS[..1]), "store_credentials_missing");

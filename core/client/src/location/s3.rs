@@ -5,6 +5,7 @@
 
 mod delete;
 mod error;
+mod keys;
 mod link;
 mod listing;
 mod upload;
@@ -17,28 +18,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use chrono::{DateTime, Utc};
 use futures_util::StreamExt;
 use http::{HeaderMap, Method};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, AwsCredential, Checksum};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, Checksum};
 use object_store::client::{HttpRequestBody, HttpService};
 use object_store::path::Path as Key;
 use object_store::{
-    Attribute, CredentialProvider, Error as S3Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode,
-    PutOptions, PutPayload, RetryConfig,
+    Attribute, Error as S3Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
+    RetryConfig,
 };
 use parking_lot::{Mutex, MutexGuard};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncWriteExt;
 
-use super::aws_settings::{AccessKeys, AwsProfile, BucketAccess, Credentials};
+use super::aws_settings::BucketAccess;
 use super::{LocationError, StoredFile, choose_probe_name, file_name};
 use crate::caller_dirs::split_bucket_url;
 use crate::error::{Error, Result};
-use crate::profile::SecretText;
 use crate::rpc::HttpsSetup;
 use crate::transport::Transport;
 use crate::units::UtcTimestamp;
 pub(super) use delete::MAX_DELETED_KEYS;
 use error::{S3Action, S3Problem, STATUS_PREFIX, find_status, is_lock_refusal, is_not_implemented};
-use link::{MIN_ATTEMPTS, S3Link};
+use keys::KeyProvider;
+use link::{MIN_ATTEMPTS, RequestSigner, S3Link};
 pub(super) use upload::BucketUpload;
 
 /// The name of the metadata by which an upload recognizes its own object.
@@ -85,8 +86,7 @@ pub(super) struct Bucket {
     link: S3Link,
     url: String,
     region: String,
-    /// Strings that must not appear in any message, even if the server echoes them.
-    secrets: Vec<SecretText>,
+    keys: Arc<KeyProvider>,
     features: ServerFeatures,
     /// Held while a probe object is written, so that concurrent callers share its result.
     probing: tokio::sync::Mutex<()>,
@@ -116,8 +116,8 @@ pub(super) struct FoundObject {
 
 impl Bucket {
     pub(super) fn open(name: &str, access: BucketAccess) -> Result<Self> {
-        let BucketAccess { url, region, credentials, cacert, proxies, encryption, .. } = access;
-        let link = S3Link::new(Transport::new(HttpsSetup::new(cacert)?, proxies, access.timeout));
+        let BucketAccess { url, region, origin, credentials, cacert, proxies, encryption, .. } = access;
+        let transport = Arc::new(Transport::new(HttpsSetup::new(cacert)?, proxies, access.timeout));
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(name)
             .with_region(&region)
@@ -126,24 +126,16 @@ impl Bucket {
             .with_virtual_hosted_style_request(true)
             // The link retries requests, since the library cannot be told which responses are temporary.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
-            .with_http_connector(link.clone());
+            .with_http_connector(S3Link::new(Arc::clone(&transport), None));
 
-        let mut settings: Vec<_> =
-            encryption.iter().map(|(name, value)| (*name, value.expose_secret().to_owned())).collect();
-        let mut secrets = Vec::new();
-        match credentials {
-            Credentials::Service(own) => settings.extend(own),
-            Credentials::Keys(keys, profile) => {
-                secrets.extend([keys.id.clone(), keys.secret.clone()].into_iter().chain(keys.token.clone()));
-                builder = builder.with_credentials(Arc::new(KeyProvider { keys, profile }));
-            }
-        }
-        for (name, value) in settings {
-            builder = builder.with_config(name.parse().map_err(Error::internal)?, value);
+        let keys = KeyProvider::open(origin, credentials, builder.clone())?;
+        let link = S3Link::new(transport, Some(RequestSigner { keys: Arc::clone(&keys), region: region.clone() }));
+        builder = builder.with_http_connector(link.clone()).with_credentials(Arc::<KeyProvider>::clone(&keys));
+        for (name, value) in encryption {
+            builder = builder.with_config(name.parse().map_err(Error::internal)?, value.expose_secret());
         }
 
         let store = builder.clone().build().map_err(Error::internal)?;
-        let builder = builder.with_credentials(Arc::clone(store.credentials()));
         let store_with_checksums =
             builder.with_checksum_algorithm(Checksum::SHA256).build().map_err(Error::internal)?;
 
@@ -155,7 +147,7 @@ impl Bucket {
             conditional_create: Mutex::default(),
         };
         let probing = tokio::sync::Mutex::default();
-        Ok(Bucket { store, store_with_checksums, link, url, region, secrets, features, probing })
+        Ok(Bucket { store, store_with_checksums, link, url, region, keys, features, probing })
     }
 
     fn choose_store(&self, sends_checksums: bool) -> &AmazonS3 {
@@ -383,27 +375,5 @@ impl Bucket {
             return Ok(body);
         }
         Err(failed(format!("{STATUS_PREFIX}{}: {body}", head.status).into()))
-    }
-}
-
-#[derive(Debug)]
-struct KeyProvider {
-    keys: AccessKeys,
-    profile: Option<AwsProfile>,
-}
-
-#[async_trait::async_trait]
-impl CredentialProvider for KeyProvider {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> Result<Arc<AwsCredential>, S3Error> {
-        let renewed = self.profile.as_ref().and_then(|profile| profile.read_keys().ok()?);
-        let AccessKeys { id, secret, token } = renewed.as_ref().unwrap_or(&self.keys);
-        let expose = |text: &SecretText| text.expose_secret().to_owned();
-        Ok(Arc::new(AwsCredential {
-            key_id: expose(id),
-            secret_key: expose(secret),
-            token: token.as_ref().map(expose),
-        }))
     }
 }

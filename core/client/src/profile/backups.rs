@@ -23,7 +23,7 @@ pub(super) const STORES: &str = "stores";
 crate::choice! {
     /// The source of the object storage credentials.
     pub enum CredentialSource {
-        /// The AWS_* variables, or the files in ~/.aws.
+        /// The AWS_* variables, or the AWS profile in ~/.aws.
         Keys = "keys",
         /// The token of a pod's service account.
         WebIdentity = "web-identity",

@@ -3,8 +3,11 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 
+use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::pages::work_tree_root;
 use etcdsh_tests::s3::{ACCESS_KEY, S3Fault, S3Proxy, S3Server, SECRET_KEY};
 use etcdsh_tests::{ProgramOutput, TestHome, UnresponsiveServer, find_program};
@@ -134,9 +137,10 @@ fn credentials_come_from_files_or_a_web_identity() {
         ("AWS_ROLE_ARN", "arn:aws:iam::1:role/etcd".to_owned()),
         ("AWS_WEB_IDENTITY_TOKEN_FILE", home.path().join("token").display().to_string()),
     ];
-    assert_eq!((read(None, "", &pod), asked.try_recv().ok()), ("store_credentials_missing".to_owned(), None));
+    let with_keys = [pod.clone(), server.variables()].concat();
+    assert_eq!((read(None, "", &with_keys), asked.try_recv().ok()), ("ok".to_owned(), None));
     // This server knows no sessions, so only the request tells that the token was used.
-    let output = run(None, "credentials = 'web-identity'", &pod, &["snapshot", "status", OBJECT]);
+    let output = run(None, "", &pod, &["snapshot", "status", OBJECT]);
     assert!(asked.try_recv().unwrap().contains("WebIdentityToken=OF-THE-POD"), "{output:?}");
     assert!(proxy.requests()[0].head.contains("x-amz-security-token: SESSION"), "{:?}", proxy.requests());
     assert!(!output.stderr.contains("SESSION") && !output.stderr.contains("OF-THE-POD"), "{output:?}");
@@ -188,4 +192,104 @@ fn unresponsive_storage_times_out_and_a_copy_corrupted_in_transit_is_not_kept() 
         proxy.requests().iter().filter(|request| request.method == "GET" && request.target.ends_with(".db")).count(),
         1
     );
+}
+
+fn respond(mut client: TcpStream, status: &str, body: &str) {
+    write!(client, "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len()).unwrap();
+}
+
+#[test]
+fn programs_of_an_aws_profile_run_once_and_without_the_metadata_service() {
+    let server = S3Server::start();
+    put_snapshot(&server);
+    let home = TestHome::new();
+    let keys =
+        format!("\u{feff}{{\"Version\":1,\"AccessKeyId\":\"{ACCESS_KEY}\",\"SecretAccessKey\":\"{SECRET_KEY}\"}}\r\n");
+    home.write_file("bin/keys", &keys);
+    write_program(&home.bin().join("aws"), "#!/bin/sh\necho \"$AWS_EC2_METADATA_DISABLED $*\" >>calls; cat bin/keys\n");
+    let variables = vec![("AWS_ENDPOINT_URL", server.endpoint())];
+
+    let export = "true configure export-credentials --format process --profile default\n";
+    for (setting, calls) in [("credential_process = aws 'a  $b'", "true a  $b\n"), ("sso_session = s", export)] {
+        home.write_file("calls", "");
+        home.write_file(".aws/config", &format!("[default]\n{setting}\n"));
+        assert_eq!(read(Some(&home), "", &variables), "ok");
+        assert_eq!(std::fs::read_to_string(home.path().join("calls")).unwrap(), calls);
+    }
+
+    for (script, cause) in
+        [("cat bin/keys >&2; echo sealed >&2; exit 3", "sealed"), ("cat bin/keys bin/keys", "JSON"), ("yes", "MiB")]
+    {
+        home.write_file(".aws/config", &format!("[default]\ncredential_process = sh -c '{script}'\n"));
+        let error = run(Some(&home), "", &variables, &["backup", "list", "s3://bucket"]).stderr;
+        assert!(
+            ["store_credentials_missing", "credential_process", cause].iter().all(|text| error.contains(text)),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn refused_role_is_not_blamed_on_the_bucket() {
+    let (port, _) = start_server(|_, client| {
+        respond(
+            client,
+            "403 Forbidden",
+            "<Error><Code>AccessDenied</Code><Message>OF-THE-POD is foreign</Message></Error>",
+        );
+    });
+    let home = TestHome::new();
+    home.write_file("token", "OF-THE-POD\n");
+    let pod = vec![
+        ("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{port}/storage")),
+        ("AWS_ENDPOINT_URL_STS", format!("http://127.0.0.1:{port}/sts")),
+        ("AWS_ROLE_ARN", "role/etcd".to_owned()),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", "token".to_owned()),
+    ];
+
+    let error = run(Some(&home), "credentials = 'web-identity'", &pod, &["backup", "list", "s3://bucket"]).stderr;
+    assert!(
+        ["store_credentials_missing", "/sts", "role/etcd", "is foreign"].iter().all(|text| error.contains(text)),
+        "{error}"
+    );
+    assert!(!["OF-THE-POD", "/storage", "s3:ListBucket"].iter().any(|text| error.contains(text)), "{error}");
+}
+
+#[test]
+fn metadata_services_are_asked_only_by_a_setting_and_again_after_a_rejection() {
+    let server = S3Server::start();
+    put_snapshot(&server);
+    let proxy = S3Proxy::start(&server);
+    let sessions = Arc::new(AtomicUsize::new(0));
+    let (port, asked) = start_server(move |head, client| {
+        if !head.contains("/role ") {
+            return respond(client, "200 OK", "role");
+        }
+        let token = format!("SESSION{}", sessions.fetch_add(1, Ordering::SeqCst));
+        let keys = serde_json::json!({
+            "AccessKeyId": ACCESS_KEY, "SecretAccessKey": SECRET_KEY, "Token": token, "Expiration": "2200-01-01T00:00:00Z"
+        });
+        respond(client, "200 OK", &keys.to_string());
+    });
+
+    let home = TestHome::new();
+    home.write_file("token", "OF-THE-POD");
+    let instance = vec![
+        ("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{}", proxy.port)),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", format!("http://127.0.0.1:{port}/")),
+    ];
+    let incomplete = with(&instance, "AWS_CONTAINER_CREDENTIALS_FULL_URI", format!("http://127.0.0.1:{port}/role"));
+    let container = with(&incomplete, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token");
+    let setting = "credentials = 'metadata'";
+
+    for (store, variables) in [("", &instance), ("", &container), (setting, &incomplete)] {
+        assert_eq!(read(Some(&home), store, variables), "store_credentials_missing");
+        assert_eq!(asked.try_recv().ok(), None);
+    }
+    for (variables, request) in [(&instance, "/security-credentials/role "), (&container, "authorization: OF-THE-POD")]
+    {
+        proxy.fail_request(1, S3Fault::Respond(400, "<Error><Code>ExpiredToken</Code></Error>"));
+        assert_eq!(read(Some(&home), setting, variables), "ok");
+        assert_eq!(asked.try_iter().filter(|head| head.contains(request)).count(), 2);
+    }
 }

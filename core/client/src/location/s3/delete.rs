@@ -47,7 +47,7 @@ impl Bucket {
             Some(S3Problem::NotImplemented(_) | S3Problem::Failed(_)) | None => {
                 self.features.bulk_delete.store(false, Ordering::Relaxed);
             }
-            Some(S3Problem::Denied(_) | S3Problem::PermissionMissing { .. } | S3Problem::Locked(_)) => {}
+            Some(S3Problem::Denied { .. } | S3Problem::PermissionMissing { .. } | S3Problem::Locked(_)) => {}
             Some(problem) => return Err(self.report(S3Action::Delete, first, problem)),
         }
         Ok(paths)

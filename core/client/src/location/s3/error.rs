@@ -10,6 +10,10 @@ use object_store::client::HttpError;
 use super::Bucket;
 use super::xml::find_text;
 use crate::error::{Error, ErrorInfo};
+use crate::location::credential_choice::{KeyOrigin, KeySourceFailed};
+use crate::location::key_program::hide_secrets;
+use crate::login_program::summarize_error_output;
+use crate::profile::SecretText;
 use crate::transport::{describe_causes, has_cause, list_causes};
 use crate::units::escape_text;
 
@@ -70,6 +74,9 @@ impl Bucket {
     }
 
     pub(super) fn classify_error(&self, action: S3Action, error: &S3Error) -> S3Problem {
+        if let Some(failure) = list_causes(error).find_map(|cause| cause.downcast_ref::<KeySourceFailed>()) {
+            return S3Problem::NoKeys(failure.clone());
+        }
         if let Some(cause) = list_causes(error).find_map(|cause| cause.downcast_ref::<HttpError>()) {
             let reason = self.sanitize(describe_causes(cause));
             return if has_cause(cause, ErrorKind::InvalidData) {
@@ -114,7 +121,9 @@ impl Bucket {
                     ["kms:GenerateDataKey", "kms:Decrypt"].into_iter().find(|name| text.contains(name));
                 S3Problem::PermissionMissing { permission: kms_permission.unwrap_or(action.permission()), response }
             }
-            (_, Some(401 | 403)) | (Some("ExpiredToken" | "InvalidToken"), _) => S3Problem::Denied(response),
+            (_, Some(401 | 403)) | (Some("ExpiredToken" | "InvalidToken"), _) => {
+                S3Problem::Denied { origin: self.keys.origin.clone(), response }
+            }
             (None, None) => S3Problem::Failed(self.sanitize(describe_causes(error))),
             _ => S3Problem::Failed(response),
         }
@@ -122,14 +131,54 @@ impl Bucket {
 
     /// Hides the secrets in a text from the server, and shortens and escapes it.
     fn sanitize(&self, mut text: String) -> String {
-        for secret in &self.secrets {
+        for secret in self.keys.list_secrets() {
             text = text.replace(secret.expose_secret(), "***");
         }
         escape_text(&text.chars().take(200).collect::<String>())
     }
 
     pub(super) fn report(&self, action: S3Action, path: &Path, source: S3Problem) -> Error {
+        // The bucket is not at fault.
+        if let S3Problem::NoKeys(failure) = source {
+            return failure.into();
+        }
         S3RequestFailed { action: action.verb(), path: path.to_owned(), url: self.url.clone(), source }.into()
+    }
+}
+
+/// Converts the error of a service that issues keys. The library's text may quote a response with keys.
+pub(super) fn explain_service_error(origin: &KeyOrigin, error: &S3Error, secrets: &[SecretText]) -> KeySourceFailed {
+    let text = error.to_string();
+    let connection_error = list_causes(error).find_map(|cause| cause.downcast_ref::<HttpError>());
+    let problem = match (connection_error, find_status_line(error)) {
+        (Some(cause), _) => describe_causes(cause),
+        (None, Some(status)) => {
+            [Some(status), find_code(error), find_text(&text, "Message")].into_iter().flatten().join(": ")
+        }
+        (None, None) => "the response has no valid credentials".to_owned(),
+    };
+
+    let mut failure = origin.fail(summarize_error_output(&hide_secrets(&problem, secrets)));
+    failure.is_temporary =
+        connection_error.is_some() || find_status(error).is_some_and(|status| is_temporary(status, &text));
+    failure
+}
+
+/// How strongly a response suggests that the keys have expired or were revoked.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum KeyRejection {
+    Likely,
+    Possible,
+}
+
+pub(super) fn find_rejection(status: u16, body: &str) -> Option<KeyRejection> {
+    match (status, find_text(body, "Code").as_deref()) {
+        (403, Some("AccessDenied")) => Some(KeyRejection::Possible),
+        // The response to a HEAD request has no code.
+        (401 | 403, _) | (400, None | Some("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired")) => {
+            Some(KeyRejection::Likely)
+        }
+        _ => None,
     }
 }
 
@@ -207,13 +256,16 @@ pub(super) enum S3Problem {
          endpoint"
     )]
     Tls(String),
-    #[error("the object storage denied the request: {0}")]
+    #[error("the object storage denied the request with the credentials from {origin}: {response}")]
     #[info(code = "store_denied")]
     #[help(
         "check that the credentials are correct, have not expired, and have permissions for this bucket; the bucket \
          may also require server-side encryption (the sse setting)"
     )]
-    Denied(String),
+    Denied { origin: KeyOrigin, response: String },
+    #[error(transparent)]
+    #[info(code = "store_credentials_missing")]
+    NoKeys(KeySourceFailed),
     #[error("the object storage denied the request, which needs the permission {permission}: {response}")]
     #[info(code = "store_denied")]
     #[help(

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, Utc};
 use http::Method;
 use http_body_util::BodyExt;
+use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
     HttpService,
@@ -15,7 +16,8 @@ use object_store::client::{
 use object_store::{ClientOptions, Error as S3Error};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::error::is_temporary;
+use super::error::{KeyRejection, find_rejection, is_temporary};
+use super::keys::KeyProvider;
 use crate::random::random_number;
 use crate::transport::{Transport, has_cause};
 use crate::wait::sleep;
@@ -30,16 +32,38 @@ pub(super) const MIN_ATTEMPTS: u32 = 3;
 const MAX_TIMEOUTS: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(300);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// A missing permission is the usual cause of a denial, so keys that are newer than this are not renewed for one.
+const MIN_DENIED_AGE: Duration = Duration::from_secs(10);
 const CHECKSUM_HEADER: &str = "x-amz-checksum-sha256";
 
 #[derive(Clone)]
 pub(super) struct S3Link(Arc<LinkState>);
 
 struct LinkState {
-    transport: Transport<HttpRequestBody>,
+    transport: Arc<Transport<HttpRequestBody>>,
+    /// None on the link to a service that issues keys.
+    signer: Option<RequestSigner>,
     last_response: Mutex<Option<ResponseDetails>>,
     /// The number of requests in a row that ran into the timeout.
     timeouts: AtomicU32,
+}
+
+/// Signs a request again after its keys were rejected.
+pub(super) struct RequestSigner {
+    pub(super) keys: Arc<KeyProvider>,
+    pub(super) region: String,
+}
+
+impl RequestSigner {
+    fn sign_again(&self, request: &mut HttpRequest, keys: &AwsCredential) -> Option<()> {
+        // The library does not hash a body that has several chunks.
+        let hash = request.headers().get("x-amz-content-sha256")?.to_str().ok()?;
+        let read_byte = |index: usize| u8::from_str_radix(hash.get(index * 2..index * 2 + 2)?, 16).ok();
+        let digest: Vec<u8> = (0..32).map(read_byte).collect::<Option<_>>()?;
+
+        request.headers_mut().remove("x-amz-security-token");
+        AwsAuthorizer::new(keys, "s3", &self.region).try_authorize(request, Some(&digest)).ok()
+    }
 }
 
 struct ResponseDetails {
@@ -55,8 +79,8 @@ impl std::fmt::Debug for S3Link {
 }
 
 impl S3Link {
-    pub(super) fn new(transport: Transport<HttpRequestBody>) -> Self {
-        S3Link(Arc::new(LinkState { transport, last_response: Mutex::default(), timeouts: AtomicU32::new(0) }))
+    pub(super) fn new(transport: Arc<Transport<HttpRequestBody>>, signer: Option<RequestSigner>) -> Self {
+        S3Link(Arc::new(LinkState { transport, signer, last_response: Mutex::default(), timeouts: AtomicU32::new(0) }))
     }
 
     fn lock_last_response(&self) -> MutexGuard<'_, Option<ResponseDetails>> {
@@ -75,6 +99,26 @@ impl S3Link {
     /// Returns the region of the bucket, if the last response named it.
     pub(super) fn region(&self) -> Option<String> {
         self.lock_last_response().as_ref()?.region.clone()
+    }
+
+    async fn send_with_retries(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        let mut first_failure = None;
+        let mut pause = FIRST_PAUSE;
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let outcome = self.send_once(request.clone()).await;
+            let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
+            let time_left = match self.choose_retry_time(&outcome) {
+                Some(limit) if failing_for < limit || attempts < MIN_ATTEMPTS => limit.saturating_sub(failing_for),
+                _ => return outcome.map(|(response, _)| response),
+            };
+
+            // Clients that failed together should not retry together.
+            let percent = 50 + u32::try_from(random_number() % 51).unwrap_or_default();
+            sleep((pause * percent / 100).min(time_left)).await;
+            pause = MAX_PAUSE.min(pause * 2);
+        }
     }
 
     /// Makes one attempt. Returns the response, and whether it reports a temporary error.
@@ -108,7 +152,12 @@ impl S3Link {
         }
 
         let body = body.bytes().await?;
-        let is_temporary = is_temporary(head.status.as_u16(), &String::from_utf8_lossy(&body));
+        let text = String::from_utf8_lossy(&body);
+        if let Some(rejection) = find_rejection(head.status.as_u16(), &text) {
+            head.extensions.insert(rejection);
+        }
+
+        let is_temporary = is_temporary(head.status.as_u16(), &text);
         Ok((HttpResponse::from_parts(head, body.into()), is_temporary))
     }
 
@@ -137,23 +186,27 @@ impl HttpConnector for S3Link {
 
 #[async_trait::async_trait]
 impl HttpService for S3Link {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let mut first_failure = None;
-        let mut pause = FIRST_PAUSE;
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            let outcome = self.send_once(request.clone()).await;
-            let failing_for = first_failure.get_or_insert_with(Instant::now).elapsed();
-            let time_left = match self.choose_retry_time(&outcome) {
-                Some(limit) if failing_for < limit || attempts < MIN_ATTEMPTS => limit.saturating_sub(failing_for),
-                _ => return outcome.map(|(response, _)| response),
-            };
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let sent = Instant::now();
+        let response = self.send_with_retries(&request).await?;
+        let Some(signer) = &self.0.signer else { return Ok(response) };
 
-            // Clients that failed together should not retry together.
-            let percent = 50 + u32::try_from(random_number() % 51).unwrap_or_default();
-            sleep((pause * percent / 100).min(time_left)).await;
-            pause = MAX_PAUSE.min(pause * 2);
+        let rejection = response.extensions().get::<KeyRejection>().copied();
+        let renewed = match rejection {
+            None => None,
+            Some(KeyRejection::Possible) => {
+                signer.keys.replace_rejected(sent, MIN_DENIED_AGE).await.unwrap_or_default()
+            }
+            Some(KeyRejection::Likely) => {
+                let renewed = signer.keys.replace_rejected(sent, Duration::ZERO).await;
+                renewed.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?
+            }
+        };
+        if let Some(keys) = renewed
+            && signer.sign_again(&mut request, &keys).is_some()
+        {
+            return self.send_with_retries(&request).await;
         }
+        Ok(response)
     }
 }
