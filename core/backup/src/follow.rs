@@ -47,6 +47,8 @@ const SEND_PAUSE: Duration = Duration::from_millis(250);
 const MAX_REFUSAL_PAUSE: Duration = Duration::from_secs(5);
 /// The interval in which the profile and the files of keys are read again.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two readings of the Secrets.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(3);
 /// The interval in which a standby checks that the log it waits for is still that of its cluster.
 const STANDBY_REVIEW: Duration = Duration::from_secs(900);
 
@@ -81,12 +83,14 @@ pub async fn follow_cluster(
     let done = {
         let mut work = Box::pin(run.run_sessions());
         let mut reload = Box::pin(reload_settings(ctx, &shared, options, repository));
+        let mut renewal = Box::pin(renew_rejected_credentials(&shared));
         loop {
             tokio::select! {
                 biased;
                 Some(event) = received.recv() => ctx.send_event(&event),
                 done = &mut work => break done,
                 error = &mut reload => break Err(error),
+                never = &mut renewal => match never {},
             }
         }
     };
@@ -171,6 +175,19 @@ async fn reload_settings(
                 }
                 shared.set_settings(new);
             }
+        }
+    }
+}
+
+/// Reads the Secrets again as long as the cluster rejects their content. The watch retries by itself.
+async fn renew_rejected_credentials(shared: &FollowShared) -> std::convert::Infallible {
+    let mut failure = RepeatedFailure::default();
+    loop {
+        sleep(RENEWAL_PAUSE).await;
+        if shared.cluster.take_rejection()
+            && let Err(error) = shared.cluster.renew_credentials().await
+        {
+            failure.report(shared, "the Secrets of the profile cannot be read again", &error);
         }
     }
 }

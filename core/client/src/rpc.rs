@@ -18,6 +18,7 @@ mod message_splitter;
 mod node;
 mod page;
 mod page_size;
+mod renewal;
 mod rights;
 mod server_report;
 mod snapshot;
@@ -33,6 +34,7 @@ mod writer;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
@@ -101,6 +103,7 @@ struct ClusterContext {
     /// File that keeps the member list for later processes.
     cache: Mutex<Option<PathBuf>>,
     successors: Mutex<Option<SuccessorLookup>>,
+    was_rejected: AtomicBool,
 }
 
 impl Cluster {
@@ -149,6 +152,7 @@ impl Cluster {
             members: Mutex::default(),
             cache: Mutex::default(),
             successors: Mutex::default(),
+            was_rejected: AtomicBool::new(false),
             profile,
         };
         Ok(Cluster { context: Arc::new(context), timeout, is_for_keys: false })

@@ -2,6 +2,7 @@
 
 mod auth;
 mod faults;
+pub(crate) mod logins;
 mod long_lived_clients;
 mod multi_cluster;
 mod remembered_members;

@@ -202,6 +202,19 @@ impl StatefulSetHosts {
         Ok(())
     }
 
+    /// Replaces what a prepared profile has from Secrets by their current content.
+    pub(crate) async fn reread_secrets(&self, profile: &mut Profile) -> Result<()> {
+        let tls = &mut profile.tls;
+        for path in [&mut tls.cacert, &mut tls.cert, &mut tls.key] {
+            path.take_if(|path| tls.in_memory.contains_key(path.as_path()));
+        }
+        if self.password_secret.is_some() && !profile.settings.iter().any(|setting| setting.name == "user") {
+            profile.user = None;
+        }
+
+        self.add_secrets(profile).await
+    }
+
     /// Files and users that the caller names take precedence.
     async fn add_secrets(&self, profile: &mut Profile) -> Result<()> {
         let has_login = profile.user.is_some() || profile.token.is_some() || profile.lacks_password;

@@ -34,7 +34,7 @@ impl Node {
 
     /// Requests a token from one endpoint after another.
     async fn authenticate(&self, deadline: Instant) -> Result<Option<HeaderValue>, Vec<RpcError>> {
-        let Some(user) = self.token.user() else { return Ok(None) };
+        let Some(user) = &self.token.user() else { return Ok(None) };
         let Some(cluster) = self.cluster.upgrade() else {
             return self.request_token(user, deadline).await.map_err(|error| vec![error]);
         };
@@ -76,7 +76,7 @@ impl Node {
     /// index (etcd's server/auth/simple_token.go). Within one cluster, a later login has a higher index. A member of a
     /// restored cluster has a lower one, and would look unresponsive.
     pub(super) async fn replace_foreign_token(&self, generation: u64, deadline: Instant) -> Result<(), RpcError> {
-        if let Some(user) = self.token.user()
+        if let Some(user) = &self.token.user()
             && let Some(index) = self.token.unproven_index()
         {
             sleep(LOGIN_HEDGE_DELAY.min(deadline.saturating_duration_since(Instant::now()) / 3)).await;
@@ -164,7 +164,7 @@ fn parse_token_index(token: &HeaderValue) -> Option<u64> {
 
 /// Newest token, shared by all connections to a cluster.
 pub(super) struct SharedToken {
-    user: Option<UserCredentials>,
+    user: RwLock<Option<Arc<UserCredentials>>>,
     /// Token from the settings, used instead of a user. It cannot be renewed.
     fixed: Option<HeaderValue>,
     newest: RwLock<NewestToken>,
@@ -193,7 +193,16 @@ impl SharedToken {
         if let Some(token) = &mut fixed {
             token.set_sensitive(true);
         }
-        SharedToken { user, fixed, newest: RwLock::default(), asking: SingleFlight::default() }
+        SharedToken {
+            user: RwLock::new(user.map(Arc::new)),
+            fixed,
+            newest: RwLock::default(),
+            asking: SingleFlight::default(),
+        }
+    }
+
+    pub(super) fn replace_user(&self, user: Option<UserCredentials>) {
+        *self.user.write() = user.map(Arc::new);
     }
 
     /// Drops all tokens. The next call authenticates again.
@@ -238,8 +247,8 @@ impl EndpointToken {
         EndpointToken { shared: Arc::clone(shared), state: RwLock::default() }
     }
 
-    pub(super) fn user(&self) -> Option<&UserCredentials> {
-        self.shared.user.as_ref()
+    pub(super) fn user(&self) -> Option<Arc<UserCredentials>> {
+        self.shared.user.read().clone()
     }
 
     /// Returns the value of the token header.

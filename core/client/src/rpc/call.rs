@@ -94,6 +94,9 @@ impl Node {
             let done =
                 self.call_with_retries(method, kind, deadline, timeout, send).instrument(entry.span.clone()).await;
             entry.set_outcome(&done);
+            if let Err(error) = &done {
+                self.note_rejection(error);
+            }
             done.map(|(answer, connection)| (answer, OpenStream { connection, entry }))
         })
     }

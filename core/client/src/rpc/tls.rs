@@ -86,6 +86,12 @@ impl TlsSetup {
         })
     }
 
+    /// Takes the CAs and the client certificate of a setup that has read its Secrets later.
+    pub(super) fn adopt_certificates(&self, renewed: TlsSetup) {
+        *self.trust.lock() = renewed.trust.into_inner();
+        *self.identity.lock() = renewed.identity.into_inner();
+    }
+
     /// Returns the CAs in the file now. While the file is missing or invalid, the previous ones stay in use.
     fn reload_trust(&self) -> ServerTrust {
         let mut trust = self.trust.lock();

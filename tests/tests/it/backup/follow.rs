@@ -1,6 +1,7 @@
 //! `backup follow` as a process beside real clusters. The reference is the cluster's own hash at each revision.
 
 mod cost;
+mod credentials;
 mod proof;
 
 use std::fs::File;

@@ -31,6 +31,11 @@ open value.txt | etcd put /text | ignore
     error: (code { etcd member remove infra9 } | str contains etcd::member_not_found)
     variable: (code { with-env {ETCDSH_PROFILE: {a: 1}} { etcd health } } | str contains etcd::invalid_config)
     config: (do { $env.config.plugins.etcd = {profiles: {own: {endpoints: ['127.0.0.1:1']}}}; code { etcd get a -P own } | str contains etcd::unreachable })
+    environment: (do {
+        $env.ENV_CONVERSIONS = {PARTS: {to_string: {|parts| $parts | str join + }}}; $env.PARTS = [a b]; $env.RANGE = 1..2; $env.LATE = 7
+        $env.VISUAL = 'printf %s "$PARTS $LATE" >'; etcd put /edited old | ignore; etcd edit /edited | ignore
+        (etcd get /edited).value == 'a+b 7'
+    })
     parallel: ([/binary /text] | par-each {|key| (etcd get $key).key } | length | $in == 2)
 } | to json --raw
 "#;
