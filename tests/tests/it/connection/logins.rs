@@ -11,7 +11,7 @@ use crate::fixtures::terminal::TestTerminal;
 const PROMPTING: &str =
     "[ -s ~/token ] && exit; printf 'Your code: ' >&2; read -r code; [ \"$code\" = 42 ] && echo ok >~/token";
 const WAITING: &str = "trap '' TERM INT HUP; printf 'Enter ABCD-1234' >&2; echo $$ >~/pid; exec sleep 600";
-const INIT: &str = "profile init --statefulset db/etcd --context test --name new";
+const INIT: &str = "profile init --statefulset db/etcd --context test new";
 
 /// Installs the stand-in, and a profile whose only pod is at the port of this URL. `hosts` has further settings of that table.
 pub(crate) fn set_up_kubectl(home: &TestHome, url: &str, hosts: &str) {
