@@ -6,7 +6,7 @@ use etcdsh_base::version::Version;
 use etcdsh_client::kubectl::SecretKey;
 use serde_json::Value as Json;
 
-use super::objects::{get_list, get_named, get_text, get_value};
+use super::objects::{get_list, get_named, get_text};
 use super::variables::{
     ROOT_PASSWORD, expand_variables, find_map_data, hides_variables, list_variable_maps, list_variables,
 };
