@@ -99,15 +99,6 @@ pub struct LoggedElection {
     pub is_at_start: bool,
 }
 
-impl LogSummary {
-    /// Removes the prefixes that may be whole keys.
-    pub fn hide_keys(&mut self) {
-        for requests in &mut self.requests {
-            requests.prefix.take_if(|prefix| !prefix.ends_with('/') && prefix != request::ALL_KEYS);
-        }
-    }
-}
-
 impl SlowRequests {
     /// Returns true for ranges, and for transactions that return more than they send.
     pub fn is_read(&self) -> bool {

@@ -42,6 +42,10 @@ fn is_recent(facts: &ClusterFacts, time: UtcTimestamp) -> bool {
     ElapsedTime(facts.now.0.saturating_sub(time.0)).to_duration() <= LOG_PERIOD
 }
 
+fn has_whole_log(known: &MemberFacts) -> bool {
+    known.log_summary().is_some_and(|log| !log.is_cut_short)
+}
+
 fn has_started_recently(facts: &ClusterFacts, known: &MemberFacts) -> bool {
     let uptime = known.newest_metrics().and_then(|metrics| metrics.uptime(facts.now_seconds()));
     uptime.is_some_and(|uptime| uptime <= LOG_PERIOD.as_secs_f64())
@@ -108,15 +112,15 @@ fn count_stalls_ever(known: &MemberFacts) -> Option<i64> {
 pub fn count_recent_stalls(facts: &ClusterFacts) -> Option<i64> {
     let count =
         facts.members.iter().filter_map(|known| find_recent_stalls(facts, known)).map(|stalls| stalls.count).sum();
-    let is_known = |known: &MemberFacts| known.log_summary().is_some() || count_stalls_ever(known) == Some(0);
+    let is_known = |known: &MemberFacts| has_whole_log(known) || count_stalls_ever(known) == Some(0);
     (count > 0 || facts.members.iter().all(is_known)).then_some(count)
 }
 
-/// Counts the unplanned elections of the last 15 minutes in the logs; none without a log.
+/// Counts the unplanned elections of the last 15 minutes in the logs; none if the logs show none, but are incomplete.
 pub(super) fn count_logged_elections(facts: &ClusterFacts) -> Option<i64> {
-    facts.members.iter().find_map(MemberFacts::log_summary)?;
     let elections = facts.members.iter().flat_map(|known| list_elections(facts, known));
-    Some(to_i64(elections.map(|election| election.term).collect::<BTreeSet<_>>().len()))
+    let terms: BTreeSet<_> = elections.map(|election| election.term).collect();
+    (!terms.is_empty() || facts.members.iter().any(has_whole_log)).then(|| to_i64(terms.len()))
 }
 
 /// Counts the elections of the last 15 minutes; none if they cannot be dated.
@@ -175,12 +179,10 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
     }
 }
 
-const DATE_STALLS: &str =
-    "the member's log dates the stalls: write `hosts` with `profile init`, and run `doctor` again";
+const DATE_STALLS: &str = "date the stalls with `top requests --log FILE` on the member's log";
 
 fn suspect_undated_stalls(facts: &ClusterFacts, unstable: &mut ClusterFinding) {
-    let suspects =
-        facts.each_member().filter(|(_, known)| known.log_summary().is_none() && count_stalls_ever(known) > Some(0));
+    let suspects = facts.each_member().filter(|(_, known)| !has_whole_log(known) && count_stalls_ever(known) > Some(0));
     let names: Vec<_> = suspects.map(|(member, _)| member.member.display_name()).collect();
     if let Some(cause) = &mut unstable.cause
         && !names.is_empty()
@@ -215,9 +217,10 @@ fn describe_stalls(facts: &ClusterFacts, stalls: &RecentStalls, is_suspect: bool
 
 fn describe_old_stalls(known: &MemberFacts) -> Option<ClusterFinding> {
     let count = count_stalls_ever(known).filter(|count| *count > 0)?;
-    let (when, remedy) = match known.log_summary() {
-        Some(_) => ("its log has none in the last 15 min", "if stalls recur, move etcd to a dedicated disk"),
-        None => ("the metrics do not tell when", DATE_STALLS),
+    let (when, remedy) = if has_whole_log(known) {
+        ("its log has none in the last 15 min", "if stalls recur, move etcd to a dedicated disk")
+    } else {
+        ("the metrics do not tell when", DATE_STALLS)
     };
 
     let message =

@@ -39,13 +39,6 @@ impl HostLoad {
     pub fn unknown(why: &str) -> Self {
         HostLoad { log: Err(why.to_owned()), process: Err(why.to_owned()), clients: Err(why.to_owned()) }
     }
-
-    /// Removes the prefixes that may be whole keys.
-    pub fn hide_keys(&mut self) {
-        if let Ok(log) = &mut self.log {
-            log.hide_keys();
-        }
-    }
 }
 
 /// A host between its two readings.
