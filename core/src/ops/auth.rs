@@ -36,7 +36,7 @@ impl Operation for AuthStatus {
         let deadline = cluster.call_deadline();
         let ask = |node: Arc<Node>| async move { node.is_auth_enabled(deadline).await };
         let enabled = cluster.read_any(deadline, ask).await?;
-        Ok(AuthReport { enabled, user: cluster.profile().user.as_ref().map(|user| escape_word(&user.name)) })
+        Ok(AuthReport { enabled, user: cluster.profile().user.as_ref().map(|user| escape_line(&user.name)) })
     }
 
     fn build_screen(report: &AuthReport, cluster: &str) -> Option<ResultScreen> {

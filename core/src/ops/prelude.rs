@@ -15,7 +15,9 @@ pub(crate) use etcdsh_base::id::{ClusterId, LeaseId, MemberId, Revision};
 pub(crate) use etcdsh_base::member::{Member, MemberRef};
 pub(crate) use etcdsh_base::screen::{ResultScreen, ScreenItem, ScreenPart, format_count};
 pub(crate) use etcdsh_base::stream::RowStream;
-pub(crate) use etcdsh_base::units::{ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, ValueBytes, escape_word};
+pub(crate) use etcdsh_base::units::{
+    ByteSize, ElapsedTime, KeyBytes, UtcTimestamp, ValueBytes, escape_line, escape_word,
+};
 pub(crate) use etcdsh_base::value::{Record, Value};
 pub(crate) use etcdsh_base::version::{Version, VersionSpec};
 pub(crate) use etcdsh_base::{args, choice, record};

@@ -186,8 +186,8 @@ impl Operation for ProfileShow {
         let settings = ctx.require_settings()?.settings.iter();
         let build_row = |setting: &etcdsh_client::profile::EffectiveSetting| SettingRow {
             setting: setting.name.clone(),
-            value: escape_word(&setting.value),
-            source: escape_word(&setting.source),
+            value: escape_line(&setting.value),
+            source: escape_line(&setting.source),
         };
         Ok(settings.map(build_row).collect())
     }

@@ -56,7 +56,7 @@ impl RoleRow {
         }
 
         RoleRow {
-            name: escape_word(&role.name),
+            name: escape_line(&role.name),
             permissions: role.permissions.into_iter().map(to_role_permission).collect(),
         }
     }

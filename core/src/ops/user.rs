@@ -39,8 +39,8 @@ record! {
 
 impl UserRow {
     fn new(name: &str, roles: &[String], has_password: Option<bool>) -> Self {
-        let roles = roles.iter().map(|role| escape_word(role)).collect();
-        UserRow { name: escape_word(name), roles, has_password }
+        let roles = roles.iter().map(|role| escape_line(role)).collect();
+        UserRow { name: escape_line(name), roles, has_password }
     }
 }
 

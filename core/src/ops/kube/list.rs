@@ -128,7 +128,7 @@ impl KubernetesObjectRow {
 
 /// Escapes control characters, which only corrupt objects have.
 fn clean_word(word: String) -> String {
-    if word.bytes().all(|byte| matches!(byte, b' '..=b'~')) { word } else { escape_word(&word) }
+    if word.bytes().all(|byte| matches!(byte, b' '..=b'~')) { word } else { escape_line(&word) }
 }
 
 pub(crate) struct KubeList;

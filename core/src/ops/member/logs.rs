@@ -1,6 +1,5 @@
 //! The operation `member logs`.
 
-use etcdsh_base::units::escape_line;
 use etcdsh_base::value::to_value;
 use etcdsh_host::MemberDriver;
 use etcdsh_host::log_line::{LogLevel, LogLine};

@@ -242,9 +242,10 @@ fn only_a_failed_request_has_an_outcome() {
 fn name_in_backticks_is_not_taken_for_a_command() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     for (code, command) in
-        [(1, "role get"), (0, "role add"), (1, "snapshot verify"), (0, "snapshot save"), (0, "snapshot verify")]
+        [(1, "role list"), (0, "role add"), (1, "snapshot verify"), (0, "snapshot save"), (0, "snapshot verify")]
     {
         let shown = run(&cluster, code, &format!("etcdsh {command} '`health`' 2>&1")).stdout;
         assert!(shown.contains("health") && !shown.contains("etcdsh health"), "{shown}");
     }
+    assert_eq!(cluster.call("role list", json!({})).unwrap()[0]["name"], "`health`");
 }
