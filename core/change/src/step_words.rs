@@ -25,7 +25,7 @@ const STEP_WORDS: &[(&str, &str, &str)] = &[
     ("disable_at_boot", "keep {} from starting at boot", ""),
     ("disable_auth", "disable authentication", "disabled authentication"),
     ("disarm_alarm", "disarm the alarm of {}", "disarmed the alarm of {}"),
-    ("edit_keys", "change {}", ""),
+    ("edit_keys", "edit {}", ""),
     ("enable_at_boot", "make {} start at boot", ""),
     ("enable_auth", "enable authentication", "enabled authentication"),
     ("enable_downgrade", "enable the downgrade to {}", "enabled the downgrade to {}"),

@@ -235,7 +235,7 @@ fn only_a_failed_request_has_an_outcome() {
     assert_eq!((refused.code(), refused.outcome_text()), ("keys_changed", None));
 
     cluster.kill(&["infra1"]);
-    assert!(run(&cluster, 3, "etcdsh put /k v").stderr.contains("outcome"));
+    assert!(run(&cluster, 1, "etcdsh put /k v").stderr.contains("outcome"));
 }
 
 #[test]
