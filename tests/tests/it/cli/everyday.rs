@@ -241,8 +241,9 @@ fn only_a_failed_request_has_an_outcome() {
 #[test]
 fn name_in_backticks_is_not_taken_for_a_command() {
     let cluster = TestCluster::start("3.6", without_tls(1));
+    cluster.run_etcdctl(&["user", "add", "bob", "--no-password"]);
     for (code, command) in
-        [(1, "role list"), (0, "role add"), (1, "snapshot verify"), (0, "snapshot save"), (0, "snapshot verify")]
+        [(1, "user grant bob"), (0, "role add"), (1, "snapshot verify"), (0, "snapshot save"), (0, "snapshot verify")]
     {
         let shown = run(&cluster, code, &format!("etcdsh {command} '`health`' 2>&1")).stdout;
         assert!(shown.contains("health") && !shown.contains("etcdsh health"), "{shown}");
