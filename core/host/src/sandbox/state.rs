@@ -362,6 +362,8 @@ pub(super) fn expire_certificate(directory: &Path, member: &str) -> Result<()> {
 
 fn ca_params() -> CertificateParams {
     let mut params = valid_for_ten_years(CertificateParams::default());
+    // It outlives its certificates, so that `cert renew` can extend them.
+    params.not_after = date_time_ymd(Utc::now().year() + 25, 1, 1);
     params.distinguished_name = distinguished_name("etcdsh sandbox");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
