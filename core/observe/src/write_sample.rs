@@ -33,13 +33,15 @@ pub struct WriteScope {
     pub grouping: KeyGrouping,
     /// True if Kubernetes objects are grouped by kind and namespace instead.
     pub groups_objects: bool,
+    /// True if many small prefixes are summed up under their first component.
+    pub folds_small: bool,
     /// The number of prefixes to list by their writes. As many are listed by their bytes.
     pub limit: usize,
 }
 
 impl Default for WriteScope {
     fn default() -> Self {
-        WriteScope { grouping: KeyGrouping::default(), groups_objects: true, limit: 10 }
+        WriteScope { grouping: KeyGrouping::default(), groups_objects: true, folds_small: true, limit: 10 }
     }
 }
 

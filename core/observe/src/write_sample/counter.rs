@@ -19,6 +19,8 @@ const MAX_ENTRIES: usize = 4096;
 const MAX_KEY_LENGTH: usize = 700;
 const MAX_MANAGER_LENGTH: usize = 128;
 const LISTED_KEYS: usize = 10;
+/// Prefixes are folded if more than this number of them each have less than this part of their wider prefix.
+const FOLDED_PARTS: u64 = 10;
 /// The weight of a write that stands only for itself. Tables count in this unit, because weights have fractions.
 const UNIT_WEIGHT: u64 = 1000;
 /// A revision with more events, such as the deletion of a prefix, says nothing about the revisions after it.
@@ -83,6 +85,7 @@ impl TallyTable {
 
 pub(super) struct WriteCounter {
     grouping: WriteGrouping,
+    folds_small: bool,
     limit: usize,
     hasher: RandomState,
     total: WriteCounts,
@@ -95,6 +98,7 @@ impl WriteCounter {
     pub(super) fn new(scope: &WriteScope) -> Self {
         WriteCounter {
             grouping: WriteGrouping::new(scope),
+            folds_small: scope.folds_small,
             limit: scope.limit,
             hasher: RandomState::new(),
             total: WriteCounts::default(),
@@ -159,6 +163,10 @@ impl WriteCounter {
 
     /// Returns the counts, without the facts about the watch.
     pub(super) fn finish(mut self) -> WriteSample {
+        if self.folds_small {
+            self.fold_small_prefixes();
+        }
+
         let mut prefixes = self.list_prefixes();
         self.add_busiest_keys(&mut prefixes);
         prefixes.sort_by_cached_key(|row| (Reverse((row.counts.writes, row.counts.bytes)), row.prefix.clone()));
@@ -178,6 +186,25 @@ impl WriteCounter {
         let rest = round_counts(self.total);
         let total = prefixes.iter().fold(rest, |sum, row| sum.combine(row.counts, u64::saturating_add));
         WriteSample { total, prefixes, keys, ..WriteSample::default() }
+    }
+
+    /// Drops prefixes such as `/jobs/ID/`, which matter only together.
+    fn fold_small_prefixes(&mut self) {
+        let mut siblings: HashMap<u64, Vec<u64>> = HashMap::new();
+        for (hash, tally) in &self.prefixes.0 {
+            let [own, wider] = self.grouping.find_groups(&tally.key);
+            let wider_hash = self.hasher.hash_one(wider.prefix);
+            let Some(all) = self.wider_prefixes.0.get(&wider_hash) else { continue };
+
+            let limits = all.counts.map(|count| count / FOLDED_PARTS);
+            if own.namespace.is_none() && tally.counts.writes < limits.writes && tally.counts.bytes < limits.bytes {
+                siblings.entry(wider_hash).or_default().push(*hash);
+            }
+        }
+
+        for hash in siblings.values().filter(|small| small.len() as u64 > FOLDED_PARTS).flatten() {
+            self.prefixes.0.remove(hash);
+        }
     }
 
     /// Lists the heaviest prefixes, and takes their writes out of the wider prefixes and the total.

@@ -78,7 +78,7 @@ fn hot_and_large_keys_are_found_among_more_prefixes_than_fit() {
     }
     let sample = count_slices(&[(changes, 2)]);
 
-    let [("/jobs/", 19_980..), ("/app/hot/", 99..=100), ("/large/a/", 1), ..] = list_writes(&sample)[..] else {
+    let [("/jobs/", 20_000), ("/app/hot/", 99..=100), ("/large/a/", 1)] = list_writes(&sample)[..] else {
         panic!("{:?}", list_writes(&sample));
     };
     assert_eq!(sample.total.writes, 20_101);

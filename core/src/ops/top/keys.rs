@@ -86,7 +86,8 @@ impl Operation for TopKeys {
         let duration = check_sample(args.sample)?;
         let below = args.prefix.unwrap_or_default().0;
         let grouping = build_grouping(args.depth.unwrap_or(2), args.separator)?.for_keys_below(below);
-        let scope = WriteScope { grouping, groups_objects: args.depth.is_none(), limit: LISTED_PREFIXES };
+        let folds_small = args.depth.is_none() && grouping.below.is_empty();
+        let scope = WriteScope { grouping, groups_objects: args.depth.is_none(), folds_small, limit: LISTED_PREFIXES };
 
         let ctx = &ctx.for_keys();
         let cluster = ctx.require_cluster()?;

@@ -80,7 +80,7 @@ pub(super) fn add_tables(mut screen: ResultScreen, report: &TopReport) -> Result
 fn describe_stability(report: &TopReport) -> String {
     let mut sentences = Vec::new();
     if let Some(delay) = report.quorum_delay {
-        sentences.push(format!("A quorum responds in {:.1} ms.", delay.to_duration().as_secs_f64() * 1000.0));
+        sentences.push(format!("A quorum responds within {} ms.", delay.to_duration().as_millis() + 1));
     }
 
     let mut events = Vec::new();
