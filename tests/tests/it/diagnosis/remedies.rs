@@ -21,7 +21,7 @@ use crate::changes::procedure_faults::{list_member_ids, wait_until_healthy};
 use crate::diagnosis::doctor::{examine_quickly, find, replace_certificate};
 
 /// The findings whose remedy no test carries out, by reason.
-const NOT_CARRIED_OUT: [(&str, &str); 10] = [
+const NOT_CARRIED_OUT: [(&str, &str); 11] = [
     (
         "changes/certificates.rs carries it out",
         "server_cert_expiring peer_cert_expiring client_cert_expiring authority_expiring authority_not_loaded crl_format_old",
