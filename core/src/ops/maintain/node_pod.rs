@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use etcdsh_base::caller_dirs::is_bucket_url;
 use etcdsh_base::event::StepOutcome::Skipped;
 use etcdsh_base::file::{FileWriteError, StagingDir};
+use etcdsh_base::program::ProgramEnvironment;
 use etcdsh_client::profile::Profile;
 use serde_json::{Value as Json, json};
 use tokio::process::Command;
@@ -154,8 +155,8 @@ async fn try_config(ctx: &CallContext<'_>, request: &CronjobRequest<'_>, mut pod
     let file = staging.path().join(CONFIG_FILE);
     std::fs::write(&file, config).map_err(|source| FileWriteError::from_io("write", &file, source))?;
 
-    let mut command = Command::new(find_etcdsh(ctx.caller_dirs())?);
-    command.env_clear().current_dir("/").envs(list_key_variables(ctx.caller_dirs()));
+    let mut command = Command::from(ProgramEnvironment::empty().command(find_etcdsh(ctx.caller_dirs())?));
+    command.current_dir("/").envs(list_key_variables(ctx.caller_dirs()));
     command.env("ETCDSH_SYSTEM_CONFIG", file).env("HOME", staging.path());
     try_command(ctx, command, &[request.profile_flag()]).await
 }
