@@ -16,6 +16,7 @@ mod keys;
 mod member_cache;
 mod message_splitter;
 mod node;
+pub mod own_ports;
 mod page;
 mod page_size;
 mod renewal;

@@ -2,13 +2,14 @@
 //! that is closed before the second reading is not seen.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::Result;
+use etcdsh_client::rpc::own_ports::OwnPorts;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
@@ -98,11 +99,11 @@ impl TrafficMeter {
 
     /// Takes the second reading, and returns the clients, the heaviest first.
     pub async fn finish(&self, ctx: &CallerContext<'_>) -> Result<Vec<ClientTraffic>> {
-        let mut own = read_own_ports();
+        let own = OwnPorts::start();
         let mut second = self.read_sockets(ctx, "-tinp").await?;
         let window = self.time.elapsed();
 
-        own.extend(read_own_ports());
+        let own = own.finish();
         second.retain(|(local, peer), _| !own.contains(&(peer.port(), local.port())));
         Ok(measure_traffic(&self.listeners, &self.first, &second, window))
     }
@@ -232,27 +233,6 @@ fn measure_traffic(
         received_per_second: to_rate(connections.iter().map(|(_, received)| u128::from(*received)).sum()),
     });
     traffic.sorted_by_key(|client| Reverse(client.weight())).collect()
-}
-
-/// Reads the local and remote ports of this process's connections. Unlike its address, they usually survive NAT.
-fn read_own_ports() -> BTreeSet<(u16, u16)> {
-    let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let targets = descriptors.filter_map(|entry| std::fs::read_link(entry.path()).ok());
-    let open: BTreeSet<String> = targets.map(|target| target.to_string_lossy().into_owned()).collect();
-    let parse_port = |address: &str| u16::from_str_radix(address.rsplit_once(':')?.1, 16).ok();
-
-    let mut ports = BTreeSet::new();
-    for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"] {
-        for line in std::fs::read_to_string(table).unwrap_or_default().lines() {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            if let [_, local, remote, _, _, _, _, _, _, inode, ..] = fields.as_slice()
-                && open.contains(&format!("socket:[{inode}]"))
-            {
-                ports.extend(parse_port(local).zip(parse_port(remote)));
-            }
-        }
-    }
-    ports
 }
 
 #[cfg(test)]

@@ -74,7 +74,12 @@ fn list_prerequisites(host: HostAbilities) -> Vec<Prerequisite> {
         (boots, "debian-archive-keyring", &[KEYRING], "verifies the test hosts"),
         (boots, "perl", &["perl"], "builds the test hosts"),
         (boots, "e2fsprogs", &["mkfs.ext4"], "formats the disks of the test hosts"),
-        (boots, "iproute2", &["ip"], "connects the test hosts"),
+        (
+            is_linux,
+            "iproute2",
+            if boots { &["ip", "ss"] } else { &["ss"] },
+            "lists sockets, and connects the test hosts",
+        ),
         (is_linux, "openssh-client", &["ssh", "ssh-keygen"], "checks ssh options, and logs in to the test hosts"),
         // With apt, setup puts these into the cache.
         (!has_apt, "go", &["go"], "builds etcd and an S3 server"),

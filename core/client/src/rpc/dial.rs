@@ -174,6 +174,7 @@ impl ConnectAttempt<'_> {
                 Ok(Ok(stream)) => {
                     // Small requests are sent without delay. If this fails, they are only slower.
                     let _ = stream.set_nodelay(true);
+                    super::own_ports::note_connection(&stream);
                     return Ok(stream);
                 }
                 Ok(Err(source)) => failure = RpcFailure::Unreachable { source: source.into() },

@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 
-use etcdsh_base::wait::sleep_cancellable;
+use etcdsh_base::screen::ScreenTable;
+use etcdsh_base::wait::{await_response, sleep_cancellable};
 use etcdsh_host::client_traffic::ClientTraffic;
 use etcdsh_observe::diagnosis::facts::Fact;
 use etcdsh_observe::diagnosis::facts::host_load::HostLoadSampling;
@@ -11,6 +12,7 @@ use futures_util::future::join_all;
 use itertools::Itertools;
 
 use super::requests::check_row_limit;
+use super::screen::CLIENT_TABLE;
 use crate::ops::doctor::check_sample;
 use crate::ops::member::host_selection::list_hosts;
 use crate::ops::prelude::*;
@@ -67,7 +69,8 @@ impl Operation for TopClients {
         list_hosts(ctx)?;
 
         let view = observe_with_hosts(ctx, ObserveDepth::Status).await?;
-        let results = join_all(view.members.iter().map(|member| sample_clients(ctx, &view, member, sample))).await;
+        let samples = join_all(view.members.iter().map(|member| sample_clients(ctx, &view, member, sample)));
+        let results = await_response(ctx, "the sample is complete", "measuring the clients", samples).await;
         ctx.check_cancelled()?;
 
         let mut measured = Vec::new();
@@ -90,6 +93,19 @@ impl Operation for TopClients {
             ctx.warn(unmeasured.to_string());
         }
         Ok(list_client_rows(&measured).into_iter().take(limit).collect())
+    }
+
+    fn build_screen(rows: &Vec<TopClientRow>, cluster: &str) -> Option<ResultScreen> {
+        let Some(heaviest) = rows.first() else {
+            return Some(ResultScreen::new(format!("No client of {cluster} was seen at the end of the sample.")));
+        };
+
+        let answer = match ByteSize(heaviest.sent_per_second.0.saturating_add(heaviest.received_per_second.0)) {
+            ByteSize(0) => format!("The connected clients of {cluster} are idle."),
+            rate => format!("The heaviest client of {cluster} is {}, with {rate}/s.", heaviest.client),
+        };
+        let table = ScreenTable { field: None, max_rows: usize::MAX, ..CLIENT_TABLE };
+        Some(ResultScreen::new(answer).with_part(ScreenPart::Table(table)))
     }
 }
 
@@ -124,7 +140,7 @@ pub(super) fn list_client_rows(members: &[(&str, &[ClientTraffic])]) -> Vec<TopC
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the clients of {members} were not measured: {why}")]
 #[info(code = "no_host", sent = SendState::Never)]
-#[help("this needs a Linux host with ss, from iproute2; `top requests` names clients from the log instead")]
+#[help("this needs a running member on a Linux host with ss; `top requests` names clients from the log instead")]
 struct ClientsNotMeasured {
     members: String,
     why: String,

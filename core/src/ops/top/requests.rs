@@ -40,16 +40,16 @@ record! {
         count: i64,
         /// The duration of the slowest one.
         longest: ElapsedTime,
-        /// The size of the largest response.
-        response: ByteSize,
+        /// The size of the largest response; null if the log lacks it.
+        response: Option<ByteSize>,
         /// The most frequent client. From 3.5 on, etcd logs it for requests of over 300 ms.
         client: Option<String>,
         /// The share of their time in which they waited for Raft. If it is high, something else has delayed them.
         raft_wait: Option<ShareOfWhole>,
         /// The most frequent user. etcd logs it only for writes.
         user: Option<String>,
-        /// The size of the largest request.
-        request: ByteSize,
+        /// The size of the largest request; null if the log lacks it.
+        request: Option<ByteSize>,
         /// The time of the last one.
         last: Option<UtcTimestamp>,
     }
@@ -165,17 +165,19 @@ pub(super) fn list_request_rows(members: &[(&str, &LogSummary)]) -> Vec<TopReque
 
 impl TopRequestRow {
     fn new(member: Option<&str>, group: &SlowRequests) -> Self {
+        let to_size = |bytes: u64| (bytes > 0).then(|| ByteSize::new(bytes));
+
         TopRequestRow {
             operation: group.operation.clone(),
             prefix: group.prefix.clone(),
             member: member.map(str::to_owned),
             count: i64::try_from(group.count).unwrap_or(i64::MAX),
             longest: group.longest.into(),
-            response: ByteSize::new(group.largest_response),
+            response: to_size(group.largest_response),
             client: group.client.clone(),
             raft_wait: group.raft_wait.map(ShareOfWhole),
             user: group.user.clone(),
-            request: ByteSize::new(group.largest_request),
+            request: to_size(group.largest_request),
             last: group.last,
         }
     }

@@ -43,7 +43,7 @@ pub(super) const KEY_TABLE: ScreenTable = ScreenTable {
     max_rows: HEAVIEST_ROWS,
 };
 
-const CLIENT_TABLE: ScreenTable = ScreenTable {
+pub(super) const CLIENT_TABLE: ScreenTable = ScreenTable {
     field: Some("clients"),
     columns: &[
         ("client", "client"),
