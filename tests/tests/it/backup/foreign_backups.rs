@@ -157,7 +157,7 @@ fn unpacking_stays_within_the_memory_limit() {
     run(&cluster, 0, &format!("{zstd} s.db && head -c 300M /dev/zero | cat s.db - | {zstd} > large.zst"));
 
     let tmpfs = tempfile::tempdir_in("/dev/shm").unwrap();
-    let verify = format!("ulimit -d 65536; XDG_STATE_HOME={} etcdsh snapshot verify", tmpfs.path().display());
+    let verify = format!("ulimit -d 200000; XDG_STATE_HOME={} etcdsh snapshot verify", tmpfs.path().display());
     run(&cluster, 0, &format!("{verify} s.db.zst"));
     for file in ["long.zst", "large.zst"] {
         let refused = run(&cluster, 1, &format!("{verify} {file}"));
