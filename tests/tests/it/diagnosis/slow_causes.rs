@@ -61,10 +61,18 @@ fn read_json(path: &Path) -> Json {
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
+/// etcdsh ignores the connections of its own process, so it must not share one with the clients.
+fn build_live_command(slow: &SlowCluster) -> Command {
+    let mut command = slow.cluster.command(find_program("etcdsh"));
+    command.env("ETCDSH_PROFILE", "sandbox");
+    command
+}
+
 /// Saves a recording without what only describes the test host, or serves changes.
 fn update_recording(slow: &SlowCluster, path: &Path) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-    slow.cluster.call("record", json!({ "path": path })).unwrap();
+    let output = ProgramOutput::run(build_live_command(slow).arg("record").arg(path));
+    assert!(output.status.success(), "{output:?}");
 
     let mut recording = read_json(path);
     recording["answers"] = json!({});
@@ -92,12 +100,7 @@ fn cause_is_named_under_load(#[case] cause: SlowCause, #[values("3.4", "3.5", "3
         update_recording(&slow, &locate_recording(cause, version));
     }
 
-    let build_command = || {
-        let mut command = slow.cluster.command(find_program("etcdsh"));
-        command.env("ETCDSH_PROFILE", "sandbox");
-        command
-    };
-    check_answers(build_command, cause, &list_expected_words(cause).concat());
+    check_answers(|| build_live_command(&slow), cause, &list_expected_words(cause).concat());
 }
 
 #[test]
