@@ -14,8 +14,10 @@ finding_codes! {
     380 CPU_FULL,
 }
 
-/// Share of throttled periods that explains a slow member, and the share that is a problem by itself.
-const THROTTLED_SHARES: [f64; 2] = [0.2, 0.5];
+/// Share of throttled periods that explains a slow member.
+const NOTABLE_THROTTLING: f64 = 0.2;
+/// The share that is a problem by itself.
+const HEAVY_THROTTLING: f64 = 0.5;
 /// Seconds per second that the threads of a member may wait for a CPU.
 const MAX_CPU_WAIT: f64 = 0.5;
 const MAX_STOLEN_SHARE: f64 = 0.2;
@@ -72,28 +74,31 @@ pub(super) fn find_cpu_shortage(facts: &ClusterFacts, known: &MemberFacts) -> Op
     let delays_clients = has_pauses && has_clients && (is_nearby || has_delayed_syncs(known));
     let is_slow = delays_clients || has_many_slow_requests(known) || has_late_heartbeats(known);
 
-    if let Some(process) = known.process_load() {
-        let [explaining, harmful] = THROTTLED_SHARES;
-        if let (Some(limit), Some(share)) = (process.cpu_limit, process.throttled_share)
-            && (share >= harmful || (share >= explaining && (is_slow || has_pauses)))
-        {
-            return Some(CpuShortage::Throttled { limit, share });
-        }
-
-        let share = process.host_steal.unwrap_or(0.0);
-        if is_slow && share >= MAX_STOLEN_SHARE {
-            return Some(CpuShortage::Stolen { share });
-        }
-
-        let wait = process.cpu_wait.unwrap_or(0.0);
-        if is_slow && wait >= MAX_CPU_WAIT.max(process.cpu_used) && find_full_usage(facts, known).is_none() {
-            return Some(CpuShortage::Contended { wait });
-        }
+    let process = known.process_load().cloned().unwrap_or_default();
+    let max_throttling = if is_slow || has_pauses { NOTABLE_THROTTLING } else { HEAVY_THROTTLING };
+    if let (Some(limit), Some(share)) = (process.cpu_limit, process.throttled_share)
+        && share >= max_throttling
+    {
+        return Some(CpuShortage::Throttled { limit, share });
     }
 
-    // A member that uses all of its CPUs pauses too.
-    let is_suspected = is_slow && has_pauses && find_full_usage(facts, known).is_none();
-    is_suspected.then_some(CpuShortage::Suspected { pause })
+    // A busy host is no cause while the member responds promptly. One that uses all of its CPUs has another finding.
+    let is_prompt = !has_pauses && measure_pause(known).is_some();
+    if !is_slow || is_prompt || find_full_usage(facts, known).is_some() {
+        return None;
+    }
+
+    if let Some(share) = process.host_steal
+        && share >= MAX_STOLEN_SHARE
+    {
+        return Some(CpuShortage::Stolen { share });
+    }
+    if let Some(wait) = process.cpu_wait
+        && wait >= MAX_CPU_WAIT.max(process.cpu_used)
+    {
+        return Some(CpuShortage::Contended { wait });
+    }
+    has_pauses.then_some(CpuShortage::Suspected { pause })
 }
 
 /// etcd times its syncs by the clock, so a pause of the process shows in them.

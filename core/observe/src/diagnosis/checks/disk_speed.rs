@@ -75,9 +75,12 @@ pub(super) fn has_too_few_writes(facts: &ClusterFacts, known: &MemberFacts) -> b
         && !is_masked_by_cpu(facts, known)
 }
 
+/// A lack of CPU time delays some syncs, but leaves their median below this, in seconds.
+const SLOW_MEDIAN: f64 = 0.032;
+
 /// Returns whether most syncs of the sample were slow, and by more than pauses of the process explain.
 fn is_steadily_slow(known: &MemberFacts) -> bool {
-    let limit = f64::max(0.128, measure_pause(known).unwrap_or(0.0) * 2.0);
+    let limit = f64::max(SLOW_MEDIAN, measure_pause(known).unwrap_or(0.0) * 2.0);
     known.recent_syncs(WrittenFile::Wal).is_some_and(|syncs| syncs.count_above(limit) > syncs.count() / 2.0)
 }
 

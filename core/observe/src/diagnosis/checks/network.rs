@@ -30,8 +30,8 @@ finding_codes! {
     100 PEER_URL_UNREACHABLE,
     120 MEMBER_NOT_REACHED,
     170 PEER_LINK_DOWN,
+    275 PEER_SLOW,
     320 LEADER_UNSTABLE,
-    400 PEER_SLOW,
     410 CLOCK_OFF,
 }
 
@@ -394,7 +394,7 @@ fn check_quorum_delay(facts: &ClusterFacts, member: &MemberView, known: &MemberF
 
     let name = member.member.display_name();
     let summary = if facts.members.iter().all(|known| known.both_metrics().is_some()) {
-        format!("is slow: the network latency between {name} and its peers is {milliseconds:.0} ms")
+        format!("is slow: network latency between {name} and its peers costs {milliseconds:.0} ms")
     } else {
         format!("is slow: {name} waits {milliseconds:.0} ms for its peers, probably for the network")
     };

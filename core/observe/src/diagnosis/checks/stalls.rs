@@ -26,7 +26,7 @@ const STALL_SECONDS: f64 = 1.024;
 /// A stall that is a warning even if it is the only one.
 const LONG_STALL: Duration = Duration::from_secs(2);
 /// Time after a stall within which the member learns of the election that it caused.
-const ELECTION_DELAY_NS: i64 = 3_000_000_000;
+const ELECTION_DELAY_NS: i64 = 2_000_000_000;
 
 /// The stalls of one member within [`LOG_PERIOD`].
 struct RecentStalls {

@@ -10,6 +10,8 @@ use itertools::Itertools;
 
 use super::disk_speed::check_speed;
 use super::growth::check_growth;
+use super::load::has_many_slow_requests;
+use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes, is_nearly_full};
 use crate::members::{find_different_data, find_lasting_difference};
@@ -302,7 +304,7 @@ fn check_disks(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let speed = check_speed(facts, member, known);
         let space = check_free_space(member, known);
         let old_data = if space.is_some() { check_old_data(known) } else { None };
-        let findings = [speed, space, old_data, check_memory(known)];
+        let findings = [speed, space, old_data, check_memory(member, known)];
         found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
 }
@@ -355,7 +357,7 @@ fn check_old_data(known: &MemberFacts) -> Option<ClusterFinding> {
 /// Amount of swapped etcd memory that is tolerated, because the kernel also swaps out unused pages.
 const MAX_SWAPPED: i64 = 16 << 20;
 
-fn check_memory(known: &MemberFacts) -> Option<ClusterFinding> {
+fn check_memory(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     let message = if let Some(swapped) = machine.in_swap
         && swapped > MAX_SWAPPED
@@ -371,5 +373,11 @@ fn check_memory(known: &MemberFacts) -> Option<ClusterFinding> {
     };
 
     let remedy = "add memory to the host or move other workloads elsewhere, and disable swap for etcd";
-    Some(ClusterFinding::new(Warning, FindingCode::MEMORY_SHORT, message, remedy))
+    let finding = ClusterFinding::new(Warning, FindingCode::MEMORY_SHORT, message, remedy);
+    if !has_many_slow_requests(known) {
+        return Some(finding);
+    }
+
+    let summary = format!("is slow, and the host of {} is short of memory", member.member.display_name());
+    Some(finding.with_cause(CauseKind::Memory, summary))
 }

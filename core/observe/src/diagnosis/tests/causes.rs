@@ -28,16 +28,26 @@ fn hold(facts: &mut ClusterFacts, gauges: &[(&str, f64)]) {
 }
 
 fn delay_syncs(facts: &mut ClusterFacts, percent: f64) {
-    grow(facts, &[count_writes(100.0 - percent, 100.0, 100.0), vec![(RANGES, 100.0)]].concat());
+    let up_to_256 = ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.256\"}", 100.0 - percent);
+    grow(facts, &[count_writes(100.0 - percent, 100.0, 100.0), vec![up_to_256, (RANGES, 100.0)]].concat());
 }
 
 fn delay_pings(facts: &mut ClusterFacts) {
     facts.members[1].pings = vec![0.02, 0.09, 0.05, 0.11, 0.08, 0.03];
 }
 
-fn throttle(facts: &mut ClusterFacts, share: f64) {
-    let process = ProcessLoad { cpu_limit: Some(0.5), throttled_share: Some(share), ..ProcessLoad::default() };
+fn set_process(facts: &mut ClusterFacts, process: ProcessLoad) {
     facts.members[1].host_load = Some(HostLoad { process: Ok(process), ..HostLoad::unknown("") });
+}
+
+fn throttle(facts: &mut ClusterFacts, share: f64) {
+    set_process(facts, ProcessLoad { cpu_limit: Some(0.5), throttled_share: Some(share), ..ProcessLoad::default() });
+}
+
+fn crowd_host(facts: &mut ClusterFacts) {
+    grow(facts, &[(SLOW, 20.0), (RANGES, 100.0)]);
+    set_process(facts, ProcessLoad { cpu_wait: Some(0.7), ..ProcessLoad::default() });
+    facts.members[1].pings = vec![0.002; 6];
 }
 
 /// Logs a stall of 3 s and an election, by their ages in seconds.
@@ -87,6 +97,15 @@ fn rewrite(facts: &mut ClusterFacts, keys: u64, times: u64, size: u64) {
 #[case::pauses_cannot_delay_all_syncs(CauseKind::SlowDisk, |f: &mut ClusterFacts| {
     delay_syncs(f, 100.0);
     delay_pings(f);
+})]
+#[case::busy_host_without_pauses(CauseKind::SlowRequests, |f: &mut ClusterFacts| crowd_host(f))]
+#[case::busy_host_with_pauses(CauseKind::CpuShortage, |f: &mut ClusterFacts| {
+    crowd_host(f);
+    delay_pings(f);
+})]
+#[case::near_the_memory_limit(CauseKind::Memory, |f: &mut ClusterFacts| {
+    hold(f, &[("process_resident_memory_bytes", 1e9)]);
+    set_process(f, ProcessLoad { memory_limit: Some(1 << 30), ..ProcessLoad::default() });
 })]
 #[case::reads_use_up_the_limit(CauseKind::LargeReads, |f: &mut ClusterFacts| {
     grow(f, &[(SENT, 240e6), (RANGES, 12.0)]);
