@@ -71,7 +71,9 @@ fn examples_of_functions_and_pages_have_no_mistakes() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let files = std::fs::read_dir(root.join("docs"))
         .unwrap()
-        .flat_map(|group| std::fs::read_dir(group.unwrap().path()).unwrap())
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_dir())
+        .flat_map(|group| std::fs::read_dir(group).unwrap())
         .map(|entry| entry.unwrap().path())
         .chain([root.join("README.md")]);
     // The examples of scripts.md build on each other, and have a test of their own. The reference has signatures.

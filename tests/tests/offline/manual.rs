@@ -6,6 +6,7 @@ use etcdsh::commands::parse::parse_words;
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_tests::pages::{list_blocks, read_page, read_product_sources, work_tree_root};
 
+const INDEX: &str = "docs/README.md";
 const GENERATED: [&str; 3] = ["docs/reference/errors.md", "docs/reference/nushell.md", "docs/reference/rhai.md"];
 
 fn list_names(directory: &str) -> Vec<String> {
@@ -14,7 +15,8 @@ fn list_names(directory: &str) -> Vec<String> {
 }
 
 fn list_pages() -> Vec<String> {
-    list_names("docs").iter().flat_map(|group| list_names(group)).filter(|name| name.ends_with(".md")).collect()
+    let groups = list_names("docs").into_iter().filter(|name| name != INDEX);
+    groups.flat_map(|group| list_names(&group)).filter(|name| name.ends_with(".md")).collect()
 }
 
 fn list_written_pages() -> impl Iterator<Item = String> {
@@ -22,10 +24,10 @@ fn list_written_pages() -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn readme_links_to_the_whole_manual() {
-    let readme = read_page("README.md");
+fn index_links_to_the_whole_manual() {
+    let index = read_page(INDEX);
     let mut missing = list_pages();
-    missing.retain(|name| !readme.contains(&format!("]({name})")));
+    missing.retain(|name| !index.contains(&format!("]({})", name.trim_start_matches("docs/"))));
     assert_eq!(missing, [""; 0]);
 }
 
