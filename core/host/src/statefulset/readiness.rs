@@ -86,10 +86,9 @@ impl SetSession {
         }
 
         let Some(first) = pods.first() else { return Ok(()) };
-        let (access, hold) = join(self.list_access_obstacles(&objects, &pods), self.try_hold(first)).await;
-        found.extend(access?);
+        let (access, hold) = join(self.add_access_obstacles(&objects, &pods, found), self.try_hold(first)).await;
         found.extend(hold?);
-        Ok(())
+        access
     }
 
     /// Checks that these pods could all have an access pod at the same time.
@@ -105,8 +104,13 @@ impl SetSession {
         // The driver of each member asks.
         let mut verdicts = self.access_verdicts.lock().await;
         if !names.is_empty() && !verdicts.contains_key(&names) {
+            let mut found = Vec::new();
+            if let Err(error) = self.add_access_obstacles(objects, &pods, &mut found).await {
+                ctx.warn(format!("the access pods were not tried: {}", error.to_single_line()));
+            }
+
             let mut refusal = None;
-            for obstacle in self.list_access_obstacles(objects, &pods).await? {
+            for obstacle in found {
                 // Only a real mount can tell, because a volume may be shared although its class is not.
                 if matches!(obstacle, SetObstacle::SingleMount { .. }) {
                     let RepairObstacle { message, remedy } = RepairObstacle::from(&obstacle);
@@ -135,7 +139,13 @@ impl SetSession {
         }
     }
 
-    async fn list_access_obstacles(&self, objects: &SetObjects, pods: &[&EtcdPod]) -> Result<Vec<SetObstacle>> {
+    /// Fails if a pod could not be tried, but still adds the other obstacles.
+    async fn add_access_obstacles(
+        &self,
+        objects: &SetObjects,
+        pods: &[&EtcdPod],
+        found: &mut Vec<SetObstacle>,
+    ) -> Result<()> {
         let kubectl = &self.hosts.kubectl;
         let try_pod = async |pod: &&EtcdPod| {
             let manifest = self.build_trial_pod(pod);
@@ -148,13 +158,16 @@ impl SetSession {
 
         let mut admitted = Vec::new();
         let mut rejected = Vec::new();
-        let mut found = Vec::new();
+        let mut tried: Result<()> = Ok(());
         for (pod, (manifest, response)) in pods.iter().zip(trials) {
             match response {
                 // The response also has what a LimitRange or a webhook has added.
                 Ok(text) => admitted.push(text.parse::<Json>().unwrap_or(manifest)),
                 Err(error) => {
-                    found.push(SetObstacle::PodRejected { pod: pod.name().to_owned(), why: read_rejection(error)? });
+                    match read_rejection(error) {
+                        Ok(why) => found.push(SetObstacle::PodRejected { pod: pod.name().to_owned(), why }),
+                        Err(error) => tried = Err(error.into()),
+                    }
                     rejected.push(manifest);
                 }
             }
@@ -174,7 +187,7 @@ impl SetSession {
             found.extend(self.check_labels(objects, pod).await.err());
         }
         found.extend(self.check_claims(pods, &claims.unwrap_or_default()).await.err());
-        Ok(found)
+        tried
     }
 
     /// Its name is constant, so that a rejection has the same text in each run.

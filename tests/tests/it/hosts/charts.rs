@@ -55,7 +55,11 @@ impl StandInSet {
             etcd.args(["--name", &format!("etcd-{at}"), "--initial-cluster", &cluster.join(",")]);
             etcd.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
             etcd.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-            etcd.args(["--bcrypt-cost=4", "--election-timeout=5000"]).args(tls);
+            etcd.arg("--bcrypt-cost=4").args(tls);
+            // A busy host must not cause an election.
+            if count > 1 {
+                etcd.arg("--election-timeout=5000");
+            }
             set.members.push(etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         }
 

@@ -72,6 +72,9 @@ fn all_obstacles_are_listed_and_a_lost_request_is_none() {
     set.home.write_file("api/deny-create", "Unable to connect to the server: EOF");
     assert!(list_findings(&set, "repair_blocked").is_empty());
     check_contains(&json!(list_findings(&set, "not_checked")).to_string(), &["EOF"]);
+    let untried = set.run_etcdsh(&format!("{RESTORE} --dry-run"));
+    assert!(untried.status.success());
+    check_contains(&untried.stderr, &["EOF"]);
 
     set.home.write_file("api/deny-create", "Error from server (Forbidden): needs-owner");
     for line in [format!("{RESTORE} --dry-run").as_str(), RESTORE] {
