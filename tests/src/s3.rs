@@ -141,23 +141,12 @@ impl S3Server {
         let mut headers = headers.to_vec();
         headers.extend([("host", &*host), ("x-amz-content-sha256", &hash), ("x-amz-date", &time)]);
         headers.extend((!body.is_empty()).then_some(("x-amz-checksum-sha256", &*checksum)));
-        headers.sort_unstable();
-        let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
-        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{hash}");
-        let scope = format!("{}/{REGION}/s3/aws4_request", &time[..8]);
-        let canonical = to_hex(digest::digest(&digest::SHA256, canonical.as_bytes()).as_ref());
-        let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{canonical}");
-        let signature = scope.split('/').chain([&*text]).fold(format!("AWS4{SECRET_KEY}").into_bytes(), |key, part| {
-            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
-        });
+        let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect();
+        let signed = format!("{method} {target} HTTP/1.1\r\n{lines}");
+        let authorization = sign_head(&signed, headers.iter().map(|(name, _)| *name).collect());
         let head = format!(
-            "{method} {target} HTTP/1.1\r\n{}content-length: {}\r\nconnection: close\r\nauthorization: AWS4-HMAC-SHA256 \
-             Credential={ACCESS_KEY}/{scope}, SignedHeaders={names}, Signature={}\r\n\r\n",
-            lines.replace('\n', "\r\n"),
-            body.len(),
-            to_hex(&signature)
+            "{signed}content-length: {}\r\nconnection: close\r\nauthorization: {authorization}\r\n\r\n",
+            body.len()
         );
         let answer = send_request(self.port, &head, body).and_then(read_all).expect("the server answers");
         let answer = String::from_utf8_lossy(&answer).into_owned();
@@ -170,6 +159,46 @@ impl Drop for S3Server {
     fn drop(&mut self) {
         let _ = self.process.kill().and_then(|()| self.process.wait());
     }
+}
+
+/// Returns the authorization of a request, in which these headers are signed.
+fn sign_head(head: &str, mut names: Vec<&str>) -> String {
+    let header = |name: &str| find_header(head, name).expect("a signed header");
+    names.sort_unstable();
+    let lines: String = names.iter().map(|name| format!("{name}:{}\n", header(name))).collect();
+    let names = names.join(";");
+
+    let words: Vec<_> = head.splitn(3, ' ').collect();
+    let (path, query) = words[1].split_once('?').unwrap_or((words[1], ""));
+    let pairs =
+        query.split_terminator('&').map(|pair| if pair.contains('=') { pair.to_owned() } else { format!("{pair}=") });
+    let mut pairs: Vec<_> = pairs.collect();
+    pairs.sort();
+
+    let canonical =
+        format!("{}\n{path}\n{}\n{lines}\n{names}\n{}", words[0], pairs.join("&"), header("x-amz-content-sha256"));
+    let canonical = to_hex(digest::digest(&digest::SHA256, canonical.as_bytes()).as_ref());
+    let time = header("x-amz-date");
+    let scope = format!("{}/{REGION}/s3/aws4_request", &time[..8]);
+    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{canonical}");
+    let signature = scope.split('/').chain([&*text]).fold(format!("AWS4{SECRET_KEY}").into_bytes(), |key, part| {
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
+    });
+    format!("AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{scope}, SignedHeaders={names}, Signature={}", to_hex(&signature))
+}
+
+/// The server rejects every session token. So a request that has one, and a valid signature, is signed without it.
+fn remove_session_token(head: &str) -> Option<String> {
+    const TOKEN: &str = "x-amz-security-token";
+    let token = find_header(head, TOKEN)?;
+    let authorization = find_header(head, "authorization")?;
+    let mut names: Vec<_> = authorization.split_once("SignedHeaders=")?.1.split_once(',')?.0.split(';').collect();
+    if sign_head(head, names.clone()) != authorization {
+        return None;
+    }
+
+    names.retain(|name| *name != TOKEN);
+    Some(head.replace(authorization, &sign_head(head, names)).replace(&format!("{TOKEN}: {token}\r\n"), ""))
 }
 
 fn list_variables(endpoint: String) -> Vec<(&'static str, String)> {
@@ -343,6 +372,7 @@ impl S3ProxyState {
         reader.read_exact(&mut body)?;
         self.wait_for_link(body.len());
         let fault = self.choose_fault(&head);
+        let head = remove_session_token(&head).unwrap_or(head);
         let head = head.replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n");
         let complete = |body: &[u8]| send_request(target, &head, body).and_then(read_all).map(drop);
         match fault {

@@ -111,6 +111,8 @@ impl Kubectl {
         let done = Box::pin(program.run()).await.map_err(|error| self.explain(verb, &error.to_string()))?;
 
         match done.status {
+            // The user has seen the prompts, and the time has run out after them.
+            None if is_in_foreground => Err(self.explain_timeout(verb, "")),
             None => Err(self.explain_timeout(verb, &done.stderr)),
             Some(status) if status.success() => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
             // It answers "no" with an exit code.

@@ -104,7 +104,7 @@ struct ClusterContext {
     /// File that keeps the member list for later processes.
     cache: Mutex<Option<PathBuf>>,
     successors: Mutex<Option<SuccessorLookup>>,
-    was_rejected: AtomicBool,
+    was_rejected: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -139,7 +139,27 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns a client with its own connections to some members. The two renew their credentials together.
+    ///
+    /// # Errors
+    /// An endpoint cannot be used.
+    pub fn with_endpoints(&self, endpoints: Vec<Endpoint>, cluster_id: ClusterId) -> Result<Self> {
+        let ClusterContext { profile, dialer, token, was_rejected, .. } = &*self.context;
+        let profile = Profile { endpoints, cluster_id: Some(cluster_id), ..profile.clone() };
+        Self::assemble(profile, Arc::clone(&dialer.tls), token.share_user(), Arc::clone(was_rejected))
+    }
+
     fn with_tls(tls: TlsSetup, profile: Profile) -> Result<Self> {
+        let token = SharedToken::new(profile.user.clone(), profile.token.as_ref());
+        Self::assemble(profile, Arc::new(tls), token, Arc::default())
+    }
+
+    fn assemble(
+        profile: Profile,
+        tls: Arc<TlsSetup>,
+        token: SharedToken,
+        was_rejected: Arc<AtomicBool>,
+    ) -> Result<Self> {
         for endpoint in &profile.endpoints {
             check_endpoint(endpoint, &profile)?;
         }
@@ -148,12 +168,12 @@ impl Cluster {
         let context = ClusterContext {
             dialer: Arc::new(EndpointDialer::new(&profile, tls)),
             identity: Arc::new(ClusterIdentity::new(profile.cluster_id)),
-            token: Arc::new(SharedToken::new(profile.user.clone(), profile.token.as_ref())),
+            token: Arc::new(token),
             nodes: Mutex::default(),
             members: Mutex::default(),
             cache: Mutex::default(),
             successors: Mutex::default(),
-            was_rejected: AtomicBool::new(false),
+            was_rejected,
             profile,
         };
         Ok(Cluster { context: Arc::new(context), timeout, is_for_keys: false })

@@ -8,7 +8,6 @@
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::format_rfc3339;
 use etcdsh_base::wait::sleep;
-use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::{Cluster, EventBatch, EventStream, Node};
 use etcdsh_observe::call::context::CancelToken;
 use etcdsh_observe::replaced_cluster::check_not_replaced;
@@ -257,7 +256,7 @@ impl WatchSource {
         let mut voters = view.list_serving_voters();
         voters.sort_by_key(|voter| (Some(voter.member.id) != leader, voter.member.id == chosen.member.id));
         let endpoints = voters.iter().filter_map(|voter| voter.endpoint.clone()).collect();
-        let others = Cluster::new(Profile { endpoints, cluster_id: Some(view.cluster_id), ..profile.clone() })?;
+        let others = shared.cluster.with_endpoints(endpoints, view.cluster_id)?;
 
         Ok(WatchSource {
             live: LiveCluster::new(&shared.cluster, &view, EventReader::Recorder).with_member(endpoint),

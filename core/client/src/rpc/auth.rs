@@ -164,7 +164,7 @@ fn parse_token_index(token: &HeaderValue) -> Option<u64> {
 
 /// Newest token, shared by all connections to a cluster.
 pub(super) struct SharedToken {
-    user: RwLock<Option<Arc<UserCredentials>>>,
+    user: Arc<RwLock<Option<Arc<UserCredentials>>>>,
     /// Token from the settings, used instead of a user. It cannot be renewed.
     fixed: Option<HeaderValue>,
     newest: RwLock<NewestToken>,
@@ -194,11 +194,16 @@ impl SharedToken {
             token.set_sensitive(true);
         }
         SharedToken {
-            user: RwLock::new(user.map(Arc::new)),
+            user: Arc::new(RwLock::new(user.map(Arc::new))),
             fixed,
             newest: RwLock::default(),
             asking: SingleFlight::default(),
         }
+    }
+
+    /// Returns one without a token, whose user is replaced together with this one's.
+    pub(super) fn share_user(&self) -> Self {
+        SharedToken { user: Arc::clone(&self.user), fixed: self.fixed.clone(), ..SharedToken::new(None, None) }
     }
 
     pub(super) fn replace_user(&self, user: Option<UserCredentials>) {

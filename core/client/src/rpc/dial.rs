@@ -32,12 +32,12 @@ pub(super) struct EndpointDialer {
     pub(super) timeout: Duration,
     /// For a second connection, whose result only improves an error message. So it gets a small part of the timeouts.
     probe_timeout: Duration,
-    pub(super) tls: TlsSetup,
+    pub(super) tls: Arc<TlsSetup>,
     profile: Profile,
 }
 
 impl EndpointDialer {
-    pub(super) fn new(profile: &Profile, tls: TlsSetup) -> Self {
+    pub(super) fn new(profile: &Profile, tls: Arc<TlsSetup>) -> Self {
         let probe_timeout =
             (profile.limits.for_request().min(profile.limits.for_connecting()) / 4).max(Duration::from_secs(1));
         EndpointDialer { timeout: profile.limits.for_connecting(), probe_timeout, tls, profile: profile.clone() }

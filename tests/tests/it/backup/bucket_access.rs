@@ -139,8 +139,8 @@ fn credentials_come_from_files_or_a_web_identity() {
     ];
     let with_keys = [pod.clone(), server.variables()].concat();
     assert_eq!((read(None, "", &with_keys), asked.try_recv().ok()), ("ok".to_owned(), None));
-    // This server knows no sessions, so only the request tells that the token was used.
     let output = run(None, "", &pod, &["snapshot", "status", OBJECT]);
+    assert!(output.status.success(), "{output:?}");
     assert!(asked.try_recv().unwrap().contains("WebIdentityToken=OF-THE-POD"), "{output:?}");
     assert!(proxy.requests()[0].head.contains("x-amz-security-token: SESSION"), "{:?}", proxy.requests());
     assert!(!output.stderr.contains("SESSION") && !output.stderr.contains("OF-THE-POD"), "{output:?}");

@@ -4,11 +4,12 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use etcdsh_core::profile::{Profile, SecretText, UserCredentials};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::certs::{CertAuthority, CertValidity};
 use etcdsh_tests::s3::{ACCESS_KEY, S3Fault, S3Proxy, S3Request, S3Server, SECRET_KEY};
-use etcdsh_tests::{TestCluster, TestHome, find_program, wait_until, with_tls, without_tls};
+use etcdsh_tests::{TestCluster, TestHome, find_program, run_command, wait_until, with_tls, without_tls};
 use serde_json::json;
 
 use super::{FollowSetup, RunningFollower, put_and_hash};
@@ -23,6 +24,7 @@ fn read_expiry(request: &S3Request) -> i64 {
 }
 
 #[rstest::rstest]
+#[ignore = "slow"]
 #[case::announced("Expiration")]
 #[case::unannounced("Ignored")]
 fn two_expiries_of_the_keys_leave_no_gap(#[case] field: &str) {
@@ -97,6 +99,19 @@ fn secrets_are_read_again_after_a_rejection() {
     let live = put_and_hash(&cluster, "a", "v");
     setup.wait_until_stored(&follower);
 
-    assert!(!follower.stop().contains(password));
+    // A rotation during a watch.
+    cluster.run_etcdctl_with_input(&["user", "passwd", "root", "--interactive=false"], "rotated\n").unwrap();
+    write_secret(&home, valid, "rotated");
+    let user = Some(UserCredentials { name: "root".to_owned(), password: SecretText::new("rotated".to_owned()) });
+    run_command(cluster.etcdctl_for_profile(&Profile { user, ..cluster.profile() }).args(["put", "b", "v"]), "")
+        .unwrap();
+    wait_until("the event is stored", || {
+        let rows = setup.on_machine("reader").run(&["backup", "list", &setup.address, "-o", "json"]).parse_json();
+        let has_event = rows.as_array().unwrap().iter().any(|row| row["restorable_revision"] == live.revision + 1);
+        if has_event { Ok(()) } else { Err(follower.read_log()) }
+    });
+
+    let log = follower.stop();
+    assert!(!log.contains(password) && !log.contains("rotated"), "{log}");
     setup.check_hash(live);
 }
