@@ -261,6 +261,7 @@ const SYNONYMS: &[(&str, Option<&str>)] = &[
     ("role get", Some("role list")),
     ("role grant permission", Some("role grant")),
     ("role revoke permission", Some("role revoke")),
+    ("stop", None),
     ("undo", Some("change undo")),
     ("use", Some("profile use")),
     ("user get", Some("user list")),

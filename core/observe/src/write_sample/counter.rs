@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use etcdsh_base::id::Revision;
-use etcdsh_base::units::{KeyBytes, escape_word};
+use etcdsh_base::units::{KeyBytes, escape_line};
 use etcdsh_client::rpc::KeyChange;
 use etcdsh_storage::kube::field_manager::find_last_manager;
 use etcdsh_storage::kube::kind_names::name_of_resource;
@@ -127,7 +127,7 @@ impl WriteCounter {
         if self.grouping.find_object(&write.key).is_some()
             && let Some(manager) = find_last_manager(&put.value)
         {
-            write.manager = Some(escape_word(&manager).chars().take(MAX_MANAGER_LENGTH).collect());
+            write.manager = Some(escape_line(&manager).chars().take(MAX_MANAGER_LENGTH).collect());
         }
         write
     }
@@ -278,8 +278,8 @@ fn describe_prefix(group: WriteGroup<'_>, tally: &WriteTally) -> PrefixWrites {
     PrefixWrites {
         prefix: KeyBytes(group.prefix.to_vec()),
         counts: round_counts(tally.counts),
-        kind: group.resource.map(|resource| escape_word(&name_of_resource(resource))),
-        namespace: group.namespace.map(escape_word),
+        kind: group.resource.map(|resource| escape_line(&name_of_resource(resource))),
+        namespace: group.namespace.map(escape_line),
         manager: tally.manager.clone(),
         ..PrefixWrites::default()
     }
