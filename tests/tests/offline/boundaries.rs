@@ -108,7 +108,7 @@ fn front_ends_have_no_code_for_single_operations() {
 const FIXED_LIMITS: &[(&str, &[&str])] = &[
     ("another request follows, with the whole timeout", &["FAILOVER_TIME", "USUAL_READ_TIME"]),
     ("typing must not block", &["LOOKUP_TIMEOUT"]),
-    ("a sample counts whatever arrives in this time", &["SLICE"]),
+    ("a sample counts whatever arrives in this time", &["SLICE", "MAX_WATCH_TIME"]),
     ("the call is being stopped", &["LAST_SEND_TIME", "ABORT_TIMEOUT", "TERMINATION_GRACE"]),
     ("the response is complete", &["END_TIMEOUT", "DRAIN_TIMEOUT", "REPORT_TIME"]),
     ("no response is awaited", &["LOCK_TTL", "ACCESS_BASE_INTERVAL", "RETRY_INTERVAL", "LEADER_RETRY_DELAY"]),

@@ -4,7 +4,7 @@ mod hot_keys;
 mod large_reads;
 mod leaks;
 
-use etcdsh_base::units::{ByteSize, escape_word};
+use etcdsh_base::units::ByteSize;
 use etcdsh_host::log_summary::SlowRequests;
 
 use self::hot_keys::{check_hot_keys, explain_growth};
@@ -32,11 +32,6 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
     found.extend(check_leases(facts));
     found.extend(check_hot_keys(facts));
     explain_growth(facts, found);
-}
-
-/// Escapes a client's text for a message, in which backticks would make it a command.
-pub(super) fn quote_in_message(text: &str) -> String {
-    escape_word(text).replace('`', "\\x60")
 }
 
 fn format_rate(bytes: f64) -> String {

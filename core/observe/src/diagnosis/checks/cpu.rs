@@ -57,7 +57,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 
 /// Returns how much longer than the fastest ping the slowest third took at least, in seconds.
 pub(super) fn measure_pause(known: &MemberFacts) -> Option<f64> {
-    if known.pings.len() < 4 {
+    if known.pings.len() < 3 {
         return None;
     }
 

@@ -1,9 +1,9 @@
 //! Load: late heartbeats, waiting entries, failing requests, and the limits of a member's process.
 
 use etcdsh_base::severity::Severity::{Error, Info, Warning};
-use etcdsh_base::units::ByteSize;
+use etcdsh_base::units::{ByteSize, escape_word};
 
-use super::clients::{is_victim, list_current_requests, quote_in_message};
+use super::clients::{is_victim, list_current_requests};
 use crate::diagnosis::cause::{CauseKind, find_main_cause};
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
@@ -98,7 +98,7 @@ fn suggest_for_slow_requests(known: &MemberFacts, cause: Option<FindingCode>) ->
 fn describe_costly_requests(facts: &ClusterFacts, known: &MemberFacts) -> String {
     let culprits = list_current_requests(facts, known).into_iter().filter(|requests| !is_victim(requests));
     match culprits.max_by_key(|requests| requests.total_time) {
-        Some(requests) => format!("mostly {}", quote_in_message(&requests.label())),
+        Some(requests) => format!("mostly {}", escape_word(&requests.label())),
         None => "for an unknown reason".to_owned(),
     }
 }

@@ -48,8 +48,14 @@ pub(super) async fn ping_member(cluster: &Cluster, member: &MemberView, until: I
 
         let sent = Instant::now();
         let request = node.list_unchecked_members(cluster.call_deadline());
-        let Ok(Ok(_)) = timeout_at(until.into(), request).await else { break };
-        times.push(sent.elapsed().as_secs_f64());
+        let has_responded = matches!(timeout_at(until.into(), request).await, Ok(Ok(_)));
+        // A very slow member gets few requests, so one that it keeps waiting counts too.
+        if has_responded || sent.elapsed() > slot {
+            times.push(sent.elapsed().as_secs_f64());
+        }
+        if !has_responded {
+            break;
+        }
     }
     times
 }

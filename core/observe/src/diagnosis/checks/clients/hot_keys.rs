@@ -1,9 +1,9 @@
 //! Keys whose writes fill the database.
 
 use etcdsh_base::severity::Severity::Warning;
-use etcdsh_base::units::KeyBytes;
+use etcdsh_base::units::{KeyBytes, escape_word};
 
-use super::{REVISION_OVERHEAD, format_rate, quote_in_message};
+use super::{REVISION_OVERHEAD, format_rate};
 use crate::diagnosis::cause::{CauseKind, SlowdownCause};
 use crate::diagnosis::facts::{ClusterFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode};
@@ -19,14 +19,15 @@ const MAX_HOT_KEYS: u64 = 50;
 const FILL_TIME: f64 = 3_600.0;
 /// The same for writes that change nothing.
 const NEEDLESS_FILL_TIME: f64 = 21_600.0;
-const DEFAULT_QUOTA: i64 = 2 << 30;
+/// etcd's default, for a cluster whose quota is unknown or disabled.
+const ASSUMED_QUOTA: i64 = 2 << 30;
 
 fn name_keys(prefix: &PrefixWrites) -> String {
     let KeyBytes(name) = match &prefix.busiest_key {
         Some(key) if prefix.busiest_writes > prefix.counts.writes / 2 || prefix.prefix.0.len() <= 1 => key,
         _ => &prefix.prefix,
     };
-    if name.is_empty() { "some keys".to_owned() } else { quote_in_message(&String::from_utf8_lossy(name)) }
+    if name.is_empty() { "some keys".to_owned() } else { escape_word(&String::from_utf8_lossy(name)) }
 }
 
 fn is_unchanged(prefix: &PrefixWrites) -> bool {
@@ -46,7 +47,7 @@ fn is_hot(sample: &WriteSample, prefix: &PrefixWrites, quota: i64) -> bool {
 pub(super) fn check_hot_keys(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let sample = facts.writes.as_ref()?.as_ref().ok()?;
     let sizes = facts.each_member().filter_map(|(member, known)| facts.size_and_quota(member, known));
-    let quota = sizes.map(|(_, quota)| quota).min().unwrap_or(DEFAULT_QUOTA);
+    let quota = sizes.map(|(_, quota)| quota).min().unwrap_or(ASSUMED_QUOTA);
     let hot = sample
         .prefixes
         .iter()
@@ -56,7 +57,7 @@ pub(super) fn check_hot_keys(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let keys = name_keys(hot);
     let writes = to_integer(sample.rate(hot.counts.writes));
     let bytes = sample.rate(hot.counts.bytes);
-    let writer = quote_in_message(hot.manager.as_deref().unwrap_or("a client"));
+    let writer = escape_word(hot.manager.as_deref().unwrap_or("a client"));
     let (manner, remedy) = if is_unchanged(hot) {
         (" unchanged", "make the client write only values that have changed; `top keys` shows the keys")
     } else {
@@ -82,7 +83,7 @@ pub(super) fn explain_growth(facts: &ClusterFacts, found: &mut [ClusterFinding])
         return;
     };
 
-    let writer = quote_in_message(largest.manager.as_deref().unwrap_or("a client"));
+    let writer = escape_word(largest.manager.as_deref().unwrap_or("a client"));
     let rate = format_rate(sample.rate(largest.counts.bytes));
     let summary = format!("is filling up: {writer} writes {rate} to {}", name_keys(largest));
     for finding in found.iter_mut().filter(|finding| finding.code == FindingCode::DB_FULL_SOON) {

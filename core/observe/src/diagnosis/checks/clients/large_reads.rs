@@ -2,10 +2,10 @@
 
 use etcdsh_base::screen::format_count;
 use etcdsh_base::severity::Severity::Warning;
-use etcdsh_base::units::ByteSize;
+use etcdsh_base::units::{ByteSize, escape_word};
 use etcdsh_host::log_summary::SlowRequests;
 
-use super::{REVISION_OVERHEAD, format_rate, is_victim, list_current_requests, quote_in_message};
+use super::{REVISION_OVERHEAD, format_rate, is_victim, list_current_requests};
 use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::checks::load::has_many_slow_requests;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
@@ -80,11 +80,11 @@ pub(super) fn check_reads(facts: &ClusterFacts, member: &MemberView, known: &Mem
     }
     let subject = match readers.as_slice() {
         [] => "clients read".to_owned(),
-        [only] => format!("{} reads", quote_in_message(only)),
-        [first, rest @ ..] => format!("{} and {} read", quote_in_message(first), format_count(rest.len(), "other")),
+        [only] => format!("{} reads", escape_word(only)),
+        [first, rest @ ..] => format!("{} and {} read", escape_word(first), format_count(rest.len(), "other")),
     };
     let prefix = logged.and_then(|requests| requests.prefix.as_deref());
-    let keys = prefix.map(|prefix| format!(", probably {}", quote_in_message(prefix))).unwrap_or_default();
+    let keys = prefix.map(|prefix| format!(", probably {}", escape_word(prefix))).unwrap_or_default();
 
     let summary = format!("is slow: {subject} {} from {}{keys}", format_rate(rate), member.member.display_name());
     let message = format!("{subject} {} in large ranges{keys}", format_rate(rate));
@@ -115,8 +115,8 @@ pub(super) fn check_logged_reads(
         return None;
     }
 
-    let client = quote_in_message(reads.client.as_deref().unwrap_or("a client"));
-    let keys = quote_in_message(reads.prefix.as_deref().unwrap_or("keys"));
+    let client = escape_word(reads.client.as_deref().unwrap_or("a client"));
+    let keys = escape_word(reads.prefix.as_deref().unwrap_or("keys"));
     let size = ByteSize::new(reads.largest_response);
     let summary = format!("is slow: {client} keeps reading {size} of {keys} from {}", member.member.display_name());
     let message = format!("{client} has read up to {size} of {keys} {} times in the last 15 min", reads.count);
