@@ -49,7 +49,7 @@ fn usage_names_the_command_for_the_largest_part() {
 }
 
 #[test]
-fn doctor_warns_of_fast_growth_in_its_first_run() {
+fn doctor_warns_of_fast_growth_in_its_first_run_under_load() {
     let slow = SlowCluster::start("3.5", SlowCause::HotKeys);
 
     let rows = slow.cluster.call("doctor", json!({})).unwrap();
