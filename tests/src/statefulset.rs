@@ -151,12 +151,9 @@ impl TestStatefulSet {
         if self.has("plain") && self.has("auth") {
             line.push_str(" --password-secret etcd-root/password");
         }
-        let output = self.run_etcdsh(&line);
 
         // The new profile hides the system's, which has the long timeout.
-        let config = std::fs::read_to_string(self.home.path().join("config/etcdsh/config.toml")).expect("a profile");
-        self.home.write_config(&config);
-        output
+        self.run_etcdsh(&format!("{line} --timeout {}s", crate::LONG_TIMEOUT.as_secs()))
     }
 
     fn define_functions(&self, line: &str) -> String {
