@@ -105,10 +105,7 @@ fn build_command(name: &str, word: &'static str, options: &GrammarOptions) -> Co
     let next = first_words(name);
     let command = Command::new(word).disable_help_subcommand(true);
     let command = match find_entry(name) {
-        Some(entry) => add_operation(command, entry, options)
-            .subcommand_negates_reqs(!next.is_empty())
-            // A subcommand would ignore the options before it, including those that select the cluster.
-            .args_conflicts_with_subcommands(!next.is_empty() && entry.positional_params().next().is_none()),
+        Some(entry) => add_operation(command, entry, options).subcommand_negates_reqs(!next.is_empty()),
         None => {
             let about = describe_first_word(name).unwrap_or_default();
             command.about(about).subcommand_required(true).arg_required_else_help(true)

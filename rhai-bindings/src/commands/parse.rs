@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::ArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
 use etcdsh_core::error::find_similar_name;
 use etcdsh_core::frontend::foreign_words::{WordTranslation, translate_words};
 use etcdsh_core::spec::OperationEffect;
@@ -21,6 +22,38 @@ use crate::render::cli_syntax::translate_text;
 /// # Errors
 /// The words are not a valid command, or ask for help.
 pub fn parse_words(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let matches = parse_in_order(words)?;
+    let Some((parent, child)) = find_late_subcommand(&matches) else { return Ok(matches) };
+    let start = words.iter().take_while(|word| *word != parent).count() + 1;
+
+    // The subcommand would ignore the options before it, so it is moved in front of them. Its word may also be a value.
+    let mut parsed = Ok(matches.clone());
+    for (position, word) in words.iter().enumerate().skip(start) {
+        if word != child {
+            continue;
+        }
+
+        let mut reordered = words.to_vec();
+        reordered.remove(position);
+        reordered.insert(start, word.clone());
+        parsed = parse_in_order(&reordered);
+        if parsed.is_ok() {
+            break;
+        }
+    }
+    parsed
+}
+
+/// Finds a command and its subcommand that have options between them, as in `top --profile prod keys`.
+fn find_late_subcommand(matches: &ArgMatches) -> Option<(&str, &str)> {
+    let (parent, own) = matches.subcommand()?;
+    let child = own.subcommand_name()?;
+
+    let has_options = own.ids().any(|id| own.value_source(id.as_str()) == Some(ValueSource::CommandLine));
+    if has_options { Some((parent, child)) } else { find_late_subcommand(own) }
+}
+
+fn parse_in_order(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
     let asks_help = |word: &OsString| ["-h", "--help", "help"].iter().any(|help| word == help);
     let options = GrammarOptions { documented: words.iter().any(asks_help), values: None };
 
@@ -143,4 +176,24 @@ fn remove_guesses(mut error: clap::Error) -> clap::Error {
     }
 
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    fn parse_line(line: &str) -> ArgMatches {
+        let words: Vec<_> = [PROGRAM].into_iter().chain(line.split(' ')).map(OsString::from).collect();
+        parse_words(&words).unwrap()
+    }
+
+    #[rstest]
+    #[case("top --profile prod keys", "top keys --profile prod")]
+    #[case("top --profile keys --sample 1s keys", "top keys --profile keys --sample 1s")]
+    #[case("snapshot restore --revision 7 plan backups", "snapshot restore plan --revision 7 backups")]
+    fn options_before_a_subcommand_apply_to_it(#[case] typed: &str, #[case] meant: &str) {
+        assert_eq!(parse_line(typed), parse_line(meant));
+    }
 }

@@ -33,7 +33,7 @@ fn writes_are_counted_as_far_as_the_user_may_read() {
             assert_eq!([&rows[0]["created"], &rows[0]["unchanged"]], [1.0, 0.0]);
         }
         assert_eq!(root.run("top keys --prefix /other/ --sample 500ms"), json!([]));
-        assert_eq!(root.type_line("top --profile other keys").status.code(), Some(2));
+        assert!(root.type_line("top --profile other keys").stderr.contains("other"));
         app.fail("top keys --prefix /other/", "permission_denied");
 
         let members = sample_with_writes(|| root.run("top members --sample 500ms"));
