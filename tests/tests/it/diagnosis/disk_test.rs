@@ -17,10 +17,13 @@ fn create_dir_on_disk() -> tempfile::TempDir {
     tempfile::tempdir_in(find_program("etcdsh").parent().unwrap()).unwrap()
 }
 
-/// Returns a command whose syncs take 20 ms longer.
-fn with_slow_disk(home: &TestHome, program: PathBuf) -> Command {
+/// What strace does to each sync: it adds 20 ms, or returns at once like a disk with a write cache.
+const SLOW_DISK: &str = "inject=fdatasync:delay_enter=20000";
+const FAST_DISK: &str = "inject=fdatasync:retval=0";
+
+fn with_disk(home: &TestHome, disk: &str, program: PathBuf) -> Command {
     let mut strace = home.command(find_strace());
-    strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=20000"]);
+    strace.args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", disk]);
     strace.arg(program);
     strace
 }
@@ -47,7 +50,7 @@ fn slow_disk_fails_the_test() {
     let home = TestHome::new();
     let directory = create_dir_on_disk();
 
-    let (code, report) = test_disk(with_slow_disk(&home, find_program("etcdsh")), directory.path(), "1s");
+    let (code, report) = test_disk(with_disk(&home, SLOW_DISK, find_program("etcdsh")), directory.path(), "1s");
     assert_eq!((code, &report["verdict"]), (4, &json!("too_slow")));
     assert!(report["p50"].as_i64().unwrap() >= 20_000_000, "{report}");
     assert_eq!(file_names(directory.path()), [""; 0]);
@@ -115,14 +118,14 @@ fn verdict_is_that_of_fio_by_the_clock() {
     let home = TestHome::new();
     let directory = create_dir_on_disk();
 
-    for is_slowed in [false, true] {
-        let prepare = |program: PathBuf| if is_slowed { with_slow_disk(&home, program) } else { home.command(program) };
-        let syncs = run_fio(prepare(find_tool("fio")), directory.path());
-        let (code, report) = test_disk(prepare(find_program("etcdsh")), directory.path(), "10s");
+    // The host's own disk may be so close to the limit that two runs of the same tool disagree.
+    for (disk, expected) in [(FAST_DISK, (0, "fast_enough")), (SLOW_DISK, (4, "too_slow"))] {
+        let syncs = run_fio(with_disk(&home, disk, find_tool("fio")), directory.path());
+        let (code, report) = test_disk(with_disk(&home, disk, find_program("etcdsh")), directory.path(), "10s");
 
         let [p50, p99] = ["50.000000", "99.000000"].map(|name| syncs["percentile"][name].as_i64().unwrap());
         eprintln!("fio: {} syncs, p50 {p50} ns, p99 {p99} ns; etcdsh: {report}", syncs["N"]);
-        let expected = if p99 < 10_000_000 { (0, "fast_enough") } else { (4, "too_slow") };
         assert_eq!((code, report["verdict"].as_str().unwrap()), expected);
+        assert_eq!(report["verdict"] == "fast_enough", p99 < 10_000_000);
     }
 }
