@@ -5,7 +5,7 @@ mod terminal;
 mod watchdog;
 
 use std::io;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -64,17 +64,16 @@ impl LoginProgram<'_> {
     /// It cannot be started.
     pub async fn run(self) -> io::Result<LoginOutput> {
         let LoginProgram { mut command, input, time_limit, output_limit, mut terminal } = self;
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
-        if let Some(terminal) = &terminal {
-            terminal.attach(&mut command)?;
-        }
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
 
         let mut watchdog = ProcessWatchdog::start()?;
+        match &terminal {
+            Some(terminal) => terminal.attach(&mut command)?,
+            None => watchdog.take_into_group(&mut command),
+        }
+
         let mut child = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).ok_or(io::ErrorKind::NotFound)?;
-        if terminal.is_none() {
-            watchdog.watch_group(pid);
-        }
 
         let stdout = Mutex::new(Vec::new());
         let stderr = Mutex::new(Vec::new());
