@@ -21,6 +21,8 @@ pub struct SetLayout {
     pub claims: Option<BTreeMap<usize, Vec<String>>>,
     /// The claims that have the databases, by the names of their members.
     pub data_claims: BTreeMap<String, DataClaim>,
+    /// The CPU limits of the containers in thousandths of a CPU, by the names of their members.
+    pub cpu_limits: BTreeMap<String, u32>,
     /// What to do about the pods that a rollout keeps from starting, by the names of their members.
     pub rollbacks: BTreeMap<String, String>,
     /// The pods that no node takes.

@@ -9,6 +9,7 @@ use futures_util::future::join;
 use serde_json::Value as Json;
 
 use super::objects::{get_list, get_text, get_value};
+use super::quantity::parse_quantity;
 use super::{EtcdPod, SetObjects};
 
 /// Prepares a profile for a call that examines or changes its hosts. A StatefulSet is read meanwhile.
@@ -72,6 +73,9 @@ impl SetObjects {
             if let Some(claim) = self.find_data_claim(member, claims.unwrap_or_default()) {
                 layout.data_claims.insert(name.clone(), claim);
             }
+            if let Some(limit) = self.find_pod(&member.pod).and_then(EtcdPod::cpu_limit) {
+                layout.cpu_limits.insert(name.clone(), limit);
+            }
             if let Some(rollback) = self.find_pod(&member.pod).and_then(|pod| self.suggest_rollback(pod)) {
                 layout.rollbacks.insert(name.clone(), rollback);
             }
@@ -133,6 +137,12 @@ impl EtcdPod {
             wal_dir: find_dir("wal-dir").filter(|wal| Some(wal) != default_wal.as_ref()),
             peer_urls: self.find_peer_urls(),
         }
+    }
+
+    /// In thousandths of a CPU. To Kubernetes, 0 means no limit.
+    fn cpu_limit(&self) -> Option<u32> {
+        let limit = parse_quantity(self.container.pointer("/resources/limits/cpu")?)?;
+        u32::try_from(limit).ok().filter(|limit| *limit > 0)
     }
 
     fn find_peer_urls(&self) -> Option<Vec<String>> {

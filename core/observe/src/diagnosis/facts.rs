@@ -89,6 +89,9 @@ pub struct ClusterFacts {
     /// In a StatefulSet, the claims that have the databases, by the names of their members.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, DataClaim>,
+    /// In a StatefulSet, the CPU limits in thousandths of a CPU, by the names of their members.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cpu_limits: BTreeMap<String, u32>,
     /// Whether authentication is enabled; none if no member reported it.
     pub is_auth_enabled: Option<bool>,
     /// The samples of earlier runs on this host, the oldest first.
@@ -286,6 +289,7 @@ impl ClusterFacts {
             read_only_hosts: None,
             init_command: None,
             claims: BTreeMap::new(),
+            cpu_limits: BTreeMap::new(),
             is_auth_enabled: None,
             earlier_runs: Vec::new(),
             own_elections: Vec::new(),
@@ -312,6 +316,7 @@ impl ClusterFacts {
             has_hosts: profile.can_control_hosts(),
             read_only_hosts: profile.read_only_hosts.as_ref().map(|hosts| hosts.origin),
             init_command: profile.format_init_command(&responding),
+            cpu_limits: profile.layout().map(|layout| layout.cpu_limits.clone()).unwrap_or_default(),
             claims: profile.layout().map(|layout| layout.data_claims.clone()).unwrap_or_default(),
             ..ClusterFacts::from_view(view)
         }

@@ -18,6 +18,10 @@ finding_codes! {
 const NOTABLE_THROTTLING: f64 = 0.2;
 /// The share that is a problem by itself.
 const HEAVY_THROTTLING: f64 = 0.5;
+/// Share of its CPUs at which a member has no reserve.
+const FULL_USAGE: f64 = 0.8;
+/// Share of its limit that explains a slow member. The limit applies to each tenth of a second, and work comes in bursts.
+const NOTABLE_USAGE: f64 = 0.5;
 /// Seconds per second that the threads of a member may wait for a CPU.
 const MAX_CPU_WAIT: f64 = 0.5;
 const MAX_STOLEN_SHARE: f64 = 0.2;
@@ -34,6 +38,11 @@ pub(super) enum CpuShortage {
     Throttled {
         limit: f64,
         share: f64,
+    },
+    /// The cgroup of a pod cannot be read, but its limit can.
+    NearPodLimit {
+        limit: f64,
+        used: f64,
     },
     Stolen {
         share: f64,
@@ -82,6 +91,14 @@ pub(super) fn find_cpu_shortage(facts: &ClusterFacts, known: &MemberFacts) -> Op
         return Some(CpuShortage::Throttled { limit, share });
     }
 
+    let max_usage = if is_slow && has_pauses { NOTABLE_USAGE } else { FULL_USAGE };
+    if let Some(limit) = find_pod_limit(facts, known)
+        && let Some(used) = facts.rate_of(known, "process_cpu_seconds_total")
+        && used >= limit * max_usage
+    {
+        return Some(CpuShortage::NearPodLimit { limit, used });
+    }
+
     // A busy host is no cause while the member responds promptly. One that uses all of its CPUs has another finding.
     let is_prompt = !has_pauses && measure_pause(known).is_some();
     if !is_slow || is_prompt || find_full_usage(facts, known).is_some() {
@@ -99,6 +116,16 @@ pub(super) fn find_cpu_shortage(facts: &ClusterFacts, known: &MemberFacts) -> Op
         return Some(CpuShortage::Contended { wait });
     }
     has_pauses.then_some(CpuShortage::Suspected { pause })
+}
+
+/// Returns whether a CPU limit pauses the member, which inflates every time that etcd measures.
+pub(super) fn is_throttled(facts: &ClusterFacts, known: &MemberFacts) -> bool {
+    matches!(find_cpu_shortage(facts, known), Some(CpuShortage::Throttled { .. } | CpuShortage::NearPodLimit { .. }))
+}
+
+fn find_pod_limit(facts: &ClusterFacts, known: &MemberFacts) -> Option<f64> {
+    let thousandths = facts.cpu_limits.get(&facts.view.get(known.id)?.member.name)?;
+    Some(f64::from(*thousandths) / 1000.0)
 }
 
 /// etcd times its syncs by the clock, so a pause of the process shows in them.
@@ -123,6 +150,13 @@ fn describe_shortage(member: &MemberView, known: &MemberFacts, shortage: CpuShor
                     CauseKind::CpuLimit,
                     format!("is slow: {name} is throttled by a cgroup limit of {limit:.2} CPUs"),
                 )
+        }
+        CpuShortage::NearPodLimit { limit, used } => {
+            let usage = format!("uses {used:.2} CPUs, and its pod's limit is {limit:.2}");
+            warn(format!("the member {usage}"), "raise or remove resources.limits.cpu in the StatefulSet")
+                .with_evidence("limit", limit)
+                .with_evidence("used", used)
+                .with_cause(CauseKind::CpuLimit, format!("lacks CPU time: {name} {usage}"))
         }
         CpuShortage::Stolen { share } => {
             let message = format!("the hypervisor takes {} % of the host's CPU time", to_integer(share * 100.0));
@@ -162,7 +196,7 @@ pub(super) fn find_full_usage(facts: &ClusterFacts, known: &MemberFacts) -> Opti
     let cpus = of_host.into_iter().chain(of_server).filter(|cpus| *cpus > 0.0).reduce(f64::min)?;
 
     let used = facts.rate_of(known, "process_cpu_seconds_total")?;
-    (used >= cpus * 0.8).then_some((used, cpus))
+    (used >= cpus * FULL_USAGE).then_some((used, cpus))
 }
 
 fn check_usage(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {

@@ -9,7 +9,7 @@ use etcdsh_client::profile::{HostOrigin, Profile};
 use etcdsh_host::discovery::NAME_A_CLUSTER;
 use itertools::Itertools;
 
-use super::cpu::{CpuShortage, find_cpu_shortage, find_full_usage, measure_pause};
+use super::cpu::{find_full_usage, is_throttled, measure_pause};
 use super::stalls::count_logged_elections;
 use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::forwarding::explain_one_way_link;
@@ -368,7 +368,7 @@ fn could_cause_delay(facts: &ClusterFacts, known: &MemberFacts, delay: f64) -> b
     usual_sync.is_some_and(|sync| sync * 2.0 >= delay)
         || measure_pause(known).is_some_and(|pause| pause >= delay)
         || find_full_usage(facts, known).is_some()
-        || matches!(find_cpu_shortage(facts, known), Some(CpuShortage::Throttled { .. }))
+        || is_throttled(facts, known)
 }
 
 /// Blames the network for a slow quorum, unless the voters themselves are slow.

@@ -8,7 +8,7 @@ use etcdsh_base::severity::Severity::{Info, Warning};
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 use etcdsh_host::log_summary::{DiskStall, LoggedElection};
 
-use super::cpu::{CpuShortage, find_cpu_shortage};
+use super::cpu::is_throttled;
 use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::host_load::LOG_PERIOD;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
@@ -138,7 +138,7 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
     let mut stalled = Vec::new();
     for (member, known) in facts.each_member() {
         // etcd counts the time for which it was throttled as part of a sync.
-        if matches!(find_cpu_shortage(facts, known), Some(CpuShortage::Throttled { .. })) {
+        if is_throttled(facts, known) {
             continue;
         }
 

@@ -90,6 +90,10 @@ fn rewrite(facts: &mut ClusterFacts, keys: u64, times: u64, size: u64) {
     delay_syncs(f, 20.0);
     throttle(f, 0.9);
 })]
+#[case::pod_at_its_limit(CauseKind::CpuLimit, |f: &mut ClusterFacts| {
+    grow(f, &[("process_cpu_seconds_total", 0.38)]);
+    f.cpu_limits.insert(f.view.members[1].member.name.clone(), 100);
+})]
 #[case::pauses_delay_syncs(CauseKind::CpuShortage, |f: &mut ClusterFacts| {
     delay_syncs(f, 20.0);
     delay_pings(f);
