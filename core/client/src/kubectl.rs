@@ -152,7 +152,7 @@ impl Kubectl {
         }
     }
 
-    /// The output may be the prompt of a login that nobody has seen.
+    /// The output may be the prompt of a login that the user has not seen.
     fn explain_timeout(&self, verb: &str, printed: &str) -> KubectlError {
         let mut output = format!("no response within {}", ElapsedTime::from(self.time_limit()));
         if !printed.trim().is_empty() {

@@ -68,7 +68,7 @@ impl RangeWatcher<'_> {
             let seen = writes.last().map_or(counted, |write| write.revision);
             has_paused |= budget.is_spent();
 
-            // At the end, a new watch also proves that a silent member still responds.
+            // At the end, a new watch also proves that a member without events still responds.
             let mut reached = seen;
             if budget.is_spent() || end == until {
                 drop(stream);

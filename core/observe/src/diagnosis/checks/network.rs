@@ -387,7 +387,7 @@ fn check_quorum_delay(facts: &ClusterFacts, member: &MemberView, known: &MemberF
         return None;
     }
 
-    // Whoever has raised the election timeout that far knows of the distance.
+    // An operator who has raised the election timeout that far knows of the distance.
     let milliseconds = delay * 1000.0;
     let timeout = known.setting(&["election-timeout"]).and_then(|text| text.parse::<f64>().ok());
     let severity = if timeout.is_some_and(|timeout| timeout >= milliseconds * 30.0) { Info } else { Warning };

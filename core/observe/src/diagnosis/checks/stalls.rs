@@ -66,7 +66,7 @@ fn find_recent_syncs(facts: &ClusterFacts, known: &MemberFacts) -> Option<Latenc
     }
 }
 
-/// Lists the recent elections in a member's log that nobody has asked for.
+/// Lists the recent elections in a member's log that were not requested.
 fn list_elections<'f>(facts: &ClusterFacts, known: &'f MemberFacts) -> Vec<&'f LoggedElection> {
     let all = facts.members.iter().filter_map(MemberFacts::log_summary).flat_map(|log| &log.elections);
     let transfers: BTreeSet<_> = all.filter(|election| election.is_transfer).map(|election| election.term).collect();
