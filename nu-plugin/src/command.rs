@@ -151,6 +151,7 @@ impl OperationCommand {
                         let event = event.map_messages(|text| piped.streams.hide_copy(text));
                         display.show_event(&notices, &options.add_to_event(event));
                     },
+                    cluster_options: options.clone(),
                     input: Some(&read_input),
                     secrets: &|what| {
                         notices.clear_line();

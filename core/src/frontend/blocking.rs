@@ -40,6 +40,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
+use super::cluster_options::ClusterOptions;
 use super::terminal::UserTerminal;
 use crate::catalogue::CATALOGUE;
 
@@ -255,6 +256,8 @@ pub struct OperationCall<'a> {
     /// Asks the user for a secret, such as a new password; `refuse_secret` if there is no user.
     pub secrets: SecretFn<'a>,
     pub terminal: Option<UserTerminal<'a>>,
+    /// What `--watch` adds to the commands that it suggests. The caller completes all other screens.
+    pub cluster_options: ClusterOptions,
     /// Opens a file in the user's editor, if the caller can do that.
     pub editor: Option<EditorFn<'a>>,
     /// Cancelled by Ctrl-C.
@@ -285,6 +288,7 @@ impl<'a> OperationCall<'a> {
             output: None,
             secrets: &refuse_secret,
             terminal: None,
+            cluster_options: ClusterOptions::default(),
             editor: None,
             cancel: CancellationToken::new(),
             predicts_result: false,

@@ -2,6 +2,7 @@
 //! would go to the default cluster.
 
 use etcdsh_base::event::OperationEvent;
+use etcdsh_base::screen::ResultScreen;
 use etcdsh_base::units::quote_argument;
 use etcdsh_base::value::{Record, Value};
 use itertools::Itertools;
@@ -79,13 +80,16 @@ impl ClusterOptions {
     }
 
     /// Adds the options to the next step of a screen. Repeated in each remedy, they would bury the findings.
-    pub fn add_to_event(&self, mut event: OperationEvent) -> OperationEvent {
-        if let OperationEvent::Screen(screen) = &mut event
-            && let Some(next) = &mut screen.next
-        {
-            *next = self.add_to_text(next);
+    pub fn add_to_screen(&self, mut screen: ResultScreen) -> ResultScreen {
+        screen.next = screen.next.map(|next| self.add_to_text(&next));
+        screen
+    }
+
+    pub fn add_to_event(&self, event: OperationEvent) -> OperationEvent {
+        match event {
+            OperationEvent::Screen(screen) => OperationEvent::Screen(self.add_to_screen(screen)),
+            other => other,
         }
-        event
     }
 }
 

@@ -161,6 +161,7 @@ impl CliRunner<'_> {
             input: self.has_input.then_some(&input),
             secrets: &|what| read_secret(&self.session.interrupt, what),
             editor: Some(&editor),
+            cluster_options: ClusterOptions::from_settings(&call.connection),
             cancel: self.session.interrupt.stop_token(),
             ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.dirs)
         };

@@ -151,6 +151,21 @@ fn page_of_outage_screens_is_current() {
 }
 
 #[test]
+fn watch_repeats_the_profile_in_the_next_step() {
+    let screens = ScreenRecorder::start();
+    screens.cluster.kill(&["infra2", "infra3"]);
+
+    for name in ["health", "top"] {
+        let mut command = screens.cluster.command(find_program("etcdsh"));
+        command.args([name, "--watch", "-P", "sandbox"]);
+        let mut terminal = TestTerminal::start(&command, 60, 300);
+        terminal.wait_for_text("--profile sandbox");
+        terminal.type_in("\x03");
+        terminal.wait_for_exit();
+    }
+}
+
+#[test]
 fn watch_redraws_in_place_and_needs_a_terminal() {
     let screens = ScreenRecorder::start();
     let mut terminals = ["health --watch", "status --watch"].map(|line| screens.open_terminal(line));
