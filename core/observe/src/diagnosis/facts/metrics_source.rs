@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_base::error::Result;
+use etcdsh_base::error::{Error, Result};
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::UtcTimestamp;
 use etcdsh_client::rpc::{Cluster, HttpPage, Node};
@@ -24,6 +24,7 @@ pub(super) struct MetricsReading {
     pub(super) metrics: MemberMetrics,
     /// The range of its clock's offset from this host's, in seconds.
     pub(super) clock_offset: Option<(f64, f64)>,
+    pub(super) received_at: Instant,
 }
 
 type ParseFn = fn(&str) -> MemberMetrics;
@@ -94,21 +95,30 @@ impl MetricsSource {
         })
     }
 
-    async fn read_page(&self, ctx: &CallContext<'_>, limit: Duration) -> Result<HttpPage> {
+    /// Returns the page and the time of its arrival.
+    async fn read_page(&self, ctx: &CallContext<'_>, limit: Duration) -> Result<(HttpPage, Instant)> {
+        let add_time = |page: HttpPage| (page, Instant::now());
+
         match self {
-            MetricsSource::Port(node) => node.read_http_page("/metrics", Instant::now() + limit).await,
-            MetricsSource::Host(host, url) => Box::pin(host.read_metrics_page(ctx, url, limit)).await,
+            MetricsSource::Port(node) => {
+                // The caller's task also examines hosts and parses pages. It would notice the arrival late, which
+                // distorts all rates.
+                let node = Arc::clone(node);
+                let read = async move { node.read_http_page("/metrics", Instant::now() + limit).await.map(add_time) };
+                tokio::spawn(read).await.map_err(Error::internal)?
+            }
+            MetricsSource::Host(host, url) => Box::pin(host.read_metrics_page(ctx, url, limit)).await.map(add_time),
         }
     }
 
     fn parse_page(
         &self,
-        page: Result<HttpPage>,
+        page: Result<(HttpPage, Instant)>,
         member: &MemberView,
         asked: UtcTimestamp,
         parse: ParseFn,
     ) -> Fact<MetricsReading> {
-        let page = page.map_err(|error| error.to_single_line())?;
+        let (page, received_at) = page.map_err(|error| error.to_single_line())?;
         let clock_offset = page.server_time.map(|time| clock_range(time, asked, UtcTimestamp::now()));
         let metrics = parse(&page.text);
         let url = match self {
@@ -126,7 +136,7 @@ impl MetricsSource {
         if metrics.value("etcd_server_proposals_pending").is_none() {
             return Err(format!("{url} returns no etcd metrics"));
         }
-        Ok(MetricsReading { metrics, clock_offset })
+        Ok(MetricsReading { metrics, clock_offset, received_at })
     }
 }
 

@@ -219,8 +219,8 @@ async fn start_sampling(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &
         return MemberSampling { facts, source: None, host: None };
     }
 
-    let ((opened, read_at), settings, list) = futures_util::join!(
-        add_end_time(MetricsSource::open(ctx, member, cluster.limits().for_request())),
+    let (opened, settings, list) = futures_util::join!(
+        MetricsSource::open(ctx, member, cluster.limits().for_request()),
         read_flags(cluster, member),
         read_list(cluster, member),
     );
@@ -228,7 +228,7 @@ async fn start_sampling(ctx: &CallContext<'_>, cluster: &Arc<Cluster>, member: &
     let mut source = None;
     let metrics = match opened {
         Ok((found, reading)) => {
-            source = Some((found, read_at));
+            source = Some((found, reading.received_at));
             facts.clock_offset = reading.clock_offset;
             Ok(reading.metrics)
         }
@@ -248,9 +248,9 @@ async fn take_second_sample(
 ) {
     let Some((source, first_read_at)) = &sampling.source else { return };
     // A member that is short of CPU time needs the full time limit for its metrics.
-    let read = add_end_time(source.read(ctx, member, ctx.limits().for_request()));
-    let ((metrics, read_at), list) = join(read, read_list(cluster, member)).await;
-    sampling.facts.window = Some(read_at.duration_since(*first_read_at));
+    let read = source.read(ctx, member, ctx.limits().for_request());
+    let (metrics, list) = join(read, read_list(cluster, member)).await;
+    sampling.facts.window = metrics.as_ref().ok().map(|reading| reading.received_at.duration_since(*first_read_at));
 
     // The offset lies in the ranges of both samples.
     if let Ok(reading) = &metrics
@@ -262,10 +262,6 @@ async fn take_second_sample(
 
     sampling.facts.metrics[1] = metrics.map(|reading| reading.metrics);
     sampling.facts.lists[1] = list;
-}
-
-async fn add_end_time<T>(work: impl Future<Output = T>) -> (T, Instant) {
-    (work.await, Instant::now())
 }
 
 async fn read_list(cluster: &Arc<Cluster>, member: &MemberView) -> Option<Vec<MemberId>> {
