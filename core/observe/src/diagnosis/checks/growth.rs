@@ -85,7 +85,7 @@ fn check_since_earlier_run(facts: &ClusterFacts, member: &MemberView, quota: i64
 const MIN_GROWTH: i64 = 100_000;
 
 /// A few seconds cannot tell a burst from a trend. So this only warns, and only if the database has already filled up
-/// in part: a little if old revisions pile up, and otherwise by half.
+/// in part: by half if a compaction may free the space in time, and otherwise a little.
 fn check_during_sample(
     facts: &ClusterFacts,
     member: &MemberView,
@@ -106,7 +106,9 @@ fn check_during_sample(
     let new_keys = known.growth("etcd_debugging_mvcc_keys_total").map_or(0, to_integer);
     let is_rewriting = new_keys * 2 < revisions;
     let is_piling_up = is_rewriting && is_compaction_late(facts, known, &growth, revisions) == Some(true);
-    let (min_in_use, horizon) = if is_piling_up { (quota / 50, HOUR) } else { (quota / 2, 10 * MINUTE) };
+    // No compaction frees new keys.
+    let is_lasting = is_piling_up || !is_rewriting;
+    let (min_in_use, horizon) = if is_lasting { (quota / 50, HOUR) } else { (quota / 2, 10 * MINUTE) };
     if later.db_in_use < min_in_use || growth.left > horizon {
         return None;
     }
@@ -193,12 +195,14 @@ mod tests {
     #[case::too_many_revisions_are_kept(200, 20, &[NEVER], &[("retention", "500000"), ("mode", "revision")], true)]
     #[case::compaction_is_outrun(1400, 20, &[LATELY], &[], true)]
     #[case::new_keys_fill_the_quota(1400, 20, &[NEVER, NEW_KEYS], &[], true)]
+    #[case::new_keys_outlast_compaction(200, 20, &[LATELY, NEW_KEYS], &[("retention", "1m")], true)]
     #[case::burst_with_compaction(600, 40, &[LATELY], &[], false)]
     #[case::burst_with_compaction_on_3_4(600, 40, &[], &[], false)]
     #[case::first_compaction_is_due(200, 20, &[NEVER], &[("retention", "1m")], false)]
     #[case::few_revisions_are_kept(200, 20, &[NEVER], &[("retention", "1000"), ("mode", "revision")], false)]
     #[case::burst_in_an_empty_database(5, 20, &[NEVER], &[], false)]
-    #[case::import(200, 20, &[NEVER, NEW_KEYS], &[], false)]
+    #[case::import_into_an_empty_database(5, 20, &[NEVER, NEW_KEYS], &[], false)]
+    #[case::new_keys_with_hours_of_room(200, 1, &[LATELY, NEW_KEYS], &[], false)]
     #[case::hours_of_room(200, 1, &[NEVER], &[], false)]
     #[case::shrinking(1400, -20, &[NEVER], &[], false)]
     fn fast_growth_warns_without_an_earlier_run(
