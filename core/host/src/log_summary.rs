@@ -46,6 +46,9 @@ pub struct LogSummary {
     pub to: Option<UtcTimestamp>,
     /// True if the log has more lines of the wanted period than were read.
     pub is_cut_short: bool,
+    /// The number of lines that have lost their end, as in a pager, and may have reported a slow request.
+    #[serde(skip)]
+    pub truncated_lines: u64,
     pub slow_count: u64,
     /// The heaviest first: by their bytes, and then by the time in which they did not wait for Raft.
     pub requests: Vec<SlowRequests>,
@@ -188,6 +191,10 @@ impl LogSummarizer {
     }
 
     fn add_line(&mut self, text: &str) {
+        if is_truncated(text, self.zone) {
+            self.summary.truncated_lines += 1;
+            return;
+        }
         if !MARKERS.iter().any(|marker| text.contains(marker)) {
             return;
         }
@@ -237,6 +244,19 @@ impl LogSummarizer {
 
 pub(crate) fn find_first_time<'l>(lines: impl Iterator<Item = &'l str>, zone: FixedOffset) -> Option<UtcTimestamp> {
     lines.take(EDGE_LINES).find_map(|line| LogLine::parse(line, zone).time)
+}
+
+/// Recognizes the start of a line in JSON, or of the sentence of etcd 3.4 about a slow request, without its end.
+fn is_truncated(line: &str, zone: FixedOffset) -> bool {
+    const SENTENCE_STARTS: [&str; 2] = ["etcdserver: request \"", "etcdserver: read-only range "];
+
+    if line.trim_end().ends_with('}') {
+        return false;
+    }
+    if line.contains(r#"{"level":"#) {
+        return LogLine::parse(line, zone).level.is_none();
+    }
+    SENTENCE_STARTS.iter().any(|start| line.contains(start)) && !line.contains(") to execute")
 }
 
 /// Removes the middle of a very long line. That lies in the text of a request, so the line can still be parsed, as

@@ -118,6 +118,18 @@ fn many_prefixes_are_added_to_their_parent() {
     assert_eq!([0, 1].map(|rank| summary.requests[rank].label()), ["range /jobs/large/", "range /jobs/"]);
 }
 
+#[rstest]
+#[case::text(TEXT_3_4, 100)]
+#[case::json(JSON_3_6, 170)]
+#[case::json_without_its_message(JSON_3_6, 50)]
+fn truncated_lines_are_counted(#[case] log: &str, #[case] width: usize) {
+    assert_eq!(summarize(log).truncated_lines, 0);
+
+    let slow_lines = log.lines().filter(|line| line.contains("took too long")).collect_vec();
+    let truncated = slow_lines.iter().map(|line| line.chars().take(width).collect::<String>() + ">").join("\n");
+    assert_eq!(summarize(truncated).truncated_lines, slow_lines.len() as u64);
+}
+
 #[test]
 fn very_long_line_counts() {
     let puts = r#"request_put:<key:"/a/b" value_size:9 > "#.repeat(40_000);

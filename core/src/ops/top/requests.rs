@@ -87,6 +87,7 @@ impl Operation for TopRequests {
         if let Some(path) = &args.log {
             let summary = read_saved_log(ctx, path, args.since).await?;
             let name = escape_word(&path.file_name().unwrap_or_default().to_string_lossy());
+            warn_of_truncated_lines(ctx, &name, &summary);
             ctx.show(describe_logs(&name, &[&summary], limit));
             return Ok(summary.requests.iter().take(limit).map(|group| TopRequestRow::new(None, group)).collect());
         }
@@ -118,8 +119,9 @@ async fn read_saved_log(ctx: &CallContext<'_>, path: &Path, since: Option<UtcTim
     ctx.check_cancelled()?;
 
     let Some(summary) = result.map_err(|source| SavedLogUnreadable { path: path.to_owned(), source })? else {
-        let help = "pass the log of a member as text; unpack a compressed one first";
-        return Err(BadArgument::invalid("log", "has no line of an etcd log", help).into());
+        let problem = format!("names {}, which has no line of an etcd log", escape_word(&path.to_string_lossy()));
+        let help = "pass the lines as etcd wrote them; pipe a compressed log through zcat into `--log -`";
+        return Err(BadArgument::invalid("log", problem, help).into());
     };
     if since.is_some() && summary.from.is_none() {
         let help = "omit it, or save the log with `journalctl -o short-iso`";
@@ -147,6 +149,7 @@ async fn read_member_logs(ctx: &CallContext<'_>, since: UtcTimestamp) -> Result<
                         format_minutes(from.0)
                     ));
                 }
+                warn_of_truncated_lines(ctx, &format!("the log of {member}"), &summary);
                 logs.push((host.member_name().to_owned(), summary));
             }
             Err(error) if has_log => ctx.warn(format!("the log of {member} was not read: {}", error.to_single_line())),
@@ -154,6 +157,13 @@ async fn read_member_logs(ctx: &CallContext<'_>, since: UtcTimestamp) -> Result<
         }
     }
     Ok(logs)
+}
+
+fn warn_of_truncated_lines(ctx: &CallContext<'_>, source: &str, log: &LogSummary) {
+    if log.truncated_lines > 0 {
+        let lines = format_count(log.truncated_lines, "truncated line");
+        ctx.warn(format!("skipped {lines} of {source}, so slow requests may be missing"));
+    }
 }
 
 /// Lists the slow requests of these members, the heaviest first.
@@ -185,6 +195,12 @@ impl TopRequestRow {
 
 fn describe_logs(source: &str, logs: &[&LogSummary], limit: usize) -> ResultScreen {
     let count: u64 = logs.iter().map(|log| log.slow_count).sum();
+    if count == 0 && logs.iter().any(|log| log.truncated_lines > 0) {
+        let screen = ResultScreen::new(format!("It is unknown whether {source} has slow requests."));
+        let next = "save the log with whole lines, without a pager".to_owned();
+        return screen.with_lines(describe_stalls(logs)).with_lines(describe_elections(logs)).with_next(Some(next));
+    }
+
     let requests = if count == 0 { "no slow requests".to_owned() } else { format_count(count, "slow request") };
     let mut screen =
         ResultScreen::new(format!("{source} has {requests}{}.", describe_period(logs).unwrap_or_default()));
