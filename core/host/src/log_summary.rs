@@ -17,10 +17,10 @@ use self::groups::RequestGroups;
 use self::request::{LoggedRequest, parse_go_duration};
 use crate::log_line::{LogLine, is_partial_line, split_log_prefix};
 
-/// The number of stalls, and of elections, that a summary lists.
+/// The number of events of each kind that a summary lists.
 const MAX_EVENTS: usize = 100;
 /// Parsing takes most of the time, so only lines with one of these texts are parsed.
-const MARKERS: [&str; 8] = [
+const MARKERS: [&str; 9] = [
     "took too long",
     "trace",
     "request stats",
@@ -29,6 +29,7 @@ const MARKERS: [&str; 8] = [
     "raft.node: ",
     "MsgTimeoutNow",
     "newRaft ",
+    " became inactive",
 ];
 /// The number of lines at each end of a text that are searched for a time.
 const EDGE_LINES: usize = 500;
@@ -57,6 +58,8 @@ pub struct LogSummary {
     pub stalls: Vec<DiskStall>,
     /// The last ones, the oldest first.
     pub elections: Vec<LoggedElection>,
+    /// The last ones, the oldest first.
+    pub disconnects: Vec<PeerDisconnect>,
 }
 
 /// The slow requests with one operation and key prefix.
@@ -102,6 +105,13 @@ pub struct LoggedElection {
     pub is_at_start: bool,
 }
 
+/// The moment at which a member lost its connection to another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerDisconnect {
+    pub time: UtcTimestamp,
+    pub peer: MemberId,
+}
+
 impl SlowRequests {
     /// Returns true for ranges, and for transactions that return more than they send.
     pub fn is_read(&self) -> bool {
@@ -116,14 +126,18 @@ impl SlowRequests {
         }
     }
 
+    /// Returns the time in which they did not wait for Raft.
+    pub fn own_seconds(&self) -> f64 {
+        self.total_time.as_secs_f64() * (1.0 - self.raft_wait.unwrap_or(0.0))
+    }
+
     /// Returns what groups are ranked by. Bytes come first, because most slow requests have only waited for others.
     pub fn weight(&self) -> (u64, Duration) {
         const NEGLIGIBLE_BYTES: u64 = 50_000;
 
         let is_large = self.largest_response.max(self.largest_request) >= NEGLIGIBLE_BYTES;
         let bytes = self.largest_request.saturating_mul(self.count).saturating_add(self.response_bytes);
-        let own_seconds = self.total_time.as_secs_f64() * (1.0 - self.raft_wait.unwrap_or(0.0));
-        (if is_large { bytes } else { 0 }, Duration::try_from_secs_f64(own_seconds).unwrap_or_default())
+        (if is_large { bytes } else { 0 }, Duration::try_from_secs_f64(self.own_seconds()).unwrap_or_default())
     }
 }
 
@@ -212,6 +226,8 @@ impl LogSummarizer {
             if let Some(time) = line.time {
                 push_event(&mut self.summary.stalls, DiskStall { time, took });
             }
+        } else if is_wanted && let Some(disconnect) = parse_disconnect(&line) {
+            push_event(&mut self.summary.disconnects, disconnect);
         } else if let Some(election) = self.follow_raft(&line)
             && is_wanted
         {
@@ -286,6 +302,16 @@ fn parse_stall(line: &LogLine) -> Option<Duration> {
 
     let (_, rest) = line.message.split_once("sync duration of ")?;
     parse_go_duration(rest.split_once(',')?.0)
+}
+
+/// Parses `peer became inactive`. The text format of etcd 3.4 has the ID after the first word.
+fn parse_disconnect(line: &LogLine) -> Option<PeerDisconnect> {
+    let (subject, _) = line.message.split_once(" became inactive")?;
+    let peer = match line.fields.get("peer-id") {
+        Some(id) => id.as_str()?,
+        None => subject.rsplit_once("peer ")?.1,
+    };
+    Some(PeerDisconnect { time: line.time?, peer: peer.parse().ok()? })
 }
 
 /// Parses `raft.node: A elected leader B at term 3` and `raft.node: A changed leader from B to C at term 3`.

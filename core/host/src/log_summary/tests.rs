@@ -30,6 +30,14 @@ fn build_line(kind: &str, request: &str, size: u64) -> String {
 }
 
 #[rstest]
+#[case::text("2026-01-02 03:04:05.915298 I | rafthttp: peer a442 became inactive (message send to peer failed)")]
+#[case::zap(r#"{"level":"warn","ts":"2026-01-02T03:04:05Z","msg":"peer became inactive (message send to peer failed)","peer-id":"a442"}"#)]
+fn lost_peer_is_listed(#[case] line: &str) {
+    let summary = summarize(format!("{line}\n"));
+    assert_eq!(summary.disconnects.iter().map(|lost| lost.peer).collect_vec(), [MemberId(0xa442)]);
+}
+
+#[rstest]
 #[case::text(TEXT_3_4, 1)]
 #[case::zap(ZAP_3_4, 0)]
 #[case::v3_5(JSON_3_5, 1)]

@@ -21,6 +21,7 @@ const FAMILIES: &[&str] = &[
     "etcd_network_active_peers",
     "etcd_network_client_grpc_received_bytes_total",
     "etcd_network_client_grpc_sent_bytes_total",
+    DISCONNECTS,
     "etcd_network_peer_received_bytes_total",
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_server_feature_enabled",
@@ -46,6 +47,7 @@ const FAMILIES: &[&str] = &[
 pub(crate) const ROUND_TRIP: &str = "etcd_network_peer_round_trip_time_seconds";
 /// The counter of the leaders that a member has seen since its start.
 pub(crate) const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
+pub(crate) const DISCONNECTS: &str = "etcd_network_disconnected_peers_total";
 pub(crate) const LEASES_GRANTED: &str = "etcd_debugging_lease_granted_total";
 pub(crate) const LEASES_REVOKED: &str = "etcd_debugging_lease_revoked_total";
 pub(crate) const MESSAGES_SENT: &str = "grpc_server_msg_sent_total";

@@ -4,6 +4,7 @@ use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{ByteSize, escape_word};
 
 use super::clients::{is_victim, list_current_requests};
+use super::costly_requests::{check_logins, check_request_cost};
 use crate::diagnosis::cause::{CauseKind, find_main_cause};
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
@@ -26,16 +27,39 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 
     let main_cause = find_main_cause(found).filter(|(_, cause)| cause.kind < CauseKind::SlowRequests);
     let cause = main_cause.map(|(finding, _)| finding.code);
+    let is_explained = main_cause.is_some_and(|(_, cause)| cause.kind < CauseKind::CostlyRequests);
     for (member, known) in facts.each_member() {
+        let mut costly = check_logins(facts, member, known);
+        // Beside a cause such as a CPU limit or a slow disk, slow requests are its victims.
+        if costly.is_none() && !is_explained {
+            costly = check_request_cost(facts, member, known);
+        }
+        if costly.is_some() {
+            refer_to_costly_requests(member, found);
+        }
+
+        // A backlog is reported in any case.
+        let applies = check_applies(facts, member, known, cause)
+            .filter(|finding| costly.is_none() || finding.evidence.get("waiting").is_some());
         let checks = [
             check_heartbeats(facts, known),
-            check_applies(facts, member, known, cause),
+            costly,
+            applies,
             check_proposals(facts, member, known),
             check_requests(facts, known),
             check_open_files(known),
             check_values(known),
         ];
         found.extend(checks.into_iter().flatten().map(|finding| finding.for_member(member)));
+    }
+}
+
+/// A member that lacks CPU time for its costly requests needs cheaper ones first.
+fn refer_to_costly_requests(member: &MemberView, found: &mut [ClusterFinding]) {
+    for finding in found.iter_mut().filter(|finding| finding.member_id == Some(member.member.id)) {
+        if finding.cause.as_ref().is_some_and(|cause| cause.kind == CauseKind::CpuShortage) {
+            finding.remedy = suggest_resolving(FindingCode::APPLIES_SLOW);
+        }
     }
 }
 
@@ -83,9 +107,13 @@ pub(super) fn has_many_slow_requests(known: &MemberFacts) -> bool {
     known.slow_requests().is_some_and(|(slow, all)| slow >= MIN_SLOW_REQUESTS.max(all * SLOW_SHARE))
 }
 
+fn suggest_resolving(code: FindingCode) -> String {
+    format!("resolve the finding {code}, which is the likely cause")
+}
+
 fn suggest_for_slow_requests(known: &MemberFacts, cause: Option<FindingCode>) -> String {
     if let Some(code) = cause {
-        return format!("resolve the finding {code}, which is the likely cause");
+        return suggest_resolving(code);
     }
 
     let requests = if known.log_summary().is_some() { "`top requests`" } else { "`top requests --log FILE`" };

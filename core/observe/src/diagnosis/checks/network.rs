@@ -10,6 +10,7 @@ use etcdsh_host::discovery::NAME_A_CLUSTER;
 use itertools::Itertools;
 
 use super::cpu::{find_full_usage, is_throttled, measure_pause};
+use super::flapping::add_flapping_member;
 use super::stalls::count_logged_elections;
 use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::forwarding::explain_one_way_link;
@@ -460,9 +461,9 @@ impl ElectionCount {
     }
 }
 
-/// Counts elections by the Raft term. Those that this host caused, by a restart or a transfer of the leadership, do not
-/// count.
-fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
+/// Counts elections by the logs or the Raft term. Those that this host caused, by a restart or a transfer of the
+/// leadership, do not count.
+fn find_excess_elections(facts: &ClusterFacts) -> Option<ElectionCount> {
     let current_term =
         facts.newest_view().members.iter().filter_map(MemberView::known_status).map(|status| status.raft_term).max()?;
     // In etcd 3.4, members without a quorum raise the term about once per election timeout, without any leader.
@@ -477,13 +478,23 @@ fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
     let from_logs = count_logged_elections(facts)
         .map(|seen| ElectionCount::since(facts, facts.now.0 - QUARTER, seen.min(most - 1)))
         .filter(ElectionCount::is_too_high);
-    let ElectionCount { elections, span } = from_terms.or_else(|| count_from_start(facts)).or(from_logs)?;
+    from_logs.or(from_terms).or_else(|| count_from_start(facts))
+}
+
+/// Returns the number in the finding about elections, if they all lie in the last 15 minutes.
+pub(super) fn count_reported_elections(facts: &ClusterFacts) -> Option<i64> {
+    find_excess_elections(facts).filter(|count| count.span <= QUARTER).map(|count| count.elections)
+}
+
+fn check_elections(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let ElectionCount { elections, span } = find_excess_elections(facts)?;
 
     let message = format!("the leader changed {elections} times in {}", ElapsedTime(span).to_words());
     let remedy = "`change list` shows planned restarts; otherwise `top --watch` shows whether a disk, a CPU or the network is slow at the next election";
-    let summary = format!("is unstable: its leader changed {elections} times, for an unknown reason");
+    let summary = format!("is unstable: {message}, for an unknown reason");
     let finding = ClusterFinding::new(Warning, FindingCode::LEADER_UNSTABLE, message, remedy);
-    Some(finding.with_evidence("elections", elections).with_cause(CauseKind::Elections, summary))
+    let finding = finding.with_evidence("elections", elections).with_cause(CauseKind::Elections, summary);
+    Some(add_flapping_member(facts, finding))
 }
 
 /// Counts elections since the start of a member that has run for a short time, if no earlier term is known.

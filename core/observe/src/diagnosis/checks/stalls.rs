@@ -9,6 +9,7 @@ use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 use etcdsh_host::log_summary::{DiskStall, LoggedElection};
 
 use super::cpu::is_throttled;
+use super::network::count_reported_elections;
 use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::host_load::LOG_PERIOD;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
@@ -38,15 +39,15 @@ struct RecentStalls {
     terms: BTreeSet<u64>,
 }
 
-fn is_recent(facts: &ClusterFacts, time: UtcTimestamp) -> bool {
+pub(super) fn is_recent(facts: &ClusterFacts, time: UtcTimestamp) -> bool {
     ElapsedTime(facts.now.0.saturating_sub(time.0)).to_duration() <= LOG_PERIOD
 }
 
-fn has_whole_log(known: &MemberFacts) -> bool {
+pub(super) fn has_whole_log(known: &MemberFacts) -> bool {
     known.log_summary().is_some_and(|log| !log.is_cut_short)
 }
 
-fn has_started_recently(facts: &ClusterFacts, known: &MemberFacts) -> bool {
+pub(super) fn has_started_recently(facts: &ClusterFacts, known: &MemberFacts) -> bool {
     let uptime = known.newest_metrics().and_then(|metrics| metrics.uptime(facts.now_seconds()));
     uptime.is_some_and(|uptime| uptime <= LOG_PERIOD.as_secs_f64())
 }
@@ -130,7 +131,9 @@ pub fn count_recent_elections(facts: &ClusterFacts) -> Option<i64> {
         let count = (to_integer(known.newest_metrics()?.value(LEADER_CHANGES)?) - 1).max(0);
         (count == 0 || has_started_recently(facts, known)).then_some(count)
     };
-    count_logged_elections(facts).or_else(|| facts.members.iter().filter_map(count_since_start).max())
+    count_reported_elections(facts)
+        .or_else(|| count_logged_elections(facts))
+        .or_else(|| facts.members.iter().filter_map(count_since_start).max())
 }
 
 /// Reports the stalls, and names them in the finding about elections.
@@ -185,6 +188,7 @@ fn suspect_undated_stalls(facts: &ClusterFacts, unstable: &mut ClusterFinding) {
     let suspects = facts.each_member().filter(|(_, known)| !has_whole_log(known) && count_stalls_ever(known) > Some(0));
     let names: Vec<_> = suspects.map(|(member, _)| member.member.display_name()).collect();
     if let Some(cause) = &mut unstable.cause
+        && cause.kind == CauseKind::Elections
         && !names.is_empty()
     {
         cause.summary = format!("is unstable: disk stalls on {} may cause its elections", join_with_and(&names));

@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use etcdsh_base::units::KeyBytes;
-use etcdsh_host::log_summary::{DiskStall, LogSummary, LoggedElection};
+use etcdsh_host::log_summary::{DiskStall, LogSummary, LoggedElection, PeerDisconnect, SlowRequests};
 use etcdsh_host::process_load::ProcessLoad;
 
 use super::*;
 use crate::diagnosis::cause::{CauseKind, find_main_cause};
+use crate::diagnosis::checks::count_recent_elections;
 use crate::diagnosis::facts::host_load::HostLoad;
 use crate::write_sample::{PrefixWrites, WriteCounts, WriteSample};
 
 const RANGES: &str = "grpc_server_handled_total{grpc_method=\"Range\"}";
+const LOGINS: &str = "grpc_server_handled_total{grpc_method=\"Authenticate\"}";
+const CPU: &str = "process_cpu_seconds_total";
 const SENT: &str = "etcd_network_client_grpc_sent_bytes_total";
 const SLOW: &str = "etcd_server_slow_apply_total";
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
@@ -115,6 +118,11 @@ fn rewrite(facts: &mut ClusterFacts, keys: u64, times: u64, size: u64) {
     grow(f, &[(SENT, 240e6), (RANGES, 12.0)]);
     throttle(f, 0.9);
 })]
+#[case::logins(CauseKind::CostlyRequests, |f: &mut ClusterFacts| grow(f, &[(LOGINS, 24.0), (CPU, 2.4)]))]
+#[case::logins_under_a_limit(CauseKind::CpuLimit, |f: &mut ClusterFacts| {
+    grow(f, &[(LOGINS, 24.0), (CPU, 2.0)]);
+    throttle(f, 0.9);
+})]
 #[case::slow_requests_alone(CauseKind::SlowRequests, |f: &mut ClusterFacts| grow(f, &[(SLOW, 20.0), (RANGES, 100.0)]))]
 #[case::election_in_a_stall(CauseKind::StallsWithElections, |f: &mut ClusterFacts| log_stall(f, 60, 61, false))]
 #[case::election_at_another_time(CauseKind::Stalls, |f: &mut ClusterFacts| log_stall(f, 60, 200, false))]
@@ -134,6 +142,8 @@ fn main_cause_is_chosen(#[case] kind: CauseKind, #[case] fault: Fault) {
 #[rstest]
 #[case::small_share_of_slow_requests(|f: &mut ClusterFacts| grow(f, &[(SLOW, 20.0), (RANGES, 8000.0)]))]
 #[case::many_small_reads(|f: &mut ClusterFacts| grow(f, &[(SENT, 240e6), (RANGES, 60e3)]))]
+#[case::own_logins(|f: &mut ClusterFacts| grow(f, &[(LOGINS, 3.0), (CPU, 2.4)]))]
+#[case::logins_beside_other_work(|f: &mut ClusterFacts| grow(f, &[(LOGINS, 6.0), (RANGES, 20e3), (CPU, 4.0)]))]
 #[case::one_list(|f: &mut ClusterFacts| grow(f, &[(SENT, 45e6), (RANGES, 1.0)]))]
 #[case::backup(|f: &mut ClusterFacts| {
     grow(f, &[(SENT, 400e6), (RANGES, 3.0), ("grpc_server_msg_sent_total{grpc_method=\"Snapshot\"}", 12_200.0)]);
@@ -165,6 +175,80 @@ fn ordinary_load_is_no_warning(#[case] load: Fault) {
 
     let found = codes(&facts);
     assert!(found.iter().all(|(severity, _)| *severity == Info), "{found:?}");
+}
+
+#[rstest]
+#[case::few_requests(2.2, 16.0, 0.05, CauseKind::CostlyRequests, true)]
+#[case::among_many_cheap_ones(2.2, 2000.0, 0.05, CauseKind::CostlyRequests, true)]
+#[case::waiting_for_raft(2.2, 16.0, 0.9, CauseKind::CostlyRequests, false)]
+#[case::waiting_for_a_cpu(0.3, 16.0, 0.05, CauseKind::CpuShortage, false)]
+fn only_costly_reads_rank_before_a_busy_host(
+    #[case] cpu_seconds: f64,
+    #[case] ranges: f64,
+    #[case] raft_wait: f64,
+    #[case] kind: CauseKind,
+    #[case] is_named: bool,
+) {
+    let mut facts = healthy();
+    crowd_host(&mut facts);
+    delay_pings(&mut facts);
+    grow(&mut facts, &[(SLOW, 12.0), (RANGES, ranges), (CPU, cpu_seconds)]);
+    let pages = SlowRequests {
+        operation: "range".to_owned(),
+        prefix: Some("/items/".to_owned()),
+        client: Some("10.0.0.9".to_owned()),
+        count: 60,
+        total_time: Duration::from_secs(50),
+        raft_wait: Some(raft_wait),
+        last: Some(now()),
+        ..SlowRequests::default()
+    };
+    facts.members[1].host_load.as_mut().unwrap().log =
+        Ok(LogSummary { requests: vec![pages], ..LogSummary::default() });
+
+    let found = run_checks(&facts);
+    let (_, cause) = find_main_cause(&found).unwrap();
+    assert_eq!(cause.kind, kind);
+    assert_eq!(["/items/", "10.0.0.9"].map(|word| cause.summary.contains(word)), [is_named; 2]);
+}
+
+#[rstest]
+#[case::one_member(&[(1, 3), (2, 3), (3, 1), (3, 2)], true)]
+#[case::one_link(&[(1, 3), (3, 1)], false)]
+#[case::all_members(&[(1, 3), (2, 3), (3, 1), (3, 2), (1, 2), (2, 1)], false)]
+fn elections_name_the_member_that_all_others_lose(
+    #[case] losses: &[(u64, u64)],
+    #[case] is_named: bool,
+    #[values(true, false)] has_logs: bool,
+) {
+    let mut facts = healthy();
+    facts.terms = vec![(now().0 - HOUR / 6, 2)];
+    change_status(&mut facts, 1, |status| {
+        status.raft_term = 8;
+        status.version = "3.4.45".to_owned();
+    });
+
+    for known in &mut facts.members {
+        let mut log = LogSummary::default();
+        let mut names = vec!["etcd_server_leader_changes_seen_total".to_owned()];
+        for (_, peer) in losses.iter().filter(|(witness, _)| *witness == known.id.0) {
+            log.disconnects.extend([PeerDisconnect { time: now(), peer: MemberId(*peer) }; 5]);
+            names.push(format!("etcd_network_disconnected_peers_total{{Remote=\"{peer}\"}}"));
+        }
+
+        let counters: Vec<_> = names.iter().map(|name| (name.as_str(), 7.0)).collect();
+        known.metrics = sample_twice(known.id.0, &counters, &counters);
+        if has_logs {
+            known.host_load = Some(HostLoad { log: Ok(log), ..HostLoad::unknown("") });
+        }
+    }
+
+    let found = run_checks(&facts);
+    let (finding, cause) = find_main_cause(&found).unwrap();
+    assert_eq!(cause.summary.contains(&facts.view.members[2].member.name), is_named);
+    assert_eq!(cause.kind == CauseKind::Flapping, is_named && has_logs);
+    assert_eq!(finding.remedy.contains("--pre-vote"), is_named);
+    assert_eq!(count_recent_elections(&facts), Some(6));
 }
 
 #[test]
