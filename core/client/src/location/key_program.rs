@@ -129,7 +129,8 @@ pub(super) fn hide_secrets(message: &str, secrets: &[SecretText]) -> String {
         let word = piece.trim_end_matches(is_separator);
         let is_random =
             word.len() >= MIN_KEY_LENGTH && word.contains(char::is_numeric) && word.contains(char::is_uppercase);
-        clean.push_str(&if is_random { piece.replacen(word, "***", 1) } else { piece.to_owned() });
+        let is_identity = ["role/", "assumed-role/", "user/"].iter().any(|kind| word.starts_with(kind));
+        clean.push_str(&if is_random && !is_identity { piece.replacen(word, "***", 1) } else { piece.to_owned() });
     }
     clean
 }
@@ -176,6 +177,7 @@ mod tests {
     #[case("the key earlier is revoked", "the key *** is revoked")]
     #[case("+ AWS_SECRET_ACCESS_KEY=a\nsealed", "+ AWS_SECRET_ACCESS_KEY ***\nsealed")]
     #[case("got 'k3Jd/8sLq+PzX0vB7nMw2Tg'.", "got '***'.")]
+    #[case("arn:aws:iam::1:role/EtcdBackupsProduction2024", "arn:aws:iam::1:role/EtcdBackupsProduction2024")]
     #[case("AssumeRoleWithWebIdentity: enter ABCD-1234", "AssumeRoleWithWebIdentity: enter ABCD-1234")]
     fn message_keeps_everything_but_secrets(#[case] message: &str, #[case] shown: &str) {
         assert_eq!(hide_secrets(message, &[SecretText::new("earlier".to_owned())]), shown);
