@@ -145,6 +145,10 @@ impl Kubectl {
 
     /// Makes an error of kubectl's error output.
     pub fn explain(&self, verb: &str, output: &str) -> KubectlError {
+        // The warnings of the API server are long, and never the reason for a failure.
+        let errors = output.lines().filter(|line| !line.starts_with("Warning: ")).join("\n");
+        let output = if errors.trim().is_empty() { output } else { errors.as_str() };
+
         KubectlError::Failed {
             verb: verb.to_owned(),
             output: summarize_error_output(output),
@@ -185,6 +189,13 @@ pub enum KubectlError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn warning_is_shown_only_if_there_is_nothing_else() {
+        let explain = |output: &str| Kubectl::default().explain("create", output).to_string();
+        assert_eq!(explain("Warning: would violate PodSecurity\nexceeded quota\n"), explain("exceeded quota"));
+        assert!(explain("Warning: expired\n").contains("expired"));
+    }
 
     #[test]
     fn message_of_a_plugin_appears_once_and_leaves_room_for_the_conclusion() {
