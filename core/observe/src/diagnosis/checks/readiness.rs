@@ -2,8 +2,9 @@
 
 use etcdsh_base::severity::Severity::{Info, Warning};
 
-use crate::diagnosis::facts::ClusterFacts;
+use crate::diagnosis::facts::{ClusterFacts, has_refused_certificate};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
+use crate::view::MemberView;
 
 finding_codes! {
     455 REPAIR_BLOCKED,
@@ -12,7 +13,11 @@ finding_codes! {
 pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     let Some(readiness) = &facts.readiness else { return };
 
-    let may_need_repair = facts.view.members.iter().any(|member| !facts.is_running(member));
+    // One missed response calls for no repair.
+    let is_down = |member: &MemberView| !member.is_serving() && !has_refused_certificate(member);
+    let stays_down = |member: &MemberView| is_down(member) && facts.find_later(member.member.id).is_none_or(is_down);
+    let may_need_repair = facts.view.members.iter().any(stays_down);
+
     let severity = if may_need_repair { Warning } else { Info };
     for obstacle in &readiness.obstacles {
         found.push(ClusterFinding::new(severity, FindingCode::REPAIR_BLOCKED, &obstacle.message, &obstacle.remedy));

@@ -117,3 +117,22 @@ fn leadership_moves_only_to_a_faster_disk(#[case] slow: &[u64], #[case] moves: b
     let found = run_checks(&facts);
     assert_eq!(found.iter().find(of_leader).unwrap().remedy.contains("`leader move"), moves, "{found:#?}");
 }
+
+#[rstest]
+#[case([true, false], Info)]
+#[case([false, true], Info)]
+#[case([true, true], Warning)]
+fn blocked_repair_is_a_warning_only_if_a_member_stays_down(#[case] outages: [bool; 2], #[case] severity: Severity) {
+    use etcdsh_host::statefulset::{RepairObstacle, RepairReadiness};
+
+    let mut facts = healthy();
+    let obstacle = RepairObstacle { message: "the quota is full".to_owned(), remedy: "raise it".to_owned() };
+    facts.readiness = Some(RepairReadiness { obstacles: vec![obstacle], unchecked: None });
+    for (view, is_down) in [&mut facts.view, facts.later.as_mut().unwrap()].into_iter().zip(outages) {
+        if is_down {
+            view.members[1] = build_member(2, TestMemberState::Down, false, Some(1), 0);
+        }
+    }
+
+    assert!(codes(&facts).contains(&(severity, FindingCode::REPAIR_BLOCKED)));
+}
