@@ -1,4 +1,4 @@
-//! The setting `access_patch`, which adapts etcdsh's own pods to the quotas and policies of a namespace.
+//! The settings `access_patch` and `cronjob_patch`, which adapt etcdsh's own pods to quotas and policies.
 
 use serde_json::{Map, Value as Json};
 
@@ -45,9 +45,9 @@ impl Typed for AccessPatch {
 
 impl AccessPatch {
     /// Checks a table, or JSON in a string. TOML has no null with which to remove a field.
-    pub(super) fn validate(self) -> Result<Self, BadArgument> {
-        let refuse = |problem: String, help| BadArgument::invalid("access_patch", problem, help);
-        let example = r#"write it like access_patch.metadata.labels.team = "storage""#;
+    pub(super) fn validate(self, setting: &str) -> Result<Self, BadArgument> {
+        let refuse = |problem: String, help: &str| BadArgument::invalid(setting, problem, help.to_owned());
+        let example = &format!(r#"write it like {setting}.metadata.labels.team = "storage""#);
 
         let patch = match self.0 {
             Json::String(text) => text.parse().map_err(|error| refuse(format!("is not JSON ({error})"), example))?,
@@ -67,6 +67,13 @@ impl AccessPatch {
 
     pub fn apply(&self, pod: &mut Json) {
         merge_into(pod, &self.0);
+    }
+
+    /// Sets only the labels and annotations.
+    pub fn apply_to_metadata(&self, metadata: &mut Json) {
+        if let Some(patch) = self.0.get("metadata") {
+            merge_into(metadata, patch);
+        }
     }
 
     pub fn has_labels(&self) -> bool {

@@ -97,6 +97,8 @@ crate::args! {
         access_image: Option<String>,
         /// Merge patch for the pods that reach the volumes, as a table or in JSON.
         access_patch: Option<AccessPatch>,
+        /// Merge patch for the pods of scheduled maintenance, as a table or in JSON.
+        cronjob_patch: Option<AccessPatch>,
         /// The member's pod; by default the one with its name.
         pod: Option<String>,
         /// Secret with the CA certificate, as NAME/KEY.

@@ -26,6 +26,7 @@ pub struct StatefulSetHosts {
     pub name: String,
     pub access_image: String,
     pub access_patch: Option<AccessPatch>,
+    pub cronjob_patch: Option<AccessPatch>,
     /// By member name.
     pub members: BTreeMap<String, MemberPod>,
     /// Its present replicas and claims, or why they are unknown. Only calls that need the hosts read them.
@@ -144,7 +145,8 @@ impl StatefulSetHosts {
             kubectl: Kubectl::new(context, namespace, settings.kubeconfig),
             name,
             access_image,
-            access_patch: settings.access_patch.map(AccessPatch::validate).transpose()?,
+            access_patch: settings.access_patch.map(|patch| patch.validate("access_patch")).transpose()?,
+            cronjob_patch: settings.cronjob_patch.map(|patch| patch.validate("cronjob_patch")).transpose()?,
             members,
             layout: None,
             tls_secrets: [

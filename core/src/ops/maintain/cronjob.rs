@@ -230,6 +230,15 @@ fn format_schedule(every: ElapsedTime) -> Result<String> {
     }
 }
 
+/// Quotes a key unless YAML reads it as that text. A patch can bring any key.
+fn format_key(name: &str) -> String {
+    let is_word = name.starts_with(|letter: char| letter.is_ascii_alphabetic())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_./".contains(letter));
+    let keywords = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
+    let is_keyword = keywords.iter().any(|keyword| name.eq_ignore_ascii_case(keyword));
+    if is_word && !is_keyword { name.to_owned() } else { escape_json(&json!(name).to_string()) }
+}
+
 /// Formats what follows a key or a dash. All strings are quoted as in JSON, so that none becomes a number or a
 /// structure.
 fn format_yaml(value: &Json, indent: usize) -> String {
@@ -240,7 +249,9 @@ fn format_yaml(value: &Json, indent: usize) -> String {
         Json::Object(fields) if !fields.is_empty() => {
             let fields =
                 fields.iter().filter(|(_, value)| !value.is_null() && !value.as_array().is_some_and(Vec::is_empty));
-            fields.map(|(name, value)| format!("{margin}{name}:{}", format_yaml(value, indent + 2))).collect()
+            fields
+                .map(|(name, value)| format!("{margin}{}:{}", format_key(name), format_yaml(value, indent + 2)))
+                .collect()
         }
         Json::Array(items) => {
             items.iter().map(|item| format!("{margin}- {}", format_yaml(item, indent + 2).trim_start())).collect()
@@ -266,7 +277,7 @@ mod tests {
         let texts =
             ["yes", "017", "", "a: b # c", "[x]\n\ny = \"z\"\n", " a\n---\nkind: Secret\n", "\u{2028}\u{85}ä\n"];
         let value =
-            json!({"list": texts, "maps": texts.map(|text| json!({"a": text, "b": {"c": [1, true]}})), "none": {}});
+            json!({"list": texts, "maps": texts.map(|text| json!({"a": text, "b": {text: [1, true]}})), "none": {}});
         let yaml = format!("---{}\n", format_yaml(&value, 0));
         assert_eq!(serde_saphyr::from_str::<Json>(&yaml).unwrap(), value, "{yaml}");
     }

@@ -15,6 +15,7 @@ pub(super) struct BackupClaim {
     pub(super) name: String,
     /// None for a claim of the user.
     pub(super) object: Option<Json>,
+    pub(super) is_new: bool,
 }
 
 pub(super) async fn plan_claim(
@@ -35,7 +36,7 @@ pub(super) async fn plan_claim(
         if found.is_empty() {
             return Err(BadArgument::invalid("claim", format!("does not exist in {}", request.namespace), help).into());
         }
-        return Ok(BackupClaim { name, object: None });
+        return Ok(BackupClaim { name, object: None, is_new: false });
     }
 
     let spec = if let Some(existing) = found.first() {
@@ -57,7 +58,7 @@ pub(super) async fn plan_claim(
 
     let metadata = request.build_metadata(&name);
     let object = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec});
-    Ok(BackupClaim { name, object: Some(object) })
+    Ok(BackupClaim { name, object: Some(object), is_new: found.is_empty() })
 }
 
 /// Returns the space for the kept backups, a new one and its work file, after the database has doubled.
@@ -84,10 +85,10 @@ impl BackupClaim {
             "image": image,
             "command": ["sh", "-c", "trap exit TERM; sleep infinity & wait"],
             "workingDir": CLAIM_DIR,
-            "resources": fields.container.get("resources"),
-            "securityContext": fields.container.get("securityContext"),
+            "env": null,
             "volumeMounts": [{"name": "state", "mountPath": CLAIM_DIR, "readOnly": true}],
         });
+        let container = merge_fields(fields.container.clone(), &container);
         let own =
             json!({"automountServiceAccountToken": false, "containers": [container], "volumes": [self.build_volume()]});
         let pod = json!({"metadata": fields.metadata, "spec": merge_fields(fields.spec.clone(), &own)});

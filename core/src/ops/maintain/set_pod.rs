@@ -65,14 +65,26 @@ async fn plan_on_cluster(
     let set = cluster.profile().statefulset().ok_or_else(|| Error::internal("the profile has lost its hosts"))?;
     let claim = if needs_claim { Some(plan_claim(request, set, &view).await?) } else { None };
     let fields = build_fields(request, &read_first_pod(set).await?, &files, claim.as_ref());
+    let fields = apply_patches(fields, set);
     let job = request.build_job_pod(&fields);
 
     let mut notes = files.notes;
     let admission = try_pod(request, set, &job).await;
     if admission.outcome == Failed {
-        notes.push("the pod of a job was not admitted: remove the cause, or edit the manifest".to_owned());
+        let note = "the pod of a job was not admitted: remove the cause, or adapt the pod with `cronjob_patch` under \
+                    `hosts` in the profile";
+        notes.push(note.to_owned());
     }
     steps.push(admission);
+
+    if let Some(BackupClaim { object: Some(object), is_new: true, .. }) = &claim {
+        let admission = try_object(set, "claim", "the new claim", object).await;
+        if admission.outcome == Failed {
+            let note = "the new claim was not admitted: remove the cause, or pass `--claim` or a bucket in `--backups`";
+            notes.push(note.to_owned());
+        }
+        steps.push(admission);
+    }
     steps.extend(try_buckets(ctx, request).await);
 
     let name = &request.name;
@@ -240,6 +252,26 @@ fn build_fields(
     PodFields { metadata, spec: merge_fields(member.build_client_spec(), &spec), container }
 }
 
+/// Of `access_patch`, only the metadata apply. Its limits could starve a backup, and its service account has no role.
+fn apply_patches(mut fields: PodFields, set: &StatefulSetHosts) -> PodFields {
+    if let Some(patch) = &set.access_patch {
+        patch.apply_to_metadata(&mut fields.metadata);
+    }
+    let Some(patch) = &set.cronjob_patch else { return fields };
+
+    let spec = merge_fields(fields.spec, &json!({"containers": [fields.container]}));
+    let mut pod = json!({"metadata": fields.metadata, "spec": spec});
+    patch.apply(&mut pod);
+
+    let mut take = |pointer: &str| pod.pointer_mut(pointer).map(Json::take).unwrap_or_default();
+    let container = take("/spec/containers/0");
+    let mut spec = take("/spec");
+    if let Some(spec) = spec.as_object_mut() {
+        spec.remove("containers");
+    }
+    PodFields { metadata: take("/metadata"), spec, container }
+}
+
 /// Checks the credentials of the pods, which are those of the caller.
 async fn check_login(cluster: &Arc<Cluster>, view: &ClusterView, start: Instant) -> Result<MaintainStep> {
     if view.list_serving_voters().is_empty() {
@@ -254,19 +286,27 @@ async fn check_login(cluster: &Arc<Cluster>, view: &ClusterView, start: Instant)
 
 /// Asks whether the namespace admits the pod of a job. If not, the manifest is still printed, so that it can be edited.
 async fn try_pod(request: &CronjobRequest<'_>, set: &StatefulSetHosts, job: &Json) -> MaintainStep {
-    let start = Instant::now();
+    // The service account of the manifest does not exist yet.
+    let mut account = job.pointer("/spec/serviceAccountName").and_then(Json::as_str);
+    if request.args.service_account.is_none() && account == Some(request.name.as_str()) {
+        account = None;
+    }
+
     let own = json!({
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {"generateName": format!("{}-", request.name)},
-        // The service account of the manifest does not exist yet.
-        "spec": {"serviceAccountName": request.args.service_account},
+        "spec": {"serviceAccountName": account},
     });
-    let pod = merge_fields(job.clone(), &own).to_string();
+    try_object(set, "admission", "the pod of a job", &merge_fields(job.clone(), &own)).await
+}
 
-    match set.kubectl.run(&["create", "--dry-run=server", "--validate=false", "--filename=-"], &pod).await {
-        Ok(_) => MaintainStep::new("admission", Done, "the namespace accepts the pod of a job", start),
-        Err(error) => MaintainStep::new("admission", Failed, error.to_string(), start),
+async fn try_object(set: &StatefulSetHosts, step: &'static str, subject: &str, object: &Json) -> MaintainStep {
+    let start = Instant::now();
+    let text = object.to_string();
+    match set.kubectl.run(&["create", "--dry-run=server", "--validate=false", "--filename=-"], &text).await {
+        Ok(_) => MaintainStep::new(step, Done, format!("the namespace accepts {subject}"), start),
+        Err(error) => MaintainStep::new(step, Failed, error.to_string(), start),
     }
 }
 

@@ -98,9 +98,10 @@ pub(super) async fn draft_profile(
         common.push(("kubeconfig", files.clone().into()));
     }
     common.push(("access_image", args.access_image.as_deref().unwrap_or(DEFAULT_ACCESS_IMAGE).into()));
-    // No flag could give it again.
-    if let Some(patch) = target.read_existing(ctx).and_then(|old| old.statefulset()?.access_patch.clone()) {
-        common.push(("access_patch", patch.to_text().into()));
+    // No flag could give them again.
+    if let Some(old) = target.read_existing(ctx).and_then(|old| old.statefulset().cloned()) {
+        common.extend(old.access_patch.map(|patch| ("access_patch", patch.to_text().into())));
+        common.extend(old.cronjob_patch.map(|patch| ("cronjob_patch", patch.to_text().into())));
     }
     common.extend(list_secrets(args, &certificates, &pods)?);
 

@@ -29,7 +29,7 @@ case "$*" in
 *" get "*statefulset*) echo '{objects}' ;;
 *" get "*pvc*) echo '{claims}' ;;
 *" port-forward "*) echo "Forwarding from 127.0.0.1:{port} -> 2379"; exec sleep 600 ;;
-*" create "*) ! grep -q '"serviceAccountName":"missing"' ;;
+*" create "*) ! grep -q -e '"serviceAccountName":"missing"' -e "${{REFUSED:-no such text}}" ;;
 esac
 "#
     );
@@ -42,7 +42,10 @@ esac
         "[profiles.db]\nendpoints = 'https://etcd-0.etcd:2379'\nserver_name = '127.0.0.1'\n\
          cacert = {cacert:?}\ncert = {cert:?}\nkey = {key:?}\n\
          [profiles.db.hosts]\ndriver = 'statefulset'\nstatefulset = 'apps/etcd'\ncontext = 'test'\n\
-         password_secret = 'root/word'\nmembers.infra1 = {{ pod = 'etcd-0', data_dir = '/data' }}\n"
+         password_secret = 'root/word'\nmembers.infra1 = {{ pod = 'etcd-0', data_dir = '/data' }}\n\
+         access_patch.metadata.labels.team = 'storage'\n\
+         access_patch.spec.containers = [{{ resources.limits.memory = '33Mi' }}]\n\
+         cronjob_patch.spec.containers = [{{ resources.requests.cpu = '125m' }}]\n"
     ));
     home
 }
@@ -73,6 +76,19 @@ fn cronjob_has_a_claim_or_a_role_and_no_secret_text() {
         assert!(!output.stdout.contains(part), "{part}");
     }
     assert_eq!(list_kinds(&install("--claim spare")), ["ConfigMap", "CronJob", "Deployment"]);
+
+    // The patches reach all three pods, but the limits of an access pod do not.
+    let manifest = install("--follow").stdout;
+    for part in ["team: \"storage\"", "cpu: \"125m\"", "memory: \"512Mi\"", " image: "] {
+        assert_eq!(manifest.matches(part).count(), 3, "{part}: {manifest}");
+    }
+
+    for (flags, is_admitted) in [("", false), ("--claim spare", true)] {
+        let line = format!("maintain --install --cronjob --profile db -o json {flags}");
+        let mut command = home.command(find_program("etcdsh"));
+        let output = ProgramOutput::run(command.env("REFUSED", "PersistentVolumeClaim").args(line.split_whitespace()));
+        assert_eq!(output.parse_json()["ok"], is_admitted, "{output:?}");
+    }
 
     let with_role = install("--backups s3://bucket/db --role-arn arn:aws:iam::1:role/a");
     assert_eq!(list_kinds(&with_role), ["ConfigMap", "ServiceAccount", "CronJob"]);
