@@ -145,6 +145,7 @@ impl OperationCommand {
                 call.head,
                 OperationCall {
                     source: source.clone(),
+                    current_profile: &|| shell.resolve_source(piped.settings.clone()).ok()?.profile().cloned(),
                     closures: &closures,
                     stop_closure: if has_command { prepare_stop(cancel.clone()) } else { None },
                     events: &|event| {

@@ -22,7 +22,8 @@ use std::time::Duration;
 
 pub use access_patch::AccessPatch;
 pub use backups::{
-    AddressingStyle, CredentialSource, ObjectStorageSettings, find_identity_files, find_object_storage_settings,
+    AddressingStyle, CredentialSource, ObjectStorageSettings, belongs_to_other_profile, find_identity_files,
+    find_object_storage_settings,
 };
 pub use discovery::discover_endpoints;
 pub use edit::{EditedConfig, HostDraft, ProfileDraft, SettingList, create_private_file};

@@ -27,7 +27,9 @@ use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::discovery::NAME_A_CLUSTER;
 use etcdsh_observe::call::confirmation::{AskFn, PendingConfirmation, YES};
-use etcdsh_observe::call::context::{CallContext, ClosureFn, EditorFn, InputFn, NotRecorded, SecretFn, refuse_secret};
+use etcdsh_observe::call::context::{
+    CallContext, ClosureFn, EditorFn, InputFn, NotRecorded, ProfileFn, SecretFn, refuse_secret,
+};
 use etcdsh_observe::call::data_source::DataSource;
 use etcdsh_observe::call::operation::CatalogueEntry;
 use etcdsh_observe::call::script::{PredictionUse, SimulatedPrograms};
@@ -243,6 +245,8 @@ pub struct OperationCall<'a> {
     pub args: Record,
     /// Cluster or file to work on, if the operation needs one.
     pub source: Option<DataSource>,
+    /// Asked for the settings of object storage, if the source is no cluster.
+    pub current_profile: ProfileFn<'a>,
     /// Directories of the caller.
     pub dirs: &'a CallerDirs,
     /// Closures that `Value::Closure` in the arguments refers to.
@@ -281,6 +285,7 @@ impl<'a> OperationCall<'a> {
             entry,
             args,
             source: None,
+            current_profile: &|| None,
             dirs,
             closures: &[],
             events: &|_| {},
@@ -396,6 +401,9 @@ impl OperationRunner {
             resolve_times(entry, &mut args, replay.now());
         }
 
+        let given_profile = source.as_ref().and_then(DataSource::profile).cloned();
+        let current_profile = || given_profile.clone().or_else(call.current_profile);
+
         let needs_source = source.is_some() && replay.is_none() && entry.spec.target.needs_source(&args);
         let source = if needs_source { source } else { None };
         if let Some(source) = &source {
@@ -428,6 +436,7 @@ impl OperationRunner {
                 cluster,
                 settings,
                 file,
+                current_profile: &current_profile,
                 replay: replay.as_ref(),
                 closures: call.closures,
                 input: call.input,

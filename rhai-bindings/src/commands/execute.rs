@@ -105,7 +105,7 @@ impl CliRunner<'_> {
     ///
     /// # Errors
     /// The operation failed.
-    pub fn run(&self, call: &CliCall, source: impl FnOnce() -> Result<DataSource>) -> Result<OperationOutput> {
+    pub fn run(&self, call: &CliCall, source: impl Fn() -> Result<DataSource>) -> Result<OperationOutput> {
         call.check_selection()?;
         call.check_output(&self.session.setup.dirs)?;
         for template in &call.templates {
@@ -134,6 +134,7 @@ impl CliRunner<'_> {
             None
         };
 
+        let current_profile = || self.session.find_current_profile(&source().ok()?);
         let source =
             if call.entry.spec.needs_source(&call.args, call.is_multi_cluster) { Some(source()?) } else { None };
         if let Some(source) = &source {
@@ -145,6 +146,7 @@ impl CliRunner<'_> {
         let editor = |path: &std::path::Path| open_editor(&self.session.setup.dirs, path);
         let operation = OperationCall {
             source,
+            current_profile: &current_profile,
             closures: &closures,
             stop_closure,
             events: &|event| {

@@ -150,6 +150,7 @@ fn run_operation(
         &demand,
         OperationCall {
             source: source.clone(),
+            current_profile: &|| session.find_current_profile(&cluster.resolve_source().ok()?),
             simulated_runs: simulation.map(|simulation| &**simulation as &dyn SimulatedPrograms),
             stop_closure,
             closures: &closures,

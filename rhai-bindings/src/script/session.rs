@@ -209,6 +209,16 @@ impl ScriptSession {
         self.resolve_with_environment(self.setup.flags.clone())
     }
 
+    /// Returns the profile of a cluster. For a file, it is the one that the session would use without that file.
+    pub fn find_current_profile(&self, source: &DataSource) -> Option<profile::Profile> {
+        if !matches!(source, DataSource::File(_)) {
+            return source.profile().cloned();
+        }
+
+        let flags = self.setup.flags.get("profile").map(|name| ("profile", name.clone())).into_iter().collect();
+        self.resolve_with_environment(flags).ok()?.profile().cloned()
+    }
+
     /// Resolves the cluster or file that flags, the environment and `config.toml` select.
     ///
     /// # Errors

@@ -263,6 +263,23 @@ pub fn find_object_storage_settings(
     read_store(&table, dirs).map_err(|error| error.in_part("the object storage settings", layer))
 }
 
+/// Returns true if a URL is in the backup location of another profile, which has its own `store`.
+///
+/// # Errors
+/// A configuration file is invalid.
+pub fn belongs_to_other_profile(address: &Path, profile: &Profile, dirs: &CallerDirs) -> Result<bool> {
+    if profile.backups.as_ref().is_some_and(|own| address.starts_with(own)) {
+        return Ok(false);
+    }
+
+    let files = read_config_files(dirs)?;
+    let mut profiles = files.iter().flat_map(|(_, file)| list_profiles(file));
+    Ok(profiles.any(|(_, settings)| {
+        let backups = settings.get("backups").and_then(Value::as_text);
+        settings.get("store").is_some() && backups.is_some_and(|backups| address.starts_with(backups))
+    }))
+}
+
 /// Returns the private key files that the settings name and that exist on this host.
 ///
 /// # Errors

@@ -17,7 +17,7 @@ use etcdsh_base::units::{ClosureId, UtcTimestamp};
 use etcdsh_base::value::{Value, to_value};
 use etcdsh_base::wait::WaitingCall;
 use etcdsh_client::location::Location;
-use etcdsh_client::profile::{Profile, SecretText, TimeLimits, find_identity_files};
+use etcdsh_client::profile::{Profile, SecretText, TimeLimits, belongs_to_other_profile, find_identity_files};
 use etcdsh_client::rpc::Cluster;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::encryption::Identities;
@@ -123,6 +123,9 @@ pub type InputFn<'a> = &'a dyn Fn(usize) -> std::io::Result<Vec<u8>>;
 /// Asks the user for a secret. The argument describes the secret.
 pub type SecretFn<'a> = &'a dyn Fn(&str) -> Result<SecretText>;
 
+/// Resolves the current profile. An invalid one is none, so that it does not stop a call that needs no cluster.
+pub type ProfileFn<'a> = &'a dyn Fn() -> Option<Profile>;
+
 /// Lets the user edit a file, and waits until that is done.
 pub type EditorFn<'a> = &'a dyn Fn(&Path) -> Result<()>;
 
@@ -143,6 +146,8 @@ pub struct CallContext<'a> {
     pub cluster: Option<Arc<Cluster>>,
     /// Settings of a cluster, if the operation does not connect to it.
     pub settings: Option<Arc<Profile>>,
+    /// For the object storage of a call that has neither a cluster nor its settings.
+    pub current_profile: ProfileFn<'a>,
     /// File to read instead of a cluster.
     pub file: Option<DbFile>,
     /// Recording in place of a cluster.
@@ -194,6 +199,7 @@ impl<'a> CallContext<'a> {
             settings: None,
             file: None,
             replay: None,
+            current_profile: &|| None,
             caller: CallerContext::new(dirs, events, cancel),
             closures: &[],
             input: None,
@@ -301,10 +307,20 @@ impl CallContext<'_> {
     /// # Errors
     /// The location or its settings are invalid, or the call is a replay.
     pub fn open_location(&self, address: &Path) -> Result<Location> {
-        if self.replay.is_some() && etcdsh_base::caller_dirs::is_bucket_url(address) {
+        let is_bucket = etcdsh_base::caller_dirs::is_bucket_url(address);
+        if self.replay.is_some() && is_bucket {
             return Err(NotRecorded("cannot connect to object storage during a replay".to_owned()).into());
         }
-        Location::open(address, self.require_settings().ok(), self.dirs)
+
+        let settings = self.require_settings().ok();
+        if is_bucket
+            && settings.is_none()
+            && let Some(current) = (self.current_profile)()
+            && !belongs_to_other_profile(address, &current, self.dirs)?
+        {
+            return Location::open(address, Some(&current), self.dirs);
+        }
+        Location::open(address, settings, self.dirs)
     }
 
     /// Reads the private keys named by the argument, the environment variable or the settings, in that order of
@@ -390,6 +406,7 @@ impl CallContext<'_> {
             settings: None,
             file: None,
             replay: self.replay,
+            current_profile: self.current_profile,
             caller: self.caller.clone(),
             closures: self.closures,
             input: self.input,

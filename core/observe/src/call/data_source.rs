@@ -199,6 +199,10 @@ impl DataSource {
         Ok(DataSource::File(DbFile { path, skip_hash_check }))
     }
 
+    pub fn profile(&self) -> Option<&Profile> {
+        if let DataSource::Cluster(profile) = self { Some(profile) } else { None }
+    }
+
     /// Returns a source that never turns to the etcd of this host.
     #[must_use]
     pub fn without_discovery(self) -> Self {

@@ -194,6 +194,31 @@ fn unresponsive_storage_times_out_and_a_copy_corrupted_in_transit_is_not_kept() 
     );
 }
 
+#[test]
+fn commands_without_a_cluster_use_the_store_of_the_current_profile() {
+    let server = S3Server::start();
+    put_snapshot(&server);
+    let fallback = S3Proxy::start(&server);
+    let home = TestHome::new();
+    let uses_fallback = |profile: &str, words: &[&str]| {
+        let before = fallback.requests().len();
+        let variables = with(&fallback.variables(), "ETCDSH_PROFILE", profile);
+        let output = ProgramOutput::run(home.command(find_program("etcdsh")).envs(variables).args(words));
+        assert!(output.status.success(), "{output:?}");
+        fallback.requests().len() > before
+    };
+
+    let config = format!("[profiles.own]\nstore.endpoint = '{}'\n", server.endpoint());
+    home.write_config(&config);
+    assert!(!uses_fallback("own", &["snapshot", "status", OBJECT]));
+    assert!(!uses_fallback("own", &["member", "list", "--db", OBJECT]));
+    assert!(!uses_fallback("", &["backup", "list", "s3://bucket/a b+c", "--profile", "own"]));
+    assert!(uses_fallback("missing", &["snapshot", "status", OBJECT]));
+
+    home.write_config(&format!("{config}[profiles.other]\nbackups = 's3://bucket'\nstore.timeout = '1m'\n"));
+    assert!(uses_fallback("own", &["snapshot", "status", OBJECT]));
+}
+
 fn respond(mut client: TcpStream, status: &str, body: &str) {
     write!(client, "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len()).unwrap();
 }
