@@ -5,7 +5,6 @@ use etcdsh_base::units::escape_word;
 use etcdsh_host::log_summary::SlowRequests;
 
 use super::clients::{is_victim, list_current_requests};
-use super::cpu::find_cpu_shortage;
 use crate::diagnosis::cause::CauseKind;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode};
@@ -14,8 +13,6 @@ use crate::view::MemberView;
 
 /// Number of CPUs in use from which a member's own work can explain that it is slow. Waiting costs no CPU time.
 const NOTABLE_CPUS: f64 = 0.25;
-/// Number of CPUs that is too much for logins even without another sign.
-const MAX_LOGIN_CPUS: f64 = 0.5;
 /// Number of logins in the sample that etcdsh's own do not reach.
 const MIN_LOGINS: f64 = 5.0;
 /// The most CPU seconds that one login explains. Its password hash takes about a third of that.
@@ -58,13 +55,9 @@ pub(super) fn check_logins(facts: &ClusterFacts, member: &MemberView, known: &Me
     }
 
     let logged = list_ongoing_requests(facts, known).into_iter().find(|group| group.operation == LOGIN_OPERATION);
-    if used < MAX_LOGIN_CPUS && logged.is_none() && find_cpu_shortage(facts, known).is_none() {
-        return None;
-    }
-
     let client = logged.and_then(|group| group.client.as_deref());
     let origin = client.map(|client| format!(", mostly from {}", escape_word(client))).unwrap_or_default();
-    let summary = format!("is slow: {} handles {rate:.0} logins/s{origin}", member.member.display_name());
+    let summary = format!("is busy: {} handles {rate:.0} logins/s{origin}", member.member.display_name());
     let message = format!("the member uses {used:.2} CPUs, and checks the passwords of {rate:.0} logins/s{origin}");
 
     let mut remedy = "make the client reuse its token, or authenticate with a certificate".to_owned();

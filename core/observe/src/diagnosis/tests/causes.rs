@@ -118,7 +118,7 @@ fn rewrite(facts: &mut ClusterFacts, keys: u64, times: u64, size: u64) {
     grow(f, &[(SENT, 240e6), (RANGES, 12.0)]);
     throttle(f, 0.9);
 })]
-#[case::logins(CauseKind::CostlyRequests, |f: &mut ClusterFacts| grow(f, &[(LOGINS, 24.0), (CPU, 2.4)]))]
+#[case::logins(CauseKind::CostlyRequests, |f: &mut ClusterFacts| grow(f, &[(LOGINS, 10.0), (CPU, 1.3)]))]
 #[case::logins_under_a_limit(CauseKind::CpuLimit, |f: &mut ClusterFacts| {
     grow(f, &[(LOGINS, 24.0), (CPU, 2.0)]);
     throttle(f, 0.9);
