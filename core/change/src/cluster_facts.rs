@@ -23,7 +23,8 @@ pub async fn gather_facts(
     focus: SampleFocus,
     read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
 ) -> Result<ClusterFacts> {
-    let mut facts = sample_cluster(ctx, sample, focus, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
+    let mut facts =
+        sample_cluster(ctx, sample, focus, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
     if focus == SampleFocus::Health {
         facts.readiness = check_readiness(ctx, ctx.require_cluster()?.profile()).await;
     }
