@@ -51,7 +51,7 @@ record! {
         size: ByteSize,
         /// Median duration of a write and its sync.
         p50: ElapsedTime,
-        /// 99th percentile of the durations.
+        /// Duration that 99 % of the writes did not exceed.
         p99: ElapsedTime,
         /// Longest duration.
         longest: ElapsedTime,

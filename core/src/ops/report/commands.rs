@@ -5,11 +5,12 @@ use etcdsh_base::units::quote_argument;
 use etcdsh_client::profile::Profile;
 
 /// The first words of the commands that findings and remedies quote.
-const FIRST_WORDS: &str = "alarm backup cert change cluster compact defrag doctor downgrade hash health history keys leader \
-                           lease maintain member profile quorum restore rolling-restart snapshot space status undelete usage";
+const FIRST_WORDS: &str = "alarm backup cert change cluster compact defrag disk doctor downgrade hash health history keys \
+                           leader lease maintain member profile quorum restore rolling-restart snapshot space status top \
+                           undelete usage";
 /// The commands among them that take no connection settings.
-const OFFLINE_COMMANDS: [&str; 6] =
-    ["change list", "change show", "profile use", "snapshot drill", "snapshot restore", "snapshot status"];
+const OFFLINE_COMMANDS: [&str; 7] =
+    ["change list", "change show", "disk test", "profile use", "snapshot drill", "snapshot restore", "snapshot status"];
 /// The settings that select a cluster and are not secret.
 const SHOWN_SETTINGS: [&str; 8] =
     ["endpoints", "discovery_srv", "discovery_srv_name", "cacert", "cert", "key", "server_name", "tls_pin"];
