@@ -2,6 +2,7 @@
 //! cannot decode, so the plugin reads and writes the messages itself, and tells each side that the other has the same
 //! version.
 
+mod batches;
 mod msgpack;
 mod translate;
 mod version;
@@ -22,6 +23,7 @@ use nu_protocol::{ShellError, Span, Type, Value};
 use parking_lot::Mutex;
 use rmpv::Value as Tree;
 
+use self::batches::BatchedOutput;
 use self::msgpack::{EncodingName, encode_message};
 use self::translate::{decode_input, find, unseal_closures};
 pub use self::version::NushellVersion;
@@ -62,7 +64,7 @@ pub fn serve_nushell<P: Plugin>(make_plugin: impl FnOnce(NushellVersion) -> P) -
     let version = NushellVersion::new(find(&hello, "Hello.version").and_then(Tree::as_str).unwrap_or("unknown"));
     let plugin = make_plugin(version.clone());
 
-    let writer = MessageWriter { output: Arc::new(Mutex::new(output)), version, is_stdout };
+    let writer = MessageWriter { output: Arc::new(Mutex::new(BatchedOutput::new(output))), version, is_stdout };
     let hello = Some(PluginInput::Hello(ProtocolInfo::default()));
     let reader = MessageReader { input, hello, streams: HashSet::new(), writer: writer.clone() };
 
@@ -143,13 +145,14 @@ impl MessageReader {
         Ok(None)
     }
 
-    /// Notes the streams that begin and end. Returns false for a message about the stream of a failed call.
+    /// Notes the progress of streams. Returns false for a message about the stream of a failed call.
     fn track_streams(&mut self, message: &PluginInput) -> Result<bool, ShellError> {
         match message {
             PluginInput::Call(_, PluginCall::Run(call)) => self.streams.extend(call.input.stream_id()),
             PluginInput::EngineCallResponse(_, EngineCallResponse::PipelineData(data)) => {
                 self.streams.extend(data.stream_id());
             }
+            PluginInput::Ack(id) => self.writer.output.lock().acknowledge_row(*id).map_err(to_shell_error)?,
             PluginInput::End(id) if self.streams.remove(id) => {}
             PluginInput::Data(id, _) if self.streams.contains(id) => {}
             PluginInput::Data(id, _) | PluginInput::End(id) => {
@@ -165,7 +168,7 @@ impl MessageReader {
 
 #[derive(Clone)]
 struct MessageWriter {
-    output: Arc<Mutex<BufWriter<Output>>>,
+    output: Arc<Mutex<BatchedOutput<Output>>>,
     version: NushellVersion,
     is_stdout: bool,
 }
@@ -226,18 +229,19 @@ impl PluginWrite<PluginOutput> for MessageWriter {
         } = message
         {
             let bytes = unseal_closures(message).map_err(|msg| ShellError::PluginFailedToEncode { msg })?;
-            return self.output.lock().write_all(&bytes).map_err(to_shell_error);
+            return self.output.lock().begin_message(message).write_all(&bytes).map_err(to_shell_error);
         }
 
         let adapted = self.adapt_message(message);
-        encode_message(adapted.as_ref().unwrap_or(message), &mut *self.output.lock()).map_err(|error| match error {
+        let message = adapted.as_ref().unwrap_or(message);
+        encode_message(message, self.output.lock().begin_message(message)).map_err(|error| match error {
             rmp_serde::encode::Error::InvalidValueWrite(_) => to_shell_error(io::Error::other(error)),
             _ => ShellError::PluginFailedToEncode { msg: error.to_string() },
         })
     }
 
     fn flush(&self) -> Result<(), ShellError> {
-        self.output.lock().flush().map_err(to_shell_error)
+        self.output.lock().flush_if_due().map_err(to_shell_error)
     }
 
     fn is_stdout(&self) -> bool {
