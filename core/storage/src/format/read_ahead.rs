@@ -3,7 +3,7 @@
 //! The pages of an old database lie in any order. A disk that reads them one by one takes many times as long as for the
 //! whole file in order. So one thread reads the whole file in order, and another computes its SHA-256. The thread that
 //! walks the tree waits for each page that is not in the system's page cache until it was read, and then finds it
-//! there.
+//! there. Only a few distant pages are read out of order: the upper branches, which are written last, lie near the end.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
@@ -22,6 +22,10 @@ const NOTIFY_INTERVAL: u64 = 1 << 20;
 /// The size and the number of the buffers that a thread fills for another one. Each costs a context switch.
 const SHARED_BUFFER_SIZE: usize = 512 << 10;
 const SHARED_BUFFERS: usize = 4;
+/// A page is distant if more bytes than these have to be read before it.
+const MAX_NEAR_DISTANCE: u64 = 8 << 20;
+/// One distant page may be read for each such part of the file. Its seek costs a spinning disk about a tenth more time.
+const BYTES_PER_DISTANT_READ: u64 = 16 << 20;
 
 /// Progress and cancellation of reading a file. Any thread may read and set it.
 #[derive(Debug, Default)]
@@ -84,6 +88,7 @@ impl ReadControl {
 #[derive(Debug, Default)]
 pub struct ReadGate {
     bytes_read: AtomicU64,
+    distant_reads: AtomicU64,
     lock: Mutex<()>,
     progress_signal: Condvar,
 }
@@ -91,6 +96,14 @@ pub struct ReadGate {
 impl ReadGate {
     pub(super) fn has_read(&self, end: u64) -> bool {
         self.bytes_read.load(Ordering::Acquire) >= end
+    }
+
+    /// Returns true if the page before an offset may be read out of order, and counts that.
+    pub(super) fn allow_distant_read(&self, end: u64, file_length: u64) -> bool {
+        if self.has_read(end.saturating_sub(MAX_NEAR_DISTANCE)) {
+            return false;
+        }
+        self.distant_reads.fetch_add(1, Ordering::Relaxed) < file_length / BYTES_PER_DISTANT_READ
     }
 
     /// Waits until everything before an offset has been read.
@@ -344,6 +357,14 @@ mod tests {
             let (sum, ()) = hash_during(&image, length as u64, |gate| gate.wait_until_read(length as u64));
             assert_eq!(sum.unwrap(), aws_lc_rs::digest::digest(&SHA256, &bytes[..length]).as_ref(), "{length}");
         }
+    }
+
+    #[test]
+    fn only_a_few_distant_pages_are_read_out_of_order() {
+        let length = 2 * BYTES_PER_DISTANT_READ;
+        let gate = ReadGate::default();
+        let allowed = [MAX_NEAR_DISTANCE, length, length, length].map(|end| gate.allow_distant_read(end, length));
+        assert_eq!(allowed, [false, true, true, false]);
     }
 
     #[test]

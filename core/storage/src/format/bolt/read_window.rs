@@ -67,10 +67,11 @@ impl ReadWindow {
         if let Some(gate) = gate
             && !gate.has_read(end)
         {
-            // Without the cache, one page near the end of the file would delay the whole walk until the SHA-256 is
-            // done.
+            // Waiting for one page near the end of the file would delay the whole walk until the SHA-256 is done.
             if !image.read_if_cached(buffer, offset) {
-                gate.wait_until_read(end);
+                if !gate.allow_distant_read(end, image.file_length()) {
+                    gate.wait_until_read(end);
+                }
                 image.read_at(buffer, offset)?;
             }
         } else {
