@@ -134,8 +134,8 @@ pub async fn compare_members(
     }
 }
 
-/// Hashes the voters that respond, one at a time, because hashing blocks the writes of a member (`hashByRev` in etcd's
-/// mvcc/kvstore.go).
+/// Hashes the voters that respond. They are asked one at a time, because hashing blocks the writes of a member
+/// (`hashByRev` in etcd's mvcc/kvstore.go). A snapshot is hashed while the next one is saved.
 async fn hash_voters(
     ctx: &CallContext<'_>,
     cluster: &Arc<Cluster>,
@@ -144,18 +144,24 @@ async fn hash_voters(
     timeout: Duration,
     hasher: &MemberHasher,
 ) -> Vec<HashResult> {
+    let to_result = |id, hash: Result<StoreHash>| HashResult {
+        id,
+        answer: hash.map_err(MemberFailure::from).and_then(|hash| check_responding_member(id, hash)),
+    };
+
     let mut answers = Vec::new();
+    let mut snapshots = Vec::new();
     for member in view.voters().filter(|member| member.known_status().is_some()) {
         let id = member.member.id;
         let at = point.revision_for(id);
-        let hash = if hasher.may_ask(cluster, view, member).await {
-            request_hash(cluster, member, at, Instant::now() + timeout).await
+        if hasher.may_ask(cluster, view, member).await {
+            answers.push(to_result(id, request_hash(cluster, member, at, Instant::now() + timeout).await));
         } else {
-            hasher.hash_snapshot(ctx, member, at).await
-        };
-        let answer = hash.map_err(MemberFailure::from).and_then(|hash| check_responding_member(id, hash));
-        answers.push(HashResult { id, answer });
+            snapshots.push(async move { to_result(id, hasher.hash_snapshot(ctx, member, at).await) });
+        }
     }
+
+    answers.extend(join_all(snapshots).await);
     answers
 }
 

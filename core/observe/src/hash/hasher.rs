@@ -11,14 +11,12 @@ use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::{NewFile, StagingDir};
 use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_client::rpc::{Cluster, StoreHash};
-use etcdsh_storage::format::hashkv::compute_hashkv;
 use futures_util::future::join_all;
 
 use crate::call::context::CallContext;
-use crate::file_source::read_file;
 use crate::snapshot::{DEFAULT_IDLE, save_to_file};
 use crate::state::data_copy::DatabaseFacts;
-use crate::state::read_copy::read_database;
+use crate::state::read_copy::{hash_checked_database, read_saved_database};
 use crate::view::{ClusterView, MemberView, PeerEvidence};
 
 /// What a comparison does with a member that the quorum depends on.
@@ -76,11 +74,13 @@ pub struct LocalSnapshot {
 pub struct MemberHasher {
     pub(crate) needed: NeededMember,
     snapshots: RefCell<BTreeMap<MemberId, Rc<LocalSnapshot>>>,
+    /// Held while a snapshot is saved, so that the next one sees how much space is left.
+    saving: tokio::sync::Mutex<()>,
 }
 
 impl MemberHasher {
     pub fn new(needed: NeededMember) -> Self {
-        MemberHasher { needed, snapshots: RefCell::default() }
+        MemberHasher { needed, snapshots: RefCell::default(), saving: tokio::sync::Mutex::default() }
     }
 
     /// Returns true if a member may be asked to read all of its keys now.
@@ -100,13 +100,15 @@ impl MemberHasher {
             return Ok(Rc::clone(known));
         }
 
+        let turn = self.saving.lock().await;
         let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
         let path = staging.path().join("db");
         let file = NewFile::create(&path, false)?;
-        Box::pin(save_to_file(ctx, file, &path, member, ctx.limits().at_least(DEFAULT_IDLE).into(), Instant::now()))
-            .await?;
+        let idle = ctx.limits().at_least(DEFAULT_IDLE).into();
+        let (_, saved) = Box::pin(save_to_file(ctx, file, &path, member, idle, Instant::now())).await?;
+        drop(turn);
 
-        let facts = read_database(ctx, &path).await?;
+        let facts = read_saved_database(ctx, &path, saved).await?;
         let snapshot = Rc::new(LocalSnapshot { path, facts, _staging: staging });
         self.snapshots.borrow_mut().insert(member.member.id, Rc::clone(&snapshot));
         Ok(snapshot)
@@ -137,9 +139,7 @@ impl MemberHasher {
             return Err(Error::from(HashSkipped::Corrupt { problem: problem.clone() }));
         }
 
-        let found =
-            read_file(ctx, "revision", &snapshot.path, move |image| compute_hashkv(image, Some(revision.0), None))
-                .await?;
+        let found = hash_checked_database(ctx, &snapshot.path, revision, None).await?;
         Ok(StoreHash {
             member_id: member.member.id,
             hash: found.hash,

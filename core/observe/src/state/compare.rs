@@ -11,15 +11,15 @@ use etcdsh_base::id::Revision;
 use etcdsh_client::rpc::{RangeQuery, ReadConsistency};
 use etcdsh_host::DiskCopy;
 use etcdsh_storage::format::bolt::BoltFile;
-use etcdsh_storage::format::hashkv::compute_hashkv;
 use etcdsh_storage::format::history_digest::{HistoryDigest, HistoryMatch};
 use etcdsh_storage::format::mvcc::for_each_row;
+use futures_util::future::try_join;
 
 use super::data_copy::DatabaseFacts;
 use super::evidence::{ClusterEvidence, MemberEvidence};
 use super::facts::DataProbes;
 use super::gather::GatheredEvidence;
-use super::read_copy::has_unlogged_put;
+use super::read_copy::{has_unlogged_put, hash_checked_database};
 use crate::call::context::CallContext;
 use crate::file_source::read_file;
 use crate::hash::keys::{KeyFallback, compare_data, compare_file_keys, has_cached_hash};
@@ -31,22 +31,15 @@ use crate::view::{ClusterView, MemberView};
 /// The number of keys of a serving member that are compared with a disk.
 const SAMPLED_KEYS: u16 = 10_000;
 
-async fn hash_file(ctx: &CallContext<'_>, path: &Path, revision: Revision, compacted: Option<Revision>) -> Option<u32> {
-    let compacted = compacted.map(|compacted| compacted.0);
-    read_file(ctx, "file", path, move |image| compute_hashkv(image, Some(revision.0), compacted))
-        .await
-        .ok()
-        .map(|hashed| hashed.hash)
-}
-
 /// Returns whether two databases have the same data at the newest revision that both have; none if that cannot be told.
 pub async fn compare_files(ctx: &CallContext<'_>, mut both: [(&Path, &DatabaseFacts); 2]) -> Option<bool> {
     both.sort_by_key(|(_, facts)| facts.revision);
     let [(older, old), (newer, new)] = both;
     let compacted = old.compacted.max(new.compacted);
     if compacted <= Some(old.revision) {
-        let first = hash_file(ctx, older, old.revision, compacted).await?;
-        return Some(first == hash_file(ctx, newer, old.revision, compacted).await?);
+        let hash = |path| hash_checked_database(ctx, path, old.revision, compacted);
+        let (first, second) = try_join(hash(older), hash(newer)).await.ok()?;
+        return Some(first.hash == second.hash);
     }
 
     let digest = read_file(ctx, "file", older, HistoryDigest::read).await.ok()?;
@@ -210,7 +203,7 @@ impl DataProber<'_> {
         {
             return None;
         }
-        Some(hash_file(self.ctx, path, revision, live.compact_revision).await? == live.hash)
+        Some(hash_checked_database(self.ctx, path, revision, live.compact_revision).await.ok()?.hash == live.hash)
     }
 
     /// Finds the disks that lack keys of the quorum, although those were created before their revision. Unlike a hash,

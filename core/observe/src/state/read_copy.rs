@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 
 use etcdsh_base::codes;
 use etcdsh_base::error::{CallInterrupted, Error, Result};
-use etcdsh_base::id::MemberId;
+use etcdsh_base::file::SavedFileInfo;
+use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_base::severity::Severity;
 use etcdsh_base::version::Version;
 use etcdsh_host::DiskCopy;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::bolt::BoltFile;
-use etcdsh_storage::format::check::check_file;
+use etcdsh_storage::format::check::{FileCheckReport, check_file, check_saved_file};
+use etcdsh_storage::format::hashkv::{FileHashKv, compute_hashkv};
 use etcdsh_storage::format::mvcc::for_each_row;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::v2::V2Store;
@@ -39,7 +41,34 @@ pub(super) async fn read_log(directory: Option<PathBuf>) -> Result<RaftLog> {
 /// # Errors
 /// The file cannot be read.
 pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<DatabaseFacts, String>> {
-    let checked = match read_file(ctx, "file", path, check_file).await {
+    describe_database(path, read_file(ctx, "file", path, check_file).await)
+}
+
+/// Like [`read_database`], for a snapshot that this call has saved.
+pub(crate) async fn read_saved_database(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    saved: SavedFileInfo,
+) -> Result<Result<DatabaseFacts, String>> {
+    describe_database(path, read_file(ctx, "file", path, move |image| check_saved_file(image, &saved)).await)
+}
+
+/// Computes the HashKV of a database that this call has checked, without computing its SHA-256 again.
+pub(crate) async fn hash_checked_database(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    revision: Revision,
+    compacted: Option<Revision>,
+) -> Result<FileHashKv> {
+    let hash = move |image: &BoltFile| {
+        image.mark_hash_verified();
+        compute_hashkv(image, Some(revision.0), compacted.map(|compacted| compacted.0))
+    };
+    read_file(ctx, "revision", path, hash).await
+}
+
+fn describe_database(path: &Path, checked: Result<FileCheckReport>) -> Result<Result<DatabaseFacts, String>> {
+    let checked = match checked {
         Err(error)
             if error.is_retryable()
                 || [codes::FILE_UNREADABLE, codes::DISK_FULL, CallInterrupted::CODE].contains(&error.code()) =>
@@ -60,8 +89,8 @@ pub async fn read_database(ctx: &CallContext<'_>, path: &Path) -> Result<Result<
     // etcd 3.4 never updates the term that a restore or a later version has stored.
     let has_term = version.is_some_and(|version| version >= Version::new(3, 5, 0));
     Ok(Ok(DatabaseFacts {
-        revision: etcdsh_base::id::Revision(revision),
-        compacted: checked.span.compacted_revision().map(etcdsh_base::id::Revision),
+        revision: Revision(revision),
+        compacted: checked.span.compacted_revision().map(Revision),
         applied: records.applied.consistent_index.unwrap_or(0),
         term: records.applied.term.filter(|term| has_term && *term > 0),
         keys: Some(checked.stats.keys),

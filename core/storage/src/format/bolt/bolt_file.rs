@@ -363,8 +363,8 @@ impl BoltFile {
         }
     }
 
-    /// Records that the whole file was read, and that its SHA-256 matches.
-    pub(in crate::format) fn mark_hash_verified(&self) {
+    /// Records that the whole file was read, and that its SHA-256 matches if it has one.
+    pub fn mark_hash_verified(&self) {
         self.is_hash_verified.store(true, Ordering::Relaxed);
     }
 
