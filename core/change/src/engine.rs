@@ -24,12 +24,12 @@ use etcdsh_base::event::{OperationEvent, StepOutcome};
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::value::to_value;
 use etcdsh_base::wait::sleep;
-use etcdsh_client::rpc::Cluster;
+use etcdsh_client::rpc::{Cluster, StatusResponse};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::local_history::runs::{RunRecord, list_runs};
 use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::refusal::RefusalCode;
-use etcdsh_observe::view::ClusterView;
+use etcdsh_observe::view::{ClusterView, MemberView};
 use futures_util::future::join_all;
 use tracing::Instrument;
 
@@ -322,6 +322,13 @@ impl<'r> Executor<'r> {
         self.observe_members().await?.require_access()
     }
 
+    /// Asks one member for its status, which needs no round of Raft. Returns none unless that member responds.
+    pub(crate) async fn read_member_status(&self, member: &MemberView) -> Option<StatusResponse> {
+        let node = self.cluster.node(member.endpoint.as_ref()?).ok()?;
+        let status = self.ctx.run_cancellable(node.member_status(self.cluster.call_deadline())).await.ok()?;
+        (status.member_id == member.member.id).then_some(status)
+    }
+
     /// Checks that the membership did not change while this run waited for the lock.
     async fn check_members_unchanged(&self) -> Result<()> {
         let view = self.observe_members().await.map_err(Error::mark_not_sent)?;
@@ -443,6 +450,13 @@ impl<'r> Executor<'r> {
         }
 
         let id = action.target_member()?;
+        let serving = self.last_view.borrow().get(id).filter(|member| member.is_serving()).cloned();
+        if let Some(member) = serving
+            && self.read_member_status(&member).await.is_some_and(|status| status.leader != Some(id))
+        {
+            return None;
+        }
+
         let view = self.observe_members().await.ok()?;
         let leads = view.leader().is_some_and(|leader| leader.member.id == id);
         if !leads || find_reason_to_skip(&view, action).is_some() {

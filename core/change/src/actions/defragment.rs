@@ -249,9 +249,10 @@ fn read_size(view: &ClusterView, id: MemberId) -> Option<i64> {
 }
 
 pub(super) async fn measure_freed_space(step: &RunningStep<'_>, id: MemberId, took: Duration) -> StepEffect {
-    let Ok(now) = step.observe().await else { return StepEffect::default() };
+    let Some(member) = step.view.get(id) else { return StepEffect::default() };
     let Some(before) = read_size(step.view, id) else { return StepEffect::default() };
-    let Some(after) = read_size(&now, id) else { return StepEffect::default() };
+    let Some(now) = step.read_member_status(member).await else { return StepEffect::default() };
+    let after = now.db_size;
 
     let fields = [
         ("db_size_before", Value::Size(before)),
