@@ -45,6 +45,8 @@ pub(crate) struct DoctorOperation;
 /// Timeouts of the first sample. They keep a hanging member from costing more than the time between the samples.
 const CALL_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
 const CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(2);
+/// The timeout of `top`, which must not take an overloaded cluster for one that is down.
+const LOAD_CALL_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(10);
 /// Time for reading the current keys of a database near its quota, to tell them from old revisions.
 const KEY_SCAN_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
 /// Shortest and longest time between the samples.
@@ -155,7 +157,7 @@ async fn examine_with_focus(
     }
 
     let name = ctx.require_settings()?.display_name();
-    let settings = limit_settings(ctx.require_settings()?.clone(), backups).await?;
+    let settings = limit_settings(ctx.require_settings()?.clone(), backups, focus).await?;
     let mut gauges = Vec::new();
     if let Some(own) = settings.tls.read_own_certificates().first() {
         gauges.extend(describe_certificate("client", "", own));
@@ -370,11 +372,12 @@ pub(super) async fn read_backups(
     }
 }
 
-/// Resolves the endpoints, and shortens the default timeouts.
-async fn limit_settings(profile: Profile, backups: Option<PathBuf>) -> Result<Profile> {
+/// Resolves the endpoints, and sets the default timeouts.
+async fn limit_settings(profile: Profile, backups: Option<PathBuf>, focus: SampleFocus) -> Result<Profile> {
+    let timeout = if focus == SampleFocus::Load { LOAD_CALL_TIMEOUT } else { CALL_TIMEOUT };
     let profile = etcdsh_host::prepare_with_hosts(profile.enable_read_only_hosts()).await?;
     Ok(Profile {
-        limits: profile.limits.with_defaults(CALL_TIMEOUT, CONNECT_TIMEOUT),
+        limits: profile.limits.with_defaults(timeout, CONNECT_TIMEOUT),
         backups: backups.or_else(|| profile.backups.clone()),
         ..profile
     })
