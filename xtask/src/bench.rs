@@ -27,7 +27,7 @@ use crate::setup::{self, SetupScope, format_elapsed, print_progress};
 use crate::workspace::BuiltPrograms;
 use crate::{package, process};
 use report::BenchTable;
-use run::{BenchRun, write_file};
+use run::{BenchRun, MINIMAL_PLUGIN, write_file};
 
 const PAGE: &str = "docs/reference/benchmarks.md";
 
@@ -109,7 +109,10 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
     if cfg!(not(target_os = "linux")) || settings.find_on_path("openssl").is_none() {
         return Err(Error::new("the benchmark needs Linux, and openssl on PATH"));
     }
-    let programs = options.programs.map_or_else(|| package::build_programs(settings), BuiltPrograms::find_in)?;
+    let programs = match options.programs {
+        Some(directory) => BuiltPrograms::find_in(directory)?,
+        None => package::build_programs(settings, MINIMAL_PLUGIN)?,
+    };
     let is_debug = is_debug_build(&programs.etcdsh)? || is_debug_build(&programs.plugin)?;
     setup::run(settings, SetupScope::Ci)?;
     let bench = BenchRun::prepare(settings, programs, if options.is_quick { QUICK } else { FULL })?;

@@ -90,7 +90,7 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
 
     let programs = match programs {
         Some(directory) => BuiltPrograms::find_in(directory)?,
-        None => programs::build_portable(settings, cpu)?,
+        None => programs::build_portable(settings, cpu, &[])?,
     };
     let output = if cpu.is_native() { "package".to_owned() } else { format!("package-{}", cpu.debian) };
     let job = make_packages(settings, tools, &programs, is_quick, workspace::find_target_dir()?.join(output))?;
@@ -113,9 +113,9 @@ pub(crate) fn check_with_debug_programs(settings: &TaskSettings) -> Result<()> {
     remove_if_exists(&job.output)
 }
 
-/// Builds the binaries that the packages contain.
-pub(crate) fn build_programs(settings: &TaskSettings) -> Result<BuiltPrograms> {
-    programs::build_portable(settings, CpuNames::of_host()?)
+/// Builds the binaries that the packages contain, and another one of the workspace in the same way.
+pub(crate) fn build_programs(settings: &TaskSettings, other: &str) -> Result<BuiltPrograms> {
+    programs::build_portable(settings, CpuNames::of_host()?, &["--bin", other])
 }
 
 fn make_packages<'a>(

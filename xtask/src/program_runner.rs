@@ -63,8 +63,21 @@ impl ProgramRunner {
 
     /// Like [`Self::nu_command`], for a nu that need not be in the cache.
     pub(crate) fn other_nu_command(&self, nu: &Path, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
+        self.load_plugin(nu, &self.programs.plugin, args)
+    }
+
+    /// Like [`Self::nu_command`], with another plugin.
+    pub(crate) fn other_plugin_command(
+        &self,
+        plugin: &Path,
+        args: impl IntoIterator<Item = impl AsRef<OsStr>>,
+    ) -> Command {
+        self.load_plugin(&self.nu, plugin, args)
+    }
+
+    fn load_plugin(&self, nu: &Path, plugin: &Path, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = self.program_command(nu);
-        let plugins = format!("[{:?}]", self.programs.plugin);
+        let plugins = format!("[{plugin:?}]");
         command.args(["--no-config-file", "--plugins", &plugins]).args(args);
         command
     }

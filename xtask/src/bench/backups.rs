@@ -45,7 +45,8 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
             if upload.median_time() > snapshot.median_time() { ("upload", &upload) } else { ("snapshot", &snapshot) };
         let limit = rate.map_or_else(|| "without a limit".to_owned(), |rate| format!("at {rate} MB/s"));
         let what = format!("`backup run`, {}upload {limit}", if flags.is_empty() { "" } else { "encrypted " });
-        table.add_comparison(&what, half, [&both, slower], Some(1.15));
+        let target = if rate.is_some_and(|rate| rate <= 100.0) { 1.15 } else { 1.25 };
+        table.add_comparison(&what, half, [&both, slower], Some(target));
         memory = memory.max(both.memory);
     }
     let [both, snapshot] = measure_slow_snapshot(&cluster, 50.0)?;

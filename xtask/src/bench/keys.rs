@@ -1,5 +1,7 @@
 //! Reads and writes of many keys in a cluster.
 
+use std::fmt::Display;
+
 use super::BenchSize;
 use super::measure::time_first_output;
 use super::report::{BenchTable, compute_memory_target, format_count, format_memory};
@@ -23,7 +25,8 @@ pub(super) fn start_large_member<'a>(bench: &'a BenchRun, minor: &'a str) -> Res
 pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
     let BenchSize { keys, runs, close_runs, .. } = bench.size;
     let setup = format!(
-        "One member has {} keys with 500-byte values. Snapshots and backups run {close_runs} times, and Nushell once.",
+        "One member has {} keys with 500-byte values. Snapshots and backups run {close_runs} times, and `etcd keys` with values\n\
+         once. The minimal plugin makes up its rows. The memory of a pipeline is that of Nushell alone.",
         format_count(keys)
     );
     let mut table = BenchTable::new("Reading from a cluster", &setup);
@@ -42,10 +45,8 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
             }
             table.add_memory(&what, ours.memory, 64.0);
             table.add_time(&format!("{what}: first row"), time_first_output(runs, create())?, Some(0.3));
-            let script = format!("etcd keys{flag} | length");
-            let [nu] = bench.measure(1, [cluster.nu_command(&script)])?;
-            table.add_time(&format!("{version}: `{script}` in Nushell"), nu.median_time(), None);
         }
+        measure_pipelines(&cluster, version, &mut table)?;
         let lines = ["etcdsh keys --keys-only -o jsonl", "etcdsh ls bench/ -o jsonl", "etcdsh ls -o jsonl"];
         let [all, flat, nested] = bench.measure(runs, lines.map(|line| cluster.command(line)))?;
         for (rows, ours) in [("a row for each key", flat), ("one row", nested)] {
@@ -78,6 +79,28 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
     let what = format!("`etcd keys | length` in Nushell, {} binary values of 2,690 bytes", format_count(keys / 10));
     table.add_time(&what, nu.median_time(), Some(5.0));
     Ok(table)
+}
+
+fn measure_pipelines(cluster: &BenchCluster<'_>, version: impl Display, table: &mut BenchTable) -> Result<()> {
+    let bench = cluster.bench;
+    let [with_values] = bench.measure(1, [cluster.nu_command("etcd keys | length")])?;
+    table.add_time(&format!("{version}: `etcd keys | length` in Nushell"), with_values.median_time(), None);
+
+    let generate = format!("minimal keys {} | length", bench.size.keys);
+    let minimal = bench.runner.other_plugin_command(&bench.minimal_plugin, ["--no-std-lib", "-c", &generate]);
+
+    let etcdctl = cluster.command("etcdctl");
+    let mut parse = cluster.nu_command(
+        "^$env.PEER get bench/ --prefix --keys-only --command-timeout=10m -w json | from json | get kvs | length",
+    );
+    parse.env("PEER", etcdctl.get_program()).envs(etcdctl.get_envs().filter_map(|(name, value)| Some((name, value?))));
+
+    let script = "etcd keys --keys-only | length";
+    let [ours, minimal, parse] = bench.measure(bench.size.runs, [cluster.nu_command(script), minimal, parse])?;
+    let what = format!("{version}: `{script}` in Nushell");
+    table.add_comparison(&what, "a minimal plugin", [&ours, &minimal], Some(1.2));
+    table.add_comparison(&what, "`etcdctl get -w json | from json`", [&ours, &parse], None);
+    Ok(())
 }
 
 pub(super) fn measure_writes(bench: &BenchRun) -> Result<BenchTable> {

@@ -32,7 +32,9 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     health.add_run(&mut cluster.command("etcdsh health"), UNHEALTHY)?;
     table.add_time("`health`, with a stopped member", health.median_time(), None);
     let [start] = bench.measure(1, [cluster.command(RECOVER)])?;
-    table.add_time("`cluster recover` starts that member", start.median_time(), None);
+    cluster.run("etcdsh sandbox kill infra3")?;
+    let [unchecked] = bench.measure(1, [cluster.command("etcdsh sandbox restart infra3")])?;
+    table.add_comparison("`cluster recover` starts that member", "the start alone", [&start, &unchecked], Some(2.0));
 
     kill_and_wipe(&cluster, &["infra2", "infra3"])?;
     let [rebuild] = bench.measure(1, [cluster.command(RECOVER)])?;

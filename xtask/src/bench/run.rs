@@ -15,10 +15,13 @@ use crate::settings::TaskSettings;
 use crate::workspace::BuiltPrograms;
 use crate::{cluster, process, setup};
 
+pub(super) const MINIMAL_PLUGIN: &str = "nu_plugin_minimal";
+
 /// A run, whose directory is the current one. It is deleted on drop.
 pub(super) struct BenchRun {
     pub(super) runner: ProgramRunner,
     pub(super) home: PathBuf,
+    pub(super) minimal_plugin: PathBuf,
     pub(super) size: BenchSize,
     pub(super) interrupts: ReceivedSignal,
     cache: PathBuf,
@@ -30,6 +33,7 @@ impl BenchRun {
         let home = settings.cache.join("bench");
         let lock = fs::File::create(home.with_extension("lock")).map_err(Error::io_error("lock", &home))?;
         lock.try_lock().map_err(|_| Error::new("another benchmark is running; wait until it ends"))?;
+        let minimal_plugin = programs.directory.join(MINIMAL_PLUGIN);
         let mut runner = ProgramRunner::new(settings, programs, &home)?;
         runner.set_env("HOME", &home);
         runner.set_env("XDG_STATE_HOME", home.join("state"));
@@ -47,7 +51,7 @@ impl BenchRun {
         process::run(&mut build)?;
         std::env::set_current_dir(&home).map_err(Error::io_error("enter", &home))?;
         let interrupts = ReceivedSignal::record_signals()?;
-        Ok(Self { runner, home, size, interrupts, cache: settings.cache.clone(), _lock: lock })
+        Ok(Self { runner, home, minimal_plugin, size, interrupts, cache: settings.cache.clone(), _lock: lock })
     }
 
     /// Returns the command for a line of words. The user's variables are not passed on: they could select a real

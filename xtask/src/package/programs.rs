@@ -20,7 +20,7 @@ use crate::workspace::{self, BuiltPrograms, PROGRAM_ARGS};
 pub(super) const OLDEST_GLIBC: ProgramVersion = ProgramVersion::new(2, 17, 0);
 
 /// Builds both binaries for release, and checks that they start with [`OLDEST_GLIBC`].
-pub(super) fn build_portable(settings: &TaskSettings, cpu: CpuNames) -> Result<BuiltPrograms> {
+pub(super) fn build_portable(settings: &TaskSettings, cpu: CpuNames, more_args: &[&str]) -> Result<BuiltPrograms> {
     let (builder, zig) = packagers::install_zig(settings)?;
     let target = cpu.rust_target();
     install_standard_library(settings, &target)?;
@@ -31,6 +31,7 @@ pub(super) fn build_portable(settings: &TaskSettings, cpu: CpuNames) -> Result<B
     build
         .args(["zigbuild", "--target", &format!("{target}.{glibc}"), "--profile", "release"])
         .args(PROGRAM_ARGS)
+        .args(more_args)
         .current_dir(&settings.root)
         .env("CARGO_ZIGBUILD_ZIG_PATH", zig)
         // Otherwise a Zig that the user installed for Python would be taken first.
