@@ -150,7 +150,8 @@ fn a_missing_field_is_not_suggested() {
 /// Any other operation would change a cluster or a backup in the dry run of a script.
 #[test]
 fn only_operations_on_local_files_lack_a_dry_run() {
-    let local = ["report", "record", "snapshot save", "snapshot restore", "snapshot drill", "backup extract", "disk test"];
+    let local =
+        ["report", "record", "snapshot save", "snapshot restore", "snapshot drill", "backup extract", "disk test"];
     for entry in etcdsh_core::catalogue::CATALOGUE.iter().filter(|entry| entry.spec.capability != Capability::Read) {
         let name = entry.spec.name;
         assert!(entry.has_dry_run() || local.contains(&name) || name.starts_with("sandbox "), "{name}");
