@@ -85,8 +85,10 @@ fn failed_calls_are_logged_with_their_error_code(#[values("nu", "rhai")] front_e
     cluster.kill(&["infra1"]);
     let output = ProgramOutput::run(&mut command_with_log(&cluster, front_end, "etcd health", "etcd.health()"));
     let dead = cluster.member("infra1").client_url().to_owned();
-    let calls: Vec<_> =
+    let mut calls: Vec<_> =
         output.stderr.lines().filter(|line| line.contains(": rpc took=") && line.contains(&dead)).collect();
+    // A call to several endpoints ends with the first response, which may come before the refusal.
+    calls.retain(|call| log_field(call, "outcome") != Some("given_up"));
     assert!(
         calls.iter().any(|call| log_field(call, "member").is_some_and(|m| m.starts_with("infra1 ("))),
         "{}",
