@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use rmpv::Value as Tree;
 
 use self::batches::BatchedOutput;
-use self::msgpack::{EncodingName, encode_message};
+use self::msgpack::{EncodingName, encode_compactly, encode_message};
 use self::translate::{decode_input, find, unseal_closures};
 pub use self::version::NushellVersion;
 
@@ -64,7 +64,9 @@ pub fn serve_nushell<P: Plugin>(make_plugin: impl FnOnce(NushellVersion) -> P) -
     let version = NushellVersion::new(find(&hello, "Hello.version").and_then(Tree::as_str).unwrap_or("unknown"));
     let plugin = make_plugin(version.clone());
 
-    let writer = MessageWriter { output: Arc::new(Mutex::new(BatchedOutput::new(output))), version, is_stdout };
+    let is_tested = !version.is_untested();
+    let writer =
+        MessageWriter { output: Arc::new(Mutex::new(BatchedOutput::new(output))), version, is_tested, is_stdout };
     let hello = Some(PluginInput::Hello(ProtocolInfo::default()));
     let reader = MessageReader { input, hello, streams: HashSet::new(), writer: writer.clone() };
 
@@ -170,6 +172,8 @@ impl MessageReader {
 struct MessageWriter {
     output: Arc<Mutex<BatchedOutput<Output>>>,
     version: NushellVersion,
+    /// Follows from the version, which is too slow to look up for each row.
+    is_tested: bool,
     is_stdout: bool,
 }
 
@@ -189,9 +193,7 @@ impl MessageWriter {
                     ..info.clone()
                 }));
             }
-            PluginOutput::CallResponse(id, response)
-                if !self.version.has_union_types() || self.version.is_untested() =>
-            {
+            PluginOutput::CallResponse(id, response) if !self.version.has_union_types() || !self.is_tested => {
                 (*id, response.clone())
             }
             _ => return None,
@@ -234,7 +236,8 @@ impl PluginWrite<PluginOutput> for MessageWriter {
 
         let adapted = self.adapt_message(message);
         let message = adapted.as_ref().unwrap_or(message);
-        encode_message(message, self.output.lock().begin_message(message)).map_err(|error| match error {
+        let encode = if self.is_tested { encode_compactly } else { encode_message };
+        encode(message, self.output.lock().begin_message(message)).map_err(|error| match error {
             rmp_serde::encode::Error::InvalidValueWrite(_) => to_shell_error(io::Error::other(error)),
             _ => ShellError::PluginFailedToEncode { msg: error.to_string() },
         })

@@ -3,7 +3,8 @@
 use std::io::{BufRead, Write};
 
 use nu_plugin_core::{Encoder, PluginEncoder};
-use nu_protocol::ShellError;
+use nu_plugin_protocol::{PluginOutput, StreamData};
+use nu_protocol::{ShellError, Value};
 use rmp_serde::config::BytesMode;
 use rmp_serde::encode::Error;
 use serde::Serialize;
@@ -12,6 +13,26 @@ use serde::Serialize;
 /// arrays of numbers, which takes four times as long to send. Its reader accepts both.
 pub(super) fn encode_message(message: &impl Serialize, writer: &mut impl Write) -> Result<(), Error> {
     message.serialize(&mut rmp_serde::Serializer::new(writer).with_struct_map().with_bytes(BytesMode::ForceIterables))
+}
+
+/// Like [`encode_message`], but a plain row has arrays in place of the maps with `val`, `span`, `start` and `end`.
+/// Nushell spends most of its time on reading those names. Each tested release accepts both forms.
+pub(super) fn encode_compactly(message: &PluginOutput, writer: &mut impl Write) -> Result<(), Error> {
+    match message {
+        PluginOutput::Data(_, StreamData::List(row)) if is_plain(row) => {
+            message.serialize(&mut rmp_serde::Serializer::new(writer).with_bytes(BytesMode::ForceIterables))
+        }
+        _ => encode_message(message, writer),
+    }
+}
+
+/// Returns true if a value has only the types in the rows of `keys`, whose fields have the same order in each release.
+fn is_plain(value: &Value) -> bool {
+    match value {
+        Value::Record { val, .. } => val.values().all(is_plain),
+        Value::String { .. } | Value::Binary { .. } | Value::Int { .. } | Value::Filesize { .. } => true,
+        _ => value.is_nothing(),
+    }
 }
 
 /// Names the encoding in the help that `nu-plugin` prints. Its own serializer would add two unused decoders of all
@@ -39,8 +60,7 @@ impl<T> Encoder<T> for EncodingName {
 mod tests {
     use super::*;
     use nu_plugin::MsgPackSerializer;
-    use nu_plugin_protocol::{PluginOutput, StreamData};
-    use nu_protocol::{Span, Value};
+    use nu_protocol::Span;
 
     #[test]
     fn nushell_decodes_binary_values() {

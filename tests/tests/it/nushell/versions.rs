@@ -23,6 +23,7 @@ open value.txt | etcd put /text | ignore
     discarded: (null | etcd defrag -n | get ok)
     file: ((etcd get /text).value == 'from a file')
     stream: (etcd keys -p /many/ | length | $in == 1500)
+    row: ((etcd keys | where key in [/binary /text]) == (etcd keys -p /binary | append (etcd keys -p /text)))
     bytes: (open --raw piped.db | etcd get /text | $in == null)
     rows: (etcd keys -p /many/ | etcd delete --expect 1500 | get ok)
     members: (etcd member list | where name == infra2 | etcd defrag -n | get plan.target | str join | $in =~ '^infra2 [^i]*$')
