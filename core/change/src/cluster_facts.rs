@@ -23,10 +23,10 @@ pub async fn gather_facts(
     focus: SampleFocus,
     read_backups: impl AsyncFnOnce(&ClusterView) -> BackupFacts,
 ) -> Result<ClusterFacts> {
-    let mut facts =
-        sample_cluster(ctx, sample, focus, read_backups, async |view| add_diagnosis(ctx, view).await).await?;
+    let diagnose = async |view: &mut ClusterView| Box::pin(add_diagnosis(ctx, view)).await;
+    let mut facts = Box::pin(sample_cluster(ctx, sample, focus, read_backups, diagnose)).await?;
     if focus == SampleFocus::Health {
-        facts.readiness = check_readiness(ctx, ctx.require_cluster()?.profile()).await;
+        facts.readiness = Box::pin(check_readiness(ctx, ctx.require_cluster()?.profile())).await;
     }
     Ok(ClusterFacts { own_elections: list_own_elections(&ctx.caller_dirs().state, &facts.view), ..facts })
 }

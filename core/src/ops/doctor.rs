@@ -131,14 +131,15 @@ pub(super) async fn examine_cluster(
     sample: Duration,
     backups: Option<PathBuf>,
 ) -> Result<ClusterExamination> {
-    examine_with_focus(ctx, sample, backups, SampleFocus::Health).await
+    Box::pin(examine_with_focus(ctx, sample, backups, SampleFocus::Health)).await
 }
 
 /// Examines a cluster with its writes, and without its backups. It stores no sample on this host.
 pub(super) async fn examine_load(ctx: &CallContext<'_>, sample: Duration) -> Result<ClusterExamination> {
-    examine_with_focus(ctx, sample, None, SampleFocus::Load).await
+    Box::pin(examine_with_focus(ctx, sample, None, SampleFocus::Load)).await
 }
 
+/// Its large futures are boxed, because each of several clusters has a thread with a stack of its own.
 async fn examine_with_focus(
     ctx: &CallContext<'_>,
     sample: Duration,
@@ -151,13 +152,13 @@ async fn examine_with_focus(
             recorded::choose_backup_dir(replay, Some(&directory))?;
         }
         let facts = replay.lock().facts.clone();
-        let (findings, facts) = assess_and_record(ctx, facts).await?;
+        let (findings, facts) = Box::pin(assess_and_record(ctx, facts)).await?;
         let reading = build_reading("the recording".to_owned(), list_gauges(&facts));
         return Ok(ClusterExamination { findings, facts: Some(facts), reading });
     }
 
     let name = ctx.require_settings()?.display_name();
-    let settings = limit_settings(ctx.require_settings()?.clone(), backups, focus).await?;
+    let settings = Box::pin(limit_settings(ctx.require_settings()?.clone(), backups, focus)).await?;
     let mut gauges = Vec::new();
     if let Some(own) = settings.tls.read_own_certificates().first() {
         gauges.extend(describe_certificate("client", "", own));
@@ -174,7 +175,7 @@ async fn examine_with_focus(
     };
 
     let ctx = &ctx.with_cluster(cluster);
-    etcdsh_observe::unreachable_cluster::find_other_members(ctx).await?;
+    Box::pin(etcdsh_observe::unreachable_cluster::find_other_members(ctx)).await?;
     let cluster = ctx.require_cluster()?;
     let location = if focus == SampleFocus::Health { cluster.profile().backups.as_deref() } else { None };
     let read_own_backups = async |view: &ClusterView| read_backups(ctx, location, view).await;
@@ -183,7 +184,7 @@ async fn examine_with_focus(
     let findings = match etcdsh_change::cluster_facts::gather_facts(ctx, sample, focus, read_own_backups).await {
         Ok(facts) => {
             let (findings, facts) = match focus {
-                SampleFocus::Health => assess_and_record(ctx, facts).await?,
+                SampleFocus::Health => Box::pin(assess_and_record(ctx, facts)).await?,
                 SampleFocus::Load => (checks::run_checks(&facts), facts),
             };
             let reading = build_reading(name, list_gauges(&facts));
@@ -193,7 +194,7 @@ async fn examine_with_focus(
             is_unreachable = true;
             vec![explain_silence(cluster, &error)]
         }
-        Err(error) => explain_refusal(ctx, cluster, error).await?,
+        Err(error) => Box::pin(explain_refusal(ctx, cluster, error)).await?,
     };
 
     // The backups matter most while the cluster is unreachable.
