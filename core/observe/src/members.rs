@@ -46,7 +46,7 @@ pub enum ObserveDepth {
 /// # Errors
 /// No endpoint responded, or the endpoints lead to several clusters and it is unclear which one is meant.
 pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Result<ClusterView> {
-    let (view, answers) = observe_current(cluster, depth).await?;
+    let (view, answers) = Box::pin(observe_current(cluster, depth)).await?;
     let is_elsewhere =
         |answer: &EndpointResponse| answer.status.as_ref().is_err_and(|error| error.code == codes::CLUSTER_MISMATCH);
     if !answers.iter().any(is_elsewhere) {
@@ -57,7 +57,7 @@ pub async fn observe_cluster(cluster: &Arc<Cluster>, depth: ObserveDepth) -> Res
     let answered: Vec<Endpoint> = answered.map(|answer| answer.endpoint.clone()).collect();
     let others = cluster.select_cluster(&answered, cluster.call_deadline()).await?;
     let is_meant = cluster.cluster_id() == Some(view.cluster_id);
-    let mut view = if is_meant { view } else { observe_current(cluster, depth).await?.0 };
+    let mut view = if is_meant { view } else { Box::pin(observe_current(cluster, depth)).await?.0 };
 
     view.replaced_endpoints = others.replaced;
     for stray in others.strays {

@@ -139,71 +139,96 @@ pub(super) async fn examine_load(ctx: &CallContext<'_>, sample: Duration) -> Res
     Box::pin(examine_with_focus(ctx, sample, None, SampleFocus::Load)).await
 }
 
-/// Its large futures are boxed, because each of several clusters has a thread with a stack of its own.
+/// The large futures below this one are boxed, because each of several clusters has a thread with a stack of its own.
 async fn examine_with_focus(
     ctx: &CallContext<'_>,
     sample: Duration,
     backups: Option<PathBuf>,
     focus: SampleFocus,
 ) -> Result<ClusterExamination> {
-    let build_reading = |cluster: String, gauges| ClusterReading { cluster, gauges, ..ClusterReading::default() };
     if let Some(replay) = ctx.replay() {
-        if let Some(directory) = backups {
-            recorded::choose_backup_dir(replay, Some(&directory))?;
-        }
-        let facts = replay.lock().facts.clone();
-        let (findings, facts) = Box::pin(assess_and_record(ctx, facts)).await?;
-        let reading = build_reading("the recording".to_owned(), list_gauges(&facts));
-        return Ok(ClusterExamination { findings, facts: Some(facts), reading });
+        return Box::pin(examine_recording(ctx, replay, backups)).await;
     }
 
-    let name = ctx.require_settings()?.display_name();
-    let settings = Box::pin(limit_settings(ctx.require_settings()?.clone(), backups, focus)).await?;
-    let mut gauges = Vec::new();
+    let mut reading = ClusterReading { cluster: ctx.require_settings()?.display_name(), ..ClusterReading::default() };
+    let settings = limit_settings(ctx.require_settings()?, backups, focus).await?;
     if let Some(own) = settings.tls.read_own_certificates().first() {
-        gauges.extend(describe_certificate("client", "", own));
+        reading.gauges.extend(describe_certificate("client", "", own));
     }
 
-    let cluster = match Cluster::new(settings.clone()) {
-        Ok(cluster) => Arc::new(cluster),
+    let ctx = &match Cluster::new(settings.clone()) {
+        Ok(cluster) => ctx.with_cluster(Arc::new(cluster)),
         Err(error) if error.code() != codes::TLS_FILE_EXPIRED => return Err(error),
         Err(error) => {
-            let ctx = ctx.with_cluster(Arc::new(Cluster::new_after_expiry(settings)?));
-            let findings = examine_tls_files(&ctx).await.unwrap_or_else(|| vec![explain_expired_file(&error)]);
-            return Ok(ClusterExamination { findings, facts: None, reading: build_reading(name, gauges) });
+            let findings = explain_expiry(ctx, &settings, &error).await?;
+            return Ok(ClusterExamination { findings, facts: None, reading });
         }
     };
-
-    let ctx = &ctx.with_cluster(cluster);
     Box::pin(etcdsh_observe::unreachable_cluster::find_other_members(ctx)).await?;
-    let cluster = ctx.require_cluster()?;
-    let location = if focus == SampleFocus::Health { cluster.profile().backups.as_deref() } else { None };
-    let read_own_backups = async |view: &ClusterView| read_backups(ctx, location, view).await;
 
-    let mut is_unreachable = false;
-    let findings = match etcdsh_change::cluster_facts::gather_facts(ctx, sample, focus, read_own_backups).await {
-        Ok(facts) => {
-            let (findings, facts) = match focus {
-                SampleFocus::Health => Box::pin(assess_and_record(ctx, facts)).await?,
-                SampleFocus::Load => (checks::run_checks(&facts), facts),
-            };
-            let reading = build_reading(name, list_gauges(&facts));
-            return Ok(ClusterExamination { findings, facts: Some(facts), reading });
-        }
-        Err(error) if is_no_response(&error) => {
-            is_unreachable = true;
-            vec![explain_silence(cluster, &error)]
-        }
-        Err(error) => Box::pin(explain_refusal(ctx, cluster, error)).await?,
+    let location = if focus == SampleFocus::Health { settings.backups.as_deref() } else { None };
+    let read_own_backups = async |view: &ClusterView| read_backups(ctx, location, view).await;
+    match etcdsh_change::cluster_facts::gather_facts(ctx, sample, focus, read_own_backups).await {
+        Ok(facts) => Box::pin(examine_facts(ctx, facts, focus, reading.cluster)).await,
+        Err(error) => Box::pin(examine_failure(ctx, error, location, reading)).await,
+    }
+}
+
+async fn examine_recording(
+    ctx: &CallContext<'_>,
+    replay: &Replay,
+    backups: Option<PathBuf>,
+) -> Result<ClusterExamination> {
+    if let Some(directory) = backups {
+        recorded::choose_backup_dir(replay, Some(&directory))?;
+    }
+
+    let facts = replay.lock().facts.clone();
+    Box::pin(examine_facts(ctx, facts, SampleFocus::Health, "the recording".to_owned())).await
+}
+
+async fn examine_facts(
+    ctx: &CallContext<'_>,
+    facts: ClusterFacts,
+    focus: SampleFocus,
+    cluster: String,
+) -> Result<ClusterExamination> {
+    let (findings, facts) = match focus {
+        SampleFocus::Health => Box::pin(assess_and_record(ctx, facts)).await?,
+        SampleFocus::Load => (checks::run_checks(&facts), facts),
+    };
+
+    let reading = ClusterReading { cluster, gauges: list_gauges(&facts), ..ClusterReading::default() };
+    Ok(ClusterExamination { findings, facts: Some(facts), reading })
+}
+
+/// Examines a cluster of which no member could be queried.
+async fn examine_failure(
+    ctx: &CallContext<'_>,
+    error: Error,
+    backups: Option<&std::path::Path>,
+    mut reading: ClusterReading,
+) -> Result<ClusterExamination> {
+    let cluster = ctx.require_cluster()?;
+    reading.is_unreachable = is_no_response(&error);
+    let findings = if reading.is_unreachable {
+        vec![explain_silence(cluster, &error)]
+    } else {
+        Box::pin(explain_refusal(ctx, cluster, error)).await?
     };
 
     // The backups matter most while the cluster is unreachable.
     if let Some(id) = cluster.profile().cluster_id.or_else(|| Some(cluster.remembered_members()?.cluster_id)) {
-        gauges.extend(describe_backups(&read_own_backups(&ClusterView::unconfirmed(id, Vec::new())).await));
+        let found = read_backups(ctx, backups, &ClusterView::unconfirmed(id, Vec::new())).await;
+        reading.gauges.extend(describe_backups(&found));
     }
-
-    let reading = ClusterReading { is_unreachable, ..build_reading(name, gauges) };
     Ok(ClusterExamination { findings, facts: None, reading })
+}
+
+/// Returns the findings for a TLS file of this client that has expired.
+async fn explain_expiry(ctx: &CallContext<'_>, settings: &Profile, error: &Error) -> Result<Vec<ClusterFinding>> {
+    let ctx = ctx.with_cluster(Arc::new(Cluster::new_after_expiry(settings.clone())?));
+    Ok(examine_tls_files(&ctx).await.unwrap_or_else(|| vec![explain_expired_file(error)]))
 }
 
 /// Returns the findings that explain why the members refuse this client, or else the error.
@@ -367,16 +392,16 @@ pub(super) async fn read_backups(
 ) -> BackupFacts {
     match directory {
         Some(directory) if view.cluster_id != UNKNOWN_CLUSTER => {
-            read_backup_facts(ctx, &BackupLocation::parse(directory), view).await
+            Box::pin(read_backup_facts(ctx, &BackupLocation::parse(directory), view)).await
         }
         _ => BackupFacts::NoLocation,
     }
 }
 
 /// Resolves the endpoints, and sets the default timeouts.
-async fn limit_settings(profile: Profile, backups: Option<PathBuf>, focus: SampleFocus) -> Result<Profile> {
+async fn limit_settings(profile: &Profile, backups: Option<PathBuf>, focus: SampleFocus) -> Result<Profile> {
     let timeout = if focus == SampleFocus::Load { LOAD_CALL_TIMEOUT } else { CALL_TIMEOUT };
-    let profile = etcdsh_host::prepare_with_hosts(profile.enable_read_only_hosts()).await?;
+    let profile = Box::pin(etcdsh_host::prepare_with_hosts(profile.clone().enable_read_only_hosts())).await?;
     Ok(Profile {
         limits: profile.limits.with_defaults(timeout, CONNECT_TIMEOUT),
         backups: backups.or_else(|| profile.backups.clone()),
