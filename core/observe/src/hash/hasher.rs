@@ -53,7 +53,7 @@ pub async fn can_spare(cluster: &Cluster, view: &ClusterView, member: &MemberVie
     working.into_iter().filter(|is_working| *is_working).count() >= view.quorum_size()
 }
 
-/// Returns true if a check may read keys that nobody has asked for, which a corrupt page turns into a crash too. A
+/// Returns true if a check may read keys that were not asked for, which a corrupt page turns into a crash too. A
 /// cluster of one has no better time for that.
 pub async fn may_scan_keys(cluster: &Cluster, view: &ClusterView) -> bool {
     match view.voters().find(|voter| voter.is_serving()) {
