@@ -13,7 +13,6 @@ use etcdsh_host::DiskCopy;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::history_digest::{HistoryDigest, HistoryMatch};
 use etcdsh_storage::format::mvcc::for_each_row;
-use futures_util::future::try_join;
 
 use super::data_copy::DatabaseFacts;
 use super::evidence::{ClusterEvidence, MemberEvidence};
@@ -37,8 +36,9 @@ pub async fn compare_files(ctx: &CallContext<'_>, mut both: [(&Path, &DatabaseFa
     let [(older, old), (newer, new)] = both;
     let compacted = old.compacted.max(new.compacted);
     if compacted <= Some(old.revision) {
-        let hash = |path| hash_checked_database(ctx, path, old.revision, compacted);
-        let (first, second) = try_join(hash(older), hash(newer)).await.ok()?;
+        // One at a time, because the hash of a compacted database needs memory for each key.
+        let first = hash_checked_database(ctx, older, old.revision, compacted).await.ok()?;
+        let second = hash_checked_database(ctx, newer, old.revision, compacted).await.ok()?;
         return Some(first.hash == second.hash);
     }
 
