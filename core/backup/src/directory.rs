@@ -80,7 +80,7 @@ pub(crate) fn read_directory(directory: &Path) -> Result<SnapshotListing> {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Without a link, another run has just deleted it.
-                if path.symlink_metadata().is_ok() {
+                if path.is_symlink() {
                     contents.invalid.extend(find_invalid_name(&path, "the snapshot is a broken symbolic link"));
                 }
             }
@@ -448,10 +448,13 @@ impl BackupDirError {
     /// Checks that the path is a directory or does not exist.
     pub(crate) fn check_dir(path: &Path) -> std::result::Result<(), Self> {
         let wrong = |problem| Err(BackupDirError::NotADirectory { path: path.to_owned(), problem });
-        match (path.metadata(), path.symlink_metadata()) {
-            (Ok(meta), _) if !meta.is_dir() => wrong("is a file"),
+        match path.metadata() {
+            Ok(meta) if !meta.is_dir() => wrong("is a file"),
+            // Another run may have just created the directory, so it is not enough that the name exists.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && path.is_symlink() => {
+                wrong("is a broken symbolic link")
+            }
             // Other errors are reported when the directory is used.
-            (Err(error), Ok(_)) if error.kind() == io::ErrorKind::NotFound => wrong("is a broken symbolic link"),
             _ => Ok(()),
         }
     }

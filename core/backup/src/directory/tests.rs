@@ -426,3 +426,21 @@ fn errors_have_codes_and_arguments() {
       help: `--member` `cluster recover --dry-run` `snapshot verify`
     ");
 }
+
+#[test]
+fn directory_that_another_run_creates_is_not_a_broken_link() {
+    let parent = tempfile::tempdir().unwrap();
+    let path = parent.path().join("backups");
+
+    std::thread::scope(|scope| {
+        let other_run = scope.spawn(|| {
+            for _ in 0..2_000 {
+                std::fs::create_dir(&path).unwrap();
+                std::fs::remove_dir(&path).unwrap();
+            }
+        });
+        while !other_run.is_finished() {
+            BackupDirError::check_dir(&path).unwrap();
+        }
+    });
+}
