@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use etcd_client::{
-    AlarmAction, AlarmOptions, AlarmType, Certificate, Client, ConnectOptions, Error, Identity, TlsOptions, Txn, TxnOp,
+    AlarmAction, AlarmOptions, AlarmType, Certificate, Client, ConnectOptions, Error, GetOptions, Identity, TlsOptions,
+    Txn, TxnOp,
 };
 use etcdsh_core::profile::Profile;
 use tokio::sync::OnceCell;
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::cluster::{TestCluster, shared_runner};
 use crate::tables::get_row;
+use crate::wait::wait_until;
 
 /// The time limit for connecting, and again for logging in.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -79,6 +81,24 @@ impl TestCluster {
         shared_runner().block_on(async {
             let mut client = dial.create_client(&url).await.expect("the member can be reached");
             client.alarm(AlarmAction::Activate, alarm, Some(about)).await.expect("an alarm is taken");
+        });
+    }
+
+    /// Waits until a member refuses to read older revisions. It may still be deleting them.
+    ///
+    /// # Panics
+    /// The member does not begin the compaction in time.
+    pub fn wait_for_start_of_compaction(&self, member: &str, revision: i64) {
+        let dial = EtcdConnector::from_profile(&self.profile());
+        let url = self.member(member).client_url().to_owned();
+        let mut client = shared_runner().block_on(dial.create_client(&url)).expect("the member can be reached");
+
+        let older = GetOptions::new().with_revision(revision - 1).with_serializable();
+        wait_until(&format!("{member} compacts"), || {
+            match shared_runner().block_on(client.get("/", Some(older.clone()))) {
+                Err(error) if error.to_string().contains("has been compacted") => Ok(()),
+                answer => Err(format!("{answer:?}")),
+            }
         });
     }
 

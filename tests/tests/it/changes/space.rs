@@ -332,7 +332,7 @@ fn check_physical_compaction(version: &str) {
         let args = json!({ "revision": newest, "physical": true, "wait": wait });
         std::thread::scope(|scope| {
             let compacted = scope.spawn(|| call(&cluster, "compact", args));
-            wait_for_span(Duration::from_millis(700));
+            cluster.wait_for_start_of_compaction(slow_member, newest.as_i64().unwrap());
             cluster.pause(slow_member);
             wait_for_span(pause);
             cluster.resume(slow_member);
