@@ -315,7 +315,10 @@ fn lost_members_that_come_back_do_not_replace_the_rebuilt_cluster(#[case] versio
     }
     cluster.run_etcdctl_on("infra2", &["put", "/old", "v"]);
     let health = cluster.call("health", json!({})).unwrap();
-    assert_eq!(get_row(&health, "infra2")["state"], "removed", "{health:#}");
+    assert_eq!(get_column(&health, "name"), ["infra3"], "{health:#}");
+    let rebuilt = get_row(&health, "infra3");
+    let names_old_member = rebuilt["error"].to_string().contains(cluster.member("infra2").client_url());
+    assert!(rebuilt["verdict"] == "degraded" && names_old_member, "{health:#}");
     assert_eq!(broken.recover(json!({})).unwrap_err().code(), "histories_differ");
     // Another host has no record of the rebuild, and the passwords may differ by now.
     std::fs::remove_dir_all(cluster.dirs.state.join("beacons")).unwrap();
