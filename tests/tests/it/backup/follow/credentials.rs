@@ -99,8 +99,10 @@ fn secrets_are_read_again_after_a_rejection() {
     let live = put_and_hash(&cluster, "a", "v");
     setup.wait_until_stored(&follower);
 
-    // A rotation during a watch.
+    // A rotation during a watch. That watch gets events until a probe is rejected, so the next write waits for its end.
+    let failures = follower.read_log().matches("no events are recorded").count();
     cluster.run_etcdctl_with_input(&["user", "passwd", "root", "--interactive=false"], "rotated\n").unwrap();
+    follower.wait_for("no events are recorded", failures + 1);
     write_secret(&home, valid, "rotated");
     let user = Some(UserCredentials { name: "root".to_owned(), password: SecretText::new("rotated".to_owned()) });
     run_command(cluster.etcdctl_for_profile(&Profile { user, ..cluster.profile() }).args(["put", "b", "v"]), "")
