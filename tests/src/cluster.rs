@@ -143,6 +143,12 @@ impl TestCluster {
         shared_runner().block_on(self.sandbox.set_timeout(None)).unwrap_or_else(|error| panic!("{error:?}"));
     }
 
+    /// Puts the long timeout back into the profile.
+    pub fn use_long_timeout(&self) {
+        let update = self.sandbox.set_timeout(Some(LONG_TIMEOUT));
+        shared_runner().block_on(update).unwrap_or_else(|error| panic!("{error:?}"));
+    }
+
     /// Suspends a member's process. Each call then waits for it, so the profile gets the default timeouts.
     pub fn pause(&self, name: &str) {
         self.use_default_timeouts();

@@ -15,26 +15,35 @@ use tokio::time::timeout;
 
 use crate::cluster::{TestCluster, shared_runner};
 use crate::tables::get_row;
+use crate::timing::LONG_TIMEOUT;
 use crate::wait::wait_until;
 
-/// The time limit for connecting, and again for logging in.
+/// The time after which a client tries another member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The connection options of a cluster.
 #[derive(Clone)]
-pub(super) struct EtcdConnector(ConnectOptions);
+pub(super) struct EtcdConnector {
+    options: ConnectOptions,
+    /// The time limit for connecting, and again for logging in.
+    limit: Duration,
+}
 
 impl EtcdConnector {
     /// Reads the options and certificate files of a profile.
     pub(super) fn from_profile(profile: &Profile) -> Self {
+        Self::with_limit(profile, CONNECT_TIMEOUT)
+    }
+
+    fn with_limit(profile: &Profile, limit: Duration) -> Self {
         // A member loses its simple tokens when it restarts, so the client must fetch a new one.
-        let mut options = ConnectOptions::new().with_connect_timeout(CONNECT_TIMEOUT).with_auto_token_refresh(true);
+        let mut options = ConnectOptions::new().with_connect_timeout(limit).with_auto_token_refresh(true);
         if let Some(user) = &profile.user {
             options = options.with_user(&user.name, user.password.expose_secret());
         }
         if profile.tls.is_set() {
             let read = |path: &std::path::PathBuf| std::fs::read(path).expect("a file of the profile");
-            let mut tls = TlsOptions::new().timeout(CONNECT_TIMEOUT);
+            let mut tls = TlsOptions::new().timeout(limit);
             if let Some(cacert) = &profile.tls.cacert {
                 tls = tls.ca_certificate(Certificate::from_pem(read(cacert)));
             }
@@ -46,14 +55,14 @@ impl EtcdConnector {
             }
             options = options.with_tls(tls);
         }
-        EtcdConnector(options)
+        EtcdConnector { options, limit }
     }
 
     /// Creates a client for one endpoint. With a user, it logs in; otherwise, it does not connect yet.
     pub(super) async fn create_client(&self, url: &str) -> Result<Client, CallFailure> {
-        let connect = Client::connect([url], Some(self.0.clone()));
+        let connect = Client::connect([url], Some(self.options.clone()));
         // Only a login was sent, so no write can have been applied.
-        match timeout(CONNECT_TIMEOUT * 2, connect).await {
+        match timeout(self.limit * 2, connect).await {
             Ok(connected) => {
                 connected.map_err(|error| CallFailure { not_applied: true, ..CallFailure::from_client_error(&error) })
             }
@@ -67,6 +76,12 @@ impl EtcdConnector {
 }
 
 impl TestCluster {
+    fn connect_to(&self, member: &str) -> Client {
+        let dial = EtcdConnector::with_limit(&self.profile(), LONG_TIMEOUT);
+        let member = self.member(member);
+        shared_runner().block_on(dial.create_client(member.client_url())).expect("the member can be reached")
+    }
+
     /// Raises an alarm for a member, as a server does when it finds a problem.
     ///
     /// # Panics
@@ -76,10 +91,8 @@ impl TestCluster {
         let id = get_row(&list, member)["member_id"].as_str().and_then(|id| u64::from_str_radix(id, 16).ok());
         let mut about = AlarmOptions::new();
         about.with_member(id.expect("a member has an ID"));
-        let dial = EtcdConnector::from_profile(&self.profile());
-        let url = self.member(member).client_url().to_owned();
+        let mut client = self.connect_to(member);
         shared_runner().block_on(async {
-            let mut client = dial.create_client(&url).await.expect("the member can be reached");
             client.alarm(AlarmAction::Activate, alarm, Some(about)).await.expect("an alarm is taken");
         });
     }
@@ -89,9 +102,7 @@ impl TestCluster {
     /// # Panics
     /// The member does not begin the compaction in time.
     pub fn wait_for_start_of_compaction(&self, member: &str, revision: i64) {
-        let dial = EtcdConnector::from_profile(&self.profile());
-        let url = self.member(member).client_url().to_owned();
-        let mut client = shared_runner().block_on(dial.create_client(&url)).expect("the member can be reached");
+        let mut client = self.connect_to(member);
 
         let older = GetOptions::new().with_revision(revision - 1).with_serializable();
         wait_until(&format!("{member} compacts"), || {
@@ -115,10 +126,8 @@ impl TestCluster {
     /// # Panics
     /// The cluster refuses the request.
     pub fn put_each(&self, pairs: impl IntoIterator<Item = (String, String)>) {
-        let dial = EtcdConnector::from_profile(&self.profile());
-        let url = self.member("infra1").client_url().to_owned();
+        let mut client = self.connect_to("infra1");
         shared_runner().block_on(async {
-            let mut client = dial.create_client(&url).await.expect("the member can be reached");
             for (key, value) in pairs {
                 client.put(key, value, None).await.expect("a put is taken");
             }
@@ -130,10 +139,8 @@ impl TestCluster {
     /// # Panics
     /// The cluster refuses the request.
     pub fn put_together(&self, keys: impl Fn(usize) -> Vec<(String, String)>, written: impl Fn(usize) -> bool) {
-        let dial = EtcdConnector::from_profile(&self.profile());
-        let url = self.member("infra1").client_url().to_owned();
+        let mut client = self.connect_to("infra1");
         shared_runner().block_on(async {
-            let mut client = dial.create_client(&url).await.expect("the member can be reached");
             for number in 1.. {
                 let puts = keys(number).into_iter().map(|(key, value)| TxnOp::put(key, value, None));
                 client.txn(Txn::new().and_then(puts.collect::<Vec<_>>())).await.expect("the transaction is taken");
@@ -150,12 +157,10 @@ impl TestCluster {
     /// # Panics
     /// The cluster refuses the request.
     pub fn put_and_delete(&self, key: &str) {
-        let dial = EtcdConnector::from_profile(&self.profile());
-        let url = self.member("infra1").client_url().to_owned();
+        let mut client = self.connect_to("infra1");
         let part = |operation| TxnOp::txn(Txn::new().and_then([operation]));
         let both = Txn::new().and_then([part(TxnOp::put(key, "short", None)), part(TxnOp::delete(key, None))]);
         shared_runner().block_on(async {
-            let mut client = dial.create_client(&url).await.expect("the member can be reached");
             client.txn(both).await.expect("the transaction is taken");
         });
     }

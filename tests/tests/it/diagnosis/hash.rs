@@ -315,6 +315,7 @@ fn a_lagging_member_is_consistent() {
         for _ in 0..3 {
             cluster.pause(&lagging);
             (0..30).for_each(|_| cluster.put_hundred(&"x".repeat(2_000)));
+            cluster.use_long_timeout();
             cluster.resume(&lagging);
             let report = hash_report(&cluster);
             assert_eq!(verdict_and_minority(&report).0, "consistent", "{report}");
@@ -351,6 +352,8 @@ fn a_suspended_leader_has_an_error_instead_of_a_hash() {
         for _ in 0..3 {
             let leader = cluster.wait_for_leader();
             cluster.pause(&leader);
+            // A login needs the next leader, whose election can take longer than the default timeout.
+            cluster.use_long_timeout();
             let report = hash_report(&cluster);
             cluster.resume(&leader);
             assert_eq!(report["members"].as_array().unwrap().len(), 3, "{report}");
