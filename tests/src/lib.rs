@@ -63,13 +63,12 @@ pub use versions::{VersionSetup, is_full_run, run_on_versions, select_versions};
 pub use wait::{wait_until, wait_until_within};
 
 /// The findings of `doctor` that a busy or full test host causes in any cluster.
-pub const TEST_HOST_CODES: [&str; 9] = [
+pub const TEST_HOST_CODES: [&str; 8] = [
     "disk_slow",
     "disk_stalled",
     "cpu_starved",
     "applies_slow",
     "heartbeats_late",
-    "peer_slow",
     "cpu_full",
     "memory_short",
     "disk_almost_full",
