@@ -110,12 +110,16 @@ pub(super) fn find_cpu_shortage(facts: &ClusterFacts, known: &MemberFacts) -> Op
     {
         return Some(CpuShortage::Stolen { share });
     }
-    if let Some(wait) = process.cpu_wait
-        && wait >= MAX_CPU_WAIT.max(process.cpu_used)
-    {
+    if let Some(wait) = find_long_cpu_wait(known) {
         return Some(CpuShortage::Contended { wait });
     }
     has_pauses.then_some(CpuShortage::Suspected { pause })
+}
+
+/// Returns the seconds per second that a member's threads wait for a CPU, if other work on its host holds them up.
+pub(super) fn find_long_cpu_wait(known: &MemberFacts) -> Option<f64> {
+    let process = known.process_load()?;
+    process.cpu_wait.filter(|wait| *wait >= MAX_CPU_WAIT.max(process.cpu_used))
 }
 
 /// Returns whether a CPU limit pauses the member, which inflates every time that etcd measures.

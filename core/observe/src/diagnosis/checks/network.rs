@@ -9,7 +9,7 @@ use etcdsh_client::profile::{HostOrigin, Profile};
 use etcdsh_host::discovery::NAME_A_CLUSTER;
 use itertools::Itertools;
 
-use super::cpu::{find_full_usage, is_throttled, measure_pause};
+use super::cpu::{find_full_usage, find_long_cpu_wait, is_throttled, measure_pause};
 use super::flapping::add_flapping_member;
 use super::stalls::count_logged_elections;
 use crate::diagnosis::cause::CauseKind;
@@ -369,6 +369,7 @@ fn could_cause_delay(facts: &ClusterFacts, known: &MemberFacts, delay: f64) -> b
     usual_sync.is_some_and(|sync| sync * 2.0 >= delay)
         || measure_pause(known).is_some_and(|pause| pause >= delay)
         || find_full_usage(facts, known).is_some()
+        || find_long_cpu_wait(known).is_some()
         || is_throttled(facts, known)
 }
 

@@ -261,6 +261,19 @@ fn slow_disks_of_the_followers_are_no_network_latency() {
     assert_eq!(codes(&facts), [(Warning, FindingCode::DISK_SLOW)]);
 }
 
+#[rstest]
+#[case(0.3, true)]
+#[case(0.9, false)]
+fn long_wait_for_a_cpu_is_no_network_latency(#[case] wait: f64, #[case] is_network_blamed: bool) {
+    let mut facts = healthy();
+    facts.quorum_delay = Some(Duration::from_millis(200));
+    for known in &mut facts.members[1..] {
+        let process = ProcessLoad { cpu_wait: Some(wait), ..ProcessLoad::default() };
+        known.host_load = Some(HostLoad { process: Ok(process), ..HostLoad::unknown("") });
+    }
+    assert_eq!(codes(&facts).contains(&(Warning, FindingCode::PEER_SLOW)), is_network_blamed);
+}
+
 #[test]
 fn hot_key_cannot_pose_as_a_command() {
     let mut facts = healthy();
