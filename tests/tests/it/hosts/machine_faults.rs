@@ -67,7 +67,10 @@ fn talk_of_sudo_and_login_scripts_changes_nothing() {
 #[ignore = "slow"]
 fn commands_are_tried_before_anything_is_stopped() {
     let machines = RealMachines::boot("3.6");
-    assert_eq!(machines.read_result("can replace infra3")["allowed"], true);
+    // The cluster flags in the unit are no reason to refuse.
+    let check = machines.read_result("can replace infra3");
+    assert_eq!(get_column(&check["refusals"], "code"), ["member_healthy"], "{check}");
+
     machines.run_shell(3, "sed -i /initial-cluster/d /etc/systemd/system/etcd.service");
     expect_refusal(&machines, 3, "rolling-restart", &["daemon-reload"]);
     find_by_code(&machines.read_result("doctor"), "unit_changed");
