@@ -24,8 +24,8 @@ pub(crate) struct TaskSettings {
     pub(crate) etcd_dirs: Vec<PathBuf>,
     /// The names of the set variables that select a cluster.
     pub(crate) cluster_variables: Vec<OsString>,
-    /// The number of tests that run at once. The default is six for each core, because tests mostly wait for clusters.
-    pub(crate) test_threads: OsString,
+    /// The number of tests that run at once, if the user has chosen it.
+    pub(crate) test_threads: Option<OsString>,
     /// Fail if anything cannot be tested.
     pub(crate) ci: bool,
     /// Compile all tests with clippy, so that `test` and `ci` share one build.
@@ -53,10 +53,7 @@ impl TaskSettings {
                 .map(|directory| absolute_path(directory))
                 .collect::<Result<_>>()?,
             cluster_variables: env::vars_os().map(|(name, _)| name).filter(|name| selects_cluster(name)).collect(),
-            test_threads: set("RUST_TEST_THREADS").unwrap_or_else(|| {
-                let cores = std::thread::available_parallelism().map_or(1, usize::from);
-                cores.saturating_mul(6).to_string().into()
-            }),
+            test_threads: set("RUST_TEST_THREADS"),
             ci: set("CI").is_some_and(|value| value == "true"),
             lints_always: set("ETCDSH_LINT").is_some(),
         })

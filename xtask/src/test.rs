@@ -4,6 +4,7 @@ mod plan;
 mod summary;
 mod watchdog;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -182,11 +183,22 @@ impl TestRun<'_> {
 
     fn cargo(&self, args: &[&str]) -> Result<Command> {
         let mut cargo = cargo_command(self.settings, args);
-        cargo.env("RUST_TEST_THREADS", &self.settings.test_threads);
+        cargo.env("RUST_TEST_THREADS", self.choose_test_threads());
         if self.settings.lints_always || self.plan.stages.contains(&Stage::Lints) {
             lint_while_compiling(self.settings, &mut cargo)?;
         }
         Ok(cargo)
+    }
+
+    /// Tests mostly wait for their cluster. In a full run, many have a cluster of each version, or real machines.
+    fn choose_test_threads(&self) -> OsString {
+        if let Some(chosen) = &self.settings.test_threads {
+            return chosen.clone();
+        }
+
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let per_core = if self.plan.is_full { 3 } else { 6 };
+        cores.saturating_mul(per_core).to_string().into()
     }
 
     /// Returns the command for the tests with servers. Further arguments go to the test harness.
