@@ -210,7 +210,7 @@ fn members_that_do_not_run_are_explained() {
 
 #[test]
 #[ignore = "slow"]
-fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
+fn advice_repairs_a_machine_that_bootstrapped_a_cluster_by_the_clock() {
     let machines = RealMachines::boot("3.5");
     machines.remove_initial_cluster();
     machines.run_etcdsh("member remove infra3").parse_json();
@@ -218,7 +218,7 @@ fn advice_repairs_a_machine_that_bootstrapped_a_cluster() {
     machines
         .run_shell(3, "systemctl stop etcd; rm -r /var/lib/etcd/member; systemctl reset-failed; systemctl start etcd");
     assert_eq!(machines.read_result("doctor")[0]["severity"], "error");
-    // The diagnosis is left out if the hosts take longer than the timeout, as they can beside other tests.
+    // The diagnosis is left out if the hosts take longer than the timeout, so this test needs an idle host.
     let health = machines.read_result("health");
     assert_eq!(find_command(&health[0]["error"], "etcdsh cluster recover"), "etcdsh cluster recover", "{health:#}");
     carry_out(&machines, "cluster recover");
