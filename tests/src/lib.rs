@@ -57,7 +57,7 @@ pub use shared_cluster::SharedCluster;
 pub use skip::{require_mounts, require_success, skip, unless_skipped};
 pub use supervisor::MemberSupervisor;
 pub use tables::{get_column, get_row};
-pub use timing::{LONG_TIMEOUT, add_long_timeout};
+pub use timing::{LONG_TIMEOUT, add_long_timeout, is_timed_test};
 pub use upgradable::UpgradableCluster;
 pub use versions::{VersionSetup, is_full_run, run_on_versions, select_versions};
 pub use wait::{wait_until, wait_until_within};

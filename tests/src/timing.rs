@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns whether the calling test measures time. Such tests run alone, and with the defaults of etcdsh, etcd and Go.
-pub(crate) fn is_timed_test() -> bool {
+pub fn is_timed_test() -> bool {
     let thread = std::thread::current();
     let name = thread.name().unwrap_or_default();
     name.contains("under_load") || name.contains("by_the_clock")

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::profile::Profile;
 use etcdsh_storage::fixtures::write_program;
-use etcdsh_tests::TestCluster;
+use etcdsh_tests::{LONG_TIMEOUT, TestCluster, is_timed_test};
 
 use super::BlockingHost;
 
@@ -13,7 +13,9 @@ use super::BlockingHost;
 const SYSTEMCTL: &str = include_str!("../../../standins/systemctl");
 const JOURNALCTL: &str = include_str!("../../../standins/journalctl");
 /// The stand-in for ssh. The programs of the other machine are in the same directory.
-pub(crate) const SSH: &str = include_str!("../../../standins/ssh");
+const SSH: &str = include_str!("../../../standins/ssh");
+/// The `ConnectTimeout` of ssh for a profile without a timeout.
+const DEFAULT_SSH_SECONDS: u64 = 10;
 
 /// A machine with one unit.
 pub(crate) struct SystemdUnit<'c> {
@@ -92,7 +94,10 @@ pub(crate) fn write_programs(machine: &Path) {
     std::fs::create_dir_all(machine).unwrap();
     // The stand-in lets the real ssh check its options.
     etcdsh_tests::find_tool("ssh");
-    for (name, text) in [("systemctl", SYSTEMCTL), ("journalctl", JOURNALCTL), ("ssh", SSH)] {
+    let timeout = if is_timed_test() { DEFAULT_SSH_SECONDS } else { LONG_TIMEOUT.as_secs() };
+    let ssh = SSH.replace("@TIMEOUT@", &timeout.to_string());
+
+    for (name, text) in [("systemctl", SYSTEMCTL), ("journalctl", JOURNALCTL), ("ssh", &ssh)] {
         write_program(&machine.join(name), text);
     }
 }
