@@ -138,6 +138,16 @@ impl TestCluster {
         }
     }
 
+    /// Kills a member, and waits until all others serve. If it was the leader, they report it as such for an election
+    /// timeout, and are then degraded until they have elected another one.
+    pub fn kill_and_wait_for_others(&self, name: &str) {
+        self.kill(&[name]);
+
+        let members = self.sandbox.members().unwrap_or_else(|error| panic!("{error:?}"));
+        let others: Vec<_> = members.iter().map(MemberHandle::name).filter(|other| *other != name).collect();
+        self.wait_until_serving(&others);
+    }
+
     /// Takes the long timeout out of the profile, for a test in which calls have to time out.
     pub fn use_default_timeouts(&self) {
         shared_runner().block_on(self.sandbox.set_timeout(None)).unwrap_or_else(|error| panic!("{error:?}"));

@@ -45,7 +45,7 @@ fn corrupt_member_is_replaced() {
 #[test]
 fn existing_file_is_not_used_as_snapshot() {
     let cluster = TestCluster::start("3.6", with_tls(3));
-    cluster.kill(&["infra2"]);
+    cluster.kill_and_wait_for_others("infra2");
     cluster.write_file("yesterday.db", "yesterday");
     let file = cluster.path().join("yesterday.db");
     let args = json!({ "member": "infra2", "snapshot": file });

@@ -199,7 +199,7 @@ fn resume_repeats_a_restart_that_failed() {
 fn member_not_started_by_the_closure_is_an_error() {
     let cluster = TestCluster::start("3.6", with_tls(3));
     wait_until_healthy(&cluster, 3);
-    cluster.kill(&["infra3"]);
+    cluster.kill_and_wait_for_others("infra3");
     let mut args = etcdsh_tests::json_to_record(json!({ "member": "infra3", "wait": "20s" }));
     args.insert("host", Value::Closure(0));
     let does_nothing = |_| Ok(Value::Null);
@@ -234,7 +234,7 @@ fn member_not_started_by_the_closure_is_an_error() {
 fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
     let cluster = TestCluster::start("3.6", with_tls(3));
     wait_until_healthy(&cluster, 3);
-    cluster.kill(&["infra3"]);
+    cluster.kill_and_wait_for_others("infra3");
     let report = match front_end {
         "nu" => run_nu(
             &cluster,
@@ -319,7 +319,7 @@ fn every_version_can_be_restarted_and_defragmented(#[values("3.4", "3.5", "3.6",
     let report = cluster.call("defrag", json!({ "rule": "db_size > 0" })).unwrap();
     assert!(report["steps"].as_array().unwrap().iter().any(|step| step["result"]["freed"].is_i64()), "{report}");
     // One member is down, so no other is taken down.
-    cluster.kill(&["infra2"]);
+    cluster.kill_and_wait_for_others("infra2");
     for operation in ["rolling-restart", "defrag"] {
         let error = cluster.call(operation, json!({ "members": ["infra1"] })).unwrap_err();
         assert_eq!(error.code(), "others_unhealthy", "{error:?}");

@@ -62,7 +62,7 @@ fn exit_codes_tell_a_monitoring_job_what_is_wrong() {
     let cluster = TestCluster::start("3.6", with_tls(3));
     let code = |args: &[&str]| plain(&cluster, args).code;
     assert_eq!([code(&["health"]), code(&["quorum"]), code(&["can", "restart", "infra2"])], [0; 3]);
-    cluster.kill(&["infra3"]);
+    cluster.kill_and_wait_for_others("infra3");
     let health = plain(&cluster, &["health"]);
     assert_eq!(health.code, 4, "{}", health.text());
     // What is wrong comes first.
@@ -202,7 +202,7 @@ fn etcdctl_runs_with_our_settings_and_without_warnings() {
 fn tables_fit_the_terminal() {
     let cluster = TestCluster::start("3.6", with_tls(3));
     cluster.run_etcdctl(&["put", "/long", &"value ".repeat(200)]);
-    cluster.kill(&["infra3"]);
+    cluster.kill_and_wait_for_others("infra3");
     let members = plain(&cluster, &["member", "list", "-o", "json"]).json();
     for width in [80, 120, 200] {
         let show = |args: &[&str]| {

@@ -95,8 +95,7 @@ fn every_cluster_has_a_row_in_every_front_end() {
     let (code, output) = run(&home, "health --profiles prod-1,prod-3 --quiet");
     assert_eq!((code, output.stdout.as_str(), output.stderr.as_str()), (0, "", ""));
 
-    three.kill(&["infra3"]);
-    three.wait_for_leader();
+    three.kill_and_wait_for_others("infra3");
     states["prod-3"] = "error".into();
     let (code, output) = run(&home, "health --profiles prod-*");
     let lines: Vec<&str> = output.stdout.lines().collect();

@@ -248,8 +248,7 @@ fn profile_with_ssh(cluster: &TestCluster, ssh: &str) -> Profile {
 fn late_host_is_shown_as_timed_out() {
     let cluster = TestCluster::start("3.6", with_tls(3));
     let profile = profile_with_ssh(&cluster, "exec sleep 600").with_timeout(Duration::from_secs(10));
-    cluster.kill(&["infra3"]);
-    cluster.wait_until_serving(&["infra1", "infra2"]);
+    cluster.kill_and_wait_for_others("infra3");
 
     let (_, text) = call_with_warnings(&cluster.caller, &profile, "health", json!({}));
     assert!(text.contains("infra3 was not diagnosed") && text.contains("timed out after 10s"), "{text}");

@@ -67,8 +67,7 @@ fn page_has_all_parts_and_no_values_also_for_a_sick_cluster() {
     }
     assert!(password.expose_secret() == "root" || !page.contains(password.expose_secret()));
 
-    cluster.kill(&["infra3"]);
-    cluster.wait_for_leader();
+    cluster.kill_and_wait_for_others("infra3");
     let (unread, page) = write_page(home, &["--backups", "missing"]);
     // A corrupt page would crash a member that the quorum needs.
     assert_eq!(unread, json!(["space", "backups"]));

@@ -59,8 +59,7 @@ fn screen_is_redrawn_with_trends_and_names_what_is_missing() {
     let screen = terminal.read_screen();
     assert!(screen.matches("trend").count() == 1 && screen.contains(|bar| ('▁'..='█').contains(&bar)), "{screen}");
 
-    cluster.kill(&["infra3"]);
-    cluster.wait_until_serving(&["infra1", "infra2"]);
+    cluster.kill_and_wait_for_others("infra3");
     let output = CliUser(&cluster, "").type_line("top --sample 500ms");
     let report: Json = serde_json::from_str(&output.stdout).unwrap();
     assert!(matches!(output.status.code(), Some(3 | 4)), "{output:?}");

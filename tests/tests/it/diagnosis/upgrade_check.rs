@@ -51,7 +51,7 @@ fn healthy_cluster_can_be_upgraded(
     let same = check_upgrade(&cluster, version);
     assert_eq!((&same["ok"], list_codes(&same, "info")), (&json!(true), vec!["already_there".to_owned()]), "{same}");
 
-    cluster.kill(&["infra2"]);
+    cluster.kill_and_wait_for_others("infra2");
     let report = check_upgrade(&cluster, next);
     assert_eq!(
         (&report["ok"], list_codes(&report, "error")),

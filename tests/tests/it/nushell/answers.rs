@@ -54,7 +54,7 @@ fn columns_and_types_match_the_catalogue() {
 #[test]
 fn stopped_member_has_a_row_in_every_table() {
     let cluster = TestCluster::start("3.6", with_tls(3));
-    cluster.kill(&["infra3"]);
+    cluster.kill_and_wait_for_others("infra3");
     let script = "$env.ETCDSH_PROFILE = 'sandbox'; {health: (etcd health | select name verdict error | sort-by name), \
                   status: (etcd status | get name | sort), quorum: (etcd quorum)} | to json --raw";
     let output = cluster.run_nu(script).parse_json();

@@ -38,8 +38,7 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
     let cluster = TestCluster::start("3.6", with_tls(3));
     check_one_line_a_row(&cluster, "etcd health", 3, &["infra1", "healthy"]);
     check_one_line_a_row(&cluster, "etcd status", 3, &["infra1"]);
-    cluster.kill(&["infra3"]);
-    cluster.wait_for_leader();
+    cluster.kill_and_wait_for_others("infra3");
     check_one_line_a_row(&cluster, "etcd health", 3, &["infra3", "down", "refused"]);
     check_one_line_a_row(&cluster, "etcd status", 3, &["infra3", "refused"]);
     check_one_line_a_row(&cluster, "etcd member list", 3, &["infra3", "false"]);

@@ -30,8 +30,7 @@ fn keys_of_k3s_bring_its_token_and_its_procedures() {
     let plan = run_line(&cluster, "snapshot restore plan snapshot.db");
     assert!(plan.contains("1. copy "), "{extracted}\n{plan}");
 
-    cluster.kill(&["infra3"]);
-    cluster.wait_until_serving(&["infra1", "infra2"]);
+    cluster.kill_and_wait_for_others("infra3");
     let steps = run_on_cluster("cluster recover --dry-run");
     assert!(steps.contains("--server https://") && !steps.contains("member add"), "{steps}");
 }

@@ -74,8 +74,7 @@ fn scripts_log_changes_and_fail_on_a_verdict() {
     assert_eq!(output.stdout.trim(), "true", "{output:?}");
     assert!(output.stderr.starts_with("Wrote /a") && output.stderr.lines().count() == 1, "{output:?}");
 
-    cluster.kill(&["infra3"]);
-    cluster.wait_for_leader();
+    cluster.kill_and_wait_for_others("infra3");
 
     let script = r#"print(etcd.can("restart", "infra1").allowed);
         try { etcd.can("restart", "infra1", #{ fail_on: "error" }); } catch (error) { print([error.code, error.report.allowed]); }
