@@ -231,12 +231,14 @@ impl MemberDriver {
         let start = Instant::now();
 
         loop {
+            // The process is known to have lived only until it was last seen, however long its log takes to read.
+            let watched = start.elapsed();
             let Ok(log) = self.read_recent_log(ctx).await else { return false };
             let failed = FailedRun::from_supervisor(supervisor).or_else(|| log.find_failed_run());
             // The process that was seen has just ended, or is a script or a container engine around etcd.
             let Some(process) = &process else { return failed.is_some() };
 
-            let age = process.age + start.elapsed();
+            let age = process.age + watched;
             let is_in_doubt = match &failed {
                 Some(failed) => !failed.is_outlived_by(age),
                 None => age < BLIND_WATCH_TIME && log.list_runs().len() <= 2 && !has_served(&log.lines),
@@ -244,7 +246,7 @@ impl MemberDriver {
             if !is_in_doubt {
                 return false;
             }
-            if start.elapsed() >= WATCH_TIME {
+            if watched >= WATCH_TIME {
                 return failed.is_some_and(|failed| age < 2 * failed.lifetime);
             }
 

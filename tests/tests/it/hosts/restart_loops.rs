@@ -142,6 +142,21 @@ fn rolled_back_member_in_a_loop_is_replaced_ten_times_on_a_busy_host() {
 
 #[test]
 #[ignore = "slow"]
+fn loop_is_recognized_if_the_log_takes_longer_than_a_process_is_watched() {
+    let looped = LoopedCluster::start();
+    let fleet = &looped.0;
+    looped.roll_back();
+
+    let log = fleet.log_file(MEMBER).display().to_string();
+    let slow_log = format!("log_command = \"sh -c 'sleep 12; tail -n 1000 \\\"$0\\\"' '{log}'\"");
+    fleet.write_profile(|name| fleet.host_settings(name).replace(&format!("log = \"{log}\""), &slow_log));
+
+    let report = fleet.call("cluster recover", json!({ "dry_run": true })).unwrap();
+    assert_eq!(report["plan"][0]["step"], "fence_members", "{report:#}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn member_in_a_loop_is_no_running_voter_until_it_is_repaired() {
     let looped = LoopedCluster::start();
     let fleet = &looped.0;
