@@ -207,7 +207,7 @@ fn fits_sandbox(entry: &CatalogueEntry, example: &OperationExample) -> bool {
 /// Replaces the addresses and paths of an example with those of the test.
 fn localize_example(cluster: &TestCluster, example: &str) -> String {
     let mut text = example.replace("/backup/etcd", "backups").replace("s3://bucket/prod", "bucket");
-    text = text.replace("/etc/etcdsh/", "").replace("30s", "1s");
+    text = text.replace("/etc/etcdsh/", "").replace("/var/lib/etcd", "restored").replace("30s", "1s");
     for host in 1..=5 {
         let url = format!("https://10.0.0.{host}:2380");
         if text.contains(&url) {

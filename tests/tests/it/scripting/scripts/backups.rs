@@ -20,7 +20,8 @@ fn list_snapshots(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns the existing directories that a text names.
 fn named_dirs(text: &str) -> Vec<&str> {
-    text.split_whitespace().filter(|word| word.starts_with('/') && Path::new(word).is_dir()).collect()
+    let words = text.split(|c: char| c.is_whitespace() || c == '"');
+    words.filter(|word| word.starts_with('/') && Path::new(word).is_dir()).collect()
 }
 
 /// Writes a script that reports the version of the real etcd, and otherwise logs `no_disk_space` and exits.
