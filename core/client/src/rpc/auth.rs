@@ -69,6 +69,16 @@ impl Node {
         }
     }
 
+    /// Replaces a rejected token with one of this endpoint, even if others would answer sooner. A member that lags
+    /// behind may reject their newest tokens too (etcd-io/etcd#18437). After a failure, any endpoint is asked as usual.
+    pub(super) async fn request_own_token(&self, rejected: u64, deadline: Instant) {
+        if let Some(user) = &self.token.user()
+            && let Ok(Some(own)) = self.request_token(user, deadline).await
+        {
+            self.token.replace_with_own(rejected, own);
+        }
+    }
+
     /// Ends only if this endpoint cannot answer a call with the token, after it has got one of its own or has refused
     /// the password.
     ///

@@ -145,6 +145,9 @@ impl Node {
             // endpoint.
             if renewed < 2 && is_token_rejected(&error) && self.token.mark_rejected(generation) {
                 renewed += 1;
+                if renewed == 2 {
+                    self.request_own_token(generation, deadline).await;
+                }
                 continue;
             }
 

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use etcdsh_core::error::{Error, SendState};
 use etcdsh_core::profile::{Profile, SecretText, UserCredentials};
-use etcdsh_core::sandbox::SandboxOptions;
-use etcdsh_tests::{TestCluster, get_column, record_rpc_calls, wait_until, without_tls};
+use etcdsh_core::sandbox::{MemberOptions, SandboxOptions};
+use etcdsh_tests::proxy::{FaultDirection, FaultEffect, FaultProxy, FaultRepeat, FaultTrigger};
+use etcdsh_tests::{TestCluster, find_etcd, get_column, record_rpc_calls, wait_until, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -246,6 +247,30 @@ fn an_expired_token_is_renewed(#[values("3.4", "3.5", "3.6", "3.7")] version: &s
     ] {
         check_user_is_missing(name, &args);
     }
+}
+
+/// A member that lags behind may reject the tokens of the others (etcd-io/etcd#18437). One of 3.5 always rejects those
+/// of 3.4.
+#[test]
+#[ignore = "slow"]
+fn slow_member_that_rejects_other_tokens_issues_its_own() {
+    let proxy = FaultProxy::new();
+    let slow = MemberOptions {
+        etcd: Some(find_etcd("3.5").program("etcd").display().to_string()),
+        advertise_client_url: Some(format!("http://127.0.0.1:{}", proxy.port)),
+        ..MemberOptions::default()
+    };
+    let only = [("infra3".to_owned(), slow)].into();
+    let cluster = TestCluster::start("3.4", SandboxOptions { auth: true, only, ..without_tls(3) });
+    proxy.set_target(cluster.profile_of_members(&["infra3"]).endpoints[0].port());
+
+    // The other members answer a login first.
+    let delay = FaultEffect::Delay(Duration::from_secs(2));
+    proxy.arm_fault(FaultRepeat::Always, FaultDirection::ToServer, FaultTrigger::AfterBytes(0), delay);
+    let health = cluster.call_with_profile(&cluster.profile_of_members(&["infra1"]), "health", json!({})).unwrap();
+
+    assert!(proxy.fired_count() > 0);
+    assert_eq!(get_column(&health, "verdict"), ["healthy"; 3], "{health:#}");
 }
 
 #[rstest]
