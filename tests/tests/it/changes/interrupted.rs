@@ -71,8 +71,12 @@ fn an_interrupted_replacement_is_resumed() {
                 // The member does not respond, but its process exists.
                 cluster.pause("infra2");
             } else {
+                cluster.use_long_timeout();
                 cluster.call("sandbox break", json!({ "member": "infra2", "how": "stale-data" })).unwrap();
             }
+            // If it was the leader, no user can log in until the others have elected one.
+            cluster.wait_until_serving(&["infra1", "infra3"]);
+
             let (message, _) = interrupt_at_step(&cluster, step, "member replace", json!({ "member": "infra2" }));
             assert!(message.contains("change resume "), "{message}");
             resume_newest_run(&cluster);
