@@ -187,6 +187,13 @@ impl CallerDirs {
         }
     }
 
+    /// Returns a copy that has the [`Self::environment`] even after the call, when Nushell no longer answers.
+    #[must_use]
+    pub fn keep_after_call(&self) -> Self {
+        self.variables.read_all();
+        self.clone()
+    }
+
     /// Returns the absolute path: `~` is the caller's home directory, and a relative path is resolved against the
     /// working directory. An object storage URL is only normalized.
     pub fn absolute_path(&self, path: &str) -> PathBuf {
@@ -273,6 +280,20 @@ mod tests {
         assert!(
             default_variable("HOME").is_some_and(|home| home.starts_with('/')) && default_variable("PATH").is_none()
         );
+    }
+
+    #[test]
+    fn kept_copy_has_the_environment_after_the_call() {
+        let variables = VariableMap::from([("DOCKER_HOST".to_owned(), "ssh://build.test".to_owned())]);
+        let call = Arc::new(variables.clone());
+        let shell = Arc::downgrade(&call);
+        let list = move || shell.upgrade().as_deref().cloned().ok_or_else(|| "the call has ended".to_owned());
+        let during_call = CallerDirs { variables: CallerVariables::default().with_list(list), ..dirs(&[]) };
+
+        let kept = during_call.keep_after_call();
+        drop(call);
+
+        assert_eq!(kept.environment().variables.as_deref(), Some(&variables));
     }
 
     #[test]

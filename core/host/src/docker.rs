@@ -78,7 +78,8 @@ pub fn with_container_lookup(profile: Profile, dirs: &CallerDirs) -> Profile {
         return profile;
     }
 
-    let dirs = dirs.clone();
+    // A connection is kept for later calls, and looks up its address again after a restart of the container.
+    let dirs = dirs.keep_after_call();
     let limits = profile.limits;
     // A check opens several connections to each member at once.
     let queries = Arc::new(SharedQueries::default());

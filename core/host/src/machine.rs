@@ -23,7 +23,6 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_base::masking::mask_words;
-use etcdsh_base::program::ProgramEnvironment;
 use etcdsh_base::wait::sleep;
 use etcdsh_client::profile::{DefaultLimit, TimeLimits};
 use itertools::Itertools;
@@ -102,10 +101,8 @@ pub(crate) struct HostMachine {
     pub(crate) is_read_only: bool,
     /// True if ssh shows the server's messages about a login, even if the user's configuration hides them.
     pub(crate) shows_login_messages: bool,
-    programs: Vec<PathBuf>,
-    environment: ProgramEnvironment,
-    /// The directory for ssh's control sockets.
-    sockets: PathBuf,
+    /// Only a command asks for the environment: many calls run none, and Nushell is slow to send it.
+    caller: CallerDirs,
     connect_timeout: Duration,
     timeout: Duration,
     output_limit: usize,
@@ -156,9 +153,7 @@ impl HostMachine {
             },
             sudo: false,
             is_read_only: false,
-            programs: dirs.programs.clone(),
-            environment: dirs.environment(),
-            sockets: dirs.state.join("ssh"),
+            caller: dirs.clone(),
             connect_timeout,
             timeout: connect_timeout * 3,
             output_limit: MAX_OUTPUT_BYTES,
@@ -529,12 +524,12 @@ impl HostMachine {
             }
             Transport::Local => {
                 let name = words.first().copied().unwrap_or_default();
-                let mut command = Command::from(self.environment.command(self.find_program(name)?));
+                let mut command = Command::from(self.caller.environment().command(self.find_program(name)?));
                 command.arg0(name).args(words.iter().skip(1));
                 command
             }
             Transport::Ssh(host) => {
-                let mut command = Command::from(self.environment.command(self.find_program("ssh")?));
+                let mut command = Command::from(self.caller.environment().command(self.find_program("ssh")?));
                 command.args(self.ssh_options(host)).arg("--").arg(host).arg(shell_line(&words));
                 command
             }
@@ -547,8 +542,7 @@ impl HostMachine {
     }
 
     fn find_program(&self, name: &str) -> Result<PathBuf, HostError> {
-        let found = self.programs.iter().map(|directory| directory.join(name)).find(|path| path.is_file());
-        found.ok_or_else(|| HostError::ProgramNotFound { program: name.to_owned() })
+        self.caller.find_program(name).ok_or_else(|| HostError::ProgramNotFound { program: name.to_owned() })
     }
 
     fn ssh_options(&self, host: &str) -> Vec<String> {
@@ -581,13 +575,14 @@ impl HostMachine {
     fn control_socket(&self, host: &str) -> Option<String> {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, host.as_bytes());
         let name = etcdsh_base::file::to_hex(digest.as_ref().get(..6)?);
-        let path = self.sockets.join(name);
+        let sockets = self.caller.state.join("ssh");
+        let path = sockets.join(name);
         let text = path.to_str()?;
         if text.len() > MAX_SOCKET_PATH || text.contains(['"', '\\', '\n']) {
             return None;
         }
 
-        make_dir(&self.sockets).ok()?;
+        make_dir(&sockets).ok()?;
         // ssh expands tokens that begin with a percent sign.
         Some(text.replace('%', "%%"))
     }

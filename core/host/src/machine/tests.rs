@@ -10,6 +10,12 @@ fn machine(host: Option<&str>, state: &str) -> HostMachine {
     HostMachine::for_test(&dirs, host)
 }
 
+fn machine_with_ssh_in(directory: &Path) -> HostMachine {
+    let mut there = machine(Some("member.test"), directory.to_str().unwrap());
+    there.caller.programs = vec![directory.to_owned()];
+    there
+}
+
 #[test]
 fn words_are_quoted_for_a_remote_shell() {
     assert_eq!(shell_line(&["ls", "-A1", "it's", "$HOME *"]), r"env LC_ALL=C 'ls' '-A1' 'it'\''s' '$HOME *'");
@@ -67,8 +73,7 @@ async fn old_ssh_is_called_without_remote_command_option() {
                   echo 'command-line: line 0: Bad configuration option: remotecommand' >&2; exit 255;; esac\n\
                   for last; do :; done\nexec sh -c \"$last\"\n";
     write_program(&ssh, script);
-    let there = machine(Some("member.test"), home.path().to_str().unwrap());
-    let there = HostMachine { programs: vec![home.path().to_owned()], ..there };
+    let there = machine_with_ssh_in(home.path());
     for _ in 0..2 {
         assert_eq!(there.clone().run_action_with_input(&["cat"], b"given").await.unwrap().stdout, b"given");
     }
@@ -86,8 +91,7 @@ async fn remote_command_has_ended_when_it_times_out() {
     let pid = home.path().join("pid");
     let shorten = r#"printf %s "$last" | sed "s/'-k' '100' '400'/-k 1 5/""#;
     write_program(&ssh, &format!("#!/bin/sh\nfor last; do :; done\nexec sh -c \"$({shorten})\"\n"));
-    let there = machine(Some("member.test"), home.path().to_str().unwrap());
-    let there = HostMachine { programs: vec![home.path().to_owned()], timeout: Duration::from_secs(600), ..there };
+    let there = HostMachine { timeout: Duration::from_secs(600), ..machine_with_ssh_in(home.path()) };
     let deaf = format!("trap '' TERM; echo $$ > {}; while :; do sleep 0.1; done", pid.display());
     let error = there.run_action(&["sh", "-c", &deaf]).await.map(|done| done.stdout_text()).unwrap_err();
     assert!(matches!(error, HostError::CommandTimedOut { .. }) && error.to_string().contains(" 400s"), "{error}");
@@ -111,7 +115,7 @@ async fn only_the_output_between_the_marks_counts() {
     let script = "#!/bin/sh\nfor last; do :; done\ncase $last in *forced*) echo 'log in as ubuntu'; exit 0;; esac\n\
                   printf 'hello %s' \"$last\"; echo 'No such file or directory' >&2; sh -c \"$last\"; echo bye; exit 3\n";
     write_program(&home.path().join("ssh"), script);
-    let there = HostMachine { programs: vec![home.path().to_owned()], ..machine(Some("member.test"), "/proc/none") };
+    let there = machine_with_ssh_in(home.path());
     let done = there.run(&["sh", "-c", "cat; echo own >&2; exit 255"], b"\xff\0\n1").await.unwrap();
     assert_eq!((done.code, &*done.stdout, &*done.stderr), (255, &b"\xff\0\n1"[..], "own\n"));
     let error = there.run_action(&["forced"]).await.unwrap_err();

@@ -94,7 +94,7 @@ impl UserProgram<'_> {
         // As on other hosts, a missing program is then the exit code 127.
         let shell: &[&str] = if machine.is_direct() { &["sh", "-c", r#"exec "$@""#, "sh"] } else { &[] };
         let mut command = machine.build_command(&[shell, self.words].concat())?;
-        command.envs(std::env::join_paths(&machine.programs).map(|path| ("PATH", path)));
+        command.envs(std::env::join_paths(&machine.caller.programs).map(|path| ("PATH", path)));
 
         let place = machine.machine_name();
         let done = self.wait_for(ctx, command, &place).await?;

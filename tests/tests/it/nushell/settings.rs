@@ -1,7 +1,7 @@
 //! Order of the settings in Nushell: flags, environment, Nushell's configuration and the config file; paths relative to
 //! the current directory.
 
-use etcdsh_tests::{SharedCluster, TestHome};
+use etcdsh_tests::{SharedCluster, TestCluster, TestHome, with_tls};
 use serde_json::json;
 
 /// An address where no server listens.
@@ -70,6 +70,22 @@ fn each_call_uses_its_own_environment() {
     let with = |endpoint: &str| format!("(with-env {{ETCDCTL_ENDPOINTS: [{endpoint}]}} {{ {call} }})");
     let script = format!("[{} {} {}] | to json --raw", with(&here), with(NOWHERE), with(&here));
     assert_eq!(cluster.run_nu(&script).parse_json(), json!([3, 0, 3]));
+}
+
+#[test]
+fn variables_are_converted_only_for_a_program() {
+    let cluster = TestCluster::start("3.6", with_tls(1));
+    let script = "
+        $env.ETCDSH_PROFILE = 'sandbox'
+        $env.ENV_CONVERSIONS = {PARTS: {to_string: {|parts| touch converted; $parts | str join + }}}
+        $env.PARTS = [a b]
+
+        etcd health | ignore
+        let after_health = 'converted' | path exists
+        let printed = etcd member exec infra1 [printenv PARTS] | get stdout | str trim
+        [$after_health $printed] | to json --raw";
+
+    assert_eq!(cluster.run_nu(script).parse_json(), json!([false, "a+b"]));
 }
 
 #[test]
