@@ -12,7 +12,7 @@ use etcdsh_core::frontend::blocking::OperationRunner;
 use etcdsh_core::observe::view::MemberView;
 use etcdsh_core::observe::{ClusterView, ObserveDepth, observe_cluster};
 use etcdsh_core::profile::Profile;
-use etcdsh_core::sandbox::{MemberHandle, Sandbox, SandboxGuard, SandboxOptions};
+use etcdsh_core::sandbox::{MemberHandle, MemberRow, Sandbox, SandboxGuard, SandboxOptions};
 use etcdsh_core::value::{Record, Value};
 use serde_json::json;
 
@@ -374,6 +374,20 @@ pub fn run_command(command: &mut Command, input: &str) -> Result<String, String>
     let output = command.stdin(input_file).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+/// A failed test shows how members have ended, because their logs are deleted with the home.
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+
+        let rows = self.sandbox.member_rows().unwrap_or_default();
+        for MemberRow { name, state, exit_code, last_log, .. } in rows.iter().filter(|row| row.pid.is_none()) {
+            eprintln!("{name}: {state:?}, exit code {exit_code:?}: {}", last_log.as_deref().unwrap_or_default());
+        }
+    }
 }
 
 impl Deref for TestCluster {
