@@ -1,7 +1,8 @@
-//! Runs operations that crash at a chosen event, with the program `crash_at`.
+//! Runs operations that crash or wait at a chosen event, with the program `crash_at`.
 
+use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::unix::process::ExitStatusExt;
-use std::process::Command;
+use std::process::{Child, ChildStdout, Command, Stdio};
 
 use serde_json::Value as Json;
 
@@ -28,7 +29,51 @@ pub enum CrashOutcome {
     },
 }
 
+/// An operation that waits at an event, in its own process.
+pub struct PausedCall {
+    child: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl PausedCall {
+    /// Lets the operation go on, without waiting for it.
+    pub fn release(&mut self) {
+        if let Some(mut input) = self.child.stdin.take() {
+            writeln!(input).expect("the operation waits for a line");
+        }
+    }
+
+    /// Lets the operation go on to its end, and returns its `report` or its `error`.
+    pub fn finish(mut self) -> Json {
+        self.release();
+        let last = self.lines.by_ref().last().expect("a result").expect("text");
+        self.child.wait().expect("a child");
+        serde_json::from_str(&last).expect("JSON")
+    }
+
+    /// Ends the operation with `kill -9`.
+    pub fn kill(mut self) {
+        self.child.wait().expect("a child");
+    }
+}
+
 impl TestHome {
+    /// Starts an operation, and returns when it waits at the first event of a kind, such as `intent stop_members`.
+    ///
+    /// # Panics
+    /// The operation has ended before that event.
+    pub fn run_until_pause(&self, profile: &str, kind: &str, operation: &str, args: &Json) -> PausedCall {
+        let mut command = self.command(find_program("crash_at"));
+        command.args(["--profile", profile, "--kinds", kind, "--at", "1", "--then", "wait"]);
+        command.arg(operation).arg(args.to_string());
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("crash_at");
+
+        let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+        let first: Json = lines.next().expect("a line").expect("text").parse().expect("JSON");
+        assert!(first.get("event").is_some(), "{operation} has not reached {kind}: {first:#}");
+        PausedCall { child, lines }
+    }
+
     /// Runs an operation in its own process, which crashes at the event with this number. Only events of these kinds
     /// are counted, from 1. Without a number it does not crash. A kind may name a step: `outcome remove_member`.
     ///

@@ -44,7 +44,7 @@ pub use caller::{TestCaller, json_to_record};
 pub use cluster::{
     TestCluster, add_flags, complete_options, run_command, shared_runner, value_to_json, with_tls, without_tls,
 };
-pub use crash::CrashOutcome;
+pub use crash::{CrashOutcome, PausedCall};
 pub use home::{NuError, ProgramOutput, TestHome, UnresponsiveServer};
 pub use ports::find_free_port;
 pub use programs::{

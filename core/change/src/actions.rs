@@ -178,6 +178,14 @@ impl ChangeAction {
         }
     }
 
+    /// Returns true if it takes the data or the membership of a member away.
+    pub(crate) fn replaces_member(&self) -> bool {
+        matches!(
+            self,
+            Self::ArchiveData(_) | Self::RemoveMember(_) | Self::Restore(RestoreStep::InstallDataDirs { .. })
+        )
+    }
+
     /// Returns the member for whose sake a rolling change has this step.
     pub(crate) fn rolled_member(&self) -> Option<MemberId> {
         match self {

@@ -12,6 +12,7 @@ mod recheck;
 mod safety_snapshots;
 pub mod shared_lock;
 pub mod shutdowns;
+mod situation;
 mod start_settings;
 mod step;
 
@@ -38,14 +39,13 @@ use tracing::Instrument;
 use crate::actions::restore_cluster::ClusterRestore;
 use crate::actions::{ChangeAction, MemberDowntime, MoveLeader, find_reason_to_skip};
 use crate::engine::journal::{JournalEntry, RunJournal};
-use crate::engine::left_stopped::LeftStopped;
 use crate::engine::lock::{LockRequest, RestoreLocking, write_while};
 use crate::engine::shared_lock::RunLock;
 use crate::gate::GateState;
 use crate::guard::{self, ApprovedPlan};
 use crate::hosts::HostClosures;
 use crate::report::{ChangeReport, ChangeStopped, QuorumReport, StepReport};
-use crate::resume::find_completion;
+use crate::resume::{find_completion, has_begun_replacement};
 use crate::{ChangeOptions, ChangePlan, PlanStep, report_dry_run};
 use step::StepResult;
 
@@ -80,6 +80,8 @@ pub struct Executor<'r> {
     pub(crate) last_view: RefCell<ClusterView>,
     /// Set once this run or the interrupted one has applied a step. The cluster then needs time to settle.
     has_applied_step: Cell<bool>,
+    /// Set once it has begun to take the data or the membership of a member, so that a plain start no longer helps.
+    has_begun_replacement: Cell<bool>,
     /// Set from a restart until the checks of the plan have been repeated.
     needs_recheck: Cell<bool>,
     pub(crate) lock: RunLock,
@@ -156,6 +158,9 @@ pub(crate) async fn execute_plan(
     // Every step is in the journal already, so a missing last line loses nothing.
     let _ =
         journal.write_entry(JournalEntry::End { ok: outcome.is_ok(), code: outcome.as_ref().err().map(Error::code) });
+    if run.gate.has_turned_back() {
+        let _ = journal.write_entry(JournalEntry::Undone);
+    }
 
     let observed = if plan.has_step(|traits| traits.is_on_hosts) { None } else { observe_at_end(ctx).await };
     let after = observed.clone().unwrap_or_else(|| run.last_view.borrow().clone());
@@ -163,11 +168,14 @@ pub(crate) async fn execute_plan(
     run.add_final_state(&mut report, &after);
 
     if let Err(error) = outcome {
-        let error = run.add_situation(error, stops, observed.as_ref());
-        return Err(match restore {
-            Some(restore) => restore.abort(error, |error| run.explain_stop(report, &after, error)).await,
-            None => run.explain_stop(report, &after, error),
-        });
+        let error = Box::pin(run.add_situation(error, stops, observed.as_ref())).await;
+        let Some(restore) = restore else { return Err(run.explain_stop(report, &after, error)) };
+
+        restore.delete_copies().await;
+        if run.gate.has_turned_back() {
+            return Err(error);
+        }
+        return Err(restore.explain_failure(error, |error| run.explain_stop(report, &after, error)));
     }
 
     if restore.is_some() || plan.has_step(|traits| traits.starts_process) {
@@ -298,6 +306,7 @@ impl<'r> Executor<'r> {
             added: Cell::new(None),
             just_added: Cell::new(None),
             last_view: RefCell::new(before.clone()),
+            has_begun_replacement: Cell::new(ctx.resume_state().is_some_and(has_begun_replacement)),
             needs_recheck: Cell::new(false),
             lock,
             gate: GateState::default(),
@@ -564,33 +573,6 @@ impl<'r> Executor<'r> {
         let took: Duration =
             if plan.has_step(|traits| traits.runs_together) { times.max().unwrap_or_default() } else { times.sum() };
         report.with_result(&self.ctx.name_source(), took, advice)
-    }
-
-    /// Lets the error of a run that has begun to restart members start with their state.
-    fn add_situation(&self, error: Error, mut stops: BTreeSet<String>, after: Option<&ClusterView>) -> Error {
-        let Some(member) = self.member_in_work.take() else { return error };
-        if error.has_situation() {
-            return error;
-        }
-
-        if after.is_none() {
-            // The earlier members were back before this one's turn.
-            stops.clear();
-        }
-        stops.insert(member);
-        if let Some(mut left) = LeftStopped::find(&stops, after) {
-            // A closure replaces the driver that the remedy needs.
-            if self.closures.has_closure() {
-                left.remedy = None;
-            }
-            return left.add_to(error);
-        }
-
-        // Without a stopped member, what a closure has thrown stays as it is.
-        if error.has_native() {
-            return error;
-        }
-        error.with_situation(after.map(|view| format!("the cluster is left with {}", describe_health(view))))
     }
 
     fn explain_stop(&self, report: ChangeReport, after: &ClusterView, mut error: Error) -> Error {

@@ -7,6 +7,7 @@
 //! | | `data_checks` | the started data form neither another cluster nor an outdated quorum |
 //! | after the confirmation and the lock | `stale_plan` | the cluster is still the one that the plan was made for |
 //! | before a stop | `ready_pods` | clients reach the other members |
+//! | around the replacement of data | `replaced_data` | the member is still stopped, and has received no write |
 //! | after a start | `wait` | the member serves, keeps running, and accepts the login |
 //!
 //! Only a `MemberGate` has a [`ProcessSwitch`], and only a running step can open one.
@@ -16,10 +17,12 @@ mod group_stop;
 pub mod host_checks;
 pub mod mount_checks;
 mod ready_pods;
+pub mod replaced_data;
 pub mod stale_plan;
 pub(crate) mod wait;
 
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::member::StartConfiguration;
@@ -36,13 +39,26 @@ use crate::hosts::require_driver;
 /// What the gate remembers during a run.
 #[derive(Default)]
 pub(crate) struct GateState {
-    has_begun_stop: Cell<bool>,
+    /// The members that the run has begun to stop, each with whether its host has confirmed that.
+    stops: RefCell<BTreeMap<String, bool>>,
+    /// Those that were running with their data when the whole cluster was stopped.
+    served: RefCell<BTreeSet<String>>,
+    /// Set if a run that was to replace the cluster has left all data as they were.
+    has_turned_back: Cell<bool>,
     pods: RefCell<PodHistory>,
 }
 
 impl GateState {
     pub(crate) fn has_begun_stop(&self) -> bool {
-        self.has_begun_stop.get()
+        !self.stops.borrow().is_empty()
+    }
+
+    pub(crate) fn list_stops(&self) -> BTreeMap<String, bool> {
+        self.stops.borrow().clone()
+    }
+
+    pub(crate) fn has_turned_back(&self) -> bool {
+        self.has_turned_back.get()
     }
 }
 
@@ -63,7 +79,9 @@ impl RunningStep<'_> {
 
 impl MemberGate<'_> {
     pub(crate) async fn stop(&self) -> Result<()> {
-        self.begin_stop()?.stop(self.step.ctx, self.step.timeout).await
+        self.begin_stop()?.stop(self.step.ctx, self.step.timeout).await?;
+        self.record_stop(true);
+        Ok(())
     }
 
     /// Stops a member that the same step starts again. Ctrl-C interrupts neither.
@@ -95,7 +113,9 @@ impl MemberGate<'_> {
     pub(crate) async fn restart_with_settings(&self, change: &SettingChange) -> Result<()> {
         let switch = self.begin_stop()?;
         let uncancelled = self.step.ctx.without_cancellation();
-        self.finish_restart(Box::pin(switch.restart_with_settings(&uncancelled, change, self.step.timeout))).await
+        self.finish_restart(Box::pin(switch.restart_with_settings(&uncancelled, change, self.step.timeout))).await?;
+        self.record_stop(true);
+        Ok(())
     }
 
     /// Ctrl-C must not leave the member stopped, so a restart is always finished.
@@ -150,7 +170,11 @@ impl MemberGate<'_> {
             return Err(Error::internal("an action stops a member that it has not declared"));
         }
 
-        self.step.gate.has_begun_stop.set(true);
+        self.record_stop(false);
         Ok(&self.switch)
+    }
+
+    fn record_stop(&self, is_confirmed: bool) {
+        self.step.gate.stops.borrow_mut().insert(self.host.member_name().to_owned(), is_confirmed);
     }
 }

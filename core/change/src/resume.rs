@@ -42,6 +42,11 @@ pub fn list_begun(resumed: &ResumeState) -> impl Iterator<Item = (ChangeAction, 
     resumed.steps.iter().filter_map(|(step, outcome)| Some((ChangeAction::deserialize(step).ok()?, outcome.as_deref())))
 }
 
+/// Returns true if the run has begun to take the data or the membership of a member.
+pub(crate) fn has_begun_replacement(resumed: &ResumeState) -> bool {
+    list_begun(resumed).any(|(action, _)| action.replaces_member())
+}
+
 /// Returns the member of the last restart if it does not serve, because the interrupted run took it down.
 pub(crate) fn find_stopped_member(resumed: &ResumeState, view: &ClusterView) -> Option<MemberId> {
     let (restart, _) = list_begun(resumed).find(|(action, _)| action.traits().is_restart())?;

@@ -3,6 +3,7 @@
 
 mod guard_file;
 pub(crate) mod mounts;
+pub(crate) mod put_back;
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};

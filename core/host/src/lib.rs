@@ -60,6 +60,7 @@ pub use boot::{BootPhase, HostBoot, read_own_boot_id};
 pub use data_dirs::ArchivedData;
 pub use data_dirs::StagedData;
 pub use data_dirs::mounts::UnmountedDisk;
+pub use data_dirs::put_back::WalChecksum;
 pub use data_dirs::read_wal_owner;
 pub use disk_copy::{CopiedPart, DiskCopy};
 pub use docker::with_container_lookup;

@@ -39,7 +39,8 @@ record! {
         /// Run ID. `change show` and `change resume` accept it or a unique prefix.
         id: String,
         /// State: running, done, stopped (the run reported an error), interrupted (etcdsh or its host crashed),
-        /// resumed (a later run continued it), abandoned, or superseded (a later run replaced its cluster or member).
+        /// resumed (a later run continued it), abandoned, undone, or superseded (a later run replaced its cluster or
+        /// member).
         state: RunState,
         /// Number of completed steps.
         done: i64,
@@ -138,7 +139,7 @@ record! {
         started: UtcTimestamp,
         /// Operation.
         operation: String,
-        /// State: running, done, stopped, interrupted, resumed, abandoned or superseded.
+        /// State: running, done, stopped, interrupted, resumed, abandoned, undone or superseded.
         state: RunState,
         /// Cluster ID in hex.
         cluster_id: ClusterId,
@@ -374,11 +375,14 @@ struct MissingRunHook {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("run {id} is {state}, so it cannot be resumed or abandoned")]
+#[error(
+    "run {id} is {state}, so it cannot be resumed{} or abandoned", if *state == RunState::Running { ", undone" } else { "" }
+)]
 #[info(
     code = if *state == RunState::Running { "run_running" } else { "run_over" }, argument = "id",
     sent = SendState::Never
 )]
+#[help(if *state == RunState::Running, "wait for its end, or stop it with Ctrl-C; `change show {id}` shows its steps")]
 #[help("run `change show {id}` to see its steps")]
 struct RunNotOpen {
     id: String,

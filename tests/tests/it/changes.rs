@@ -21,5 +21,6 @@ mod shared_lock;
 mod slow_disk;
 mod space;
 mod under_load;
+mod unfinished_runs;
 mod write_calls;
 mod wrong_cluster;

@@ -10,7 +10,7 @@ mod docker;
 mod docker_discovery;
 mod docker_driver;
 mod growing;
-mod hosted_cluster;
+pub(crate) mod hosted_cluster;
 mod interrupted;
 mod join_wal;
 mod kubelet;

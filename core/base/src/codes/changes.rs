@@ -121,11 +121,11 @@ declare_codes! {
         remedy: "Look it up with `change list`, on the host and as the user that started the change.",
     }
     RUN_OVER = "run_over" {
-        meaning: "The run has nothing left to resume: it has finished, or was abandoned or superseded.",
+        meaning: "The run has nothing left to resume: it has finished, or was abandoned, undone or superseded.",
         remedy: "See its steps with `change show`. If the problem remains, run the original command again.",
     }
     RUN_RUNNING = "run_running" {
-        meaning: "The run is still in progress, so it cannot be resumed or abandoned.",
+        meaning: "The run is still in progress, so it cannot be resumed, undone or abandoned.",
         remedy: "Wait for it; `change show` shows its steps.",
     }
     RUN_UNREADABLE = "run_unreadable" {

@@ -18,7 +18,7 @@ use crate::actions::certificates::wait_until_serving;
 use crate::actions::recover_cluster::predict_quorum;
 use crate::actions::start_without_quorum::StartWithoutQuorum;
 use crate::actions::{Action, ActionTraits, ChangeAction, RestartMember, StartMember};
-use crate::engine::{RunningStep, StepEffect};
+use crate::engine::{Executor, RunningStep, StepEffect};
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::wait::StartWait;
 use crate::hosts::{check_data_present, check_host_identity, require_driver};
@@ -233,6 +233,12 @@ impl Action for SettingsStep {
             let start = StartMember { name: name.clone(), peer_urls: listed.member.peer_urls.clone() };
             StartWithoutQuorum::StartMember(start).refuse(view, refusals);
         }
+    }
+
+    /// Another change may have edited the files while this one waited for the lock.
+    async fn prepare(&self, run: &Executor<'_>) -> Result<()> {
+        let edit = self.edit();
+        require_driver(run.ctx, &edit.restart.name)?.is_setting_change_written(run.ctx, &edit.files).await.map(drop)
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {

@@ -21,7 +21,7 @@ use etcdsh_observe::state::read_copy::read_database;
 use etcdsh_observe::state::read_host::read_disk;
 use etcdsh_observe::state::rebuilds::{record_lost, record_outside_sources};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember};
-use etcdsh_observe::view::{ClusterView, MemberView};
+use etcdsh_observe::view::{ClusterView, MemberVerdict, MemberView};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
@@ -95,6 +95,25 @@ impl RecoveryStep {
             Self::CheckUnused { .. } => "check_unused",
             Self::StartWithData { .. } => "start_with_data",
             Self::ChooseSource { .. } => "choose_source",
+        }
+    }
+
+    async fn act(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
+        match self {
+            Self::FenceMembers { frozen, is_whole_cluster, positions, .. } => {
+                let scope = if *is_whole_cluster { StopScope::WholeCluster } else { StopScope::SomeMembers };
+                step.stop_together(scope, frozen).await?;
+                run_on_all(positions, async |(name, planned)| check_position(step.ctx, name, *planned).await).await?;
+                Ok(StepEffect::default())
+            }
+            Self::CheckUnused { members } => {
+                run_on_all(members, async |name| check_unused(step.ctx, name).await).await?;
+                Ok(StepEffect::default())
+            }
+            Self::StartWithData { members, serving } => start_with_data(step, members, serving).await,
+            Self::ChooseSource { request, file, etcd, .. } => {
+                Box::pin(choose_source(step, request, file, etcd.as_deref())).await
+            }
         }
     }
 
@@ -176,21 +195,9 @@ impl Action for RecoveryStep {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        match self {
-            Self::FenceMembers { frozen, is_whole_cluster, positions, .. } => {
-                let scope = if *is_whole_cluster { StopScope::WholeCluster } else { StopScope::SomeMembers };
-                step.stop_together(scope, frozen).await?;
-                run_on_all(positions, async |(name, planned)| check_position(step.ctx, name, *planned).await).await?;
-                Ok(StepEffect::default())
-            }
-            Self::CheckUnused { members } => {
-                run_on_all(members, async |name| check_unused(step.ctx, name).await).await?;
-                Ok(StepEffect::default())
-            }
-            Self::StartWithData { members, serving } => start_with_data(step, members, serving).await,
-            Self::ChooseSource { request, file, etcd, .. } => {
-                Box::pin(choose_source(step, request, file, etcd.as_deref())).await
-            }
+        match (self.act(step).await, step.restore) {
+            (Err(error), Some(restore)) if restore.is_reset() => Err(Box::pin(step.turn_back(restore, error)).await),
+            (acted, _) => acted,
         }
     }
 }
@@ -252,8 +259,12 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
     let names = members.iter().map(String::as_str);
     let wait = StartWait { tolerated_exits: 0, ..StartWait::new(names, step.copy_timeout()) };
     let served = step.await_started(wait, |view| {
-        let all_serve = serving.iter().all(|id| view.get(*id).is_some_and(MemberView::is_serving));
-        Ok(assess_shown(view, view.has_quorum() && all_serve))
+        // Another member that has failed meanwhile is left to the next diagnosis.
+        let has_failed = |listed: &MemberView| {
+            !members.contains(&listed.member.name) && view.assess_member(listed) == MemberVerdict::Down
+        };
+        let is_settled = |id: &MemberId| view.get(*id).is_some_and(|listed| listed.is_serving() || has_failed(listed));
+        Ok(assess_shown(view, view.has_quorum() && serving.iter().all(is_settled)))
     });
     write_while(step.ctx, step.view, served).await?;
     Ok(StepEffect::default())

@@ -18,7 +18,7 @@ use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_base::record;
 use etcdsh_base::units::{escape_word, quote_argument};
-use etcdsh_base::value::to_value;
+use etcdsh_base::value::{Value, to_value};
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut};
 use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::Cluster;
@@ -42,11 +42,14 @@ use crate::ChangePlan;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect};
 use crate::gate::StopScope;
+use crate::gate::replaced_data::ReplacedDisks;
 use crate::gate::wait::{StartWait, is_rejected_login};
 use crate::hosts::run_on_all;
 
 /// The beginning of the token of `cluster recover`, which resumes from its journal and not by the token.
 pub const RECOVERY_TOKEN: &str = "etcdsh.recovered-";
+/// The field in the result of [`RestoreStep::InstallDataDirs`] with the archive that is the way back.
+pub const NEWEST_ARCHIVE: &str = "archive";
 /// The timeout of a connection to a peer URL.
 const CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);
 
@@ -85,6 +88,7 @@ pub struct RestoreProgress {
     /// The directory on this host in which the data directories are created.
     pub staging: RefCell<Option<StagingDir>>,
     may_have_stopped: Cell<bool>,
+    pub(crate) disks: ReplacedDisks,
     pub checks: RefCell<Vec<ClusterCheck>>,
 }
 
@@ -183,7 +187,8 @@ impl Action for RestoreStep {
     }
 
     fn stopped_members(&self) -> Vec<&str> {
-        let Self::StopMembers { members } = self else { return Vec::new() };
+        // A member that has been started during the installation is stopped again before it gets its old data back.
+        let (Self::StopMembers { members } | Self::InstallDataDirs { members, .. }) = self else { return Vec::new() };
         members.iter().map(String::as_str).collect()
     }
 
@@ -199,26 +204,22 @@ impl Action for RestoreStep {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let restore = step.restore.ok_or_else(|| Error::internal("a step of a restore is in another plan"))?;
-        match self {
-            Self::CreateDataDirs { .. } => restore.create_data_dirs(step.ctx, &restore.staging_path()?).await?,
-            Self::CopyDataDirs { .. } => restore.copy_data_dirs(step).await?,
-            Self::StopMembers { .. } => restore.stop_members(step).await?,
-            Self::InstallDataDirs { .. } => restore.install_data_dirs(step.ctx).await?,
-            Self::StartMembers { .. } => restore.start_members(step).await?,
-            Self::CompareMembers { .. } => {
-                let checks = restore.compare_members(step).await?;
-                restore.progress.checks.replace(checks);
-            }
+        if let Err(error) = restore.perform_step(self, step).await {
+            let is_installed = matches!(self, Self::StartMembers { .. } | Self::CompareMembers { .. });
+            return Err(if is_installed { error } else { Box::pin(step.turn_back(restore, error)).await });
         }
 
         if self.members().is_empty() {
             return Ok(StepEffect::already("all members have the restored data"));
         }
         Ok(match self {
-            Self::InstallDataDirs { .. } => StepEffect::with_detail(match &*restore.list_archives() {
-                [] => "there was no old data".to_owned(),
-                archives => format!("the old data was archived in {}", archives.join(", ")),
-            }),
+            Self::InstallDataDirs { .. } => match restore.find_newest_archive(step.view) {
+                None => StepEffect::with_detail("there was no old data"),
+                Some(newest) => StepEffect::with_fields(
+                    format!("the old data was archived in {}", restore.list_archives().join(", ")),
+                    [(NEWEST_ARCHIVE, Value::from(newest.data.as_str()))],
+                ),
+            },
             Self::CompareMembers { .. } => {
                 let checks = restore.progress.checks.borrow();
                 let failed: Vec<_> = checks.iter().filter_map(ClusterCheck::describe_failure).collect();
@@ -274,6 +275,11 @@ impl ClusterRestore {
         self.token.starts_with(RECOVERY_TOKEN)
     }
 
+    /// Returns true for a rebuild that has stopped a working cluster only to give root a new password.
+    pub(crate) fn is_reset(&self) -> bool {
+        self.is_of_recovery() && self.members.iter().any(|member| member.spec.root_password_hash.is_some())
+    }
+
     /// Returns the members that get new data.
     pub fn list_pending(&self) -> impl Iterator<Item = &RestoreMember> {
         self.members.iter().filter(|member| !member.is_restored)
@@ -289,6 +295,16 @@ impl ClusterRestore {
 
     fn list_archives(&self) -> Vec<String> {
         self.members.iter().filter_map(|member| member.archive.get().map(ToString::to_string)).collect()
+    }
+
+    /// Returns the archive of the member that was furthest ahead, as far as the members have told.
+    fn find_newest_archive(&self, old: &ClusterView) -> Option<&ArchivedData> {
+        let find_index = |member: &&RestoreMember| {
+            let listed = old.members.iter().find(|listed| listed.member.name == member.spec.name)?;
+            Some(listed.known_status()?.raft_index)
+        };
+        let archived = self.members.iter().filter(|member| member.archive.get().is_some());
+        archived.max_by_key(find_index)?.archive.get()
     }
 
     /// Returns the path of the directory with the new data directories.
@@ -334,6 +350,21 @@ impl ClusterRestore {
         record_new_cluster(ctx.caller_dirs(), &new, self.revision.get(), &self.replaces)
     }
 
+    async fn perform_step(&self, action: &RestoreStep, step: &RunningStep<'_>) -> Result<()> {
+        match action {
+            RestoreStep::CreateDataDirs { .. } => self.create_data_dirs(step.ctx, &self.staging_path()?).await,
+            RestoreStep::CopyDataDirs { .. } => self.copy_data_dirs(step).await,
+            RestoreStep::StopMembers { .. } => self.stop_members(step).await,
+            RestoreStep::InstallDataDirs { .. } => self.install_data_dirs(step).await,
+            RestoreStep::StartMembers { .. } => self.start_members(step).await,
+            RestoreStep::CompareMembers { .. } => {
+                let checks = self.compare_members(step).await?;
+                self.progress.checks.replace(checks);
+                Ok(())
+            }
+        }
+    }
+
     async fn copy_data_dirs(&self, step: &RunningStep<'_>) -> Result<()> {
         let directory = self.staging_path()?;
         run_on_all(self.list_pending(), async |member| {
@@ -345,6 +376,7 @@ impl ClusterRestore {
 
         // During the copy, the old cluster may have been replaced, or may have recovered.
         step.check_owners_unchanged(step.view).await?;
+        step.check_unwritten(self).await?;
         match step.observe_members().await {
             Ok(old) if old.cluster_id != self.cluster_id && !step.allows(RefusalCode::ClusterServes) => {
                 check_not_serving(&old)?;
@@ -365,19 +397,12 @@ impl ClusterRestore {
         check_urls_free(step.ctx, self.peer_urls()).await
     }
 
-    async fn install_data_dirs(&self, ctx: &CallContext<'_>) -> Result<()> {
-        self.record_as_successor(ctx)?;
+    async fn install_data_dirs(&self, step: &RunningStep<'_>) -> Result<()> {
+        let ctx = step.ctx;
+        step.check_replaceable(self).await?;
 
-        run_on_all(self.list_pending(), async |member| {
-            let copy = member.copy.get().ok_or_else(|| Error::internal("the new data was not copied"))?;
-            ctx.check_cancelled()?;
-            // Ctrl-C must not leave a member without data.
-            if let Some(archive) = member.require_host()?.archive_data(&ctx.without_cancellation(), Some(copy)).await? {
-                member.archive.get_or_init(|| archive);
-            }
-            Ok(copy.move_into_place().await?)
-        })
-        .await?;
+        self.record_as_successor(ctx)?;
+        run_on_all(self.list_pending(), async |member| step.replace_data(self, member).await).await?;
 
         // An interrupted run may have left the guard of a restored member.
         run_on_all(&self.members, async |member| member.require_host()?.remove_restore_guard(ctx).await).await.map(drop)
@@ -474,19 +499,29 @@ impl ClusterRestore {
         ))
     }
 
-    /// Deletes the copies that a failed run has not installed. Once members may be stopped, the error says how to
-    /// resume.
-    pub(crate) async fn abort(&self, source: Error, explain_stop: impl FnOnce(Error) -> Error) -> Error {
+    /// Deletes the copies that a failed run has not installed.
+    pub(crate) async fn delete_copies(&self) {
         join_all(self.members.iter().filter_map(|member| member.copy.get()).map(StagedData::delete_staged)).await;
+    }
 
+    /// Adds to the error of a run how to resume it, once members may be stopped.
+    pub(crate) fn explain_failure(&self, mut source: Error, explain_stop: impl FnOnce(Error) -> Error) -> Error {
         if self.is_of_recovery() {
             return explain_stop(source);
         }
         if !self.progress.may_have_stopped.get() {
             return source;
         }
-        RestoreIncomplete { token: self.token.clone(), archives: self.list_archives(), source }.into()
+
+        let situation = source.take_situation();
+        let incomplete = RestoreIncomplete { token: self.token.clone(), archives: self.list_archives(), source };
+        Error::from(incomplete).with_situation(situation)
     }
+}
+
+/// Says how to get the data back that a restore has archived.
+pub fn suggest_way_back(archive: &str) -> String {
+    format!("to go back, run `restore cluster {} --skip-hash-check --allow cluster_serves`", quote_argument(archive))
 }
 
 /// Keeps a member from starting without data. A user who may not write units can still restore.

@@ -73,6 +73,8 @@ pub enum JournalEntry<'a> {
     },
     /// The user has closed the run without finishing it.
     Abandoned,
+    /// What the unfinished run had changed was taken back, by the run itself or by `change undo`.
+    Undone,
 }
 
 impl JournalEntry<'_> {
@@ -115,11 +117,11 @@ impl RunJournal {
         Ok(RunJournal { id, path, file: LockedFile(file) })
     }
 
-    /// Closes a run that has stopped or was interrupted.
+    /// Closes a run that has stopped or was interrupted, with the entry that says why.
     ///
     /// # Errors
     /// Its journal cannot be written.
-    pub fn abandon(run: &RunRecord) -> Result<()> {
+    pub fn close(run: &RunRecord, entry: JournalEntry<'_>) -> Result<()> {
         let path = run.journal.clone();
         let reopen = || {
             let mut file = OpenOptions::new().append(true).open(&path)?;
@@ -135,7 +137,7 @@ impl RunJournal {
         };
 
         let file = reopen().map_err(|source| JournalFailed { path: path.clone(), source })?;
-        RunJournal { id: run.id.clone(), path, file }.write_entry(JournalEntry::Abandoned)
+        RunJournal { id: run.id.clone(), path, file }.write_entry(entry)
     }
 
     /// Writes a line, and waits until it is on disk.
@@ -252,7 +254,7 @@ mod tests {
             journal(state, "bb", "a", &[INTENT, last]);
             journal(state, "ccc", "", &[INTENT]);
 
-            RunJournal::abandon(&find_run(state, "bb").unwrap()).unwrap();
+            RunJournal::close(&find_run(state, "bb").unwrap(), JournalEntry::Abandoned).unwrap();
             let states = ["a", "bb", "ccc"].map(|id| find_run(state, id).unwrap().state);
             assert_eq!(states, [RunState::Abandoned, RunState::Abandoned, RunState::Interrupted]);
             assert_eq!(find_run(state, "bb").unwrap().count_finished_steps(), usize::from(last == DONE));

@@ -59,7 +59,7 @@ impl LeftStopped {
     }
 }
 
-fn suggest_start(name: &str) -> String {
+pub(super) fn suggest_start(name: &str) -> String {
     format!("`member start {}` starts it as it is", quote_argument(name))
 }
 

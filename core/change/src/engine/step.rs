@@ -216,6 +216,10 @@ impl Executor<'_> {
 
     /// Remembers the member that an action may leave stopped.
     fn record_downtime(&self, action: &ChangeAction) -> Result<()> {
+        if action.replaces_member() {
+            self.has_begun_replacement.set(true);
+        }
+
         let Some(name) = action.host_name() else { return Ok(()) };
         if action.as_restart().is_some() || matches!(action, ChangeAction::Hook(_)) {
             self.member_in_work.replace(Some(name.to_owned()));

@@ -23,6 +23,7 @@ use futures_util::future::join;
 use super::mount_checks::UnmountedMember;
 use crate::hosts::require_driver;
 use crate::recovery::safe_start::{refuse_outdated_quorum, refuse_unchecked, refuse_unfit_data};
+use crate::recovery::warnings::warn_of_unstarted_restore;
 use crate::refusals::refuse_futile_starts;
 use crate::{ChangeAction, ChangePlan};
 
@@ -83,6 +84,10 @@ pub(crate) async fn check_started_data(
     };
 
     let diagnosis = ClusterDiagnosis::new(&evidence, DataChoice::default());
+    if let Some(warning) = warn_of_unstarted_restore(&diagnosis) {
+        ctx.warn(warning);
+    }
+
     let unfit = list_unfit(&diagnosis, view, plan.start_intent, &names, allow);
     let can_leave_out = plan.start_intent == StartIntent::AllThatCan && unfit.len() < names.len();
     for (name, refused) in unfit {

@@ -1,4 +1,4 @@
-//! Stops several members at once.
+//! Stops several members at once, and starts them again if the run turns back.
 
 use std::time::Duration;
 
@@ -38,18 +38,46 @@ impl RunningStep<'_> {
         let (with_wal, without): (Vec<_>, Vec<_>) =
             gates.iter().zip(owners).partition(|(_, owner)| matches!(owner, Ok(DataOwner::Member { .. })));
 
+        if scope == StopScope::WholeCluster {
+            join_all(with_wal.iter().map(|(gate, _)| gate.note_if_running())).await;
+        }
+
         for group in [without, with_wal] {
             run_on_all(group, async |(gate, _)| gate.fence(scope, frozen).await).await?;
         }
+
+        if let Some(restore) = self.restore {
+            restore.mark_wals(self.ctx).await;
+        }
         Ok(())
+    }
+
+    /// Starts the members again that were running when the run stopped the whole cluster. The error of the run names
+    /// those that stay down.
+    pub(super) async fn start_served(&self) {
+        let ctx = &self.ctx.without_cancellation();
+        let start = async |name: &String| self.open_gate(name)?.switch.start(ctx, None, self.timeout).await;
+
+        if let Err(error) = run_on_all(&self.gate.served.take(), start).await {
+            ctx.warn(format!("cannot start a member with its old data: {}", error.to_single_line()));
+        }
     }
 }
 
 impl MemberGate<'_> {
+    async fn note_if_running(&self) {
+        if self.host.process_id(self.step.ctx).await.is_ok_and(|pid| pid.is_some()) {
+            self.step.gate.served.borrow_mut().insert(self.host.member_name().to_owned());
+        }
+    }
+
     async fn fence(&self, scope: StopScope, frozen: &[String]) -> Result<()> {
         let is_frozen = frozen.iter().any(|name| name == self.host.member_name());
         let stop = self.begin_stop()?.fence(self.step.ctx, is_frozen, self.step.timeout);
-        if scope == StopScope::WholeCluster { self.shorten_stop(stop).await } else { stop.await }
+        if scope == StopScope::WholeCluster { self.shorten_stop(stop).await } else { stop.await }?;
+
+        self.record_stop(true);
+        Ok(())
     }
 
     /// Awaits the stop of a member while all others stop too. etcd would wait seven seconds for its watchers to leave,

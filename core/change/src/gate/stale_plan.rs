@@ -7,17 +7,15 @@ use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::units::escape_word;
 use etcdsh_host::DataOwner;
-use etcdsh_observe::local_history::runs::RaftLogEnd;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::ClusterView;
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join, join_all};
 
 use crate::ChangePlan;
 use crate::actions::predict_after;
 use crate::engine::Executor;
 use crate::guard::PlanRefused;
 use crate::hosts::require_driver;
-use crate::unfinished::later_writes::read_log_ends;
 
 /// A quorum that was seen serving.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,13 +46,17 @@ impl Executor<'_> {
             return Ok(());
         }
 
-        let (observed, on_disk, in_logs) =
-            join3(self.observe_members(), self.find_new_owner(before, &stopped), self.find_longer_log(before)).await;
+        let (observed, on_disk) = join(self.observe_members(), self.find_new_owner(before, &stopped)).await;
         self.ctx.check_cancelled().map_err(Error::mark_not_sent)?;
         let in_cluster = observed.ok().and_then(|now| find_outdating_change(plan, before, &now));
-        let Some(change) = on_disk.or(in_cluster).or(in_logs) else { return Ok(()) };
+        if let Some(change) = on_disk.or(in_cluster) {
+            return Err(self.refuse_as_stale(change));
+        }
 
-        Err(self.refuse_as_stale(change))
+        match self.restore {
+            Some(restore) => self.check_unwritten(restore).await.map_err(Error::mark_not_sent),
+            None => Ok(()),
+        }
     }
 
     /// Checks only that no other run has replaced the cluster on the hosts.
@@ -65,7 +67,7 @@ impl Executor<'_> {
         }
     }
 
-    fn refuse_as_stale(&self, change: String) -> Error {
+    pub(super) fn refuse_as_stale(&self, change: String) -> Error {
         // The operator has confirmed this plan, and not the one that takes its place.
         if let Some(confirmation) = self.ctx.confirmation {
             confirmation.is_given.set(false);
@@ -90,23 +92,6 @@ impl Executor<'_> {
             Some(format!("{} has become a member of cluster {cluster}", escape_word(name)))
         };
         join_all(names.iter().map(check)).await.into_iter().flatten().next()
-    }
-
-    /// Describes a cluster that has had a quorum since a restore compared its disks with the snapshot. A recovery reads
-    /// the disks again after its stop.
-    async fn find_longer_log(&self, before: &ClusterView) -> Option<String> {
-        let restore = self.restore.filter(|restore| !restore.is_of_recovery())?;
-        if self.allows(RefusalCode::ClusterServes) || self.allows(RefusalCode::NewerData) {
-            return None;
-        }
-
-        let hosts: Vec<_> = restore.list_pending().filter_map(|member| member.host.as_ref()).collect();
-        let ends = Box::pin(read_log_ends(self.ctx, before, &hosts)).await;
-        let has_grown = |end: &&RaftLogEnd| {
-            self.plan().log_ends.iter().any(|planned| planned.cluster == end.cluster && planned.index < end.index)
-        };
-        let grown = ends.iter().find(has_grown)?;
-        Some(format!("cluster {} has been in use since its data were compared with the snapshot", grown.cluster))
     }
 
     /// Checks that the membership did not change while the run waited for the lock.

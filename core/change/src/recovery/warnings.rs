@@ -10,6 +10,22 @@ use super::advice::{describe_holdings, explain_old_addresses, join_empty_disks};
 use super::command::{format_rejoin, format_source};
 use super::planner::{RecoveryPlan, RecoveryRequest, list_moved_voters};
 use super::refusal::RecoveryRefusal;
+use crate::actions::restore_cluster::suggest_way_back;
+
+/// Says that a start completes a restore, if the members have its data and have never served them. The disks show that
+/// on any host, and whatever has become of the run.
+pub fn warn_of_unstarted_restore(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
+    let best = diagnosis.get(diagnosis.best)?.copy?;
+    if !best.is_newly_restored() || diagnosis.evidence.view.has_quorum() {
+        return None;
+    }
+
+    Some(format!(
+        "a restore has installed its data, but has not started the members, so their start completes that restore. \
+         Later writes are only in the archived data, which `doctor` lists; {}",
+        suggest_way_back("ARCHIVE")
+    ))
+}
 
 /// Names the unreadable hosts that the member list lacks.
 pub fn warn_of_unread_hosts(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRequest) -> Option<String> {

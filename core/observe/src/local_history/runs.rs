@@ -37,6 +37,8 @@ etcdsh_base::choice! {
         Resumed = "resumed",
         /// The user has closed the run without finishing it.
         Abandoned = "abandoned",
+        /// What the unfinished run had changed was taken back.
+        Undone = "undone",
         /// A later run has replaced its cluster, or the same member.
         Superseded = "superseded",
     }
@@ -227,6 +229,7 @@ impl RunRecord {
                 self.stopped_by = line.get("code").and_then(Json::as_str).map(str::to_owned);
             }
             "abandoned" => self.state = RunState::Abandoned,
+            "undone" => self.state = RunState::Undone,
             _ => {}
         }
     }

@@ -164,7 +164,7 @@ impl DataCopy {
     }
 
     /// Returns true if it was restored from a snapshot, and has had no leader since.
-    pub(crate) fn is_newly_restored(&self) -> bool {
+    pub fn is_newly_restored(&self) -> bool {
         self.log.is_restored && self.log.last_term == 1 && self.log.problem.is_none() && self.lone_database().is_none()
     }
 

@@ -1,8 +1,8 @@
 //! The operation `change abandon`, which closes a run without finishing it.
 
 use etcdsh_change::actions::ArchiveData;
-use etcdsh_change::actions::restore_cluster::RestoreStep;
-use etcdsh_change::engine::journal::RunJournal;
+use etcdsh_change::actions::restore_cluster::{NEWEST_ARCHIVE, RestoreStep, suggest_way_back};
+use etcdsh_change::engine::journal::{JournalEntry, RunJournal};
 use etcdsh_change::resume::list_begun;
 use etcdsh_change::unfinished::{RunProgress, describe_members, list_joining, parse_actions};
 use etcdsh_observe::call::context::ResumeState;
@@ -51,8 +51,8 @@ impl Operation for ChangeAbandon {
         summary: "Close an interrupted change without finishing it.",
         details: "Only the journal is changed: nothing is undone. The result names what the run leaves behind, such as \
                   a stopped member or a learner.\n\n\
-                  Afterwards the run cannot be resumed, `health` and `doctor` no longer mention the run, and `cluster \
-                  recover` does not complete it.",
+                  Afterwards the run cannot be resumed, and `health` and `doctor` no longer mention it. If a restore \
+                  has already installed its data, the members keep them; the result says how to go back.",
         search: &["cancel", "abort", "discard", "interrupted", "unfinished"],
         target: OperationTarget::Nothing,
         examples: &[
@@ -73,7 +73,7 @@ impl Operation for ChangeAbandon {
         }
 
         if !dry_run {
-            RunJournal::abandon(&run)?;
+            RunJournal::close(&run, JournalEntry::Abandoned)?;
         }
 
         let leaves = list_left(state, &run);
@@ -104,7 +104,7 @@ fn list_left(state: &Path, run: &RunRecord) -> Vec<String> {
     let mut left = describe_members(&RunProgress::load(state, run).list_left());
 
     let resumed = ResumeState::load(state, run);
-    left.extend(list_begun(&resumed).filter_map(|(action, _)| describe_files(&action)).unique());
+    left.extend(list_begun(&resumed).filter_map(|(action, outcome)| describe_files(run, &action, outcome)).unique());
 
     if run.builds_cluster() || !list_joining(&parse_actions(&run.planned)).is_empty() {
         let guards = "its hosts may keep temporary start settings, such as the drop-ins ~etcdsh-*.conf of a unit, until \
@@ -123,8 +123,13 @@ fn list_left(state: &Path, run: &RunRecord) -> Vec<String> {
     left
 }
 
-fn describe_files(action: &ChangeAction) -> Option<String> {
+fn describe_files(run: &RunRecord, action: &ChangeAction, outcome: Option<&str>) -> Option<String> {
     match action {
+        ChangeAction::Settings(step) if !step.edit().files.is_empty() => {
+            let name = escape_word(&step.edit().restart.name);
+            let verb = if outcome == Some("done") { "were" } else { "may have been" };
+            Some(format!("the settings of {name} {verb} edited; `change undo {}` takes that back", run.id))
+        }
         ChangeAction::ArchiveData(ArchiveData { name, .. }) => {
             Some(format!("the old data of {} are archived on its host", escape_word(name)))
         }
@@ -133,7 +138,14 @@ fn describe_files(action: &ChangeAction) -> Option<String> {
                 .to_owned(),
         ),
         ChangeAction::Restore(RestoreStep::InstallDataDirs { .. }) => {
-            Some("members may have the new data, with their old data archived; start none of them manually".to_owned())
+            let archive = run.steps.iter().find_map(|step| step.result.get(NEWEST_ARCHIVE)?.as_str());
+            let verb = if outcome == Some("done") { "have" } else { "may have" };
+            let lookup = if archive.is_none() { "; `doctor` lists the archives" } else { "" };
+            Some(format!(
+                "the members {verb} the new data, and starting them completes the change; their old data are archived: \
+                 {}{lookup}",
+                suggest_way_back(archive.unwrap_or("ARCHIVE"))
+            ))
         }
         _ => {
             let file = action.saved_snapshot().filter(|file| file.exists())?;

@@ -5,6 +5,7 @@ use etcdsh_change::actions::edit_keys::{hash_value, list_keys};
 use etcdsh_change::actions::write_keys::{KeysChanged, read_revision};
 use etcdsh_change::actions::{ApplyTransaction, DeleteKeys, EditKeys, PutKey, RestoreKeys};
 use etcdsh_change::engine::ClusterChanged;
+use etcdsh_change::engine::journal::{JournalEntry, RunJournal};
 use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeReport};
 use etcdsh_client::rpc::KeyEdit;
@@ -14,10 +15,11 @@ use etcdsh_observe::keys::{
     NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
     read_stored_key, read_stored_keys,
 };
-use etcdsh_observe::local_history::runs::{RunName, RunRecord, StepRecord, find_last_resume, find_run};
+use etcdsh_observe::local_history::runs::{RunName, RunRecord, RunState, StepRecord, find_last_resume, find_run};
 use etcdsh_observe::local_history::snapshots::find_final_path;
 use serde::Deserialize;
 
+use super::RunNotOpen;
 use crate::ops::cert::renew::CertRenew;
 use crate::ops::cert::undo::undo_renewal;
 use crate::ops::prelude::*;
@@ -46,8 +48,9 @@ impl Operation for ChangeUndo {
         summary: "Undo a change of keys, certificates or settings.",
         details: "The command reverts a run of `put`, `edit`, `delete`, `txn`, `import`, `cert renew`, `setting set` \
                   or `setting unset`; other changes cannot be undone. Keys that another client has modified since the \
-                  run are left unchanged. To revert settings, the members restart in turn; if a file was edited since \
-                  the run, the undo is refused.\n\n\
+                  run are left unchanged. To revert settings, the members restart in turn; if a file was edited after \
+                  the run wrote it, the undo is refused. A run that is still in progress cannot be undone, and an \
+                  unfinished one cannot be resumed after its undo.\n\n\
                   The old values are read from etcd's history, which keeps them until the next compaction. If the run \
                   had `--snapshot-first`, it can be reverted as long as that snapshot exists.",
         search: &["revert", "restore", "undelete", "rollback", "mistake", "accident", "overwritten", "wrong"],
@@ -71,17 +74,20 @@ impl Operation for ChangeUndo {
     }
 
     async fn run(ctx: &CallContext<'_>, args: Self::Args) -> Result<ChangeReport> {
-        if let Some(run) = find_renewal(ctx.caller_dirs(), &args.args.id.0) {
-            return Box::pin(undo_renewal(ctx, &run, args.given, &args.options)).await;
+        let state = &ctx.caller_dirs().state;
+        let run = find_last_resume(state, find_run(state, &args.args.id.0)?);
+        if run.state == RunState::Running {
+            return Err(RunNotOpen { id: run.id, state: run.state }.into());
         }
 
-        if let Some(cluster) = &ctx.cluster {
-            cluster.check_not_expired()?;
+        let is_dry_run = args.options.dry_run;
+        let report = Box::pin(undo_run(ctx, args)).await?;
+
+        // A resume would make the change again.
+        if run.state.is_resumable() && report.ok && !is_dry_run {
+            RunJournal::close(&run, JournalEntry::Undone)?;
         }
-        if let Some(reversal) = SettingReversal::find(ctx.caller_dirs(), &args.args.id.0) {
-            return Box::pin(undo_settings(ctx, reversal, args.given, args.options)).await;
-        }
-        ChangeOperation::<KeyUndo>::run(ctx, args).await
+        Ok(report)
     }
 
     fn build_screen(report: &ChangeReport, _cluster: &str) -> Option<ResultScreen> {
@@ -91,6 +97,20 @@ impl Operation for ChangeUndo {
     fn finish_report(report: ChangeReport) -> ChangeReport {
         report.join_summary()
     }
+}
+
+async fn undo_run(ctx: &CallContext<'_>, args: ChangeArgs<Args>) -> Result<ChangeReport> {
+    if let Some(run) = find_renewal(ctx.caller_dirs(), &args.args.id.0) {
+        return Box::pin(undo_renewal(ctx, &run, args.given, &args.options)).await;
+    }
+
+    if let Some(cluster) = &ctx.cluster {
+        cluster.check_not_expired()?;
+    }
+    if let Some(reversal) = SettingReversal::find(ctx.caller_dirs(), &args.args.id.0) {
+        return Box::pin(undo_settings(ctx, reversal, args.given, args.options)).await;
+    }
+    ChangeOperation::<KeyUndo>::run(ctx, args).await
 }
 
 /// Loads a run of `cert renew`, with the runs that resumed it.

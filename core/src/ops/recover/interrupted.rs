@@ -5,6 +5,7 @@ use etcdsh_change::actions::recover_cluster::{REPLACED_DATA, RecoveryStep};
 use etcdsh_change::actions::restore_cluster::RestoreStep;
 use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::recovery::planner::{RecoveryRequest, ReplacedData};
+use etcdsh_change::recovery::warnings::warn_of_unstarted_restore;
 use etcdsh_change::unfinished::{self, UnfinishedChange, parse_actions};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::{OpenRun, RunRecord, StepRecord, list_open_runs, list_runs};
@@ -27,6 +28,7 @@ pub(super) fn find_run(
     ctx: &CallContext<'_>,
     evidence: &ClusterEvidence,
     unfinished: &[UnfinishedChange],
+    resets_root_password: bool,
 ) -> Result<Option<RunRecord>> {
     // A look at a host, to find out why a recovery has stopped, does not end it.
     let mut runs = list_runs(&ctx.caller_dirs().state);
@@ -47,7 +49,13 @@ pub(super) fn find_run(
     let last = runs.into_iter().find(|run| !run.steps.is_empty() && is_own(run.cluster_id) || is_resumed(run));
     let is_recovery = |run: &RunRecord| run.operation == ClusterRecover::SPEC.name && run.state.is_resumable();
     let rebuilds = unfinished.iter().map(|change| change.run.clone()).filter(RunRecord::builds_cluster);
-    Ok(last.into_iter().chain(rebuilds).find(is_recovery))
+
+    // A recovery that only starts the old members again has not done the work of a reset, which stays open.
+    let is_other_work = |run: &RunRecord| {
+        let is_reset = find_request(run).is_some_and(|request| request.resets_root_password);
+        is_reset && !resets_root_password && find_install(run).is_none()
+    };
+    Ok(last.into_iter().chain(rebuilds).find(|run| is_recovery(run) && !is_other_work(run)))
 }
 
 /// Lists the members that the resumed run has planned to let join, and the new members of open replacements.
@@ -68,8 +76,16 @@ pub(crate) fn list_joining(resumed: Option<&ResumeState>, unfinished: &[Unfinish
     joining
 }
 
-/// Says what the recovery makes of the open restores of its cluster.
-pub(super) fn describe_open_restores(round: &PlannedRound<'_>) -> Vec<String> {
+/// Says what the recovery makes of the unfinished restores of its cluster, open or not.
+pub(super) fn describe_restores(round: &PlannedRound<'_>) -> Vec<String> {
+    let open = describe_open_restores(round);
+    if !open.is_empty() || round.input.interrupted.is_some() || !round.keeps_disks() {
+        return open;
+    }
+    Vec::from_iter(warn_of_unstarted_restore(round.input.diagnosis))
+}
+
+fn describe_open_restores(round: &PlannedRound<'_>) -> Vec<String> {
     let cluster = round.input.gathered.evidence.view.cluster_id;
     let has_begun = |run: &RunRecord| run.is_restore() && (!run.steps.is_empty() || run.resumes.is_some());
     let describe = |OpenRun { run, .. }: &OpenRun| {

@@ -78,7 +78,7 @@ impl PlannedRound<'_> {
     }
 
     /// Returns true if the data of the members are kept, and not those of a backup.
-    fn keeps_disks(&self) -> bool {
+    pub(super) fn keeps_disks(&self) -> bool {
         !matches!(self.recovery.new_cluster, Some((NewData::Backup(_), _)))
     }
 
@@ -151,7 +151,7 @@ impl RecoveryRun {
 
         let connected = outer.with_cluster(Arc::clone(&gathered.cluster));
         let unfinished = &read_unfinished(outer, &evidence.view);
-        let interrupted = interrupted::find_run(outer, evidence, unfinished)?;
+        let interrupted = interrupted::find_run(outer, evidence, unfinished, self.args.reset_root_password)?;
         let interrupted = interrupted.as_ref();
         let resumed =
             interrupted.map(|run| connected.with_resume_state(ResumeState::load(&outer.caller_dirs().state, run)));
@@ -218,7 +218,7 @@ impl RecoveryRun {
     async fn warn_of_earlier_changes(&mut self, round: &PlannedRound<'_>) {
         let mut lines = warn_of_newer_copies(round).await;
         if round.input.is_first {
-            lines.extend(interrupted::describe_open_restores(round));
+            lines.extend(interrupted::describe_restores(round));
             lines.extend(round.input.unfinished.iter().filter_map(interrupted::suggest_retirement));
         }
 
@@ -334,8 +334,9 @@ impl RecoveryRun {
                 self.add_report(report);
                 self.plans.push((steps, None));
             }
-            // No step has run, so the recovery begins again.
-            Err(error) if is_first && !self.has_dropped_plan && is_refused_as_stale(&error) => {
+            // No step has run, or the run has turned back, so the recovery begins again.
+            Err(mut error) if is_first && !self.has_dropped_plan && is_refused_as_stale(&error) => {
+                error.take_situation();
                 ctx.warn(format!("the members are diagnosed again, because {}", error.to_single_line()));
                 self.has_dropped_plan = true;
                 self.has_begun_rebuild = false;
@@ -412,7 +413,7 @@ impl RecoveryRun {
     }
 }
 
-/// A run that has begun its steps has a report.
+/// A run that has left a part of its work has a report.
 fn is_refused_as_stale(error: &Error) -> bool {
     error.code() == codes::STALE_PLAN && error.partial_report().is_none()
 }

@@ -1,8 +1,9 @@
 //! What `setting set`, `setting unset` and their undo share: which members need a restart, in which order, and what the
 //! operator is told.
 
+use etcdsh_base::codes;
 use etcdsh_base::screen::join_with_and;
-use etcdsh_change::actions::change_settings::{MemberEdit, RunningValues, SettingsStep, UNVERIFIED};
+use etcdsh_change::actions::change_settings::{MemberEdit, RunningValues, SettingsStep, UNVERIFIED, ValueChange};
 use etcdsh_change::hosts::{NoHostDriver, to_refusal};
 use etcdsh_change::report::ChangeStopped;
 use etcdsh_change::resume::list_begun;
@@ -65,6 +66,34 @@ pub(super) fn collect_edits(actions: impl Iterator<Item = ChangeAction>) -> Vec<
         _ => None,
     });
     edits.unique_by(|edit| edit.restart.name.clone()).collect()
+}
+
+/// Returns true if somebody else has edited a member's files before a run came to write them. They then have nothing of
+/// that run, so they are no obstacle to its undo or its resume.
+pub(super) async fn is_overtaken(
+    ctx: &CallContext<'_>,
+    host: &MemberDriver,
+    run: &ResumeState,
+    edit: &MemberEdit,
+) -> Result<bool> {
+    let is_own = |action: &ChangeAction| action.host_name() == Some(&edit.restart.name);
+    let mut steps = list_begun(run).filter(|(action, _)| matches!(action, ChangeAction::Settings(_)) && is_own(action));
+    if steps.any(|(_, outcome)| outcome == Some("done")) {
+        return Ok(false);
+    }
+
+    match host.is_setting_change_written(ctx, &edit.files).await {
+        Err(error) if error.code() == codes::DISK_CHANGED => {}
+        checked => return checked.map(|_| false),
+    }
+
+    // A step that has failed or was killed may have written the files before that edit, so their values decide.
+    let settings = host.read_next_settings(ctx).await?;
+    let has_old_value = |value: &ValueChange| {
+        let found = settings.find_setting(&value.name).map(|setting| mask_setting_value(&value.name, &setting.value));
+        found == value.old
+    };
+    Ok(edit.values.iter().all(has_old_value))
 }
 
 /// A member with its edit, and how much of that is in place.

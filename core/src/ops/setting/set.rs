@@ -15,7 +15,7 @@ use itertools::Itertools;
 use super::request::{
     RETENTION, check_retention_meaning, parse_assignments, parse_removals, refuse_others, suggest_name,
 };
-use super::rollout::{EditedMember, SettingRollout, find_host, list_edits, observe_cluster_and_loops};
+use super::rollout::{EditedMember, SettingRollout, find_host, is_overtaken, list_edits, observe_cluster_and_loops};
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::order_members;
 
@@ -207,10 +207,14 @@ impl SettingRequest {
         let name = &listed.member.name;
         let host = find_host(ctx, name)?;
 
-        // This refuses a file that was edited after the interruption.
-        let interrupted = list_edits(ctx.resume_state()).into_iter().find(|edit| edit.restart.name == *name);
-        if let Some(edit) = &interrupted {
-            host.is_setting_change_written(ctx, &edit.files).await?;
+        let mut interrupted = list_edits(ctx.resume_state()).into_iter().find(|edit| edit.restart.name == *name);
+        if let (Some(edit), Some(run)) = (&interrupted, ctx.resume_state()) {
+            if is_overtaken(ctx, &host, run, edit).await? {
+                interrupted = None;
+            } else {
+                // This refuses a file that was edited after the run wrote it.
+                host.is_setting_change_written(ctx, &edit.files).await?;
+            }
         }
 
         // A member that is down probably has the release of the others.

@@ -14,12 +14,13 @@ use etcdsh_observe::local_history::runs::{find_last_resume, find_run};
 use itertools::Itertools;
 
 use super::request::check_editable;
-use super::rollout::{EditedMember, SettingRollout, collect_edits, find_host, observe_cluster_and_loops};
+use super::rollout::{EditedMember, SettingRollout, collect_edits, find_host, is_overtaken, observe_cluster_and_loops};
 use crate::ops::prelude::*;
 
 /// What reverts a run, together with the runs that it resumed and that resumed it.
 pub(crate) struct SettingReversal {
-    cluster_id: ClusterId,
+    run: ResumeState,
+    /// The edits that the run has begun.
     edits: Vec<MemberEdit>,
     settle: Duration,
 }
@@ -29,34 +30,34 @@ impl SettingReversal {
     pub(crate) fn find(dirs: &CallerDirs, id: &str) -> Option<Self> {
         let run = find_last_resume(&dirs.state, find_run(&dirs.state, id).ok()?);
         let state = ResumeState::load(&dirs.state, &run);
-        let begun = collect_edits(list_begun(&state).map(|(action, _)| action));
-        let edits: Vec<_> = begun.iter().filter(|edit| !edit.files.is_empty()).map(MemberEdit::reversed).collect();
+        let mut edits = collect_edits(list_begun(&state).map(|(action, _)| action));
+        edits.retain(|edit| !edit.files.is_empty());
         if edits.is_empty() {
             return None;
         }
 
         let stored = run.resume_args.get("settle").and_then(|settle| parse_elapsed(&Value::from(settle.as_str()?)));
         let settle = stored.map_or(SETTLE_TIME, |span| ElapsedTime(span).to_duration());
-        Some(SettingReversal { cluster_id: run.cluster_id, edits, settle })
+        Some(SettingReversal { run: state, edits, settle })
     }
 }
 
 /// Puts the old files back, and restarts the members in turn.
 pub(crate) async fn undo_settings(
     ctx: &CallContext<'_>,
-    SettingReversal { cluster_id, edits, settle }: SettingReversal,
+    SettingReversal { run, edits, settle }: SettingReversal,
     given: Record,
     options: ChangeOptions,
 ) -> Result<ChangeReport> {
     let values: Vec<_> = edits.iter().flat_map(|edit| &edit.values).collect();
     for value in &values {
-        check_editable(&value.name, value.new.is_some())?;
+        check_editable(&value.name, value.old.is_some())?;
     }
     let effect = format!("Restored {}", values.iter().map(|value| escape_word(&value.name)).unique().join(", "));
 
     let view = observe_cluster_and_loops(ctx).await?;
-    if cluster_id != view.cluster_id {
-        return Err(ClusterChanged { planned: cluster_id, found: view.cluster_id }.into());
+    if run.cluster_id != view.cluster_id {
+        return Err(ClusterChanged { planned: run.cluster_id, found: view.cluster_id }.into());
     }
 
     // A member that was replaced since has another ID, and the same files.
@@ -69,14 +70,25 @@ pub(crate) async fn undo_settings(
         }
     }
 
-    let reads = run_on_all(present, async |edit| read_member(ctx, &view, edit).await);
-    let members = ctx.run_cancellable(reads).await.map_err(Error::mark_not_sent)?;
+    let reads = run_on_all(present, async |edit| read_member(ctx, &view, &run, &edit).await);
+    let members = ctx.run_cancellable(reads).await.map_err(Error::mark_not_sent)?.into_iter().flatten().collect();
     let rollout = SettingRollout { operation: "change undo", effect, members, refusals: Vec::new(), settle };
     rollout.run(ctx, view, given, options).await
 }
 
-async fn read_member(ctx: &CallContext<'_>, view: &ClusterView, edit: MemberEdit) -> Result<EditedMember> {
-    let host = find_host(ctx, &edit.restart.name)?;
+/// Returns none if the run has not written the member's files.
+async fn read_member(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    run: &ResumeState,
+    begun: &MemberEdit,
+) -> Result<Option<EditedMember>> {
+    let host = find_host(ctx, &begun.restart.name)?;
+    if is_overtaken(ctx, &host, run, begun).await? {
+        return Ok(None);
+    }
+
+    let edit = begun.reversed();
     let files = host.read_setting_files(ctx).await?;
 
     let mut settings = host.read_next_settings(ctx).await?;
@@ -85,5 +97,5 @@ async fn read_member(ctx: &CallContext<'_>, view: &ClusterView, edit: MemberEdit
     }
 
     let diff = host.preview_setting_change(ctx, &edit.files).await?;
-    Ok(EditedMember { diff, ..EditedMember::read(ctx, view, &host, edit, &settings).await? })
+    Ok(Some(EditedMember { diff, ..EditedMember::read(ctx, view, &host, edit, &settings).await? }))
 }

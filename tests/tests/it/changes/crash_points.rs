@@ -3,6 +3,7 @@
 //! cluster without servers.
 
 mod member_steps;
+mod outside_starts;
 pub(crate) mod procedures;
 
 use std::time::{Duration, SystemTime};

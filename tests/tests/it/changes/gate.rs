@@ -104,3 +104,19 @@ fn restore_respects_shares_and_takes_the_lock() {
     assert_eq!(outcome, CrashOutcome::Crashed);
     assert!(cluster.run_etcdctl(&["get", "etcdsh/change"]).contains("restore cluster"));
 }
+
+#[test]
+#[ignore = "slow"]
+fn recovery_does_not_wait_for_a_member_that_fails_beside_its_starts() {
+    let cluster = TestCluster::start("3.6", without_tls(5));
+    let followers = cluster.list_followers();
+    cluster.kill(&[&followers[0], &followers[1]]);
+
+    // The test would hang if only the time limit ended the wait.
+    let args = json!({ "wait": "1hr" });
+    let call = cluster.run_until_pause("sandbox", "intent start_with_data", "cluster recover", &args);
+    cluster.kill(&[&followers[2]]);
+
+    let result = call.finish();
+    assert_eq!(result["report"]["after"]["healthy_voters"], 5, "{result:#}");
+}

@@ -1,7 +1,7 @@
 //! `setting set` and `setting unset` on sandboxes.
 
 use etcdsh_tests::load::SteadyClient;
-use etcdsh_tests::{CrashOutcome, ProgramOutput, TestCluster, get_column, without_tls};
+use etcdsh_tests::{CrashOutcome, ProgramOutput, TestCluster, get_column, wait_until, without_tls};
 use rstest::rstest;
 use serde_json::{Value as Json, json};
 
@@ -221,6 +221,55 @@ fn file_that_was_edited_since_is_neither_resumed_nor_undone() {
         assert_eq!(error.code(), "disk_changed", "{error:?}");
     }
     assert_eq!(process_ids(&cluster), processes);
+}
+
+#[test]
+fn undo_waits_for_the_end_of_a_run_and_leaves_unwritten_files_alone() {
+    let cluster = TestCluster::start("3.6", without_tls(3));
+    let followers = cluster.list_followers();
+    let args = json!({ "settings": ["max-wals=7"], "members": followers, "settle": "0s" });
+    let running = cluster.run_until_pause("sandbox", "outcome restart_with_settings", "setting set", &args);
+    let run = json!({ "id": call(&cluster, "change list", json!({}))[0]["id"] });
+    assert_eq!(cluster.call("change undo", run.clone()).unwrap_err().code(), "run_running");
+
+    let is_untouched = |name: &&String| !read_command_line(&cluster, name).contains(&"--max-wals=7".to_owned());
+    let second = followers.iter().find(is_untouched).unwrap();
+    add_flag_by_hand(&cluster, &[second], "--max-snapshots=7");
+    assert_eq!(running.finish()["error"]["code"], "disk_changed");
+
+    let preview = json!({ "id": run["id"], "dry_run": true });
+    assert_eq!(call(&cluster, "change resume", preview.clone())["ok"], true);
+    let leaves = call(&cluster, "change abandon", preview)["leaves"].to_string();
+    assert!(leaves.contains("change undo"), "{leaves}");
+
+    let process = process_ids(&cluster)[second].clone();
+    call(&cluster, "change undo", run.clone());
+    assert_eq!((count_members_with(&cluster, "--max-wals"), &process_ids(&cluster)[second]), (0, &process));
+    assert_eq!(call(&cluster, "change show", run.clone())["state"], "undone");
+    assert_eq!(cluster.call("change resume", run).unwrap_err().code(), "run_over");
+}
+
+#[test]
+#[ignore = "slow"]
+fn change_that_waited_for_the_lock_checks_all_files_before_its_first_restart() {
+    let cluster = TestCluster::start("3.6", without_tls(3));
+    let followers = cluster.list_followers();
+    let args = json!({ "settings": ["max-wals=7"], "members": followers[1], "settle": "0s" });
+    let first = cluster.run_until_pause("sandbox", "intent restart_with_settings", "setting set", &args);
+
+    let error = std::thread::scope(|scope| {
+        let args = json!({ "settings": ["max-wals=8"], "members": followers, "settle": "0s", "wait": "10min" });
+        let second = scope.spawn(|| cluster.call("setting set", args));
+        wait_until("the second run has its plan", || {
+            let runs = call(&cluster, "change list", json!({}));
+            if runs[1].is_null() { Err(runs.to_string()) } else { Ok(()) }
+        });
+
+        assert_eq!(first.finish()["report"]["ok"], true);
+        second.join().unwrap().unwrap_err()
+    });
+    assert_eq!(error.code(), "disk_changed", "{error:?}");
+    assert_eq!(count_members_with(&cluster, "--max-wals=8"), 0);
 }
 
 /// The crash leaves a stopped member with the new file, so only the journal knows the old one.

@@ -1,4 +1,5 @@
-//! Decides which runs are open. A run stays open until it is resumed to its end, abandoned or superseded.
+//! Decides which runs are open. A run stays open until it is resumed to its end, abandoned, undone or
+//! superseded.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -68,6 +69,7 @@ pub(super) fn apply_later_runs(runs: &mut [RunRecord]) {
     pass_to_resumed(runs, RunState::Running, RunState::Running);
     pass_to_resumed(runs, RunState::Done, RunState::Resumed);
     pass_to_resumed(runs, RunState::Abandoned, RunState::Abandoned);
+    pass_to_resumed(runs, RunState::Undone, RunState::Undone);
 
     let mut superseding: Vec<&RunRecord> = Vec::new();
     for run in runs.iter_mut() {

@@ -288,6 +288,9 @@ impl PlannedRestore {
 
         // The hosts come first, because the newer data may be on a disk that is not mounted.
         run_on_all(self.new.list_pending(), async |member| self.check_can_restore(ctx, member, &hosts).await).await?;
+        if !self.args.dry_run && !self.allows(RestoreRefusalCode::ClusterServes) {
+            self.new.mark_wals(ctx).await;
+        }
         self.check_newer_data(ctx).await?;
         self.add_replaced_clusters(ctx, on_disk).await
     }

@@ -2,8 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::find_entry;
@@ -11,7 +10,7 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::value::Record;
 use etcdsh_tests::load::SteadyClient;
 use etcdsh_tests::{
-    CrashOutcome, LONG_TIMEOUT, TestCaller, TestCluster, find_program, run_command, wait_until, wait_until_within,
+    CrashOutcome, LONG_TIMEOUT, PausedCall, TestCaller, TestCluster, run_command, wait_until, wait_until_within,
     without_tls,
 };
 use serde_json::{Value as Json, json};
@@ -26,7 +25,7 @@ const MAX_ADVICE: usize = 4;
 
 enum WaitingCommand {
     AtPrompt(TestTerminal),
-    AtEvent(Child),
+    AtEvent(PausedCall),
 }
 
 struct SequenceScene<'s> {
@@ -273,12 +272,7 @@ impl WaitingCommand {
         }
 
         let (operation, args) = parse_command(line);
-        let mut command = home.command(find_program("crash_at"));
-        command.args(["--profile", PROFILE, "--kinds", event, "--at", "1", "--then", "wait"]);
-        command.arg(operation).arg(args.to_string());
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
-        WaitingCommand::AtEvent(child)
+        WaitingCommand::AtEvent(home.run_until_pause(PROFILE, event, &operation, &args))
     }
 
     fn finish(self) {
@@ -289,10 +283,9 @@ impl WaitingCommand {
                 let screen = terminal.read_screen();
                 assert!(code == 0 || screen.contains("stale_plan"), "{screen}");
             }
-            WaitingCommand::AtEvent(mut child) => {
-                writeln!(child.stdin.as_mut().unwrap()).unwrap();
-                let output = child.wait_with_output().unwrap();
-                assert!(output.status.success(), "{output:?}");
+            WaitingCommand::AtEvent(call) => {
+                let result = call.finish();
+                assert!(result["error"].is_null(), "{result:#}");
             }
         }
     }
