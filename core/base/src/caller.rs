@@ -35,12 +35,14 @@ pub struct HostUse {
     pub removable: SharedNames,
     /// The codes in `--allow`.
     pub overrides: SharedNames,
-    /// The warnings about settings that were sent.
+    /// The warnings that were sent, and `change_under_way` once the call has named another running change.
     pub warnings: SharedNames,
     /// Their own state, of a type that only they know.
     pub state: OnceLock<Arc<dyn Any + Send + Sync>>,
     /// The same for their transfers of files.
     pub transfers: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// The same for the locks on the hosts.
+    pub locks: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl HostUse {
@@ -114,6 +116,14 @@ impl<'a> CallerContext<'a> {
 
     pub fn warn(&self, message: String) {
         self.send_event(&OperationEvent::Warning { message });
+    }
+
+    /// Sends a warning, unless the call has sent it before.
+    pub fn warn_once(&self, message: String) {
+        if !self.hosts.warnings.contains(&message) {
+            self.hosts.warnings.insert(&message);
+            self.warn(message);
+        }
     }
 
     /// Sends the result for people.

@@ -39,7 +39,7 @@ use tracing::Instrument;
 use crate::actions::restore_cluster::ClusterRestore;
 use crate::actions::{ChangeAction, MemberDowntime, MoveLeader, find_reason_to_skip};
 use crate::engine::journal::{JournalEntry, RunJournal};
-use crate::engine::lock::{LockRequest, RestoreLocking, write_while};
+use crate::engine::lock::{LockRequest, write_while};
 use crate::engine::shared_lock::RunLock;
 use crate::gate::GateState;
 use crate::guard::{self, ApprovedPlan};
@@ -219,19 +219,19 @@ async fn acquire_lock(
         label: None,
         takes_members_down: plan.has_step(|traits| traits.downtime != MemberDowntime::None || traits.is_on_hosts),
         needs_write_permission: plan.has_step(|traits| traits.stops_process),
+        ignores_holder: approved.allowed_codes().contains(&RefusalCode::ChangeUnderWay),
         timeout,
     };
 
     if let Some(restore) = restore
         && restore.list_pending().next().is_some()
     {
-        let locking = RestoreLocking {
-            may_write: !restore.is_of_recovery(),
-            ignores_holder: approved.allowed_codes().contains(&RefusalCode::ChangeUnderWay),
-        };
-        lock.acquire_for_restore(ctx, view, &request, locking).await?;
+        lock.acquire_for_restore(ctx, view, &request, !restore.is_of_recovery()).await?;
     } else if plan.actions().any(|action| action.traits().needs_lock && find_reason_to_skip(view, action).is_none()) {
         lock.acquire(ctx, view, &request).await?;
+    } else if restore.is_some() {
+        // A resumed restore still starts the members that have their data.
+        lock.acquire_on_hosts(ctx, view, &request).await?;
     }
     Ok(lock)
 }
@@ -258,10 +258,7 @@ fn find_lock_obstacle(view: &ClusterView) -> Option<String> {
         None if !view.accepts_writes() => "no quorum".to_owned(),
         None => return None,
     };
-    Some(format!(
-        "continuing without the cluster lock, so changes from other hosts are not blocked: etcd cannot hold the lock \
-         while the cluster has {has}"
-    ))
+    Some(format!("etcd cannot hold the lock while the cluster has {has}"))
 }
 
 /// Checks that no other run resumed the same change while this one waited for the lock.

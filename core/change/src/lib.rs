@@ -514,12 +514,13 @@ pub async fn carry_out(
         return complete_dry_run(ctx, plan, &view, &options, password).await;
     }
 
-    // Without a quorum the lock cannot be acquired.
-    let needs_lock = view.confirmed && plan.has_step(|traits| traits.needs_lock);
+    let operation = plan.operation;
+    let needs_lock = plan.has_step(|traits| traits.needs_lock) && !options.allow.contains(&RefusalCode::ChangeUnderWay);
     let approved = match guard::approve_after_catch_up(plan, &view, &options.allow) {
         // Another change may have taken the member down, so its progress matters more than the refusal.
         Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
-            return Err(engine::lock::find_change_in_progress(ctx).await.unwrap_or_else(|| refused.into()));
+            let running = Box::pin(engine::lock::find_running_change(ctx, &view)).await;
+            return Err(running.map_or_else(|| refused.into(), |holder| holder.refuse(operation)));
         }
         result => result?,
     };

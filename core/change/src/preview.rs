@@ -9,7 +9,7 @@ use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberView};
 use futures_util::future::{join_all, join3};
 
-use crate::engine::lock::find_running_change;
+use crate::engine::lock::{find_key_holder, find_running_change};
 use crate::engine::shutdowns::{ShutdownTiming, list_shutdowns};
 use crate::{ChangeAction, ChangePlan, PlanStep};
 
@@ -18,8 +18,20 @@ pub(crate) async fn add_preview(ctx: &CallContext<'_>, view: &ClusterView, plan:
         plan.actions().filter_map(|action| view.get(action.as_restart()?.id)).any(MemberView::is_serving);
     let shutdowns = async { if stops_member { list_shutdowns(ctx, view, wait).await } else { Vec::new() } };
 
+    // A change of keys must not need the hosts.
+    let needs_lock = plan.has_step(|traits| traits.needs_lock);
+    let running = async {
+        if needs_lock {
+            warn_of_running_change(ctx, view).await;
+        } else if view.accepts_writes()
+            && let Some(holder) = find_key_holder(ctx, ReadConsistency::Linearizable).await
+        {
+            holder.warn_once(ctx, "");
+        }
+    };
+
     let settings = join_all(plan.steps.iter_mut().map(|step| add_setting_changes(ctx, view, step)));
-    let ((), shutdowns, _) = join3(warn_of_running_change(ctx, view), shutdowns, settings).await;
+    let ((), shutdowns, _) = join3(running, shutdowns, settings).await;
 
     for (shutdown, timing) in shutdowns {
         match timing {
@@ -34,10 +46,8 @@ pub(crate) async fn add_preview(ctx: &CallContext<'_>, view: &ClusterView, plan:
 
 /// Names the change that holds the lock. A dry run shows the cluster in the middle of it.
 pub async fn warn_of_running_change(ctx: &CallContext<'_>, view: &ClusterView) {
-    if view.accepts_writes()
-        && let Some(running) = find_running_change(ctx, ReadConsistency::Linearizable).await
-    {
-        ctx.warn(running.to_refusal().message);
+    if let Some(running) = Box::pin(find_running_change(ctx, view)).await {
+        running.warn_once(ctx, "");
     }
 }
 

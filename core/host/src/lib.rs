@@ -26,6 +26,7 @@ mod error;
 mod inspect;
 mod last_run;
 mod local_copy;
+mod lock;
 pub mod log_errors;
 pub mod log_line;
 pub mod log_signatures;
@@ -69,6 +70,7 @@ pub use error::HostError;
 pub use etcdsh_client::profile::JoinMethod;
 pub use inspect::{DiskFacts, MachineFacts, OutageKind};
 pub use last_run::RecentLog;
+pub use lock::{HostLocks, LockSurvey};
 pub use log_signatures::{ExitCause, StartObstacle};
 pub use machine::{CommandOutput, ProgramInput, UserProgram};
 pub use metrics_port::MetricsRoute;
@@ -433,12 +435,16 @@ pub async fn list_leftovers(ctx: &CallerContext<'_>, profile: &Profile) -> Resul
     SetSession::of(ctx, set)?.list_leftovers().await
 }
 
-/// Deletes what the drivers have created for a call.
+/// Deletes what the drivers have created for a call, and releases its locks.
 pub async fn end_call(ctx: &CallerContext<'_>, has_succeeded: bool) {
     if let Some(session) = SetSession::find(ctx)
         && let Err(error) = session.end(has_succeeded && ctx.hosts.may_create()).await
     {
         ctx.warn(format!("the access pods were not deleted; `doctor` lists them: {error}"));
+    }
+
+    if let Some(locks) = HostLocks::find(ctx) {
+        locks.release().await;
     }
 }
 

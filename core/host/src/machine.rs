@@ -6,6 +6,7 @@
 
 mod compressor;
 mod files;
+mod lock;
 mod pod_shell;
 mod processes;
 mod replace;
@@ -33,6 +34,7 @@ use tokio::task::spawn_blocking;
 use tokio::time;
 
 use compressor::HostCompressor;
+pub(crate) use lock::DirectoryLock;
 pub(crate) use pod_shell::PodShell;
 pub(crate) use processes::EtcdProcess;
 pub use user_program::{ProgramInput, UserProgram};

@@ -151,11 +151,7 @@ impl MemberDriver {
             }
 
             // A change checks each member before it begins, and again before the member's step.
-            let warning = format!("on {name}, {}; {}", found.problem, found.suggest_repair(name));
-            if !ctx.hosts.warnings.contains(&warning) {
-                ctx.hosts.warnings.insert(&warning);
-                ctx.warn(warning);
-            }
+            ctx.warn_once(format!("on {name}, {}; {}", found.problem, found.suggest_repair(name)));
         }
         Ok(())
     }

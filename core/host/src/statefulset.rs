@@ -5,6 +5,7 @@ pub(crate) mod bitnami;
 mod claims;
 mod client_pod;
 mod layout;
+pub(crate) mod lease;
 pub(crate) mod manifests;
 pub(crate) mod objects;
 pub(crate) mod obstacles;

@@ -80,7 +80,7 @@ pub async fn advise_start(ctx: &CallContext<'_>, error: Error) -> Error {
     let has_hosts = ctx.cluster.as_ref().is_some_and(|cluster| cluster.profile().can_control_hosts());
     // After a timeout, the members may well be running.
     let may_be_stopped = is_no_response(&error) && error.code() != codes::TIMEOUT;
-    if has_hosts && may_be_stopped {
+    if has_hosts && may_be_stopped && !ctx.hosts.warnings.contains(codes::CHANGE_UNDER_WAY) {
         error.with_help("`health` shows the state of each member, and `cluster recover` brings them back")
     } else {
         error

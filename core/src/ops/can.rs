@@ -119,8 +119,7 @@ impl Operation for CanOperation {
         }
 
         let mut plan = plan_change(&view, args.action, &args.member)?;
-        if view.accepts_writes()
-            && let Some(running) = find_running_change(ctx, ReadConsistency::Linearizable).await
+        if let Some(running) = Box::pin(find_running_change(ctx, &view)).await
             && running.takes_members_down()
         {
             plan.refusals.insert(0, running.to_refusal());

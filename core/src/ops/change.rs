@@ -2,6 +2,7 @@
 
 pub(crate) mod abandon;
 pub(crate) mod lock;
+pub(crate) mod running;
 pub(crate) mod undo;
 pub(crate) mod unfinished;
 

@@ -23,6 +23,7 @@ use etcdsh_observe::state::evidence::is_tls_failure;
 use etcdsh_observe::unreachable_cluster::{is_no_response, list_missing_containers, suggest_replicas};
 use tokio::time::timeout;
 
+use crate::ops::change::running::{find_change_on_hosts, show_running_change};
 use crate::ops::change::unfinished::put_unfinished_first;
 use crate::ops::prelude::*;
 use crate::ops::saved_log::diagnose_logs;
@@ -134,6 +135,9 @@ impl Operation for DoctorOperation {
         let mut screen = explain_findings(&escape_word(&reading.cluster), facts.as_ref(), &findings, all);
         if let Some(facts) = &facts {
             put_unfinished_first(ctx, &facts.view, &mut screen);
+            if let Some(holder) = find_change_on_hosts(ctx, &facts.view).await {
+                show_running_change(ctx, &holder, &mut screen);
+            }
         }
         ctx.show(add_profile_step(ctx, facts.as_ref(), screen));
         if let Some(facts) = &facts

@@ -19,10 +19,12 @@ mod root_password;
 mod round;
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_change::engine::lock::find_host_holder;
 use etcdsh_change::hosts::run_on_all;
 use etcdsh_change::recovery::planner::KnownState;
 use etcdsh_change::root_password::find_reset_capability;
 use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
+use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::serving_pods::open_unless_serving;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::gather::EvidenceDepth;
@@ -121,6 +123,15 @@ impl Operation for ClusterRecover {
             return Err(certificates::explain_handshake(ctx, error).await);
         }
         etcdsh_host::statefulset::check_has_replicas(ctx.require_cluster()?.profile())?;
+
+        // A diagnosis would take the members that another change has stopped for a fault.
+        if let Some(holder) = Box::pin(find_host_holder(ctx)).await {
+            if options.dry_run {
+                holder.warn_once(ctx, "");
+            } else if !options.allow.contains(&RefusalCode::ChangeUnderWay) {
+                return Err(holder.refuse(Self::SPEC.name));
+            }
+        }
 
         let mut hosts =
             etcdsh_host::MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;

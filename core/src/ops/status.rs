@@ -4,7 +4,7 @@ use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::units::ShareOfWhole;
 use etcdsh_base::value::to_value;
 use etcdsh_base::wait::{WaitStatus, poll_until};
-use etcdsh_change::engine::lock::find_running_change;
+use etcdsh_change::engine::lock::{LockHolder, find_host_holder, find_key_holder};
 use etcdsh_change::recovery::observe_and_diagnose;
 use etcdsh_change::report::{QuorumReport, QuorumVerdict};
 use etcdsh_client::rpc::AlarmKind;
@@ -24,6 +24,7 @@ use etcdsh_observe::unreachable_cluster::{add_known_rows, is_no_response, observ
 use etcdsh_observe::view::{MemberRole, MemberVerdict, shorten_failure};
 use futures_util::future::{join, join_all};
 
+use super::change::running::{defer_repairs, find_change_on_hosts, show_running_change};
 use super::change::unfinished::warn_of_unfinished;
 use super::prelude::*;
 use super::verdicts::{add_profile_step, describe_cluster, explain_health};
@@ -258,12 +259,12 @@ impl Operation for HealthOperation {
 impl HealthOperation {
     async fn check_members(ctx: &CallContext<'_>) -> Result<Vec<HealthRow>> {
         let observe = async { complete_view(ctx, observe_with_hosts(ctx, ObserveDepth::Reads).await?).await };
-        let read_lock = Box::pin(find_running_change(ctx, ReadConsistency::Serializable));
-        let (observed, running) = join(observe_and_diagnose(ctx, observe), read_lock).await;
+        let read_lock = Box::pin(find_key_holder(ctx, ReadConsistency::Serializable));
+        let (observed, in_cluster) = join(observe_and_diagnose(ctx, observe), read_lock).await;
         let view = match observed {
             Ok(view) => view,
             Err(error) => {
-                ctx.show(describe_silence(ctx));
+                show_silence(ctx, &error).await;
                 return Err(add_known_rows(ctx, error, |view, member| {
                     build_health_row(view, member, &run_checks(&ClusterFacts::from_view(view)), None)
                 }));
@@ -272,20 +273,18 @@ impl HealthOperation {
         warn_of_set_faults(ctx, &view);
         Box::pin(report_unready_pods(ctx, &view)).await;
 
-        let facts = gather_causes(ctx, &view).await?;
+        // Without a quorum, the key of a dead holder cannot expire.
+        let in_cluster = in_cluster.filter(|holder| view.accepts_writes() || holder.is_running() == Some(true));
+        let on_hosts = async { if in_cluster.is_some() { None } else { find_change_on_hosts(ctx, &view).await } };
+        let (facts, on_hosts) = join(gather_causes(ctx, &view), on_hosts).await;
+        let running = in_cluster.or(on_hosts);
+
+        let facts = facts?;
         let findings = run_checks(&facts);
         let mut screen = add_profile_step(ctx, Some(&facts), explain_health(&ctx.name_source(), &facts, &findings));
 
-        // Without a quorum, the lock of a dead holder cannot expire.
-        if let Some(holder) = running
-            && (view.accepts_writes() || holder.is_running() == Some(true))
-        {
-            let line = format!("A change is in progress: {}.", holder.describe_holder());
-            screen.parts.insert(0, ScreenPart::Line(line.clone()));
-            // A member may be down on purpose.
-            if holder.takes_members_down() && view.accepts_writes() && screen.next.is_some() {
-                screen.next = Some("wait until that change has finished, before you repair anything".to_owned());
-            }
+        if let Some(holder) = &running {
+            let line = show_running_change(ctx, holder, &mut screen);
             ctx.show(screen);
             ctx.inform(line);
         } else {
@@ -298,7 +297,11 @@ impl HealthOperation {
             .map(|(member, known)| build_health_row(&view, member, &findings, Some(known)))
             .collect();
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
-        if !view.has_quorum() {
+        if let Some(holder) = running.filter(LockHolder::takes_members_down) {
+            for row in rows.iter_mut().filter(|row| row.verdict != MemberVerdict::Healthy) {
+                row.error = row.error.take().map(|problem| defer_repairs(problem, &view, row.member_id, &holder));
+            }
+        } else if !view.has_quorum() {
             remove_repeated_remedy(&mut rows, &view.suggest_recovery(None));
             remove_repeated_remedy(&mut rows, RECOVER_ADVICE);
         }
@@ -340,6 +343,18 @@ fn describe_silence(ctx: &CallContext<'_>) -> ResultScreen {
     let answer = format!("No member of {} responds to this host: its reads and writes fail.", ctx.name_source());
     ResultScreen::new(answer)
         .with_lines(["If all are down, run `cluster recover --dry-run` before you start any.".to_owned()])
+}
+
+/// Shows that screen, without its advice if a change has stopped the members.
+async fn show_silence(ctx: &CallContext<'_>, error: &Error) {
+    let mut screen = describe_silence(ctx);
+    if is_no_response(error)
+        && let Some(holder) = Box::pin(find_host_holder(ctx)).await
+    {
+        screen.parts.clear();
+        ctx.inform(show_running_change(ctx, &holder, &mut screen));
+    }
+    ctx.show(screen);
 }
 
 /// Returns the rows once all are healthy. A script must not go on after a timeout, so that is an error, which has the

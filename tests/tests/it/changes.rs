@@ -19,7 +19,7 @@ mod server_rules;
 mod settings;
 mod shared_lock;
 mod slow_disk;
-mod space;
+pub(crate) mod space;
 mod under_load;
 mod unfinished_runs;
 mod write_calls;

@@ -15,6 +15,7 @@ mod interrupted;
 mod join_wal;
 mod kubelet;
 mod like;
+mod lock;
 mod logs_and_programs;
 mod machine_faults;
 mod machine_interruptions;

@@ -14,9 +14,9 @@ declare_codes! {
         remedy: "Look at the later run with `change show`, and resume that one if it is unfinished.",
     }
     CHANGE_UNDER_WAY = "change_under_way" {
-        meaning: "Another change holds the lock of the cluster.",
+        meaning: "Another change holds the lock, in the cluster or on the hosts of its members.",
         remedy: "Wait until it has finished; `change list` shows it on the host where it is running.",
-        allow: Offered(&[RESTORES, &["cluster recover"]]),
+        allow: Offered(&[DOWNTIME, MEMBERSHIP, RESTORES, STARTS, &["member archive", "member stop"]]),
     }
     CORRUPT_ALARM = "corrupt_alarm" {
         meaning: "A CORRUPT alarm shows that members have different data, so the change could rely on a wrong copy.",

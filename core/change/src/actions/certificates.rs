@@ -42,6 +42,7 @@ pub async fn run_replacements(
 
     check_hosts_ready(ctx, view, &mut plan, &options.allow).await?;
     if options.dry_run {
+        crate::preview::warn_of_running_change(ctx, view).await;
         return Ok(report_dry_run(plan, view, &options.allow).with_summary(&ctx.name_source()));
     }
 

@@ -1,9 +1,9 @@
 //! The lock for changes that affect members. Only one such change runs at a time, from any host. The lock is a key in
-//! the cluster, on a lease that its holder keeps alive, because two operators share no disk. Where etcd cannot hold it,
-//! a file on this host does. It separates operators, but safety does not depend on it: the cluster is checked again
-//! before each step.
+//! the cluster, on a lease that its holder keeps alive, and a lock on each of the members' hosts, which also works while
+//! etcd accepts no writes. It separates operators, but the cluster is still checked again before each step.
 
 mod endpoints;
+pub(super) mod hosts;
 mod local;
 mod maintenance;
 mod restore;
@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
-use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::{LeaseId, Revision};
 use etcdsh_base::message::to_prose;
 use etcdsh_base::units::{ElapsedTime, KeyBytes, UtcTimestamp};
@@ -31,9 +30,9 @@ use crate::engine::NoHealthyVoter;
 use crate::engine::shared_lock::is_inside_run;
 
 pub(super) use endpoints::LockEndpoints;
+pub use hosts::find_host_holder;
 pub use local::LocalLock;
 pub use maintenance::MaintenanceLock;
-pub(super) use restore::RestoreLocking;
 
 pub const LOCK_KEY: &str = "etcdsh/change";
 /// The lifetime of the lock after its holder has died.
@@ -47,8 +46,11 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// A cluster that is full, has corrupt data or has tiny limits accepts no writes, but must still be repairable.
 const REJECTED_WRITES: [&str; 4] = [codes::NOSPACE, codes::CORRUPT, codes::TOO_LARGE, codes::PERMISSION_DENIED];
 
-/// The holder of the lock, as stored in the key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+const OVERRIDE_ADVICE: &str = "the lock of a killed run ends within a minute; only if that change hangs and cannot be \
+                               ended, add `--allow change_under_way`";
+
+/// The holder of the lock, as stored in the key and on the hosts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockHolder {
     run: String,
     operation: String,
@@ -57,7 +59,7 @@ pub struct LockHolder {
     /// same name.
     #[serde(default)]
     place: String,
-    process: ProcessHandle,
+    process: Option<ProcessHandle>,
     label: Option<String>,
     /// The time of the request, in nanoseconds since 1970.
     since: Option<i64>,
@@ -75,6 +77,8 @@ pub struct LockRequest<'r> {
     pub takes_members_down: bool,
     /// Set if the run fails for a user who may not write the key.
     pub needs_write_permission: bool,
+    /// Set by `--allow change_under_way`.
+    pub ignores_holder: bool,
     pub timeout: Duration,
 }
 
@@ -85,15 +89,21 @@ impl LockHolder {
             operation: request.operation.to_owned(),
             machine: read_hostname(),
             place: read_process_scope(),
-            process: ProcessHandle::current(),
+            process: Some(ProcessHandle::current()),
             label: request.label.map(str::to_owned),
             since: Some(UtcTimestamp::now().0),
             keeps_members_up: !request.takes_members_down,
         }
     }
 
+    /// A record that cannot be read stands for an unknown run.
+    fn parse(record: &[u8]) -> Self {
+        serde_json::from_slice(record).unwrap_or_default()
+    }
+
     pub fn describe_holder(&self) -> String {
         let mut text = match &self.label {
+            None if self.run.is_empty() => "an unknown run".to_owned(),
             Some(label) => format!("\"{}\" on {}", to_prose(label), self.machine),
             None => format!("{}, run {} on {}", self.operation, self.run, self.machine),
         };
@@ -113,12 +123,29 @@ impl LockHolder {
         refusal(RefusalCode::ChangeUnderWay, error.to_string(), error.help().unwrap_or_default())
     }
 
+    /// Names the holder in a warning, unless the call has done that.
+    pub fn warn_once(&self, ctx: &CallContext<'_>, beginning: &str) {
+        if !ctx.hosts.warnings.contains(codes::CHANGE_UNDER_WAY) {
+            ctx.hosts.warnings.insert(codes::CHANGE_UNDER_WAY);
+            ctx.warn(format!("{beginning}{}", self.to_refusal().message));
+        }
+    }
+
+    /// Returns the error that refuses this operation.
+    pub fn refuse(&self, operation: &str) -> Error {
+        let error = Error::from(ChangeInProgress { holder: self.describe_holder() });
+        if RefusalCode::ChangeUnderWay.declaration().is_override_offered_on(operation) {
+            return error.with_help(OVERRIDE_ADVICE);
+        }
+        error
+    }
+
     /// Returns whether the holder still runs. This is only known for processes on this host.
     pub fn is_running(&self) -> Option<bool> {
         if self.machine != read_hostname() || self.place != read_process_scope() {
             return None;
         }
-        Some(!matches!(self.process.condition(), ProcessCondition::Ended(_)))
+        Some(!matches!(self.process.as_ref()?.condition(), ProcessCondition::Ended(_)))
     }
 }
 
@@ -138,69 +165,48 @@ pub(crate) struct ChangeLock {
     voters: LockEndpoints,
     lease: Option<LeaseId>,
     renewing: Option<JoinHandle<()>>,
+    /// The error with which the cluster has refused to write the key.
+    pub(super) rejection: Option<String>,
 }
 
 impl ChangeLock {
-    /// Acquires the lock. It waits as long as a step may take, and at least until the lease of a dead holder on another
-    /// host has expired.
-    ///
     /// # Errors
     /// Another change still holds the lock, or the cluster did not respond.
     pub(crate) async fn acquire(ctx: &CallContext<'_>, view: &ClusterView, request: &LockRequest<'_>) -> Result<Self> {
-        let timeout = request.timeout;
         let value = serde_json::to_vec(&LockHolder::from_request(request)).map_err(Error::internal)?;
         let voters = LockEndpoints::from_view(ctx, view)?;
 
-        let mut holder: Option<LockHolder> = None;
-        let start = Instant::now();
+        let mut rejection = None;
         let mut tries = 0;
-        let limit = timeout.max(LOCK_TTL + RENEW_INTERVAL);
-        let acquired = poll_until(ctx, "no other change is in progress", limit, async || {
+        let attempt = async || {
             tries += 1;
             match ctx.run_cancellable(try_acquire(&voters, tries - 1, &value)).await {
-                Ok(LockAttempt::Acquired(lease)) => Ok(WaitStatus::Ready(Some(lease))),
-                // A holder that is known to run will not lose the lock.
-                Ok(LockAttempt::Held(Some(current)))
-                    if current.is_running() == Some(true) && start.elapsed() >= timeout =>
-                {
-                    Err(ChangeInProgress { holder: current.describe_holder() }.into())
-                }
-                Ok(LockAttempt::Held(current)) => {
-                    let status = current
-                        .as_ref()
-                        .map_or_else(|| "another change holds the lock".to_owned(), LockHolder::describe_holder);
-                    holder = current;
-                    Ok(WaitStatus::NotYet(status))
-                }
                 // A user without write permission lacks the root role. Later requests would fail too, while a
                 // member is down.
                 Err(error) if error.code() == codes::PERMISSION_DENIED && request.needs_write_permission => {
                     Err(MissingRootRole { source: error }.into())
                 }
                 Err(error) if REJECTED_WRITES.contains(&error.code()) => {
-                    ctx.send_event(&OperationEvent::Warning { message: explain_missing_lock(&error) });
-                    Ok(WaitStatus::Ready(None))
+                    rejection = Some(error.to_single_line());
+                    Ok(LockAttempt::Acquired(None))
                 }
-                Err(error) if error.is_retryable() => Ok(WaitStatus::NotYet(error.to_single_line())),
-                Err(error) => Err(error),
+                Err(error) if error.is_retryable() => Ok(LockAttempt::Failed(error.to_single_line())),
+                attempt => attempt,
             }
-        })
-        .await;
+        };
+        let lease = wait_for_lock(ctx, request, true, attempt).await?.flatten();
 
-        let lease = acquired.map_err(|error| match (error.code(), holder) {
-            (WaitTimedOut::CODE, Some(holder)) => ChangeInProgress { holder: holder.describe_holder() }.into(),
-            _ => error,
-        })?;
-
-        Ok(ChangeLock::keep_alive(voters, lease))
+        let mut lock = ChangeLock::keep_alive(voters, lease);
+        lock.rejection = rejection;
+        Ok(lock)
     }
 
     fn keep_alive(voters: LockEndpoints, lease: Option<LeaseId>) -> Self {
         let renewing = lease.map(|lease| tokio::spawn(renew_lease(voters.clone(), lease)));
-        ChangeLock { voters, lease, renewing }
+        ChangeLock { voters, lease, renewing, rejection: None }
     }
 
-    /// Returns false if the cluster refused to write it.
+    /// Returns false if the cluster refused to write it, or its holder is ignored.
     pub(super) fn is_held(&self) -> bool {
         self.lease.is_some()
     }
@@ -237,8 +243,18 @@ pub(super) async fn revoke_lease(voters: &LockEndpoints, lease: LeaseId) -> bool
     voters.ask_any(revoke).await.is_some()
 }
 
-/// Returns the holder of the lock, unless it is known to have ended, or the call shares its lock.
-pub async fn find_running_change(ctx: &CallContext<'_>, consistency: ReadConsistency) -> Option<LockHolder> {
+/// Returns the other change that holds the key or the hosts.
+pub async fn find_running_change(ctx: &CallContext<'_>, view: &ClusterView) -> Option<LockHolder> {
+    if view.accepts_writes()
+        && let Some(holder) = find_key_holder(ctx, ReadConsistency::Linearizable).await
+    {
+        return Some(holder);
+    }
+    find_host_holder(ctx).await
+}
+
+/// Returns the holder of the key, unless it is known to have ended, or the call shares its lock.
+pub async fn find_key_holder(ctx: &CallContext<'_>, consistency: ReadConsistency) -> Option<LockHolder> {
     let cluster = ctx.cluster.as_ref()?;
     let mut query = KeySelection::Key(KeyBytes(LOCK_KEY.into())).to_query(Revision(0), false);
     query.consistency = consistency;
@@ -249,12 +265,6 @@ pub async fn find_running_change(ctx: &CallContext<'_>, consistency: ReadConsist
     let page = ctx.run_cancellable(cluster.read_any(deadline, read)).await.ok()?;
 
     parse_live_holder(&page.items.first()?.value).filter(|holder| !is_inside_run(ctx, &holder.run))
-}
-
-/// Returns an error that names that holder.
-pub(crate) async fn find_change_in_progress(ctx: &CallContext<'_>) -> Option<Error> {
-    let holder = find_running_change(ctx, ReadConsistency::Linearizable).await?;
-    Some(ChangeInProgress { holder: holder.describe_holder() }.into())
 }
 
 /// Returns whether a quorum shows that the run with this ID no longer holds the lock.
@@ -273,12 +283,61 @@ fn parse_live_holder(value: &[u8]) -> Option<LockHolder> {
     serde_json::from_slice::<LockHolder>(value).ok().filter(|holder| holder.is_running() != Some(false))
 }
 
-enum LockAttempt {
-    Acquired(LeaseId),
-    Held(Option<LockHolder>),
+enum LockAttempt<T> {
+    Acquired(T),
+    Held(LockHolder),
+    /// Another attempt may succeed after this failure.
+    Failed(String),
 }
 
-async fn try_acquire(voters: &LockEndpoints, tries: usize, value: &[u8]) -> Result<LockAttempt> {
+/// Repeats an attempt as long as a step may take, and at least until the lease of a dead holder on another host has
+/// expired. Without `may_wait`, it waits only for the lock of a holder that is known to have ended. Returns none if the
+/// holder is ignored.
+async fn wait_for_lock<T>(
+    ctx: &CallContext<'_>,
+    request: &LockRequest<'_>,
+    may_wait: bool,
+    mut attempt: impl AsyncFnMut() -> Result<LockAttempt<T>>,
+) -> Result<Option<T>> {
+    let start = Instant::now();
+    let mut last_holder = None;
+    let check = async || {
+        let holder = match attempt().await? {
+            LockAttempt::Acquired(lock) => return Ok(WaitStatus::Ready(Some(lock))),
+            LockAttempt::Failed(why) => return Ok(WaitStatus::NotYet(why)),
+            LockAttempt::Held(holder) => holder,
+        };
+
+        match holder.is_running() {
+            Some(false) => {}
+            _ if request.ignores_holder => {
+                warn_of_override(ctx, &holder);
+                return Ok(WaitStatus::Ready(None));
+            }
+            _ if !may_wait => return Err(holder.refuse(request.operation)),
+            // A holder that is known to run will not lose the lock.
+            Some(true) if start.elapsed() >= request.timeout => return Err(holder.refuse(request.operation)),
+            _ => {}
+        }
+        Ok(WaitStatus::NotYet(last_holder.insert(holder).describe_holder()))
+    };
+
+    let limit = request.timeout.max(LOCK_TTL + RENEW_INTERVAL);
+    let waited = poll_until(ctx, "no other change is in progress", limit, check).await;
+    waited.map_err(|error| match (error.code(), last_holder) {
+        (WaitTimedOut::CODE, Some(holder)) => holder.refuse(request.operation),
+        _ => error,
+    })
+}
+
+fn warn_of_override(ctx: &CallContext<'_>, holder: &LockHolder) {
+    holder.warn_once(ctx, "continuing although ");
+}
+
+/// An attempt to write the key. A run may go on without its lease.
+type KeyAttempt = LockAttempt<Option<LeaseId>>;
+
+async fn try_acquire(voters: &LockEndpoints, tries: usize, value: &[u8]) -> Result<KeyAttempt> {
     let mut last = None;
     for node in voters.nodes_for_attempt(tries) {
         match try_acquire_at(&voters.cluster, &node, value).await {
@@ -290,13 +349,13 @@ async fn try_acquire(voters: &LockEndpoints, tries: usize, value: &[u8]) -> Resu
     Err(last.unwrap_or_else(|| NoHealthyVoter.into()))
 }
 
-async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<LockAttempt> {
+async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<KeyAttempt> {
     let lease_lock = node.lease_lock();
     let deadline = || cluster.call_deadline();
     let lease = lease_lock.grant_lease(LOCK_TTL, deadline()).await?;
     let acquired = lease_lock.try_acquire(LOCK_KEY, value, lease, deadline()).await;
     let holder = match acquired {
-        Ok(None) => return Ok(LockAttempt::Acquired(lease)),
+        Ok(None) => return Ok(LockAttempt::Acquired(Some(lease))),
         Ok(Some(holder)) => Ok(holder),
         Err(error) => Err(error),
     };
@@ -305,8 +364,8 @@ async fn try_acquire_at(cluster: &Cluster, node: &Node, value: &[u8]) -> Result<
     let _ = lease_lock.revoke_lease(lease, deadline()).await;
     let holder = holder?;
 
-    let lock_holder: Option<LockHolder> = serde_json::from_slice(&holder.value).ok();
-    if lock_holder.as_ref().and_then(LockHolder::is_running) == Some(false) {
+    let lock_holder = LockHolder::parse(&holder.value);
+    if lock_holder.is_running() == Some(false) {
         lease_lock.delete_stale_lock(LOCK_KEY, &holder, deadline()).await?;
     }
     Ok(LockAttempt::Held(lock_holder))
@@ -347,14 +406,6 @@ pub(crate) async fn write_while<T>(
     }
 }
 
-/// Returns the warning for a change without a lock.
-fn explain_missing_lock(error: &Error) -> String {
-    format!(
-        "continuing without the cluster lock, so changes from other hosts are not blocked: {}",
-        error.to_single_line()
-    )
-}
-
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the current user is not permitted to change the cluster, so no member was stopped")]
 #[info(code = "permission_denied", sent = SendState::Never)]
@@ -386,7 +437,7 @@ mod tests {
             operation,
             machine: read_hostname(),
             place: read_process_scope(),
-            process,
+            process: Some(process),
             label: None,
             since: None,
             keeps_members_up: false,
@@ -410,9 +461,9 @@ mod tests {
     }
 
     #[test]
-    fn missing_lock_is_explained() {
-        let error = Error::internal("no claim");
-        assert!(explain_missing_lock(&error).ends_with("no claim"));
+    fn unreadable_record_is_a_running_change() {
+        let holder = LockHolder::parse(b"");
+        assert_eq!((holder.is_running(), holder.takes_members_down()), (None, true));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use etcdsh_base::file::{FileWriteError, LockedFile};
 use etcdsh_base::id::ClusterId;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::profile::Profile;
+use etcdsh_host::HostLocks;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::view::ClusterView;
 use etcdsh_observe::{ObserveDepth, observe_members};
@@ -24,7 +25,8 @@ use serde::{Deserialize, Serialize};
 
 use super::find_lock_obstacle;
 use super::hook_cluster::HookCluster;
-use super::lock::{ChangeLock, LocalLock, LockRequest, RestoreLocking, is_lock_lost};
+use super::lock::hosts::{find_own_run, lock_hosts, try_lock_hosts, warn_of_unlocked_hosts};
+use super::lock::{ChangeLock, LocalLock, LockRequest, is_lock_lost};
 
 /// The environment variable with the scopes around a program.
 const LOCK_VARIABLE: &str = "ETCDSH_CHANGE_LOCK";
@@ -43,6 +45,8 @@ struct LockScope {
     cluster_id: ClusterId,
     /// The run that the key names; none if etcd could not hold the lock.
     holder: Option<String>,
+    /// The run that the hosts name.
+    host_holder: Option<String>,
     file: PathBuf,
     /// Present around a hook, and around the command of `change lock`.
     cluster: Option<HookCluster>,
@@ -99,7 +103,8 @@ pub fn check_default_cluster(profile: &Profile, dirs: &CallerDirs) -> Result<()>
 
 /// Returns whether a call is inside the run with this ID.
 pub(super) fn is_inside_run(ctx: &CallContext<'_>, run: &str) -> bool {
-    list_scopes(ctx.caller_dirs()).iter().any(|scope| scope.holder.as_deref() == Some(run))
+    let mut holders = list_scopes(ctx.caller_dirs()).into_iter().flat_map(|scope| [scope.holder, scope.host_holder]);
+    holders.any(|holder| holder.as_deref() == Some(run))
 }
 
 /// Excludes other restores on this host, unless the run around the call does that already.
@@ -154,6 +159,8 @@ pub struct RunLock {
     scopes: Vec<LockScope>,
     own_file: Option<PathBuf>,
     pub(super) is_shared: bool,
+    /// True if the lock is shared, but another change has its hosts.
+    has_lost_hosts: bool,
 }
 
 impl RunLock {
@@ -165,49 +172,87 @@ impl RunLock {
         let outer = scopes.iter().rfind(|scope| scope.cluster_id == cluster_id);
         let is_shared = outer.is_some();
         let holder = outer.and_then(|scope| scope.holder.clone());
-        Ok(RunLock { cluster_id, in_cluster: None, on_this_host: None, holder, scopes, own_file: None, is_shared })
+        Ok(RunLock {
+            cluster_id,
+            in_cluster: None,
+            on_this_host: None,
+            holder,
+            scopes,
+            own_file: None,
+            is_shared,
+            has_lost_hosts: false,
+        })
     }
 
-    /// Acquires the lock, unless it is shared. Where etcd cannot hold it, this host does.
+    /// Acquires the lock on the hosts, and then in the cluster, unless it is shared. Where etcd cannot hold it, this
+    /// host does too.
     pub async fn acquire(
         &mut self,
         ctx: &CallContext<'_>,
         view: &ClusterView,
         request: &LockRequest<'_>,
     ) -> Result<()> {
+        self.acquire_on_hosts(ctx, view, request).await?;
         if self.is_shared {
             return Ok(());
         }
 
-        match find_lock_obstacle(view) {
-            Some(message) => ctx.warn(message),
-            None => {
-                self.in_cluster = Some(ChangeLock::acquire(ctx, view, request).await.map_err(Error::mark_not_sent)?)
+        let mut obstacle = find_lock_obstacle(view);
+        if obstacle.is_none() {
+            let acquired = ChangeLock::acquire(ctx, view, request).await.map_err(Error::mark_not_sent)?;
+            let lock = self.in_cluster.insert(acquired);
+            if lock.is_held() {
+                self.holder = Some(request.run.to_owned());
+                return Ok(());
             }
+            obstacle = lock.rejection.as_ref().map(|error| format!("etcd has rejected the lock ({error})"));
         }
 
-        if self.in_cluster.as_ref().is_some_and(ChangeLock::is_held) {
-            self.holder = Some(request.run.to_owned());
-        } else {
-            self.on_this_host = Some(LocalLock::for_change(&ctx.caller_dirs().state, self.cluster_id)?);
+        match LocalLock::for_change(&ctx.caller_dirs().state, self.cluster_id) {
+            Ok(lock) => self.on_this_host = Some(lock),
+            Err(_) if request.ignores_holder => {}
+            Err(error) => return Err(error),
+        }
+        if let Some(obstacle) = obstacle {
+            warn_of_unlocked_hosts(ctx, view, &obstacle);
         }
         Ok(())
     }
 
-    /// Acquires the lock of a cluster that the run replaces, if that cluster can hold it. The run has locked this host
-    /// already.
+    /// Acquires the lock on the hosts of a cluster that the run replaces, and in that cluster if it can hold it. The run
+    /// has locked this host already.
     pub(super) async fn acquire_for_restore(
         &mut self,
         ctx: &CallContext<'_>,
         view: &ClusterView,
         request: &LockRequest<'_>,
-        locking: RestoreLocking,
+        may_write: bool,
     ) -> Result<()> {
+        self.acquire_on_hosts(ctx, view, request).await?;
         if !self.is_shared && find_lock_obstacle(view).is_none() {
-            let acquired = ChangeLock::acquire_for_restore(ctx, view, request, locking).await;
+            let acquired = ChangeLock::acquire_for_restore(ctx, view, request, may_write).await;
             self.in_cluster = Some(acquired.map_err(Error::mark_not_sent)?);
         }
+
+        warn_of_unlocked_hosts(ctx, view, "etcd cannot hold the lock while the cluster is replaced");
         Ok(())
+    }
+
+    pub(super) async fn acquire_on_hosts(
+        &mut self,
+        ctx: &CallContext<'_>,
+        view: &ClusterView,
+        request: &LockRequest<'_>,
+    ) -> Result<()> {
+        if self.is_shared {
+            // The steps decide, because a member that the closure has stopped may still be started.
+            let other = Box::pin(try_lock_hosts(ctx, view, request)).await.map_err(Error::mark_not_sent)?;
+            self.has_lost_hosts = other.is_some();
+            return Ok(());
+        }
+
+        let is_writable = find_lock_obstacle(view).is_none();
+        Box::pin(lock_hosts(ctx, view, request, is_writable)).await.map_err(Error::mark_not_sent)
     }
 
     /// Stops renewing the lock of a cluster that can no longer be asked to release it.
@@ -224,7 +269,9 @@ impl RunLock {
         created.map_err(|source| FileWriteError::from_io("create", &file, source))?;
 
         self.own_file = Some(file.clone());
-        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder: self.holder.clone(), file, cluster: None });
+        let holder = self.holder.clone();
+        let host_holder = find_own_run(ctx);
+        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder, host_holder, file, cluster: None });
         Ok(())
     }
 
@@ -258,8 +305,18 @@ impl RunLock {
         self.in_cluster.is_some() || self.on_this_host.is_some() || self.is_shared
     }
 
-    /// Fails if the cluster shows that the lock is lost. Without a quorum, no other run can get it either.
+    /// Fails if another change has taken one of the hosts, as it can while this process is paused or cut off.
+    pub(super) async fn check_hosts_held(&self, ctx: &CallContext<'_>) -> Result<()> {
+        let is_lost = match HostLocks::find(ctx) {
+            Some(locks) => ctx.run_cancellable(async { Ok(locks.is_lost().await) }).await?,
+            None => self.has_lost_hosts,
+        };
+        if is_lost { Err(ChangeLockLost.into()) } else { Ok(()) }
+    }
+
+    /// Also fails if the cluster shows that the key is lost. Without a quorum, no other run can get it either.
     pub async fn check_held(&self, ctx: &CallContext<'_>, view: &ClusterView) -> Result<()> {
+        self.check_hosts_held(ctx).await?;
         if let Some(holder) = &self.holder
             && view.accepts_writes()
             && view.cluster_id == self.cluster_id
@@ -306,7 +363,7 @@ impl RunLock {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("the change lock is lost: its key was deleted, its lease has expired, or its holder has ended")]
+#[error("the change lock is lost: it has expired, its key was deleted, or its holder has ended")]
 #[info(code = "lock_lost")]
 #[help("another change may have run meanwhile; check `health` before you run the remaining steps")]
 struct ChangeLockLost;

@@ -198,12 +198,11 @@ impl Executor<'_> {
         restart.is_some_and(|restart| self.last_view.borrow().get(restart.id).is_some_and(MemberView::is_serving))
     }
 
-    /// Checks that a lock which is shared with the caller's own steps is still held. Those steps have no guards.
+    /// Checks that the hosts are still locked. The key matters only if it is shared with the caller's own steps, which
+    /// have no guards.
     async fn check_lock(&self, action: &ChangeAction, view: &ClusterView) -> Result<()> {
         let traits = action.traits();
-        let is_shared = self.lock.is_shared || !self.closures.hooks.is_empty();
-        let is_harmless = traits.is_read_only && !traits.needs_lock;
-        if !is_shared || is_harmless || self.is_replacing_cluster() {
+        if traits.is_read_only && !traits.needs_lock {
             return Ok(());
         }
 
@@ -211,7 +210,12 @@ impl Executor<'_> {
         if is_start && action.host_name().is_some_and(|name| self.lock.read_stops().contains(name)) {
             return Ok(());
         }
-        self.lock.check_held(self.ctx, view).await
+
+        let is_shared = self.lock.is_shared || !self.closures.hooks.is_empty();
+        if is_shared && !self.is_replacing_cluster() {
+            return self.lock.check_held(self.ctx, view).await;
+        }
+        self.lock.check_hosts_held(self.ctx).await
     }
 
     /// Remembers the member that an action may leave stopped.

@@ -106,6 +106,7 @@ async fn run_locked(ctx: &CallContext<'_>, view: &ClusterView, lock: &mut RunLoc
         label: Some(&args.name),
         takes_members_down: true,
         needs_write_permission: true,
+        ignores_holder: false,
         timeout: args.wait.to_duration(),
     };
     lock.check_held(ctx, view).await?;

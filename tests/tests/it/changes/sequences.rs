@@ -60,6 +60,18 @@ use scene::run_sequence;
     "A backup run; A member restart infra1 & intent restart_member; \
      B restore cluster BACKUPS --allow cluster_serves --wait 1s => change_under_way; continue"
 )]
+#[case::recovery_during_a_restore(
+    "3.6",
+    "A backup run; A restore cluster backups --allow cluster_serves & acted stop_members; \
+     B cluster recover => change_under_way; B member start infra1 => change_under_way; B health; \
+     said in progress: restore cluster; continue"
+)]
+#[ignore = "slow"]
+#[case::start_during_a_rebuild(
+    "3.5",
+    "wipe infra2 infra3; A cluster recover & outcome choose_source; \
+     B member start infra1 => change_under_way; continue"
+)]
 #[case::restore_after_a_move(
     "3.6",
     "A backup run; A member replace infra3 --name infra4 --peer-urls URL --retire => ok; \

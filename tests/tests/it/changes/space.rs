@@ -30,7 +30,7 @@ fn expect_error(cluster: &TestCluster, name: &str, args: Json) -> Error {
 }
 
 /// Writes values of a megabyte until the quota is exceeded.
-pub(super) fn fill_database(cluster: &TestCluster, key: impl Fn(usize) -> String) {
+pub(crate) fn fill_database(cluster: &TestCluster, key: impl Fn(usize) -> String) {
     let value = "x".repeat(1 << 20);
     for number in 0..40 {
         if let Err(error) = cluster.run_etcdctl_with_input(&["put", &key(number)], &value) {

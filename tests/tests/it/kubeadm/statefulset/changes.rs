@@ -31,6 +31,26 @@ fn replace_restart_and_restore(#[case] kind: &str) {
     assert_eq!(list_claims(), claims);
 }
 
+/// The restore inside stops all pods, and ends the key of the lock with the old cluster.
+#[test]
+#[ignore = "slow"]
+fn lease_keeps_a_second_operator_out() {
+    let set = create_with_profile("plain");
+    let list_leases = || set.run_shell("kubectl get leases -o name");
+    let other = "env -u ETCDSH_CHANGE_LOCK XDG_STATE_HOME=$PWD/other $1";
+    set.home.write_file("work", &format!("$1 {RESTORE} && ! {other} member restart etcd-1 --wait 1s"));
+
+    let output = check_restore(&set, || set.run_etcdsh("change lock new-disk -- sh work \"$0\""));
+    check_mentions(&output, &["change_under_way", "new-disk"]);
+    assert_eq!(list_leases(), "");
+
+    // The Lease of a run that was killed on this host is taken over at once.
+    set.try_etcdsh("change lock killed -- sh -c 'kill -9 $PPID'");
+    assert_eq!(list_leases(), "lease.coordination.k8s.io/etcdsh-etcd");
+    set.run_etcdsh("change lock next --wait 1s -- true");
+    assert_eq!(list_leases(), "");
+}
+
 #[test]
 #[ignore = "slow"]
 fn service_keeps_two_endpoints_during_a_rolling_restart() {
