@@ -267,7 +267,7 @@ impl HostLocks {
 
     /// Returns true if another holder has taken one of the locks. A lock that has merely ended is not lost.
     ///
-    /// For example, this process is paused for a minute, and another operator stops a member meanwhile. The last
+    /// For example, this host is suspended for a minute, and another operator stops a member meanwhile. The last
     /// renewal is then too old, so this waits for the next one, which finds the record of that operator.
     pub async fn is_lost(&self) -> bool {
         let is_recent = |time: SystemTime| time.elapsed().unwrap_or_default() < TRUSTED_TIME;

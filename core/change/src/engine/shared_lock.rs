@@ -305,7 +305,7 @@ impl RunLock {
         self.in_cluster.is_some() || self.on_this_host.is_some() || self.is_shared
     }
 
-    /// Fails if another change has taken one of the hosts, as it can while this process is paused or cut off.
+    /// Fails if another change has taken one of the hosts, as it can while this host is suspended or cut off.
     pub(super) async fn check_hosts_held(&self, ctx: &CallContext<'_>) -> Result<()> {
         let is_lost = match HostLocks::find(ctx) {
             Some(locks) => ctx.run_cancellable(async { Ok(locks.is_lost().await) }).await?,

@@ -5,6 +5,7 @@ use std::fs::{File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Stdio;
 
 use async_trait::async_trait;
 use etcdsh_base::error::Result;
@@ -19,14 +20,18 @@ use crate::lock::{LIFETIME, PlatformLock};
 /// Prints the record in the directory `$1`, and exits with 1, if that is locked.
 const READ_SCRIPT: &str =
     r#"test -r "$1/." || exit 0; flock -n -s 9 9<"$1/." || { code=$?; readlink "$1/holder"; exit $code; }"#;
-/// Locks the directory `$1` for the record `$2`, and answers each line of its input. It ends with that input, or after
-/// `$3` seconds without a line, because sshd may take hours to notice a lost connection.
+/// Locks the directory `$1` for the record `$2`, and answers each line of its input that is not empty. It ends with
+/// that input, or after `$3` seconds without a line, because sshd may take hours to notice a lost connection.
 const HOLD_SCRIPT: &str = concat!(
     r#"test -d "$1" || mkdir -m 777 "$1"; exec 9<"$1/."; flock -n 9 || exit; "#,
     r#"case $(readlink "$1/holder") in "" | "$2") last=same ;; *) last=other ;; esac; "#,
     r#"rm -f "$1/holder"; ln -sn "$2" "$1/holder"; "#,
-    r#"while timeout "$3" sh -c "read -r line" 9<&-; do echo "$0-$last"; last=same; done; exit 1"#,
+    r#"while line=$(timeout "$3" sh -c 'read -r line && echo "$line"' 9<&-); do "#,
+    r#"test -z "$line" || { echo "$0-$last"; last=same; }; done; exit 1"#,
 );
+/// Passes on its input, and adds empty lines until that ends. It runs on this host, in a process group of its own, so
+/// that etcdsh keeps the lock while it is paused in the middle of a step.
+const RELAY_SCRIPT: &str = r#"while sleep 8; do echo; done & while read -r line; do echo "$line"; done; kill 0"#;
 
 pub(crate) struct DirectoryLock {
     /// The login user, so that no rule for sudo is needed.
@@ -114,16 +119,27 @@ impl DirectoryLock {
         Ok(!last.is_empty() && last != record)
     }
 
+    fn start_shell(&self, record: &str) -> Result<Child> {
+        let lifetime = LIFETIME.as_secs().to_string();
+        let hold = ["sh", "-c", HOLD_SCRIPT, &self.machine.mark, &self.path, record, &lifetime];
+        let mut shell = self.machine.build_command(&hold)?.spawn().map_err(io_error(&["ssh"]))?;
+
+        if let Some(input) = shell.stdin.take() {
+            let input: Stdio = input.try_into().map_err(io_error(&["ssh"]))?;
+            let mut relay = self.machine.to_local().build_command(&["/bin/sh", "-c", RELAY_SCRIPT])?;
+            // If it were killed, its loop would go on.
+            relay.stdout(input).stderr(Stdio::null()).kill_on_drop(false);
+            shell.stdin = relay.spawn().map_err(io_error(&["sh"]))?.stdin.take();
+        }
+        Ok(shell)
+    }
+
     async fn take_over_ssh(&mut self, record: &str) -> Result<bool> {
         let machine = &self.machine;
         let words = ["flock", self.path.as_str()];
         let mut shell = match self.shell.take() {
             Some(shell) => shell,
-            None => {
-                let lifetime = LIFETIME.as_secs().to_string();
-                let hold = ["sh", "-c", HOLD_SCRIPT, &machine.mark, &self.path, record, &lifetime];
-                machine.build_command(&hold)?.spawn().map_err(io_error(&words))?
-            }
+            None => self.start_shell(record)?,
         };
 
         let renew = async {
@@ -150,7 +166,7 @@ async fn ask_shell(shell: &mut Child, mark: &str) -> (Vec<u8>, Option<bool>) {
     let (Some(input), Some(output)) = (&mut shell.stdin, &mut shell.stdout) else { return (printed, None) };
 
     // If it has ended, its output tells why.
-    let _ = input.write_all(b"\n").await;
+    let _ = input.write_all(b"renew\n").await;
     while printed.len() < MAX_LOGIN_BYTES && matches!(output.read_buf(&mut printed).await, Ok(1..)) {
         let text = String::from_utf8_lossy(&printed).into_owned();
         if text.contains(&format!("{mark}>")) {

@@ -7,7 +7,7 @@ use etcdsh_tests::machines::{MACHINES, RealMachines};
 use etcdsh_tests::{
     LONG_TIMEOUT, ProgramOutput, TestHome, add_flags, find_program, wait_until, wait_until_within, without_tls,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::hosted_cluster::{HostKind, HostedCluster};
 use crate::changes::space::fill_database;
@@ -53,12 +53,13 @@ fn second_operator_is_refused_during_an_alarm() {
          other start member start infra1 && exit 1
          other recover cluster recover && exit 1
          other health health && exit 1
+         other doctor doctor --sample 500ms && exit 1
          other override member start infra1 --allow change_under_way",
     );
     let output = run_script(home, "$E change lock new-disk -- sh -e procedure");
     assert!(output.status.success() && !output.stderr.contains("conflicting"), "{output:?}");
 
-    for name in ["stop", "dry-run", "can", "start", "recover", "health", "override"] {
+    for name in ["stop", "dry-run", "can", "start", "recover", "health", "doctor", "override"] {
         let text = read_words(home, name);
         assert!(text.contains("in progress: \"new-disk\""), "{name}: {text}");
         assert_eq!(text.contains("--allow change_under_way"), ["stop", "start", "recover"].contains(&name), "{text}");
@@ -85,7 +86,8 @@ fn host_that_cannot_be_locked_blocks_no_repair() {
     etcdsh_storage::fixtures::write_program(&flock, "#!/bin/sh\necho 'flock: not found' >&2; exit 127");
     fleet.write_profile(|name| fleet.host_settings(name).replace("infra2.test\"", "away.test\""));
 
-    let output = run_script(fleet.cluster.caller.test_home(), "$E member start infra1");
+    // Without a quorum, the first read takes the whole timeout.
+    let output = run_script(fleet.cluster.caller.test_home(), "$E member start infra1 --timeout 10s");
     assert!(output.status.success(), "{output:?}");
 
     let warnings = output.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -121,6 +123,14 @@ fn spawn(command: &mut Command) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
+/// Lists the children of all threads of a process.
+fn list_children(process: Pid) -> Vec<Pid> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).unwrap();
+    let ids: String =
+        threads.map(|thread| std::fs::read_to_string(thread.unwrap().path().join("children")).unwrap()).collect();
+    ids.split_whitespace().map(|id| Pid::from_raw(id.parse().unwrap()).unwrap()).collect()
+}
+
 #[test]
 #[ignore = "slow"]
 fn operators_on_two_machines_cannot_both_stop_a_member_under_nospace() {
@@ -134,8 +144,7 @@ fn operators_on_two_machines_cannot_both_stop_a_member_under_nospace() {
         let is_stopped = |machine: &usize| !machines.try_shell(*machine, "pgrep -x etcd").status.success();
         let stopped: Vec<_> = MACHINES.into_iter().filter(is_stopped).collect();
         assert_eq!(stopped.len(), 1, "{outputs:?}");
-        let refused = outputs.iter().find(|output| !output.status.success()).unwrap();
-        println!("{}", refused.stderr);
+        assert_eq!(outputs.iter().filter(|output| output.status.success()).count(), 1, "{outputs:?}");
 
         let started = machines.run_etcdsh(&format!("member start infra{}", stopped[0]));
         assert!(started.status.success() && !started.stderr.contains("conflicting"), "{started:?}");
@@ -144,7 +153,7 @@ fn operators_on_two_machines_cannot_both_stop_a_member_under_nospace() {
 
 #[test]
 #[ignore = "slow"]
-fn lock_on_machines_outlasts_a_reboot_but_not_a_silent_holder() {
+fn lock_on_machines_outlasts_a_reboot_and_a_pause_but_not_a_lost_network() {
     let machines = boot_with_alarm();
     let mut command = machines.etcdsh_command();
     command.args(["change", "lock", "work", "--", "cat"]);
@@ -162,18 +171,28 @@ fn lock_on_machines_outlasts_a_reboot_but_not_a_silent_holder() {
     let refused = ProgramOutput::run(&mut command_of_other(&machines, "member restart infra2"));
     assert!(refused.stderr.contains("change_under_way"), "{refused:?}");
 
-    // The connections stay open, as they do for the machines when the holder's network is lost.
-    let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", holder.id())).unwrap();
-    let process = Pid::from_raw(children.trim().parse().unwrap()).unwrap();
-    kill_process(process, Signal::STOP).unwrap();
-    let paused = Instant::now();
-    wait_until_within(Duration::from_secs(60), "the lock has ended", || {
+    let try_lock = || {
         let output = ProgramOutput::run(&mut command_of_other(&machines, "change lock next -- true"));
         if output.status.success() { Ok(()) } else { Err(output.stderr) }
-    });
-    println!("the lock has ended after {:?}", paused.elapsed());
+    };
+    let process = list_children(Pid::from_child(&holder))[0];
+    kill_process(process, Signal::STOP).unwrap();
+    let paused = Instant::now();
+    while paused.elapsed() < Duration::from_secs(55) {
+        assert!(try_lock().unwrap_err().contains("change_under_way"));
+    }
+
+    // The connections stay open and silent, as they do for the machines when the holder's network is lost.
+    let programs = list_children(process);
+    for program in &programs {
+        kill_process_group(*program, Signal::STOP).unwrap();
+    }
+    wait_until_within(Duration::from_secs(60), "the lock has ended", try_lock);
 
     // The hosts are free again when the holder goes on, but it learns that another change has run.
+    for program in programs {
+        kill_process_group(program, Signal::CONT).unwrap();
+    }
     kill_process(process, Signal::CONT).unwrap();
     kill_process(Pid::from_child(&holder), Signal::CONT).unwrap();
     drop(holder.stdin.take());

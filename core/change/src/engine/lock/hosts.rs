@@ -35,7 +35,7 @@ pub async fn find_host_holder(ctx: &CallContext<'_>) -> Option<LockHolder> {
         return None;
     }
 
-    let survey = Box::pin(LockSurvey::for_check(ctx, ctx.cluster.as_ref()?.profile(), has_ended));
+    let survey = Box::pin(LockSurvey::for_check(ctx, ctx.require_settings().ok()?, has_ended));
     let records = ctx.cancel_token().run_until_cancelled(survey).await?.holders;
     let mut holders = records.iter().map(|record| LockHolder::parse(record.as_bytes()));
     holders.find(|holder| holder.is_running() != Some(false) && !is_inside_run(ctx, &holder.run))
