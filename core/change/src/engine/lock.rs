@@ -1,6 +1,6 @@
 //! The lock for changes that affect members. Only one such change runs at a time, from any host. The lock is a key in
-//! the cluster, on a lease that its holder keeps alive, and a lock on each of the members' hosts, which also works while
-//! etcd accepts no writes. It separates operators, but the cluster is still checked again before each step.
+//! the cluster, on a lease that its holder keeps alive, and a lock on each of the members' hosts, which also works
+//! while etcd accepts no writes. It separates operators, but the cluster is still checked again before each step.
 
 mod endpoints;
 pub(super) mod hosts;

@@ -219,8 +219,8 @@ impl RunLock {
         Ok(())
     }
 
-    /// Acquires the lock on the hosts of a cluster that the run replaces, and in that cluster if it can hold it. The run
-    /// has locked this host already.
+    /// Acquires the lock on the hosts of a cluster that the run replaces, and in that cluster if it can hold it. The
+    /// run has locked this host already.
     pub(super) async fn acquire_for_restore(
         &mut self,
         ctx: &CallContext<'_>,

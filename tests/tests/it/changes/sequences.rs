@@ -17,13 +17,16 @@
 
 mod scene;
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use etcdsh_core::event::OperationEvent;
 use etcdsh_tests::{CrashOutcome, ETCD_VERSIONS, TestCluster, shared_runner, without_tls};
 use rstest::rstest;
 use serde_json::json;
 
+use crate::changes::procedure_faults::{call_with_events, run_on_other_thread};
 use crate::files::offline::save_snapshot;
 use crate::fixtures::terminal::TestTerminal;
 use scene::run_sequence;
@@ -59,12 +62,6 @@ use scene::run_sequence;
     "3.4",
     "A backup run; A member restart infra1 & intent restart_member; \
      B restore cluster BACKUPS --allow cluster_serves --wait 1s => change_under_way; continue"
-)]
-#[case::recovery_during_a_restore(
-    "3.6",
-    "A backup run; A restore cluster backups --allow cluster_serves & acted stop_members; \
-     B cluster recover => change_under_way; B member start infra1 => change_under_way; B health; \
-     said in progress: restore cluster; continue"
 )]
 #[ignore = "slow"]
 #[case::start_during_a_rebuild(
@@ -232,6 +229,27 @@ fn restore_is_not_confirmed_after_the_stopped_cluster_has_served() {
     let code = terminal.wait_for_exit();
     let screen = terminal.read_screen();
     assert!(code != 0 && screen.contains("stale_plan"), "{screen}");
+}
+
+#[test]
+fn other_operator_is_told_of_a_restore_that_has_stopped_the_members() {
+    let (cluster, file) = stop_after_snapshot();
+    let other = scene::make_second_operator(&cluster);
+    let answers = RefCell::new(Vec::new());
+    let interfere = |event: &OperationEvent| {
+        if matches!(event, OperationEvent::Acted { step, .. } if step == "stop_members") {
+            for operation in ["cluster recover", "rolling-restart", "health"] {
+                let answer = run_on_other_thread(|| other.call(&cluster.profile(), operation, json!({})));
+                answers.borrow_mut().push(answer.map_err(|error| error.code()));
+            }
+        }
+    };
+    call_with_events(&cluster, "restore cluster", json!({ "file": file }), &interfere).unwrap();
+
+    let answers = answers.into_inner();
+    assert_eq!(answers[..2], [Err("change_under_way"), Err("change_under_way")]);
+    let problem = answers[2].as_ref().unwrap()[0]["error"].to_string();
+    assert!(problem.contains("in progress: restore cluster") && !problem.contains("cluster recover"), "{problem}");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use etcdsh_tests::machines::{MACHINES, RealMachines};
 use etcdsh_tests::{
     LONG_TIMEOUT, ProgramOutput, TestHome, add_flags, find_program, wait_until, wait_until_within, without_tls,
 };
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 
 use super::hosted_cluster::{HostKind, HostedCluster};
 use crate::changes::space::fill_database;
@@ -31,13 +31,17 @@ fn read_words(home: &TestHome, name: &str) -> String {
     std::fs::read_to_string(home.path().join(name)).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The first operator reaches the hosts over ssh, and the other one works on them.
-#[test]
-fn second_operator_is_refused_during_an_alarm() {
+fn start_with_alarm() -> HostedCluster {
     let options = add_flags(without_tls(3), &["--quota-backend-bytes=4194304"]);
     let fleet = HostedCluster::start("3.6", options, HostKind::RemoteScript);
     fill_database(&fleet.cluster, |number| format!("big/{number}"));
+    fleet
+}
 
+/// The first operator reaches the hosts over ssh, and the other one works on them.
+#[test]
+fn second_operator_is_refused_during_an_alarm() {
+    let fleet = start_with_alarm();
     let home = fleet.cluster.caller.test_home();
     let config = std::fs::read_to_string(home.path().join("config/etcdsh/config.toml")).unwrap();
     let local: Vec<_> = config.lines().filter(|line| !line.starts_with("host = ")).collect();
@@ -78,16 +82,14 @@ fn second_operator_is_refused_during_an_alarm() {
 
 #[test]
 fn host_that_cannot_be_locked_blocks_no_repair() {
-    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemoteScript);
+    let fleet = start_with_alarm();
     fleet.stop_by_hand("infra1");
-    fleet.stop_by_hand("infra2");
 
     let flock = fleet.machine_dir("infra1").join("flock");
     etcdsh_storage::fixtures::write_program(&flock, "#!/bin/sh\necho 'flock: not found' >&2; exit 127");
     fleet.write_profile(|name| fleet.host_settings(name).replace("infra2.test\"", "away.test\""));
 
-    // Without a quorum, the first read takes the whole timeout.
-    let output = run_script(fleet.cluster.caller.test_home(), "$E member start infra1 --timeout 10s");
+    let output = run_script(fleet.cluster.caller.test_home(), "$E member start infra1");
     assert!(output.status.success(), "{output:?}");
 
     let warnings = output.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -183,7 +185,8 @@ fn lock_on_machines_outlasts_a_reboot_and_a_pause_but_not_a_lost_network() {
     }
 
     // The connections stay open and silent, as they do for the machines when the holder's network is lost.
-    let programs = list_children(process);
+    let mut programs = list_children(process);
+    programs.retain(|program| getpgid(Some(*program)) == Ok(*program));
     for program in &programs {
         kill_process_group(*program, Signal::STOP).unwrap();
     }
