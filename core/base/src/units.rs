@@ -227,11 +227,18 @@ pub fn escape_line(text: &str) -> String {
     escape_if(text, |character| character.is_control() || is_unsafe_to_print(character))
 }
 
-/// Quotes a word for a command in a message, which front ends parse again. A word with a backtick or a control
-/// character cannot be part of such a command, and becomes a placeholder.
+/// Quotes a word for a command in a message, which front ends parse again. A word that cannot be part of such a command
+/// becomes a placeholder.
 pub fn quote_argument(word: &str) -> String {
-    let is_unusable = |character: char| character == '`' || character.is_control() || is_unsafe_to_print(character);
-    if word.contains(is_unusable) { "…".to_owned() } else { shell_words::quote(word).into_owned() }
+    if is_quotable(word) { shell_words::quote(word).into_owned() } else { "…".to_owned() }
+}
+
+/// Returns true if a word means the same bytes after it was printed in a command. A backtick would end the command, a
+/// terminal drops or interprets control characters, wrapping turns a no-break space into a space, and U+FFFD stands for
+/// bytes that were not UTF-8.
+pub fn is_quotable(word: &str) -> bool {
+    let is_lost = |character: char| character.is_control() || is_unsafe_to_print(character);
+    !word.contains(['`', '\u{a0}', char::REPLACEMENT_CHARACTER]) && !word.contains(is_lost)
 }
 
 /// Escapes characters that are unsafe to print in JSON's own form, so that the JSON keeps its meaning.
@@ -288,6 +295,12 @@ mod tests {
     fn value_may_have_cr_only_at_the_end_of_a_line() {
         let is_text = |text: &str| decode_value(text.as_bytes()).is_some();
         assert_eq!(["a\r\nb\r\n", "a\rb", "a\r", "a\r\r\n"].map(is_text), [true, false, false, false]);
+    }
+
+    #[test]
+    fn argument_keeps_its_bytes_or_is_a_placeholder() {
+        let words = ["/a b", "/t/\x1b[31m", "a\u{a0}b", "a`b", "a\u{202e}b", "/lossy/\u{fffd}"];
+        assert_eq!(words.map(quote_argument), ["'/a b'", "…", "…", "…", "…", "…"]);
     }
 
     #[test]

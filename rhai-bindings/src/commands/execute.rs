@@ -25,6 +25,7 @@ use etcdsh_core::output::multi_cluster::overview::build_overview;
 use etcdsh_core::report::{OperationOutput, ReportShape};
 use etcdsh_core::result_level::ResultLevel;
 use etcdsh_core::screen::ResultScreen;
+use etcdsh_core::units::printable_text;
 use etcdsh_core::value::Value;
 
 use super::call::{CliCall, FailLevel};
@@ -119,8 +120,9 @@ impl CliRunner<'_> {
 
         self.output.write_core_error(error, &|text| {
             let text = call.streams.hide_copy(&options.add_to_text(text));
-            // A masked hook could not be pasted, so none is shown.
-            if call.templates.iter().any(|template| mask_secrets(&template.text) != template.text) {
+            // A masked or escaped hook could not be pasted, so none is shown.
+            let is_hidden = |text: &str| mask_secrets(text) != text || printable_text(text.as_bytes()).is_none();
+            if call.templates.iter().any(|template| is_hidden(&template.text)) {
                 return translate_text(&text);
             }
             translate_with_hooks(&text, &call.format_templates())

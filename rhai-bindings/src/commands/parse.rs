@@ -12,6 +12,7 @@ use etcdsh_core::frontend::suggestions::list_by_last_word;
 use etcdsh_core::frontend::topics::is_in_catalogue;
 use etcdsh_core::masking::mask_command;
 use etcdsh_core::spec::OperationEffect;
+use etcdsh_core::units::{is_quotable, quote_argument};
 use itertools::Itertools;
 
 use super::PROGRAM;
@@ -106,20 +107,23 @@ fn parse_foreign_words(
         {
             return Ok(matches);
         }
-        return Err(with_tip(error, suggest_command(rest.to_vec())));
+        let tip = suggest_command(rest).unwrap_or_else(|| format!("omit '{program}'"));
+        return Err(with_tip(error, tip));
     }
 
     let parse = |words: &[String]| build_grammar(options).try_get_matches_from(with_program(words));
     let tip = match (error.get(ContextKind::InvalidSubcommand), typed.as_deref().and_then(translate_words)) {
         (Some(ContextValue::String(word)), None) if Path::new(word).is_file() => {
-            format!("to run a script, use 'etcdsh run {word}'")
+            format!("to run a script, use 'etcdsh run {}'", quote_argument(word))
         }
         // Reordering alone is not a translation: before the operation, `--allow` means something else.
         (_, Some(WordTranslation::Accepted(ours))) if Some(sort_parts(&ours)) != typed.as_deref().map(sort_parts) => {
             return parse(&ours).map_err(remove_guesses);
         }
-        (_, Some(WordTranslation::Suggested(_, ours))) if parse(&ours).is_ok() => suggest_command(ours),
-        (_, Some(WordTranslation::Suggested(name, _))) => format!("see `etcdsh {name} --help`"),
+        (_, Some(WordTranslation::Suggested(name, ours))) => match suggest_command(&ours) {
+            Some(tip) if parse(&ours).is_ok() => tip,
+            _ => format!("see `etcdsh {name} --help`"),
+        },
         (_, Some(WordTranslation::Advice(advice))) => translate_text(advice),
         (Some(ContextValue::String(word)), None) => {
             suggest_for_unknown(word, typed.as_deref().unwrap_or_default(), &error)
@@ -146,7 +150,7 @@ fn suggest_for_unknown(word: &str, typed: &[String], error: &clap::Error) -> Str
     {
         return format!("did you mean `etcdsh {prefix}{near}`?");
     }
-    format!("`etcdsh help {prefix}{}` searches the commands and the manual", shell_words::quote(word))
+    format!("`etcdsh help {prefix}{}` searches the commands and the manual", quote_argument(word))
 }
 
 fn with_program(words: &[String]) -> impl Iterator<Item = &str> {
@@ -159,8 +163,12 @@ fn sort_parts(words: &[String]) -> Vec<&str> {
     parts
 }
 
-fn suggest_command(words: Vec<String>) -> String {
-    format!("did you mean `etcdsh {}`?", mask_command(&words))
+/// Returns none if the printed command would mean other bytes, such as a shorter prefix.
+fn suggest_command(words: &[String]) -> Option<String> {
+    if !words.iter().all(|word| is_quotable(word)) {
+        return None;
+    }
+    Some(format!("did you mean `etcdsh {}`?", mask_command(words)))
 }
 
 /// Replaces the parser's own guesses by a tip.
@@ -176,7 +184,7 @@ fn with_tip(mut error: clap::Error, tip: String) -> clap::Error {
 fn remove_guesses(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg).cloned() else { return error };
     let name = typed.strip_prefix("--").or_else(|| typed.strip_prefix('-')).unwrap_or_default();
-    if name.starts_with(char::is_alphabetic) {
+    if name.starts_with(char::is_alphabetic) || !is_quotable(name) {
         error.remove(ContextKind::Suggested);
     }
 
@@ -223,6 +231,10 @@ mod tests {
     #[case("backup create /backups", "`etcdsh backup run /backups`")]
     #[case("member remove infra2 --force", "`--allow`")]
     #[case("member logs infra2 --tail 20", "`etcdsh member logs infra2 --lines 20`")]
+    #[case("del /t/ --prefix", "`etcdsh delete --prefix /t/`")]
+    #[case("del /t/\x1b[31m --prefix", "`etcdsh delete --help`")]
+    #[case("del /t/\r --prefix", "`etcdsh delete --help`")]
+    #[case("etcdctl put /t/\x1b[31m v", "omit 'etcdctl'")]
     #[case("add infra4", "`member add`")]
     #[case("evall 1", "`etcdsh eval`")]
     #[case("member xyzzy", "`etcdsh help member xyzzy`")]

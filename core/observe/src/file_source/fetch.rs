@@ -14,7 +14,7 @@ use etcdsh_base::caller_dirs::split_bucket_url;
 use etcdsh_base::error::{ErrorInfo, Result};
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::file::{FileWriteError, check_free_space, random_suffix, to_hex};
-use etcdsh_base::units::ByteSize;
+use etcdsh_base::units::{ByteSize, quote_argument};
 use etcdsh_base::wait::{self, PROGRESS_INTERVAL};
 use etcdsh_client::location::{Location, StoredFile};
 use etcdsh_storage::format::archive::DatabaseFile;
@@ -216,7 +216,7 @@ async fn report_missing(location: &Location) -> Result<ObjectNotFound> {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the object {} does not exist", path.display())]
 #[info(code = "object_not_found")]
-#[help(if let Some(newest) = newest, "the URL is a backup location, and this command needs a single snapshot. `backup extract {} FILE` writes the newest state, which may be newer than the last snapshot, {}", path.display(), newest.display())]
+#[help(if let Some(newest) = newest, "the URL is a backup location, and this command needs a single snapshot. `backup extract {} FILE` writes the newest state, which may be newer than the last snapshot, {}", quote_argument(&path.to_string_lossy()), newest.display())]
 #[help("`backup list` shows the backups under a prefix")]
 struct ObjectNotFound {
     path: PathBuf,

@@ -1,5 +1,6 @@
 //! What the restore of a cluster tells people.
 
+use etcdsh_base::units::printable_text;
 use etcdsh_change::actions::restore_cluster::ClusterCheck;
 use etcdsh_host::platform::RancherProduct;
 use itertools::Itertools;
@@ -40,6 +41,8 @@ pub(super) fn show_restore(ctx: &CallContext<'_>, mut report: RestorePlan, mode:
             (_, Some(start)) => (format!("{number}. Start {name}:"), start),
             _ => continue,
         };
+        // The screen would escape such characters, and a shell would read other ones.
+        let command = printable_text(command.as_bytes()).unwrap_or("(not printable; see the result in JSON)");
         screen = screen.with_lines([title]).with_part(ScreenPart::Verbatim(format!("   {command}")));
     }
 
