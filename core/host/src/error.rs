@@ -2,7 +2,10 @@
 
 use etcdsh_base::error::{CallInterrupted, ErrorInfo};
 use etcdsh_base::units::{ByteSize, ElapsedTime};
+use etcdsh_base::version::Version;
 use etcdsh_base::wait::WaitTimedOut;
+
+use crate::releases::can_send_deleted_database;
 
 /// An error of a host driver.
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -79,12 +82,8 @@ pub enum HostError {
     UnitChanged { by: String },
     #[error("{member} is running on a database that was deleted from its disk, so its data are lost when it stops")]
     #[info(code = "data_missing", member)]
-    #[help(
-        "etcd may exit within seconds, so run `snapshot save FILE` now; later writes are not in it. If that fails, as on etcd 3.4, copy \
-         the deleted `db` from /proc/PID/fd on its host. Then bring back any other member with `cluster recover`. When all \
-         are running, stop etcd on {member} alone, and run `cluster recover --backup FILE`"
-    )]
-    DatabaseDeleted { member: String },
+    #[help(suggest_for_deleted_database(member, *version))]
+    DatabaseDeleted { member: String, version: Option<Version> },
     #[error("{member} cannot be started: no kubelet is running on {place}")]
     #[info(code = "host_supervisor_down", member)]
     #[help("on {place}, {repair}")]
@@ -237,4 +236,16 @@ fn is_sudo_refusal(output: &str) -> bool {
 fn format_reason(output: &str) -> String {
     let output = output.trim();
     if output.is_empty() { String::new() } else { format!(": {output}") }
+}
+
+fn suggest_for_deleted_database(member: &str, version: Option<Version>) -> String {
+    let save = if can_send_deleted_database(version) {
+        "run `snapshot save FILE` now"
+    } else {
+        "copy the deleted `db` from /proc/PID/fd on its host to a FILE now, as a request for a snapshot can crash it"
+    };
+    format!(
+        "etcd may exit within seconds, so {save}; later writes are not in that file. Then bring back any other member with \
+         `cluster recover`. When all are running, stop etcd on {member} alone, and run `cluster recover --backup FILE`"
+    )
 }

@@ -132,7 +132,7 @@ impl MemberDriver {
             in_swap: find_kilobytes(&status, "VmSwap:"),
             old_data,
             is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == codes::UNIT_CHANGED),
-            is_database_deleted: self.check_database_not_deleted(ctx).await.is_err(),
+            is_database_deleted: self.has_deleted_database(ctx).await,
         })
     }
 

@@ -4,6 +4,7 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::message::to_prose;
 use etcdsh_base::units::escape_text;
+use etcdsh_base::version::Version;
 use itertools::Itertools;
 
 use crate::log_signatures::{ExitCause, match_exit_cause};
@@ -73,19 +74,26 @@ impl MemberDriver {
         Some(ProcessActivity { state: fields.first()?.clone(), ticks: fields.get(11..13)?.to_vec() })
     }
 
-    /// Fails if the member's process is shown to have a database that was deleted. Its data end with it.
+    /// Fails if the member's process is shown to have a database that was deleted.
     pub async fn check_database_not_deleted(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        let Ok(Some(pid)) = self.process_id(ctx).await else { return Ok(()) };
+        if !self.has_deleted_database(ctx).await {
+            return Ok(());
+        }
+
+        let version = self.etcd_version(ctx).await.ok().flatten().and_then(|version| Version::parse(&version));
+        Err(HostError::DatabaseDeleted { member: self.member_name().to_owned(), version }.into())
+    }
+
+    /// Returns true if the member's process is shown to have a database that was deleted. Its data end with it.
+    pub async fn has_deleted_database(&self, ctx: &CallerContext<'_>) -> bool {
+        let Ok(Some(pid)) = self.process_id(ctx).await else { return false };
         let read = self.site().machine.run_query(ctx, &["cat", "--", &format!("/proc/{pid}/maps")]).await;
         let maps = read.map(|output| output.stdout_text()).unwrap_or_default();
 
         let is_mapped = |end| maps.lines().any(|line| line.ends_with(end));
 
         // For a moment after a snapshot from the leader, it has both.
-        if is_mapped("/member/snap/db (deleted)") && !is_mapped("/member/snap/db") {
-            return Err(HostError::DatabaseDeleted { member: self.member_name().to_owned() }.into());
-        }
-        Ok(())
+        is_mapped("/member/snap/db (deleted)") && !is_mapped("/member/snap/db")
     }
 
     /// Reads who owns the member's data. Returns none if the host does not tell.

@@ -57,6 +57,13 @@ pub const FIRST_WITHOUT_V2_API: Version = release(3, 6, 0);
 /// Minor version that cannot read the WAL entries that 3.5 wrote about members and versions.
 pub const FIRST_WITHOUT_V2_ENTRIES: Version = release(3, 7, 0);
 
+/// Returns true if a release is known to send a snapshot of a database whose file was deleted. Earlier ones open the file
+/// again, send empty chunks, and sometimes crash. Source: <https://github.com/etcd-io/bbolt/pull/1057>, which is in
+/// bbolt 1.3.12 and 1.4.3.
+pub fn can_send_deleted_database(version: Option<Version>) -> bool {
+    version.is_some_and(|version| version.has_backport(&[release(3, 5, 23), release(3, 6, 5)]))
+}
+
 /// Minimum release that every member has to run before an upgrade to a minor version.
 #[derive(Debug)]
 pub struct RequiredRelease {
@@ -686,6 +693,15 @@ mod tests {
     use super::*;
 
     // Known bugs of released versions. They matter to clusters that run, leave or enter these versions.
+
+    #[rstest]
+    #[case("unknown 3.4.23 3.4.45 3.5.22 3.6.4", false)]
+    #[case("3.5.23 3.6.5 3.7.0", true)]
+    fn only_repaired_releases_send_a_deleted_database(#[case] versions: &str, #[case] can_send: bool) {
+        for version in versions.split(' ') {
+            assert_eq!(can_send_deleted_database(Version::parse(version)), can_send, "{version}");
+        }
+    }
 
     #[rstest]
     #[case("update_promotes_learner", "3.4.23 3.4.45 3.5.30", "3.5.31 3.7.0")]

@@ -10,6 +10,7 @@
 
 pub mod access;
 pub mod call;
+pub mod deleted_database;
 pub mod diagnosis;
 pub mod edits;
 pub mod file_source;

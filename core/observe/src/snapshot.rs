@@ -17,6 +17,7 @@ use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Node};
 
 use crate::call::context::CallContext;
+use crate::deleted_database::{check_can_send, choose_sender};
 use crate::members::{compare_statuses, find_lasting_difference};
 use crate::view::{ClusterView, MemberView};
 
@@ -58,7 +59,7 @@ pub async fn save_snapshot(
     except: Option<MemberId>,
 ) -> Result<SavedSnapshot> {
     let start = Instant::now();
-    let chosen = choose_member(view, None, except)?;
+    let chosen = choose_sender(ctx, view, None, except).await?;
     if let Some(directory) = path.parent().filter(|directory| directory.starts_with(&ctx.caller_dirs().state)) {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         made.map_err(|source| FileWriteError::from_io("create", directory, source))?;
@@ -82,7 +83,7 @@ pub async fn save_from_member(
 ) -> Result<(SavedSnapshot, SavedFileInfo)> {
     let start = Instant::now();
     let path = file.path().to_owned();
-    let chosen = choose_member(view, wanted, None)?;
+    let chosen = choose_sender(ctx, view, wanted, None).await?;
     save_to_file(ctx, file, &path, chosen, ctx.limits().at_least(DEFAULT_IDLE).into(), start).await
 }
 
@@ -105,6 +106,7 @@ pub async fn save_to_file(
     let endpoint =
         source.endpoint.as_ref().ok_or_else(|| MemberNotResponding { member: source.member.display_name() })?;
     let node = cluster.node(endpoint)?;
+    check_can_send(ctx, source).await?;
 
     // The status in the view may be from before the member had applied the last acknowledged write.
     let status = cluster.ask_status(&node, cluster.call_deadline()).await?;

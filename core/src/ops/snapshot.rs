@@ -7,9 +7,10 @@ pub mod verify;
 
 use etcdsh_base::file::NewFile;
 use etcdsh_host::platform::Platform;
+use etcdsh_observe::deleted_database::choose_sender;
 use etcdsh_observe::observe_servers;
 use etcdsh_observe::replaced_cluster::check_not_replaced;
-use etcdsh_observe::snapshot::{SavedSnapshot, choose_compression, choose_member, describe_differing, save_to_file};
+use etcdsh_observe::snapshot::{SavedSnapshot, choose_compression, describe_differing, save_to_file};
 use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
 
 use crate::ops::prelude::*;
@@ -85,7 +86,7 @@ impl Operation for SnapshotSave {
             ctx.notify(product.describe_token());
         }
 
-        let source = choose_member(&view, member.as_ref(), None)?;
+        let source = choose_sender(ctx, &view, member.as_ref(), None).await?;
         let (saved, _) = save_to_file(ctx, file, &path, source, idle, start).await?;
         Ok(saved)
     }

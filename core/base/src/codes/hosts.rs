@@ -43,8 +43,8 @@ declare_codes! {
     DATABASE_DELETED = "database_deleted" {
         meaning: "The member is running on a database that was deleted from its disk, so its data are lost when it \
             stops.",
-        remedy: "Run `snapshot save` at once. When all other members are running, stop this one, and run `cluster \
-            recover`.",
+        remedy: "Save its data at once, as the finding describes: a request for a snapshot can crash etcd before 3.5.23 \
+            and 3.6.5. When all other members are running, stop this one, and run `cluster recover`.",
     }
     DISK_CHANGED = "disk_changed" {
         meaning: "Files on a host were changed while they were read, or after the plan was made.",

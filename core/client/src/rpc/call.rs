@@ -209,7 +209,7 @@ impl Node {
 
 /// Streaming call after its first response. The log entry is written when it ends.
 pub(super) struct OpenStream {
-    connection: Http2Connection,
+    pub(super) connection: Http2Connection,
     entry: CallLogEntry,
 }
 

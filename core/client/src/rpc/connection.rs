@@ -4,7 +4,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -217,6 +217,8 @@ pub(super) struct ConnectionMonitor {
     head: Mutex<Vec<u8>>,
     end: Mutex<Option<Arc<io::Error>>>,
     changed: Notify,
+    /// Kept with the connection, because that ends with the server's process.
+    pub(super) has_sent_empty_snapshot: AtomicBool,
 }
 
 impl ConnectionMonitor {

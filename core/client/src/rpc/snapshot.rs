@@ -1,6 +1,7 @@
 //! Snapshot stream, checked as it arrives.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use etcd_client::proto::PbSnapshotResponse;
@@ -9,7 +10,7 @@ use etcd_client::{SnapshotResponse, SnapshotStreaming};
 use super::call::{CallKind, ResponseStream};
 use super::error::RpcError;
 use super::node::Node;
-use crate::error::Result;
+use crate::error::{ErrorInfo, Result};
 
 /// Size of the SHA-256 at the end of the stream.
 const SHA256: usize = 32;
@@ -19,8 +20,14 @@ impl Node {
     /// within `idle`.
     ///
     /// # Errors
-    /// The first chunk timed out, or the server refused.
+    /// The first chunk timed out or is empty, or the server refused.
     pub async fn request_snapshot(self: &Arc<Self>, deadline: Instant, idle: Duration) -> Result<SnapshotStream> {
+        // Each further request can crash a server that cannot open its database.
+        let connection = self.link.reusable_connection(Instant::now());
+        if connection.is_some_and(|open| open.monitor.has_sent_empty_snapshot.load(Ordering::Relaxed)) {
+            return Err(EmptySnapshot { endpoint: self.endpoint().to_string() }.into());
+        }
+
         let ask = || async {
             let mut stream = self.client.maintenance_client().snapshot().await?;
             let first = stream.message().await?;
@@ -28,9 +35,25 @@ impl Node {
         };
 
         let ((stream, first), opened) = self.open_call("Snapshot", CallKind::Read, deadline, ask).await?;
+        if first.as_ref().is_some_and(|chunk| chunk.blob().is_empty()) {
+            opened.connection.monitor.has_sent_empty_snapshot.store(true, Ordering::Relaxed);
+            return Err(EmptySnapshot { endpoint: self.endpoint().to_string() }.into());
+        }
+
         let incoming = ResponseStream::new(self, opened, "the next chunk of the snapshot", idle);
         Ok(SnapshotStream { incoming, stream, first, state: SnapshotProgress::default() })
     }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{endpoint} has sent an empty snapshot, because it cannot read its database")]
+#[info(code = "protocol", endpoint)]
+#[help(
+    "do not ask this member again, which can crash it; use another one. If its database was deleted, its data end with its \
+     process, so copy the deleted `db` from /proc/PID/fd on its host now"
+)]
+struct EmptySnapshot {
+    endpoint: String,
 }
 
 /// Chunk of a snapshot. The last one, of 32 bytes, is the SHA-256 of all others.

@@ -175,7 +175,7 @@ pub(super) async fn read_host(
         known.may_have_wal_elsewhere = driver.lacks_default_wal_dir(ctx).await.unwrap_or(true);
     }
     if known.may_run() && known.disk.is_ok() && files.database.is_none() {
-        known.has_deleted_database = driver.check_database_not_deleted(ctx).await.is_err();
+        known.has_deleted_database = driver.has_deleted_database(ctx).await;
     }
     Ok((known, files))
 }

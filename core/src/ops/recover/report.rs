@@ -17,8 +17,8 @@ use etcdsh_change::root_password::PASSWORD_RESET_COST;
 use etcdsh_change::unfinished::UnfinishedChange;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
 use etcdsh_client::rpc::AlarmKind;
+use etcdsh_observe::deleted_database::check_database_exists;
 use etcdsh_observe::diagnosis::finding::is_nearly_full;
-use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::local_history::snapshots::find_final_path;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::data_copy::DataCopy;
@@ -311,7 +311,7 @@ fn warn_of_uncompared(evidence: &ClusterEvidence) -> Option<String> {
 /// Names the serving members whose data end with their processes. Their disks are not read otherwise.
 async fn warn_of_deleted_databases(ctx: &CallContext<'_>, diagnosis: &ClusterDiagnosis<'_>) -> Vec<String> {
     let check = async |member: &DiagnosedMember<'_>| {
-        let error = find_driver(ctx, &member.name).ok()??.check_database_not_deleted(ctx).await.err()?;
+        let error = check_database_exists(ctx, member.view.as_ref()?).await.err()?;
         Some(format!("{}: {}", error.to_single_line(), error.help()?))
     };
     let serving = diagnosis.members.iter().filter(|member| member.state.is_serving());

@@ -80,6 +80,31 @@ fn member_that_serves_a_deleted_database_is_reported_and_not_restarted() {
     assert_eq!(cluster.run_etcdctl(&["get", "/key"]), "/key\nv\n");
 }
 
+/// etcd 3.4 crashes at about one such request in thirty.
+#[test]
+fn old_etcd_is_not_asked_for_a_snapshot_of_a_deleted_database() {
+    let cluster = TestCluster::start("3.4", with_tls(3));
+    cluster.run_etcdctl(&["put", "/key", "v"]);
+    let leader = cluster.wait_for_leader();
+    let [deleted, other] = cluster.list_followers().try_into().unwrap();
+    cluster.kill_and_wait_for_others(&other);
+    std::fs::remove_file(cluster.member(&deleted).data_dir().join(DATABASE)).unwrap();
+    let count_requests = || {
+        let log = std::fs::read_to_string(cluster.member(&deleted).log_path()).unwrap();
+        log.matches("sending database snapshot to client").count()
+    };
+
+    // A follower would be the first choice.
+    assert_eq!(cluster.call("snapshot save", json!({ "path": "other.db" })).unwrap()["member"], leader);
+    let named = json!({ "path": "named.db", "member": deleted });
+    assert_eq!(cluster.call("snapshot save", named).unwrap_err().code(), "data_missing");
+    for (operation, args) in [("cluster recover", json!({ "dry_run": true })), ("doctor", json!({}))] {
+        let report = cluster.call(operation, args).unwrap().to_string();
+        assert!(report.contains("/proc/PID/fd") && !report.contains("snapshot save FILE` now"), "{report}");
+    }
+    assert_eq!(count_requests(), 0);
+}
+
 #[test]
 #[ignore = "slow"]
 fn frozen_process_with_the_last_copy_is_not_killed() {

@@ -265,8 +265,9 @@ fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding
 
     let machine = known.machine.as_ref()?.as_ref().ok()?;
     if machine.is_database_deleted {
-        let error =
-            etcdsh_base::error::Error::from(HostError::DatabaseDeleted { member: member.member.command_name() });
+        let deleted =
+            HostError::DatabaseDeleted { member: member.member.command_name(), version: member.etcd_version() };
+        let error = etcdsh_base::error::Error::from(deleted);
         let message = error.to_single_line();
         let remedy = error.help().unwrap_or_default();
         return Some(ClusterFinding::new(Error, FindingCode::DATABASE_DELETED, message, remedy));
