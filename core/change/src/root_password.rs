@@ -1,14 +1,18 @@
 //! The password of `--reset-root-password`. It is that of the call's login, so it is no argument that a journal would
 //! store, and the last step of a rebuild or a restore proves that it works.
 
+use std::sync::Arc;
+
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::value::{Record, Value};
 use etcdsh_client::profile::UserCredentials;
+use etcdsh_client::rpc::Node;
 use etcdsh_observe::access::ROOT;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::call::spec::Capability;
 
 use crate::actions::access::check_password;
+use crate::actions::restore_cluster::connect_any_cluster;
 
 /// The name of the switch.
 pub const RESET_ROOT_PASSWORD: &str = "reset_root_password";
@@ -45,6 +49,32 @@ pub fn hash_root_password(ctx: &CallContext<'_>) -> Result<String> {
     let password = require_root_login(ctx)?.password.expose_secret();
     let hash = bcrypt::hash_with_result(password, BCRYPT_COST).map_err(Error::internal)?;
     Ok(hash.format_for_version(bcrypt::Version::TwoA))
+}
+
+/// Returns the advice on root's old tokens, unless the cluster is shown to use simple tokens, which end with their
+/// members. The cluster is asked only if it runs with the new password.
+pub async fn advise_on_old_tokens(ctx: &CallContext<'_>, has_new_password: bool) -> Option<String> {
+    let uses_jwt = if has_new_password { ask_for_jwt(ctx).await.ok() } else { None };
+    match uses_jwt {
+        Some(false) => None,
+        _ => Some(describe_old_tokens(uses_jwt.is_some())),
+    }
+}
+
+async fn ask_for_jwt(ctx: &CallContext<'_>) -> Result<bool> {
+    let root = require_root_login(ctx)?;
+    let cluster = connect_any_cluster(ctx)?;
+    let deadline = cluster.call_deadline();
+    cluster.read_any(deadline, |node: Arc<Node>| async move { node.issues_jwt(root, deadline).await }).await
+}
+
+/// Says that a reset does not end a JWT: etcd's check for administrators ignores the auth revision in it.
+pub fn describe_old_tokens(is_jwt_known: bool) -> String {
+    let condition = if is_jwt_known { "etcd issues JWTs, so" } else { "if etcd issues JWTs," };
+    format!(
+        "{condition} root's old ones keep the rights of an administrator until they expire: change the signing key in the \
+         setting auth-token on all members, and run `rolling-restart`"
+    )
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -124,6 +124,17 @@ impl Node {
         }
     }
 
+    /// Returns true if a user gets a JWT, and false for a simple token.
+    ///
+    /// # Errors
+    /// The login failed, or authentication is not enabled.
+    pub async fn issues_jwt(&self, user: &UserCredentials, deadline: Instant) -> Result<bool, crate::Error> {
+        match self.request_token(user, deadline).await? {
+            Some(token) => Ok(parse_token_index(&token).is_none()),
+            None => Err(self.invalid_response("authentication is not enabled").into()),
+        }
+    }
+
     /// Returns whether a user was added without a password. Only the refusal of a login tells, while authentication is
     /// enabled.
     pub async fn lacks_password(&self, name: &str, deadline: Instant) -> bool {

@@ -13,7 +13,7 @@ use etcdsh_change::recovery::replicas::list_set_faults;
 use etcdsh_change::recovery::warnings::{describe_outsiders, warn_of_old_peer_urls, warn_of_other_clusters};
 use etcdsh_change::recovery::{advise_on_member, endpoints};
 use etcdsh_change::report::PlannedStep;
-use etcdsh_change::root_password::PASSWORD_RESET_COST;
+use etcdsh_change::root_password::{PASSWORD_RESET_COST, advise_on_old_tokens};
 use etcdsh_change::unfinished::UnfinishedChange;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
 use etcdsh_client::rpc::AlarmKind;
@@ -115,6 +115,10 @@ impl RecoveryRun {
         lines.extend(problems);
 
         lines.append(&mut self.advice);
+        // An interrupted run may have set the password.
+        if self.args.reset_root_password {
+            lines.extend(Box::pin(advise_on_old_tokens(ctx, !self.options.dry_run)).await);
+        }
         lines.extend(report.list_kept_files());
         lines.extend(warn_of_lost(&request.left_out));
         lines.extend(describe_new_nodes(round));

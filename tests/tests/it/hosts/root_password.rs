@@ -90,6 +90,7 @@ fn lost_root_password_is_reset_beside_a_writer() {
 
         let report = fleet.call("cluster recover", build_reset()).unwrap();
         assert_eq!((&report["ok"], &report["changed"]), (&json!(true), &json!(true)), "{report:#}");
+        assert!(!report["summary"].to_string().contains("signing key"), "{report:#}");
         check_reset(&fleet);
         check_writes(cluster, &mut client);
         assert!(cluster.run_etcdctl(&["lease", "timetolive", lease, "--keys"]).contains("/leased"));
@@ -98,6 +99,27 @@ fn lost_root_password_is_reset_beside_a_writer() {
 
         assert_eq!(fleet.call("cluster recover", build_reset()).unwrap()["changed"], false);
     });
+}
+
+#[test]
+fn reset_with_jwt_asks_for_a_new_signing_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let key = directory.path().join("jwt.key");
+    std::fs::write(&key, "shared secret").unwrap();
+    let flag = format!("--auth-token=jwt,priv-key={},sign-method=HS256", key.display());
+    let cluster = TestCluster::start("3.6", add_flags(add_auth(without_tls(1)), &[&flag]));
+    let file = cluster.home().join("saved.db");
+    cluster.call("snapshot save", json!({ "path": file })).unwrap();
+    lose_password(&cluster);
+
+    let on_hosts = json!({ "file": file, "reset_root_password": true, "allow": ["cluster_serves", "other_cluster"] });
+    let peer_urls = [cluster.find_free_peer_url()];
+    let alone = json!({ "file": file, "reset_root_password": true, "initial_advertise_peer_urls": peer_urls });
+    let calls = [("cluster recover", build_reset()), ("restore cluster", on_hosts), ("snapshot restore", alone)];
+    for (operation, args) in calls {
+        let report = cluster.call(operation, args).unwrap();
+        assert!(report.to_string().contains("signing key"), "{report:#}");
+    }
 }
 
 #[rstest]
