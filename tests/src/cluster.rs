@@ -62,6 +62,13 @@ impl TestCluster {
         TestCluster { sandbox, dirs, tools, caller }
     }
 
+    /// Runs the words of a line on a host that has the cluster's etcd, with the result in JSON.
+    pub fn run_beside_etcd(&self, line: &str) -> crate::ProgramOutput {
+        let mut etcdsh = self.etcdsh_command();
+        etcdsh.env("ETCDSH_ETCD_DIR", &self.tools.directory);
+        crate::ProgramOutput::run(etcdsh.args(line.split_whitespace()).args(["-o", "json"]))
+    }
+
     /// Starts one member and adds the others one at a time, as kubeadm does. Each keeps the `--initial-cluster` of its
     /// first start, so without its data the first one bootstraps a cluster with the original ID.
     pub fn grow(minor: &str, options: SandboxOptions) -> Self {

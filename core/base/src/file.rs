@@ -443,6 +443,7 @@ pub fn to_hex(bytes: &[u8]) -> String {
 // beside the same target removes those that are no longer locked.
 
 /// A temporary directory. Dropping it removes it, unless it was renamed.
+#[derive(Debug)]
 pub struct StagingDir {
     path: PathBuf,
     _locked: File,

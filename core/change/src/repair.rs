@@ -16,6 +16,8 @@ use etcdsh_storage::format::schema::ClusterRecords;
 use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::wal::WalScan;
 
+/// The time that etcd gets for a small database and a short WAL, unless the call has a limit for its steps.
+pub const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The slowest rates at which etcd is expected to load a database and to apply requests, per second.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 const REQUESTS_PER_SECOND: u64 = 500;
@@ -30,6 +32,10 @@ pub struct CompleteBase {
     pub identity: ClusterIdentity,
     /// The highest revision in the damaged database. A result below it lacks writes.
     pub seen_revision: i64,
+    /// The number of writes among the entries.
+    pub writes: u64,
+    /// True if the WAL has lost its end, so that later entries may have existed.
+    pub is_truncated: bool,
 }
 
 /// Finds a valid database that the WAL of a disk continues without a gap. Unless that is the disk's own, it is written
@@ -42,6 +48,18 @@ pub async fn find_complete_base(
     files: &DiskCopy,
     scratch: &Path,
 ) -> Result<Option<CompleteBase>> {
+    Ok(survey_disk(ctx, files, scratch).await?.ok())
+}
+
+/// Like [`find_complete_base`], but returns the damage if there is no such database.
+///
+/// # Errors
+/// A file cannot be read or written.
+pub async fn survey_disk(
+    ctx: &CallContext<'_>,
+    files: &DiskCopy,
+    scratch: &Path,
+) -> Result<Result<CompleteBase, Vec<String>>> {
     let database = files.database.clone();
     let snapshot = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok());
     let wal = files.wal.clone();
@@ -49,9 +67,11 @@ pub async fn find_complete_base(
 
     run_on_files(ctx, files.database.as_deref().unwrap_or(scratch), move |control| {
         let mut survey = DiskSurvey::read(database.as_deref(), snapshot, wal.as_deref(), &control)?;
-        let Some(base) = survey.find_complete_base(None, &directory)? else { return Ok(None) };
-        Ok(Some(CompleteBase {
+        let Some(base) = survey.find_complete_base(None, &directory)? else { return Ok(Err(survey.damage)) };
+        Ok(Ok(CompleteBase {
             method: base.method,
+            writes: survey.count_later_writes(&base)?,
+            is_truncated: survey.wal.is_truncated,
             identity: survey.find_identity(&base)?,
             indexes: base.after + 1..=survey.wal.end,
             database: base.database,

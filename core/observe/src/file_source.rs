@@ -26,7 +26,6 @@ use etcdsh_storage::format::archive::{ArchiveKind, DatabaseFile};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::encryption::Identities;
 use etcdsh_storage::format::read_ahead::ReadControl;
-use etcdsh_storage::format::snap::SnapFile;
 use etcdsh_storage::format::snapshot_stats::read_applied_state;
 use etcdsh_storage::format::storage_error::{self, FileLocation, StorageError, StorageFileError};
 use etcdsh_storage::format::store::{open_store, open_unchecked};
@@ -91,8 +90,9 @@ pub fn find_wal(database: &Path) -> Option<PathBuf> {
 }
 
 /// The help for a WAL with entries that its database lacks.
-pub const UNAPPLIED_HELP: &str = "a restore from the database alone loses these requests; `data-dir repair DATA_DIR` writes a \
-    snapshot that has them. Never start this member beside members that have lost their data";
+pub const UNAPPLIED_HELP: &str = "a restore with etcdutl loses these requests; etcdsh's restores apply them, and \
+    `data-dir repair DATA_DIR` writes a snapshot that has them. Never start this member beside members that have lost \
+    their data";
 
 /// Returns the help for a data directory with corrupt files.
 pub fn suggest_repair(directory: &Path) -> String {
@@ -100,47 +100,6 @@ pub fn suggest_repair(directory: &Path) -> String {
         "run `data-dir repair {}`, or `member replace` if other members have a quorum",
         quote_argument(&directory.to_string_lossy())
     )
-}
-
-/// Checks that a file is not a member's own database that is older than its Raft snapshot. Errors of reading are
-/// ignored here, because the operation itself reports them.
-///
-/// # Errors
-/// The database is older.
-pub fn check_not_outdated(path: &Path) -> Result<()> {
-    match find_outdated(path) {
-        Some(outdated) => Err(outdated.into()),
-        None => Ok(()),
-    }
-}
-
-fn find_outdated(path: &Path) -> Option<DatabaseOutdated> {
-    let database = find_database(path).ok().filter(|database| database.ends_with("snap/db"))?;
-    let snapshot = SnapFile::find_newest(database.parent()?).0?.index;
-    let state = read_applied_state(&open_store(&database, Arc::default()).ok()?).ok()?;
-    let applied = state.consistent_index.unwrap_or(0);
-    if applied >= snapshot {
-        return None;
-    }
-
-    let directory = if path.is_dir() { path } else { database.parent()?.parent()? };
-    Some(DatabaseOutdated { directory: directory.to_owned(), applied, snapshot })
-}
-
-#[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error(
-    "the database in {} is at entry {applied}, before its Raft snapshot at entry {snapshot}, so a restore would lose the writes that only the WAL has",
-    directory.display()
-)]
-#[info(code = "writes_missing")]
-#[help(
-    "`data-dir repair {}` writes a snapshot with those writes; to restore without them, add `--allow writes_missing`",
-    quote_argument(&directory.to_string_lossy())
-)]
-struct DatabaseOutdated {
-    directory: PathBuf,
-    applied: u64,
-    snapshot: u64,
 }
 
 /// Describes a WAL with entries that its database lacks. etcd does not immediately record an entry that changed

@@ -3,7 +3,7 @@
 use etcdsh_base::file::{NewFile, StagingDir};
 use etcdsh_base::units::quote_argument;
 use etcdsh_base::value::to_value;
-use etcdsh_change::repair::{LaterEntries, SnapshotParts, save_with_later_entries};
+use etcdsh_change::repair::{APPLY_TIMEOUT, LaterEntries, SnapshotParts, save_with_later_entries};
 use etcdsh_host::EtcdProgram;
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::revision_samples::record_restore;
@@ -22,8 +22,6 @@ use super::snapshot::restore::generate_token;
 use super::snapshot::restore::revision::{recommend_for_snapshot, warn_not_recorded};
 use super::usage::to_signed;
 
-/// The time that etcd gets for a small database and a short WAL.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most damages, or ranges of revisions, that a message lists.
 const MAX_LISTED: usize = 5;
 

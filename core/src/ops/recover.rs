@@ -41,7 +41,8 @@ args! {
         lost: Vec<String>,
         /// Hosts of the profile that are no members, and should join. Their old data are archived.
         rejoin: Vec<String>,
-        /// Backup location or snapshot to restore if it has more than any disk; by default `backups` of the profile.
+        /// Backup location, snapshot, data directory or archive to restore if it has more than any disk; by default
+        /// `backups` of the profile.
         backup: Option<PathBuf>,
         /// Path of the etcd binary on the host with the best copy, if a rebuild cannot find it.
         etcd: Option<String>,

@@ -28,6 +28,7 @@ mod reboots;
 mod recovery;
 mod restart_loops;
 mod restore_on_hosts;
+mod restore_with_wal;
 mod root_password;
 mod setting_files;
 mod setting_list;

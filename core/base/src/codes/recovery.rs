@@ -68,10 +68,10 @@ declare_codes! {
         allow: Offered(&[ROLLING_STARTS, STARTS, &["member replace", "member archive", "member remove"]]),
     }
     LEADER_DIFFERS = "leader_differs" {
-        meaning: "The restore would give Patroni's leader key to a former leader, so PostgreSQL could lose committed \
-            rows.",
+        meaning: "The restore would give Patroni's leader key to a node that is not known to lead now, so PostgreSQL \
+            could lose committed rows.",
         remedy: "Stop Patroni as the message describes, and then override this.",
-        allow: Offered(&[RESTORES, &["cluster recover"]]),
+        allow: Offered(&[RESTORES, &["snapshot restore", "cluster recover"]]),
     }
     MEMBER_ANSWERS = "member_answers" {
         meaning: "A peer URL of the restored cluster is already in use.",

@@ -9,6 +9,7 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::event::OperationEvent;
+use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::{ClusterId, Revision};
 use etcdsh_base::member::ClusterMembership;
 use etcdsh_base::report::Row;
@@ -58,11 +59,12 @@ pub struct PointInTime {
 }
 
 /// The archives that a call has unpacked, so that it unpacks each once. It keeps the last two, because no call compares
-/// more. It keeps all points in time.
+/// more. It keeps all points in time and stand-ins.
 #[derive(Debug, Default)]
 pub struct UnpackedFiles {
     files: Mutex<Vec<DatabaseFile>>,
     points_in_time: Arc<Mutex<Vec<PointInTime>>>,
+    stand_ins: Arc<Mutex<Vec<(DatabaseFile, StagingDir)>>>,
 }
 
 impl UnpackedFiles {
@@ -70,7 +72,19 @@ impl UnpackedFiles {
         if let Some(point) = self.find_point_in_time(path) {
             return Some(point.file);
         }
+        if let Some(file) = self.find_stand_in(path) {
+            return Some(file);
+        }
         self.files.lock().iter().find(|file| file.path() == path).cloned()
+    }
+
+    pub fn find_stand_in(&self, path: &Path) -> Option<DatabaseFile> {
+        self.stand_ins.lock().iter().map(|(file, _)| file).rfind(|file| file.path() == path).cloned()
+    }
+
+    /// Lets the rest of the call read a file in a temporary directory in place of a member's files.
+    pub fn add_stand_in(&self, file: DatabaseFile, directory: StagingDir) {
+        self.stand_ins.lock().push((file, directory));
     }
 
     fn find_point_in_time(&self, name: &Path) -> Option<PointInTime> {
@@ -437,6 +451,7 @@ impl CallContext<'_> {
             unpacked: UnpackedFiles {
                 files: Mutex::default(),
                 points_in_time: Arc::clone(&self.unpacked.points_in_time),
+                stand_ins: Arc::clone(&self.unpacked.stand_ins),
             },
             identity: self.identity.clone(),
             given: OnceLock::new(),

@@ -3,6 +3,7 @@
 use etcdsh_backup::hints::warn_of_losses;
 use etcdsh_backup::point_in_time::open_newest;
 use etcdsh_change::recovery::planner::{BackupCopy, KnownState, NewData, RecoveryPlan, RecoveryRequest, ReplacedData};
+use etcdsh_host::MemberDriver;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::compare_with_member;
 use etcdsh_observe::state::data_copy::DatabaseFacts;
@@ -16,11 +17,17 @@ use super::known_history::BackupListing;
 use super::later_writes::add_later_writes;
 use super::round::RoundInput;
 use crate::ops::prelude::*;
+use crate::ops::snapshot::restore::archive::fetch_archive;
+use crate::ops::snapshot::restore::wal::WalReplay;
 
-/// Opens a snapshot, or the newest state of a location, and checks it.
-async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, DatabaseFacts)> {
+/// Opens a snapshot, the newest state of a location, or a member's files with their WAL, and checks it.
+async fn open_backup(ctx: &CallContext<'_>, path: &Path, allows_loss: bool) -> Result<(PathBuf, DatabaseFacts)> {
     let file = open_newest(ctx, path).await?;
+    Box::pin(fetch_archive(ctx, &file)).await?;
     file_source::read_file(ctx, "backup", &file, |_| Ok(())).await?;
+
+    let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
+    Box::pin(WalReplay { path: &file, hosts: &hosts, allows_loss }.apply(ctx)).await?;
     match read_database(ctx, &file).await? {
         Ok(facts) => Ok((file, facts)),
         Err(problem) => Err(BackupCorrupt { path: file, problem }.into()),
@@ -28,8 +35,13 @@ async fn open_backup(ctx: &CallContext<'_>, path: &Path) -> Result<(PathBuf, Dat
 }
 
 /// Opens the snapshot that an interrupted run was installing.
-pub(super) async fn open_installed(ctx: &CallContext<'_>, path: &Path, replaced: ReplacedData) -> Result<BackupCopy> {
-    let (file, facts) = open_backup(ctx, path).await?;
+pub(super) async fn open_installed(
+    ctx: &CallContext<'_>,
+    path: &Path,
+    replaced: ReplacedData,
+    allows_loss: bool,
+) -> Result<BackupCopy> {
+    let (file, facts) = open_backup(ctx, path, allows_loss).await?;
     Ok(BackupCopy {
         continues_best: true,
         installed_over: Some(replaced),
@@ -106,7 +118,7 @@ impl RoundInput<'_> {
     async fn compare_backup(&self, path: &Path, named_by: BackupNamedBy, request: &mut RecoveryRequest) -> Result<()> {
         let is_named = named_by == BackupNamedBy::Argument;
         let RoundInput { ctx, gathered, diagnosis, .. } = *self;
-        let (file, facts) = open_backup(ctx, path).await?;
+        let (file, facts) = open_backup(ctx, path, request.allows_dropped_log).await?;
         let is_foreign = !is_of_cluster(&facts, diagnosis);
         if !is_named && is_foreign {
             return Err(ForeignBackup { path: file }.into());

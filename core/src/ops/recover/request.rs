@@ -57,7 +57,8 @@ impl RecoveryRun {
         request.set_allowed(&self.options.allow);
 
         if let Some((file, replaced)) = input.interrupted.and_then(interrupted::find_installed) {
-            request.backup = Some(backups::open_installed(input.ctx, &file, replaced).await?);
+            request.backup =
+                Some(backups::open_installed(input.ctx, &file, replaced, request.allows_dropped_log).await?);
         } else if self.built.is_none() && input.password != PasswordState::Rejected {
             Box::pin(self.add_other_data(input, &mut request)).await?;
         }

@@ -1,7 +1,7 @@
 //! `snapshot restore`: creates one member's data directory from a snapshot.
 
 mod advice;
-mod archive;
+pub(crate) mod archive;
 mod commands;
 mod hosts;
 pub(crate) mod leases;
@@ -13,37 +13,48 @@ pub(crate) mod recovered;
 mod report;
 pub(crate) mod revision;
 mod screen;
+mod source;
 #[cfg(test)]
 mod tests;
 mod voters;
+pub(crate) mod wal;
 
 use std::os::unix::fs::MetadataExt;
 
-use etcdsh_backup::hints::warn_of_losses;
+use etcdsh_backup::hints::{RestoreSource, warn_of_losses};
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::units::format_with_local_time;
 use etcdsh_change::actions::restore_cluster::check_urls_free;
-use etcdsh_change::root_password::{RESET_ROOT_PASSWORD, find_reset_capability, hash_root_password};
+use etcdsh_change::root_password::{
+    RESET_ROOT_PASSWORD, describe_old_tokens, find_reset_capability, hash_root_password,
+};
 use etcdsh_observe::call::context::PointInTime;
+use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::revision_samples::record_restore;
-use etcdsh_storage::restore::{KeptAlarms, RestoreSpec, RestoredMember, plan_cluster, restore_data_dir};
+use etcdsh_storage::format::changes::PastLimit;
+use etcdsh_storage::restore::{
+    KeptAlarms, RestoreSpec, RestoredMember, check_has_hash, plan_cluster, restore_data_dir,
+};
 use itertools::Itertools;
 
 use crate::ops::prelude::*;
 use crate::ops::snapshot::restore::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
+use crate::ops::snapshot::restore::wal::WalReplay;
 
 etcdsh_base::code_subset! {
     /// Checks of `snapshot restore` that the user can override.
     pub enum MemberRestoreRefusalCode {
         MemberAnswers = MEMBER_ANSWERS,
         WritesMissing = WRITES_MISSING,
+        LeaderDiffers = LEADER_DIFFERS,
     }
 }
 
 args! {
     /// Parameters of `snapshot restore`.
     pub struct Args(
-        /// The snapshot, or a backup location. The database of a stopped member works too, with `--skip-hash-check`.
+        /// The snapshot, or a backup location. The data directory of a stopped member works too, with
+        /// `--skip-hash-check`; its WAL is applied.
         file: PathBuf,
     ) {
         /// The member's name.
@@ -59,6 +70,7 @@ args! {
         /// A separate directory for the WAL, which must not exist yet.
         wal_dir: Option<PathBuf>,
         /// Raise the revision by this number, so that clients never see a revision twice with different data.
+        /// For a single member at a point in time, the recommended bump is the default; 0 keeps the revision.
         bump_revision: Option<i64>,
         /// Mark older revisions as compacted, so that watchers resync. Needs `--bump-revision`.
         mark_compacted: bool,
@@ -75,7 +87,7 @@ args! {
         reset_root_password: bool,
         /// Accept a file with a missing or wrong SHA-256, and check its pages instead.
         skip_hash_check: bool,
-        /// Checks to override: member_answers, writes_missing.
+        /// Checks to override: member_answers, writes_missing, leader_differs.
         allow: Vec<MemberRestoreRefusalCode>,
     }
 }
@@ -189,17 +201,27 @@ impl Operation for SnapshotRestore {
         if !args.allow.contains(&MemberRestoreRefusalCode::MemberAnswers) {
             check_urls_free(ctx, cluster.members.iter().flat_map(|member| &member.peer_urls)).await?;
         }
-        if !args.allow.contains(&MemberRestoreRefusalCode::WritesMissing) {
-            file_source::check_not_outdated(&args.file)?;
-        }
 
-        file_source::warn_of_unapplied(ctx, &args.file).await;
+        let skip = args.skip_hash_check;
+        file_source::create_from_file(ctx, "file", &args.file, move |image| check_has_hash(image, skip)).await?;
+        let allows_loss = args.allow.contains(&MemberRestoreRefusalCode::WritesMissing);
+        Box::pin(WalReplay { path: &args.file, hosts: &[], allows_loss }.apply(ctx)).await?;
+
         let point = ctx.find_point_in_time(&args.file);
         let source = warn_of_losses(ctx, &args.file).await;
-        if let Some(point) = &point
-            && let Some(warning) = warn_of_low_revision(point, &spec)
-        {
-            ctx.send_event(&warning);
+        if let Some(point) = &point {
+            if args.bump_revision.is_none() && cluster.members.len() == 1 {
+                spec.bump_revision = choose_bump(ctx, point, source.clone());
+                spec.mark_compacted = spec.bump_revision.is_some();
+            }
+            if let Some(warning) = warn_of_low_revision(point, &spec) {
+                ctx.send_event(&warning);
+            }
+        }
+
+        let review = LeaseReview::read(ctx, &args.file, &ReplacedCluster::default()).await?;
+        if let Some(warning) = review.check_leaders(args.allow.contains(&MemberRestoreRefusalCode::LeaderDiffers))? {
+            ctx.warn(warning);
         }
 
         let wanted_spec = spec.clone();
@@ -217,10 +239,6 @@ impl Operation for SnapshotRestore {
             ctx.send_event(&warning);
         }
         let moment = point.map(|point| format_with_local_time(point.time.0));
-        let review = LeaseReview::read(ctx, &args.file, &ReplacedCluster::default()).await.unwrap_or_default();
-        if let Some(warning) = review.check_leaders(true)? {
-            ctx.warn(warning);
-        }
         Ok(RestoredDataDir { moment, leased_keys: review.prefixes, ..build_report(&spec, restored, start.elapsed()) })
     }
 
@@ -239,8 +257,18 @@ impl Operation for SnapshotRestore {
     }
 }
 
-/// Returns a warning if a point-in-time recovery would not start above all revisions of its cluster. There is no
-/// default bump: all members need the same one, and `backup follow` may still be running.
+/// Returns the default bump of a single member at a point in time. The newest state of a location gets none, unless
+/// later revisions are known.
+fn choose_bump(ctx: &CallContext<'_>, point: &PointInTime, source: Option<RestoreSource>) -> Option<u64> {
+    let origins = [point.cluster_id.to_string()];
+    let recommended = revision::recommend_for_snapshot(ctx, source, point.revision, &origins, None);
+
+    let names_time = matches!(split_point_in_time(&point.pinned), Some((_, PastLimit::Time(_))));
+    if names_time || recommended.ahead > 0 { Some(recommended.by) } else { None }
+}
+
+/// Returns a warning if a point-in-time recovery would not start above all revisions of its cluster. Several members
+/// have no default bump: all need the same one, and `backup follow` may still be running.
 fn warn_of_low_revision(point: &PointInTime, spec: &RestoreSpec) -> Option<OperationEvent> {
     let (newest, _) = point.newest;
     let ahead = u64::try_from(newest.0.saturating_sub(point.revision.0)).unwrap_or(0);
@@ -311,7 +339,7 @@ fn build_spec(args: &Args, directory: &std::path::Path) -> Result<RestoreSpec> {
         initial_advertise_peer_urls: advertised,
         data_dir,
         wal_dir,
-        bump_revision: parse_bump(args.bump_revision)?,
+        bump_revision: parse_bump(args.bump_revision)?.filter(|bump| *bump > 0),
         mark_compacted: args.mark_compacted,
         // The data format depends on the minor version only.
         target_version: args.target_version.map(VersionSpec::cluster_version),
@@ -376,6 +404,9 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
     let mut advice =
         list_recommendations(spec.bump_revision, restored.alarms_kept, restored.was_full, spec.wal_dir.as_deref());
     advice.extend(suggest_chown(&restored.data_dir, spec.wal_dir.as_deref(), read_owner));
+    if spec.root_password_hash.is_some() {
+        advice.push(describe_old_tokens(false));
+    }
 
     RestoredDataDir {
         data_dir: path(&restored.data_dir),

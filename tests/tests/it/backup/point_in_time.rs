@@ -235,7 +235,14 @@ fn check_restores(user: &PastUser<'_>, good: &RecoveryTarget) {
     );
     let restored = restored.parse_json();
     assert_eq!((&restored["revision"], &restored["snapshot_revision"]), (&plan["revision"], &json!(good.revision)));
-    let low = user.run(&format!("snapshot restore backups --at {at} --data-dir low --allow member_answers"));
+
+    // Only a single member has a default bump.
+    let restore = format!("snapshot restore backups --at {at} --allow member_answers");
+    let raised = user.call(&format!("{restore} --data-dir raised"));
+    assert!(raised["revision"].as_i64().unwrap() >= good.revision + 1_000_000_000, "{raised}");
+    assert_eq!(user.call(&format!("{restore} --data-dir kept --bump-revision 0"))["revision"], good.revision);
+    let members = "--initial-cluster default=http://127.0.0.1:1,b=http://127.0.0.1:2 --initial-cluster-token t";
+    let low = user.run(&format!("{restore} --data-dir low {members}"));
     assert!(low.status.success() && low.stderr.contains("--bump-revision 1000000003"), "{low:?}");
 }
 

@@ -330,10 +330,14 @@ fn wal_entries_that_the_database_lacks_are_reported() {
         };
         let db = directory.join("member/snap/db");
         assert!(codes(&directory) && codes(&db) && !codes(&file));
-        assert!(
-            warned("snapshot restore", restored(&directory, "a")) && warned("snapshot restore", restored(&db, "b"))
-        );
-        assert!(!warned("snapshot restore", restored(&file, "c")));
+        let warns_of = |file: &Path| warned("snapshot status", json!({ "file": file }));
+        assert!(warns_of(&directory) && warns_of(&db) && !warns_of(&file));
+        let peer_url = cluster.find_free_peer_url();
+        for (source, name, revision) in [(&directory, "a", 4), (&db, "b", 4), (&file, "c", 1)] {
+            let options = format!("--skip-hash-check --data-dir {name} --initial-advertise-peer-urls {peer_url}");
+            let restored = cluster.run_beside_etcd(&format!("snapshot restore {} {options}", source.display()));
+            assert_eq!(restored.parse_json()["revision"], revision);
+        }
         // The report has a SHA-256 only if it was checked.
         let sum = |args: Json| cluster.call("snapshot restore", args).unwrap()["sha256"].clone();
         assert!(sum(restored(&file, "d")).is_null());

@@ -331,10 +331,9 @@ fn writes_of_the_wal_are_never_dropped_silently() {
     let directory = member.copy_with_old_database();
     let peer = format!("default={}", member.cluster.find_free_peer_url());
     for operation in ["snapshot restore", "snapshot restore plan"] {
-        let mut args = json!({ "file": directory, "skip_hash_check": true, "initial_cluster": [peer] });
-        assert_eq!(member.cluster.call(operation, args.clone()).unwrap_err().code(), "writes_missing");
-        args["allow"] = json!(["writes_missing"]);
-        member.cluster.call(operation, args).unwrap();
+        let line = format!("{operation} {} --skip-hash-check --initial-cluster {peer}", directory.display());
+        let restored = member.cluster.run_beside_etcd(&line).parse_json();
+        assert_eq!(restored["snapshot_revision"], member.served["header"]["revision"]);
     }
     // The only etcd on PATH is a script that would start a container.
     let bin = member.cluster.bin();
@@ -343,8 +342,13 @@ fn writes_of_the_wal_are_never_dropped_silently() {
     write_program(&bin.join("etcd"), &format!("#!/bin/sh\n: >{}\n", member.locate("started").display()));
     let mut etcdsh = member.cluster.etcdsh_command();
     let output =
-        ProgramOutput::run(etcdsh.env("PATH", bin).args(["data-dir", "repair", "m1.etcd", "new.db", "-o", "json"]));
+        ProgramOutput::run(etcdsh.env("PATH", &bin).args(["data-dir", "repair", "m1.etcd", "new.db", "-o", "json"]));
     assert!(output.stderr.contains("program_not_found"), "{output:?}");
+    for (allow, is_refused) in [("member_answers", true), ("writes_missing", false)] {
+        let plan = ["snapshot", "restore", "plan", "m1.etcd", "--skip-hash-check", "--allow", allow];
+        let output = ProgramOutput::run(member.cluster.etcdsh_command().env("PATH", &bin).args(plan));
+        assert_eq!((!output.status.success(), output.stderr.contains("writes_missing")), (is_refused, is_refused));
+    }
     assert!(!member.locate("started").exists() && !member.locate("new.db").exists());
 }
 

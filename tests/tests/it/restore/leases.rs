@@ -56,17 +56,34 @@ fn former_leader_of_patroni_comes_back_only_with_an_override() {
 }
 
 #[test]
-fn unknown_leader_is_a_warning() {
+fn unknown_leader_of_patroni_is_refused_beforehand() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     put_leased(&cluster, &[LEADER_KEY], "pg1");
     save_backup(&cluster);
     cluster.kill(&["infra1"]);
     cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
-    let plan = plan_restore(&cluster).unwrap();
-    assert!(plan["advice"].to_string().contains("patronictl pause"), "{plan}");
+
+    let made = cluster.home().join("made");
+    let peer_urls = [cluster.find_free_peer_url()];
+    let alone = json!({ "file": "backups", "data_dir": made, "initial_advertise_peer_urls": peer_urls });
+    let calls = [
+        ("restore cluster", json!({ "file": "backups" })),
+        ("snapshot restore plan", json!({ "file": "backups", "data_dirs": made })),
+        ("snapshot restore", alone),
+        ("cluster recover", json!({ "backup": "backups" })),
+    ];
+    for (operation, args) in calls {
+        let error = cluster.call(operation, args).unwrap_err();
+        assert!(error.code() == "leader_differs" && error_text(&error).contains("patronictl pause"), "{error:?}");
+        assert!(!made.exists(), "{operation}");
+    }
+
+    let args = json!({ "file": "backups", "dry_run": true, "allow": ["leader_differs"] });
+    let plan = cluster.call("restore cluster", args).unwrap();
     assert_eq!(json!([plan["leased_keys"][0]["keys"], plan["leased_keys"][0]["revived"]]), json!([1, null]));
 
-    let recovered = cluster.call("cluster recover", json!({ "backup": "backups" })).unwrap();
+    let recovered =
+        cluster.call("cluster recover", json!({ "backup": "backups", "allow": ["leader_differs"] })).unwrap();
     assert!(recovered["ok"] == true && recovered.to_string().contains("/service/demo/"), "{recovered}");
 }
 

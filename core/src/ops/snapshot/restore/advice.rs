@@ -88,8 +88,8 @@ impl PlannedRestore {
             && let Some(archive) = new.archive.get()
         {
             return format!(
-                "to go back, run `restore cluster {} --skip-hash-check --allow cluster_serves`; its WAL and the other \
-                 archives may have more",
+                "to go back, run `restore cluster {} --skip-hash-check --allow cluster_serves`; the other archives may \
+                 have more",
                 quote_argument(&archive.data)
             );
         }

@@ -11,13 +11,16 @@ use futures_util::future::join_all;
 use super::hosts::list_hosts;
 use crate::ops::prelude::*;
 
-/// Copies an archive from the host that has it, and lets the call read that copy under the same path. Returns none for
+/// Copies an archive from the host that has it, and lets the call read that copy under the same path. Returns false for
 /// any other path.
-pub(super) async fn fetch_archive(ctx: &CallContext<'_>, path: &Path) -> Result<Option<StagingDir>> {
+pub(crate) async fn fetch_archive(ctx: &CallContext<'_>, path: &Path) -> Result<bool> {
     if !path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("member.aside-")) {
-        return Ok(None);
+        return Ok(false);
     }
-    let Some((host, archive)) = find_archive(ctx, path).await? else { return Ok(None) };
+    if ctx.unpacked.find_stand_in(path).is_some() {
+        return Ok(true);
+    }
+    let Some((host, archive)) = find_archive(ctx, path).await? else { return Ok(false) };
 
     let staging = StagingDir::create_beside(&ctx.caller_dirs().state.join("stored"))?;
     let files = host.copy_archive(ctx, &archive, staging.path()).await?;
@@ -29,8 +32,8 @@ pub(super) async fn fetch_archive(ctx: &CallContext<'_>, path: &Path) -> Result<
     let database = staging.path().join("snap/db");
     let opened =
         arrange_files(&files, &database).map_err(|source| FileWriteError::from_io("create", &database, source))?;
-    ctx.unpacked.add_file(DatabaseFile::from_copy(path, database, opened));
-    Ok(Some(staging))
+    ctx.unpacked.add_stand_in(DatabaseFile::from_copy(path, database, opened), staging);
+    Ok(true)
 }
 
 /// The time in the name of an archive has microseconds, so the path tells the host.

@@ -30,8 +30,12 @@ impl PlannedRestore {
         if self.args.reset_root_password {
             options.push(("user", etcdsh_observe::access::ROOT.to_owned()));
         }
-        if self.allows(RestoreRefusalCode::MemberAnswers) {
-            options.push(("allow", RestoreRefusalCode::MemberAnswers.word().to_owned()));
+
+        let checks =
+            [RestoreRefusalCode::MemberAnswers, RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers];
+        let allowed = checks.into_iter().filter(|check| self.allows(*check)).map(|check| check.word()).join(",");
+        if !allowed.is_empty() {
+            options.push(("allow", allowed));
         }
         options
     }
@@ -85,12 +89,20 @@ pub(super) fn join_initial_cluster(spec: &RestoreSpec) -> String {
     spec.initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).join(",")
 }
 
-/// Returns the command that creates the same data directory, with etcdutl if possible. `has_newest_row` says whether
-/// the snapshot still has a row of its newest revision.
+/// The file that the commands restore.
+#[derive(Clone, Copy)]
+pub(super) struct CommandSource<'s> {
+    pub(super) file: &'s Path,
+    /// True if it still has a row of its newest revision.
+    pub(super) has_newest_row: bool,
+    /// True if the writes of a WAL are applied to it.
+    pub(super) needs_wal: bool,
+}
+
+/// Returns the command that creates the same data directory, with etcdutl if possible.
 pub(super) fn build_command(
     spec: &RestoreSpec,
-    file: &Path,
-    has_newest_row: bool,
+    source: CommandSource<'_>,
     etcdsh_options: &[(&'static str, String)],
 ) -> String {
     let mut flags = vec![
@@ -108,12 +120,14 @@ pub(super) fn build_command(
     if let Some(bump) = spec.bump_revision {
         flags.push(("bump-revision", bump.to_string()));
         switches.push("mark-compacted");
+    } else if split_point_in_time(source.file).is_some() {
+        flags.push(("bump-revision", "0".to_owned()));
     }
     if spec.skip_hash_check {
         switches.push("skip-hash-check");
     }
 
-    let uses_etcdutl = fits_etcdutl(spec, file, has_newest_row);
+    let uses_etcdutl = fits_etcdutl(spec, source);
     if !uses_etcdutl {
         if let Some(version) = &spec.target_version {
             flags.push(("target-version", format!("{}.{}", version.major, version.minor)));
@@ -124,7 +138,7 @@ pub(super) fn build_command(
 
     let program = if uses_etcdutl { "etcdutl" } else { "etcdsh" };
     let mut words = Vec::from([program, "snapshot", "restore"].map(str::to_owned));
-    words.push(file.to_string_lossy().into_owned());
+    words.push(source.file.to_string_lossy().into_owned());
     for (flag, value) in flags {
         words.extend([format!("--{flag}"), value]);
     }
@@ -133,14 +147,15 @@ pub(super) fn build_command(
 }
 
 /// Returns true if etcdutl can read the file, has all the options, and would compute the same revision.
-fn fits_etcdutl(spec: &RestoreSpec, file: &Path, has_newest_row: bool) -> bool {
+fn fits_etcdutl(spec: &RestoreSpec, source: CommandSource<'_>) -> bool {
+    let CommandSource { file, has_newest_row, needs_wal } = source;
     let is_local = !is_bucket_url(file) && !file.ends_with(etcdsh_base::file::INPUT_COPY);
     let can_read_file = is_local && split_point_in_time(file).is_none() && !DatabaseFile::from(&file).is_wrapped();
     let has_all_options = spec.target_version.is_none() && list_etcdsh_switches(spec).is_empty();
     // etcdutl counts the bump from the newest row, so its revision is lower if that row was compacted.
     let has_same_revision = has_newest_row || spec.bump_revision.is_none();
 
-    can_read_file && has_all_options && has_same_revision
+    can_read_file && !needs_wal && has_all_options && has_same_revision
 }
 
 /// Lists the switches of a restore that etcdutl lacks.
@@ -211,7 +226,11 @@ mod tests {
             root_password_hash: None,
             skip_hash_check: true,
         };
-        let shown = |spec: &RestoreSpec| build_command(spec, Path::new("/b.db"), spec.wal_dir.is_none(), &[]);
+        let shown = |spec: &RestoreSpec| {
+            let source =
+                CommandSource { file: Path::new("/b.db"), has_newest_row: spec.wal_dir.is_none(), needs_wal: false };
+            build_command(spec, source, &[])
+        };
         let specs = [
             spec.clone(),
             RestoreSpec { wal_dir: Some("/wal".into()), ..spec.clone() },

@@ -106,17 +106,13 @@ impl LeaseReview {
     /// Returns a warning if a former leader of Patroni may get its key back.
     ///
     /// # Errors
-    /// That is known, and was not allowed.
+    /// That was not allowed.
     pub(crate) fn check_leaders(&self, is_allowed: bool) -> Result<Option<String>> {
         let show = |bytes: &[u8]| escape_word(&String::from_utf8_lossy(bytes));
         let mut moves = Vec::new();
-        let mut differs = false;
         for (key, names) in &self.leaders {
             let now = match &names.current {
-                Some(current) if *current != names.restored => {
-                    differs = true;
-                    format!("but {} leads", show(current))
-                }
+                Some(current) if *current != names.restored => format!("but {} leads", show(current)),
                 _ => "which may no longer lead".to_owned(),
             };
             moves.push(format!("{} back to {}, {now}", show(key), show(&names.restored)));
@@ -126,7 +122,7 @@ impl LeaseReview {
         }
 
         let problem = LeaderReturns { moves: moves.join(", and ") };
-        if differs && !is_allowed {
+        if !is_allowed {
             return Err(problem.into());
         }
         Ok(Some(format!("{problem}. To be safe, {}", suggest_patroni_steps())))

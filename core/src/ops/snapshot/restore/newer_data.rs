@@ -173,10 +173,15 @@ impl PlannedRestore {
 
         let mut pending = 0;
         if !is_ahead && has_log {
-            let writes = host.list_pending_writes(ctx, stored.applied_index, &OWN_KEYS).await?;
-            // If the database is behind the snapshot, the snapshot has the first writes of the WAL.
-            let behind = -ahead;
-            pending = writes.into_iter().skip(behind.try_into().unwrap_or(0)).filter(|is_other| *is_other).count();
+            // If the database is behind the snapshot, the snapshot has the first writes of the WAL. A WAL that was
+            // applied tells how many, including those that have added no revision.
+            let (after, behind) = match self.wal_end {
+                Some(end) if is_own_log => (end.max(stored.applied_index), 0),
+                _ => (stored.applied_index, -ahead),
+            };
+            let writes = host.list_pending_writes(ctx, after, &OWN_KEYS).await?;
+            pending =
+                writes.into_iter().skip(usize::try_from(behind).unwrap_or(0)).filter(|is_other| *is_other).count();
         }
 
         // Users and roles change without a revision.

@@ -8,7 +8,6 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::file::{FileWriteError, LOST_AND_FOUND, StagingDir, sync_dir};
 use etcdsh_base::member::find_local_only;
-use etcdsh_base::severity::Severity;
 use etcdsh_base::value::to_value;
 use etcdsh_change::ChangeReport;
 use etcdsh_change::actions::restore_cluster::{
@@ -16,18 +15,17 @@ use etcdsh_change::actions::restore_cluster::{
 };
 use etcdsh_change::root_password::{RESET_ROOT_PASSWORD, find_reset_capability, hash_root_password};
 use etcdsh_host::{DataOwner, HostView, MemberDriver};
-use etcdsh_observe::access::ROOT;
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::view::same_urls;
-use etcdsh_storage::format::check::{FileCheckReport, check_file};
-use etcdsh_storage::restore::{self, KeptAlarms, RestoreError, RestoreSpec, check_free_space};
+use etcdsh_storage::format::check::FileCheckReport;
+use etcdsh_storage::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use futures_util::future::join_all;
 
-use super::archive::fetch_archive;
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
 use super::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
 use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
 use super::screen::{RestoreMode, show_restore};
+use super::source::{OpenedSource, open_source};
 use super::voters::VoterSearch;
 use super::{generate_token, parse_bump, parse_initial_cluster};
 use crate::ops::prelude::*;
@@ -57,8 +55,8 @@ etcdsh_base::code_subset! {
 args! {
     /// Parameters of `snapshot restore plan`.
     pub struct Args(
-        /// The snapshot, a backup location, or an archive on a member's host. The database of a stopped member works
-        /// too, with `--skip-hash-check`.
+        /// The snapshot, a backup location, or an archive on a member's host. The data directory of a stopped member
+        /// works too, with `--skip-hash-check`. The WAL of an archive or a data directory is applied.
         file: PathBuf,
     ) {
         /// In a backup location, use only the backups of the cluster with this ID.
@@ -270,7 +268,7 @@ impl Operation for RestoreCluster {
                   the steps to take by hand.\n\n\
                   Members are stopped only after the new data has been copied to all hosts. Old data directories are \
                   renamed, never deleted. The revision is raised so that watchers resync. If the cluster still serves \
-                  clients, or Patroni's leader key would go back to a former leader, the restore requires \
+                  clients, or Patroni's leader key could go back to a former leader, the restore requires \
                   `--allow`.\n\n\
                   To resume an interrupted restore, run it again with its token, or use `change resume`.",
         search: &["disaster", "snapshot", "rollback", "pitr", "point", "time", "yesterday"],
@@ -300,6 +298,8 @@ impl Operation for RestoreCluster {
 pub(super) struct PlannedRestore {
     pub(super) args: Args,
     pub(super) checked: FileCheckReport,
+    /// The index of the last entry, if the source is a member's database to which its WAL was applied.
+    pub(super) wal_end: Option<u64>,
     /// The cluster that responds. It may already be the new one.
     pub(super) old: Option<ClusterView>,
     /// The reason why the old cluster's state is unknown, if it might still serve clients.
@@ -311,24 +311,21 @@ pub(super) struct PlannedRestore {
     /// The number by which the revision is raised.
     pub(super) bump: u64,
     pub(super) new: ClusterRestore,
-    /// The copy of the source, if that is an archive on a member's host.
-    _archive: Option<StagingDir>,
 }
 
 /// Runs a restore under the name of an operation. A refused dry run has the plan in its error.
 async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args) -> Result<RestorePlan> {
     // The plan of a refused dry run is made without the hosts, which know the current keys.
     let compared_keys = OnceCell::new();
-    let refusal = match Box::pin(attempt_restore(ctx, operation, args.clone(), &compared_keys)).await {
+    let refusal = match Box::pin(attempt_restore(ctx, operation, args.clone(), &[], &compared_keys)).await {
         Err(error) if args.dry_run && is_refusal(&error) => error,
         outcome => return outcome,
     };
 
     warn_of_losses(ctx, &args.file).await;
-    let allow =
-        [args.allow.as_slice(), &[RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers]].concat();
-    let without_hosts = Args { hosts: false, data_dirs: None, allow, ..args };
-    let Ok(plan) = Box::pin(attempt_restore(ctx, operation, without_hosts, &compared_keys)).await else {
+    let waived = [RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers];
+    let without_hosts = Args { hosts: false, data_dirs: None, ..args };
+    let Ok(plan) = Box::pin(attempt_restore(ctx, operation, without_hosts, &waived, &compared_keys)).await else {
         return Err(refusal.with_refused_plan(None));
     };
 
@@ -339,15 +336,17 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
 }
 
 /// Plans a restore, and carries it out. If its leased keys cause a refusal, `compared_keys` keeps them for the next
-/// attempt.
+/// attempt. The `waived` checks are skipped, but the plan's commands do not override them.
 async fn attempt_restore(
     ctx: &CallContext<'_>,
     operation: &'static str,
     args: Args,
+    waived: &[RestoreRefusalCode],
     compared_keys: &OnceCell<Vec<LeasedPrefix>>,
 ) -> Result<RestorePlan> {
     let start = Instant::now();
-    let mut planned = PlannedRestore::new(ctx, args).await?;
+    let given = args.allow.clone();
+    let mut planned = PlannedRestore::new(ctx, Args { allow: [&given, waived].concat(), ..args }).await?;
     if planned.is_executed() {
         for loss in planned.losses.drain(..) {
             ctx.warn(loss);
@@ -360,6 +359,7 @@ async fn attempt_restore(
     }
     outcome?;
 
+    planned.args.allow = given;
     if let Some(keys) = compared_keys.get() {
         planned.leased_keys.clone_from(keys);
     }
@@ -367,7 +367,7 @@ async fn attempt_restore(
         Some(product) => RestoreMode::ByPlatform(product),
         None => RestoreMode::of(&planned.args),
     };
-    Ok(show_restore(ctx, planned.into_report(ctx, start)?, mode))
+    Ok(show_restore(ctx, planned.into_report(ctx, start).await?, mode))
 }
 
 /// Resumes a restore for `change resume`, which has the report of a change. Its summary ends with the failed checks and
@@ -386,30 +386,11 @@ pub(crate) async fn resume_restore(
 
     let mut planned = PlannedRestore::new(ctx, args).await?;
     let report = planned.restore_on_hosts(ctx, operation).await?.with_summary(&ctx.name_source());
-    let result = planned.into_report(ctx, Instant::now())?;
+    let result = planned.into_report(ctx, Instant::now()).await?;
 
     let failed = result.checks.iter().filter_map(ClusterCheck::describe_failure);
     let lines: Vec<String> = [report.summary.clone()].into_iter().chain(failed).chain(result.advice).collect();
     Ok(ChangeReport { ok: report.ok && result.ok != Some(false), summary: lines.join("\n"), ..report })
-}
-
-/// Refuses a corrupt snapshot, or with `--skip-hash-check` warns of its first error. Also warns of lost revisions.
-fn check_corruption(ctx: &CallContext<'_>, args: &Args, checked: &FileCheckReport) -> Result<()> {
-    if let Some(warning) = checked.describe_lost_revisions("the member that sent the snapshot") {
-        ctx.warn(warning);
-    }
-
-    let Some(first) = checked.findings.iter().find(|finding| finding.severity == Severity::Error) else {
-        return Ok(());
-    };
-    if !args.skip_hash_check {
-        return Err(RestoreRefusal::SnapshotCorrupt { path: args.file.clone() }.into());
-    }
-    ctx.warn(format!(
-        "the snapshot is corrupt, so the restore may fail or give wrong data; `snapshot verify` lists all errors. The first is: {}",
-        first.problem
-    ));
-    Ok(())
 }
 
 /// Returns true if a check failed, and false if it could not be run.
@@ -425,18 +406,7 @@ impl PlannedRestore {
         let named_members = parse_initial_cluster(&args.initial_cluster)?;
         let (old, unreachable_error) = observe_old_cluster(ctx, &args).await?;
 
-        let archive = if args.hosts { Box::pin(fetch_archive(ctx, &args.file)).await? } else { None };
-        // A member's database never has a SHA-256.
-        args.skip_hash_check |= archive.is_some();
-        let local_file = archive.as_ref().map_or(&*args.file, StagingDir::path);
-
-        if !args.allow.contains(&RestoreRefusalCode::WritesMissing) && ctx.resume_state().is_none() {
-            file_source::check_not_outdated(local_file)?;
-        }
-        let mut checked = check_snapshot(ctx, &args).await?;
-        file_source::warn_of_unapplied(ctx, local_file).await;
-        check_corruption(ctx, &args, &checked)?;
-
+        let OpenedSource { mut checked, database, content_id, wal_end } = Box::pin(open_source(ctx, &mut args)).await?;
         let backup = find_backup(ctx, &args.file).await;
         if backup.is_some()
             && let Some(listed) = read_stored_members(ctx, &args.file).await
@@ -449,9 +419,9 @@ impl PlannedRestore {
         let snapshot_revision = checked.span.newest_revision();
         let mut losses: Vec<_> = backup.iter().flat_map(|backup| backup.losses.clone()).collect();
         losses.extend(describe_later_deltas(ctx, &args.file).await);
-        let origins = list_origin_names(local_file, backup.as_ref(), &sha256);
+        let origins = list_origin_names(&database, backup.as_ref(), &sha256);
         let mut recommended = recommend_for_snapshot(ctx, backup, Revision(snapshot_revision), &origins, old.as_ref());
-        let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &sha256);
+        let (bump, token) = choose_bump_and_token(&args, given_bump, &mut recommended, &content_id);
 
         let initial_cluster = if !named_members.is_empty() {
             named_members
@@ -482,6 +452,7 @@ impl PlannedRestore {
 
         Ok(PlannedRestore {
             args,
+            wal_end,
             checked,
             old,
             unreachable_error,
@@ -490,7 +461,6 @@ impl PlannedRestore {
             leased_keys: Vec::new(),
             bump,
             new,
-            _archive: archive,
         })
     }
 
@@ -519,7 +489,8 @@ impl PlannedRestore {
             if has_begun { ReplacedCluster::default() } else { ReplacedCluster { view: self.old.as_ref(), hosts } };
         let review = LeaseReview::read(ctx, &self.args.file, &replaced).await?;
 
-        let warning = review.check_leaders(self.allows(RestoreRefusalCode::LeaderDiffers));
+        // The first run has passed this check, and the members must not stay half restored.
+        let warning = review.check_leaders(has_begun || self.allows(RestoreRefusalCode::LeaderDiffers));
         self.leased_keys = review.prefixes;
         if let Some(warning) = warning? {
             self.note_loss(ctx, warning);
@@ -650,25 +621,6 @@ fn is_empty_dir(directory: &Path, own: &Path) -> bool {
     entries.flatten().map(|entry| entry.path()).all(|path| path == own || path.ends_with(LOST_AND_FOUND))
 }
 
-/// Reads and checks the snapshot.
-async fn check_snapshot(ctx: &CallContext<'_>, args: &Args) -> Result<FileCheckReport> {
-    let skip = args.skip_hash_check;
-    let scrub_auth = args.scrub_auth;
-    let needs_root = args.reset_root_password;
-    file_source::create_from_file(ctx, "file", &args.file, move |image| {
-        restore::check_has_hash(image, skip)?;
-        let mut checked = check_file(image)?;
-        if needs_root && checked.records.users.iter().all(|user| user.name != ROOT) {
-            return Err(RestoreError::NoRootUser.into());
-        }
-        if scrub_auth {
-            checked.records.auth_enabled = None;
-        }
-        Ok(checked)
-    })
-    .await
-}
-
 /// Checks that the arguments do not contradict each other.
 fn check_arguments(args: &Args) -> Result<(), BadArgument> {
     if args.hosts && args.data_dirs.is_some() {
@@ -687,16 +639,9 @@ fn choose_bump_and_token(
     args: &Args,
     given: Option<u64>,
     recommended: &mut RevisionBump,
-    sha256: &str,
+    content_id: &str,
 ) -> (u64, String) {
-    let target_version = args.target_version.map(VersionSpec::cluster_version);
-    let content = TokenInputs {
-        sha256,
-        target_version,
-        scrub_alarms: args.scrub_alarms,
-        scrub_auth: args.scrub_auth,
-        reset_root_password: args.reset_root_password,
-    };
+    let content = TokenInputs::new(args, content_id);
     if args.hosts
         && let Some(resumed) = &args.initial_cluster_token
         && let Some(by) = content.find_bump(resumed, given)

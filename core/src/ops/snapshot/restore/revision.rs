@@ -15,11 +15,13 @@ use etcdsh_base::event::OperationEvent;
 use etcdsh_base::file::{random_suffix, to_hex};
 use etcdsh_base::id::Revision;
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp, format_rfc3339};
-use etcdsh_base::version::Version;
+use etcdsh_base::version::{Version, VersionSpec};
 use etcdsh_host::{DataOwner, read_wal_owner};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::{ClusterView, file_source, revision_samples};
+
+use super::plan::Args;
 
 pub(super) const MIN_BUMP: u64 = 1_000_000_000;
 const MAX_BUMP: u64 = i64::MAX.cast_unsigned();
@@ -169,8 +171,8 @@ const FINGERPRINT_DIGITS: usize = 8;
 /// a new restore.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenInputs<'c> {
-    /// The SHA-256 of the file's data, in hex.
-    pub(super) sha256: &'c str,
+    /// The SHA-256 of the file's data, in hex, and the last entry of a WAL that was applied to it.
+    pub(super) content_id: &'c str,
     pub(super) target_version: Option<Version>,
     pub(super) scrub_alarms: bool,
     pub(super) scrub_auth: bool,
@@ -178,13 +180,23 @@ pub(super) struct TokenInputs<'c> {
     pub(super) reset_root_password: bool,
 }
 
-impl TokenInputs<'_> {
+impl<'c> TokenInputs<'c> {
+    pub(super) fn new(args: &Args, content_id: &'c str) -> Self {
+        TokenInputs {
+            content_id,
+            target_version: args.target_version.map(VersionSpec::cluster_version),
+            scrub_alarms: args.scrub_alarms,
+            scrub_auth: args.scrub_auth,
+            reset_root_password: args.reset_root_password,
+        }
+    }
+
     fn compute_fingerprint(&self, bump: u64) -> String {
-        let TokenInputs { sha256, target_version, scrub_alarms, scrub_auth, reset_root_password } = self;
+        let TokenInputs { content_id, target_version, scrub_alarms, scrub_auth, reset_root_password } = self;
         let auth = if *scrub_auth { " scrub_auth" } else { "" };
         let root = if *reset_root_password { " reset_root_password" } else { "" };
         let target = target_version.map_or_else(String::new, |version| version.to_string());
-        let sum = digest(&SHA256, format!("{sha256} {bump} {target} {scrub_alarms}{auth}{root}").as_bytes());
+        let sum = digest(&SHA256, format!("{content_id} {bump} {target} {scrub_alarms}{auth}{root}").as_bytes());
         to_hex(sum.as_ref()).chars().take(FINGERPRINT_DIGITS).collect()
     }
 
@@ -258,7 +270,7 @@ mod tests {
     #[test]
     fn token_resumes_only_the_same_restore() {
         let content = TokenInputs {
-            sha256: "ab",
+            content_id: "ab",
             target_version: None,
             scrub_alarms: false,
             scrub_auth: false,
@@ -270,7 +282,7 @@ mod tests {
         assert_eq!([None, Some(1_000_000_000)].map(|given| content.find_bump(&token, given)), [Some(1_000_000_000); 2]);
         assert_eq!(content.find_bump(&token, Some(7)), None);
         let others = [
-            TokenInputs { sha256: "ac", ..content },
+            TokenInputs { content_id: "ac", ..content },
             TokenInputs { target_version: Some(Version::new(3, 6, 0)), ..content },
             TokenInputs { scrub_auth: true, ..content },
             TokenInputs { reset_root_password: true, ..content },
