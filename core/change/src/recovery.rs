@@ -25,6 +25,6 @@ pub mod warnings;
 
 pub use advice::{advise_on_member, suggest_for_corrupt_copy, suggest_for_unread_disk};
 pub use failed_start::suggest_replacement;
-pub use last_copy::{check_replacement, refuse_last_copy};
+pub use last_copy::{check_replacement, refuse_last_copy, refuse_uncompared};
 pub use remedies::{add_diagnosis, observe_and_diagnose};
 pub use safe_start::check_start;

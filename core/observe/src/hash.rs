@@ -2,6 +2,7 @@
 //! revision and the same compacted revision are compared. A member that applied every committed entry and still lacks
 //! the revision has different data.
 
+mod file;
 mod hasher;
 pub mod keys;
 #[cfg(test)]
@@ -17,10 +18,12 @@ use etcdsh_base::version::Version;
 use etcdsh_base::wait::{await_response, sleep};
 use etcdsh_base::{choice, codes, record};
 use etcdsh_client::profile::DefaultLimit;
-use etcdsh_client::rpc::{Cluster, ReadConsistency, StoreHash, name_revision_argument};
+use etcdsh_client::rpc::{Cluster, Node, ReadConsistency, StoreHash, name_revision_argument};
 use futures_util::future::join_all;
 use itertools::Itertools;
 
+pub(crate) use self::file::compare_file;
+pub use self::file::compare_new_snapshot;
 pub use self::hasher::{LocalSnapshot, MemberHasher, NeededMember, can_spare, may_scan_keys};
 use crate::call::context::CallContext;
 use crate::members::{ObserveDepth, observe_cluster};
@@ -168,13 +171,15 @@ async fn hash_voters(
 /// The name of the following result in a recording.
 pub const DATA_COMPARISON: &str = "comparison of the data";
 
-/// Compares the data of all members for a plan that depends on them. If that fails, the plan states the reason.
+/// Compares the data of all members for a plan that depends on them. If that fails, the result has the cause.
+/// `leaving` is the member whose data the plan gives up.
 ///
 /// # Errors
 /// Ctrl-C was pressed.
 pub async fn compare_for_plan(
     ctx: &CallContext<'_>,
     view: &ClusterView,
+    leaving: Option<MemberId>,
     hasher: &MemberHasher,
 ) -> Result<DataComparison> {
     if let Some(replay) = ctx.replay() {
@@ -196,8 +201,9 @@ pub async fn compare_for_plan(
     let report = match ctx.run_cancellable(compare).await {
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
         Err(error) => {
-            let reason = format!("the members' data could not be compared: {}", error.to_single_line());
-            return Ok(DataComparison { differing: Vec::new(), reason, is_undecided: false });
+            let cause = error.to_single_line();
+            let reason = format!("the members' data could not be compared: {cause}");
+            return Ok(DataComparison { reason, failure: Some(cause), ..DataComparison::default() });
         }
         Ok(report) => report,
     };
@@ -210,7 +216,57 @@ pub async fn compare_for_plan(
     };
     let differing = view.members.iter().filter(is_named).map(|member| member.member.id).collect();
     let is_undecided = report.verdict == DataConsistency::Divergent && report.minority.is_empty();
-    Ok(DataComparison { differing, reason: report.reason, is_undecided })
+
+    // The data that stay need a second opinion. With two voters, only the member that leaves can give one.
+    let mut required = list_required_voters(view);
+    if required.len() > 2 {
+        required.retain(|id| Some(*id) != leaving);
+    }
+    let failure = report.describe_uncompared(&required);
+    Ok(DataComparison { differing, reason: report.reason, is_undecided, failure })
+}
+
+/// Lists the voters whose data a new member may copy: those that serve, and a leader that this host cannot reach.
+pub fn list_required_voters(view: &ClusterView) -> Vec<MemberId> {
+    let is_hidden_leader = |voter: &MemberView| {
+        view.is_not_reached(voter) && view.leader().is_some_and(|leader| leader.member.id == voter.member.id)
+    };
+    view.voters().filter(|voter| voter.is_serving() || is_hidden_leader(voter)).map(|voter| voter.member.id).collect()
+}
+
+/// Hides the members that respond but do not serve. Their old revision would be the one to compare, and the others may
+/// have compacted it.
+pub fn hide_members(view: &ClusterView, is_serving: impl Fn(&MemberView) -> bool) -> ClusterView {
+    let mut view = view.clone();
+    for member in &mut view.members {
+        if member.known_status().is_some() && !is_serving(member) {
+            member.status = None;
+        }
+    }
+    view
+}
+
+impl HashReport {
+    /// Says why some of these members were shown neither to agree nor to differ. One alone has nothing to be compared
+    /// with.
+    pub fn describe_uncompared(&self, required: &[MemberId]) -> Option<String> {
+        if required.len() < 2 || self.keys.is_some() {
+            return None;
+        }
+
+        let is_compared = |row: &&HashRow| {
+            let is_comparable = row.comparable || self.verdict == DataConsistency::Divergent;
+            row.lacks_revision || row.hash.is_some() && is_comparable
+        };
+        let rows = self.members.iter().filter(|row| row.member_id.is_some_and(|id| required.contains(&id)));
+        let uncompared: Vec<_> = rows.filter(|row| !is_compared(row)).collect();
+        if uncompared.is_empty() {
+            return None;
+        }
+
+        let mut causes = uncompared.iter().filter_map(|row| Some((row.name.as_ref()?, row.error.as_ref()?)));
+        Some(causes.next().map_or_else(|| self.reason.clone(), |(name, error)| format!("no hash from {name}: {error}")))
+    }
 }
 
 async fn request_hash(
@@ -219,9 +275,11 @@ async fn request_hash(
     revision: Revision,
     deadline: Instant,
 ) -> Result<StoreHash> {
-    let endpoint =
-        member.endpoint.as_ref().ok_or_else(|| Error::internal("a member that responded has no endpoint"))?;
-    cluster.node(endpoint)?.hash_store(revision, deadline).await
+    connect_to(cluster, member)?.hash_store(revision, deadline).await
+}
+
+fn connect_to(cluster: &Cluster, member: &MemberView) -> Result<Arc<Node>> {
+    cluster.node(member.endpoint.as_ref().ok_or_else(|| Error::internal("a member that responded has no endpoint"))?)
 }
 
 /// Revision to compare, and the voters that lack it.

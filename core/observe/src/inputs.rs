@@ -27,6 +27,8 @@ pub struct PlanInputs {
     pub taken_down: Option<MemberId>,
     /// The result of comparing the members' data, if the plan depends on it.
     pub comparison: Option<DataComparison>,
+    /// The cause, if that comparison has failed.
+    pub comparison_failure: Option<String>,
     /// Set if the data that the plan archives have writes that the quorum lacks.
     pub last_copy: Option<crate::refusal::StepRefusal>,
     /// Why the member of the plan must not be started or stopped, as the hosts show.

@@ -183,7 +183,8 @@ pub fn choose_member<'v>(
 
     let suspects = list_suspects(view);
     let best = known.max_by_key(|(member, revision)| {
-        (!suspects.contains(&member.member.id), Some(member.member.id) != leader, *revision)
+        let id = member.member.id;
+        (!view.has_different_data(id), !suspects.contains(&id), Some(id) != leader, *revision)
     });
     Ok(best.ok_or(NoSnapshotSource)?.0)
 }

@@ -50,7 +50,7 @@ pub struct ClusterView {
 }
 
 /// The result of comparing the members' data.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DataComparison {
     /// The members with different data than the majority.
     pub differing: Vec<MemberId>,
@@ -59,6 +59,9 @@ pub struct DataComparison {
     /// Members differ, and no majority agrees.
     #[serde(default)]
     pub is_undecided: bool,
+    /// Why voters that serve were not compared. A recording lacks it, because a change has more ways to compare them.
+    #[serde(skip)]
+    pub failure: Option<String>,
 }
 
 impl ClusterView {

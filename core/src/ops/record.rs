@@ -173,7 +173,7 @@ async fn record_plan_inputs(ctx: &CallContext<'_>, recording: &mut Recording) {
     let (checks, space, comparison, access) = join4(
         join_all(steps.iter().map(|step| step.check_host(ctx, view, &[]))),
         timeout(limit, analyze_space(ctx, view)),
-        timeout(limit, compare_for_plan(ctx, view, &MemberHasher::new(NeededMember::Skip))),
+        timeout(limit, compare_for_plan(ctx, view, None, &MemberHasher::new(NeededMember::Skip))),
         timeout(limit, read_access),
     )
     .await;

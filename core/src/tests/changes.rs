@@ -60,8 +60,7 @@ fn guards_refuse_dangerous_actions() {
         status.version = "3.5.12".to_owned();
     }
     let mut differing = three();
-    differing.inputs.comparison =
-        Some(DataComparison { differing: vec![MemberId(2)], reason: String::new(), is_undecided: false });
+    differing.inputs.comparison = Some(DataComparison { differing: vec![MemberId(2)], ..DataComparison::default() });
     let free = "http://10.0.0.7:2380";
     let cases = [
         (voters(&[Healthy, Down, Down]), remove(2)),

@@ -342,6 +342,7 @@ fn build_probes(lines: &[ScenarioLine<'_>]) -> DataProbes {
                 "lacks_keys" => probes.lacking_keys.extend([one.to_owned()]),
                 "lacks_put" => probes.lacking_put.extend([(one.to_owned(), Ok(()))]),
                 "corrupt" => probes.corrupt.extend([(one.to_owned(), DAMAGE.to_owned())]),
+                "failed" => probes.failure = Some("the state directory is full".to_owned()),
                 other => panic!("{other} is no result of a comparison"),
             }
         }

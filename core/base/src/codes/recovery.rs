@@ -21,7 +21,8 @@ declare_codes! {
         allow: Offered(&[&["cluster recover"]]),
     }
     CHECK_FAILED = "check_failed" {
-        meaning: "A check that protects data cannot run, because a disk, a record or the backups cannot be read.",
+        meaning: "A check that protects data cannot run, because a disk, a record or the backups cannot be read, or the \
+            members cannot be compared.",
         remedy: "Repair what the message names, and repeat the command. An override can lose writes that the check \
             would have found.",
         allow: Offered(&[ROLLING_STARTS, REPLACEMENTS, STARTS, &["member stop", "member archive", "member remove"]]),

@@ -14,6 +14,7 @@ use etcdsh_observe::hash::DataConsistency;
 use etcdsh_observe::hash::keys::{KeyFallback, compare_data};
 use etcdsh_observe::hash::{MemberHasher, NeededMember};
 use etcdsh_observe::keys::{KeySelection, label_key};
+use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::{ClusterView, MemberVerdict};
 use etcdsh_storage::kube::object::StoredObjectError;
 use etcdsh_storage::kube::stored_value::is_corrupt;
@@ -62,23 +63,40 @@ impl Action for CompareHashes {
             return Ok(StepEffect::with_detail(format!("{}: there is only one voter", DataConsistency::Consistent)));
         }
 
+        let may_fail = !self.all && step.allows(RefusalCode::CheckFailed);
+        let handle_failure = |cause: String| {
+            let reason = format!("{}: {cause}", DataConsistency::NotComparable);
+            if !may_fail {
+                return Err(DataMayDiffer { reason }.into());
+            }
+            ctx.warn(format!("the members were not compared: {cause}"));
+            Ok(StepEffect::with_detail(reason))
+        };
+
         let hasher = MemberHasher::new(NeededMember::UseSnapshot);
         let compare = compare_data(ctx, step.cluster, &view, step.copy_timeout(), KeyFallback::IfUnproven, &hasher);
-        let report = ctx.run_cancellable(compare).await?;
+        let report = match ctx.run_cancellable(compare).await {
+            Err(error) if may_fail && !ctx.cancel_token().is_cancelled() => {
+                return handle_failure(error.to_single_line());
+            }
+            report => report?,
+        };
         let reason = format!("{}: {}", report.verdict, report.reason);
 
+        if report.verdict == DataConsistency::Divergent {
+            return Err(DataMayDiffer { reason }.into());
+        }
+
         // A member that is down cannot be compared; a voter that serves must be.
-        let serves = |id| view.get(id).is_some_and(|listed| listed.is_serving() && !listed.member.is_learner);
-        let is_equal = report.has_equal_keys();
-        let is_incomplete =
-            !is_equal && report.members.iter().any(|row| row.hash.is_none() && row.member_id.is_some_and(serves));
+        let serving: Vec<_> = view.list_serving_voters().iter().map(|voter| voter.member.id).collect();
+        if let Some(cause) = report.describe_uncompared(&serving) {
+            return handle_failure(cause);
+        }
 
         let revisions: BTreeSet<_> =
             view.voters().map(|voter| voter.known_status().map(|status| status.revision)).collect();
-        let is_all_equal = is_equal && revisions.len() == 1 && !revisions.contains(&None);
-        let is_doubtful = self.all && report.verdict != DataConsistency::Consistent && !is_all_equal;
-
-        if report.verdict == DataConsistency::Divergent || is_incomplete || is_doubtful {
+        let is_all_equal = report.has_equal_keys() && revisions.len() == 1 && !revisions.contains(&None);
+        if self.all && report.verdict != DataConsistency::Consistent && !is_all_equal {
             return Err(DataMayDiffer { reason }.into());
         }
         Ok(StepEffect { detail: reason, result: to_value(&report).ok(), already: false })

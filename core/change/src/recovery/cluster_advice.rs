@@ -103,7 +103,8 @@ pub fn advise_on_cluster(
     }
 
     let remedy = remedy.unwrap_or_else(|| describe_plan(&diagnosis, &plan, None));
-    (ClusterAdvice { members, remedy, is_down: is_down(&diagnosis), set_faults }, warning)
+    let has_compared_data = evidence.has_compared_voters();
+    (ClusterAdvice { members, remedy, is_down: is_down(&diagnosis), set_faults, has_compared_data }, warning)
 }
 
 /// Lists the positions of the members that `member stop` has stopped, if the cluster has no other fault. Without a

@@ -65,6 +65,9 @@ pub fn check_replacement(evidence: &ClusterEvidence, name: &str) -> Option<StepR
     }
 
     let Some(conflict) = &diagnosis.conflict else {
+        if let Some(doubt) = diagnosis.describe_unproven_quorum(member) {
+            return Some(refuse_unproven_quorum(doubt, "add `--allow check_failed`"));
+        }
         // The gate takes the files that etcd has created on a mount point for data.
         return UnmountedMember::find(member).map(|unmounted| unmounted.refuse());
     };
@@ -97,6 +100,25 @@ fn refuse_unchecked(name: &str, problem: &str) -> StepRefusal {
         message,
         "repair that, or try again later. To archive the data without this check, add `--allow check_failed`",
     )
+}
+
+/// Refuses to give a new member the leader's data, because the voters could not be compared. `overriding` says how to
+/// do that anyway.
+pub fn refuse_uncompared(cause: &str, overriding: &str) -> StepRefusal {
+    let message = format!("a new member would copy the leader's data, but the voters cannot be compared: {cause}");
+    let remedy = format!(
+        "repair that, and repeat the command; voters that the quorum needs are compared by their snapshots, in the state \
+         directory. To copy the leader's data unchecked, {overriding}"
+    );
+    refusal(RefusalCode::CheckFailed, message, remedy)
+}
+
+pub(super) fn refuse_unproven_quorum(doubt: String, overriding: &str) -> StepRefusal {
+    let remedy = format!(
+        "on the member's host, `snapshot diff keys DATA_DIR --live` lists the keys that differ from the cluster's. Unless a \
+         key has two values at the same revision, {overriding}; the data are archived"
+    );
+    refusal(RefusalCode::CheckFailed, doubt, remedy)
 }
 
 fn suggest_for_former_member(name: &str) -> String {

@@ -304,7 +304,7 @@ impl<'d> Planner<'d> {
         {
             return Some(RecoveryRefusal::BackupsUnreadable(problem).into());
         }
-        None
+        self.refuse_uncompared_replacement(plan).map(RecoveryPlan::from)
     }
 }
 

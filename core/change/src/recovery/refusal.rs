@@ -10,7 +10,9 @@ use etcdsh_observe::state::small_cluster::DoubtedCluster;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember};
 
 use super::by_hand::list_steps_after_refusal;
+use super::command::RecoverCommand;
 use super::failed_start::prefer_empty_disk_repair;
+use super::last_copy::{refuse_uncompared, refuse_unproven_quorum};
 use super::planner::{BackupCopy, LoneMember, Members, NewData, RecoveryPlan, RecoveryRequest};
 use super::replicas::{render_remaining_claims, render_scaled_down};
 use super::unmounted::render_unmounted;
@@ -94,6 +96,10 @@ pub enum RecoveryRefusal<'d> {
     RecordUnreadable(&'d str),
     /// Nothing shows whether a backup has more than the disks, for this reason.
     BackupsUnreadable(&'d str),
+    /// The voters that serve could not be compared, for this reason.
+    Uncompared(&'d str),
+    /// A member that would be replaced may have the only correct data, as this text explains.
+    UnprovenQuorum(String),
     NoCopy,
     /// The disks of these members are not mounted.
     Unmounted(Members<'d>),
@@ -171,6 +177,8 @@ impl RecoveryRefusal<'_> {
             Self::BackupsUnreadable(problem) => {
                 texts::render_unchecked("the backups", "they may have writes that the disks lack", problem, request)
             }
+            Self::Uncompared(cause) => refuse_uncompared(cause, &suggest_unchecked(request)),
+            Self::UnprovenQuorum(doubt) => refuse_unproven_quorum(doubt.clone(), &suggest_unchecked(request)),
             Self::Unmounted(members) => render_unmounted(members, request),
             Self::NoCopy => {
                 let refused = texts::render_no_copy(diagnosis, request);
@@ -194,6 +202,10 @@ impl RecoveryRefusal<'_> {
         }
         rendered
     }
+}
+
+fn suggest_unchecked(request: &RecoveryRequest) -> String {
+    format!("run {}", RecoverCommand::repeat(request).with_allowed(RefusalCode::CheckFailed))
 }
 
 impl RecoveryPlan<'_> {

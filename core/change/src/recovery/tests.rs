@@ -265,6 +265,7 @@ impl ModelCluster {
             view,
             members,
             comparisons,
+            comparison_failure: None,
             lineage: Default::default(),
             layout: None,
             setup: Default::default(),

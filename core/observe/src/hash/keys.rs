@@ -15,7 +15,7 @@ use etcdsh_base::id::Revision;
 use etcdsh_base::units::KeyBytes;
 use etcdsh_base::wait::await_response;
 use etcdsh_base::{codes, record};
-use etcdsh_client::rpc::{Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, read_member_keys};
+use etcdsh_client::rpc::{Cluster, KeySink, KeyValue, RangeQuery, ReadConsistency, read_member_keys};
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::view::{self, KeyQuery};
 use futures_util::future::{join_all, try_join, try_join_all};
@@ -23,7 +23,9 @@ use itertools::Itertools;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::hasher::{HashSkipped, MemberHasher, NeededMember};
-use super::{DataConsistency, HashReport, HashRow, compare_members, describe_compacted_store, describe_difference};
+use super::{
+    DataConsistency, HashReport, HashRow, compare_members, connect_to, describe_compacted_store, describe_difference,
+};
 use crate::call::context::CallContext;
 use crate::file_source::read_file;
 use crate::keys::KeySelection;
@@ -121,16 +123,19 @@ fn query_all_keys(revision: Revision) -> RangeQuery {
     }
 }
 
-/// Returns whether a database and a member have the same keys and values at a revision; none if one of them cannot be
-/// read there.
+/// Returns whether a database and a member have the same keys and values at a revision.
+///
+/// # Errors
+/// One of them cannot be read there.
 pub(crate) async fn compare_file_keys(
     ctx: &CallContext<'_>,
     path: &Path,
-    node: Arc<Node>,
+    member: &MemberView,
     revision: Revision,
-) -> Option<bool> {
+) -> Result<bool> {
+    let cluster = ctx.require_cluster()?;
     let mut live = KeysDigest::new();
-    read_member_keys(ctx.require_cluster().ok()?, node, query_all_keys(revision), &mut live).await.ok()?;
+    read_member_keys(cluster, connect_to(cluster, member)?, query_all_keys(revision), &mut live).await?;
 
     let digest_file = move |image: &BoltFile| {
         let mut stored = KeysDigest::new();
@@ -142,8 +147,8 @@ pub(crate) async fn compare_file_keys(
         })?;
         Ok(stored)
     };
-    let stored = read_file(ctx, "file", path, digest_file).await.ok()?;
-    Some(stored.0.finish().as_ref() == live.0.finish().as_ref())
+    let stored = read_file(ctx, "file", path, digest_file).await?;
+    Ok(stored.0.finish().as_ref() == live.0.finish().as_ref())
 }
 
 /// The SHA-256 of keys in their order, with their revisions and values.
@@ -216,7 +221,7 @@ pub async fn compare_data(
     if !needs_keys || !can_use_keys {
         return Ok(report);
     }
-    Ok(Box::pin(decide_by_keys(ctx, cluster, view, report, hasher)).await)
+    Ok(Box::pin(decide_by_keys(ctx, cluster, view, report, is_cached, hasher)).await)
 }
 
 /// Like [`compare_keys`], but first reads one member at a time, so that a corrupt page on several of them cannot crash
@@ -272,6 +277,7 @@ async fn decide_by_keys(
     cluster: &Arc<Cluster>,
     view: &ClusterView,
     report: HashReport,
+    is_cached: bool,
     hasher: &MemberHasher,
 ) -> HashReport {
     let reason = "the hashes cannot show a difference".to_owned();
@@ -289,7 +295,8 @@ async fn decide_by_keys(
         Err(error) if error.code() == codes::COMPACTED && report.verdict == DataConsistency::Consistent => report,
         Err(error) => {
             ctx.warn(format!("the members are not shown to have the same data: {}", error.to_single_line()));
-            let members = report.members.iter().map(|row| HashRow { comparable: false, ..row.clone() }).collect();
+            let discount = |row: &HashRow| HashRow { comparable: row.comparable && !is_cached, ..row.clone() };
+            let members = report.members.iter().map(discount).collect();
             let reason = match report.verdict {
                 DataConsistency::Consistent => describe_compacted_store(report.revision),
                 _ => report.reason,

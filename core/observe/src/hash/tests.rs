@@ -60,6 +60,31 @@ fn compare_at(view: &ClusterView, lacking: &[(u64, i64)], behind: &[u64], answer
     format!("{} {compared} {minority:?} {count} ({data})\n", report.verdict)
 }
 
+#[rstest]
+#[case::equal([Some((7, 5)), Some((7, 5)), Some((7, 5))], &[1, 2, 3], true)]
+#[case::different([Some((7, 5)), Some((8, 5)), None], &[1, 2], true)]
+#[case::only_another_member_fails([Some((7, 5)), Some((7, 5)), None], &[1, 2], true)]
+#[case::only_one_is_required([None, None, None], &[1], true)]
+#[case::one_fails([Some((7, 5)), Some((7, 5)), None], &[1, 2, 3], false)]
+#[case::all_fail([None, None, None], &[1, 2], false)]
+#[case::other_compactions([Some((7, 5)), Some((7, 6)), None], &[1, 2], false)]
+fn members_without_comparable_hashes_are_not_compared(
+    #[case] hashes: [Option<(u32, i64)>; 3],
+    #[case] required: &[u64],
+    #[case] is_compared: bool,
+) {
+    let build = |(id, hash)| match hash {
+        Some((hash, compacted)) => build_hash(id, hash, compacted),
+        None => build_failure(id, codes::TIMEOUT),
+    };
+    let answers: Vec<_> = (1..).zip(hashes).map(build).collect();
+    let point = CommonPoint { revision: Revision(9), lacking: Vec::new(), behind: Vec::new() };
+    let report = compare_hashes(&cluster(3, |_| ()), Some(&point), &answers);
+
+    let required: Vec<_> = required.iter().copied().map(MemberId).collect();
+    assert_eq!(report.describe_uncompared(&required).is_none(), is_compared);
+}
+
 #[test]
 fn verdicts() {
     let down = |members: &mut Vec<MemberView>| members[2] = build_member(3, TestMemberState::Down, false, None, 0);

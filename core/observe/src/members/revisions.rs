@@ -40,7 +40,7 @@ pub async fn compare_statuses(ctx: &CallContext<'_>, view: &ClusterView) -> Opti
     let reason = "the member's data differs from that of the other members; run `hash` to compare the data, and \
          `doctor` for details"
         .to_owned();
-    Some(DataComparison { differing, reason, is_undecided: false })
+    Some(DataComparison { differing, reason, ..DataComparison::default() })
 }
 
 /// Returns the members that have applied the same entry but differ in their revision. A single sample may catch a

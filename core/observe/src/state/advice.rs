@@ -17,6 +17,9 @@ pub struct ClusterAdvice {
     pub is_down: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set_faults: Vec<SetFault>,
+    /// True if the diagnosis has compared the data of the voters that serve.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_compared_data: bool,
 }
 
 /// Pods or claims of a StatefulSet that are outside its cluster.

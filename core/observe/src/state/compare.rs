@@ -3,11 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Instant;
 
 use etcdsh_base::codes;
 use etcdsh_base::error::{Error, Result};
-use etcdsh_base::id::Revision;
+use etcdsh_base::id::{MemberId, Revision};
 use etcdsh_client::rpc::{RangeQuery, ReadConsistency};
 use etcdsh_host::DiskCopy;
 use etcdsh_storage::format::bolt::BoltFile;
@@ -22,9 +21,10 @@ use super::gather::GatheredEvidence;
 use super::read_copy::{has_unlogged_put, hash_checked_database};
 use crate::call::context::CallContext;
 use crate::file_source::read_file;
-use crate::hash::keys::{KeyFallback, compare_data, compare_file_keys, has_cached_hash};
+use crate::hash::keys::{KeyFallback, compare_data};
 use crate::hash::{
-    DataConsistency, HASH_TIMEOUT, HashReport, HashRow, MemberHasher, NeededMember, can_spare, compare_members,
+    DataConsistency, HASH_TIMEOUT, HashReport, HashRow, MemberHasher, NeededMember, can_spare, compare_file,
+    compare_members, hide_members,
 };
 use crate::view::{ClusterView, MemberView};
 
@@ -77,9 +77,10 @@ impl DataProber<'_> {
 
     /// Compares all members of the cluster that hold data.
     pub(super) async fn compare_all(&self, evidence: &ClusterEvidence) -> Result<DataProbes> {
-        let mut probes = DataProbes::default();
         let report = self.hash_serving(evidence).await;
-        let has_other_revisions = report.is_some_and(|report| add_hashes(&mut probes, evidence, &report));
+        let mut probes = DataProbes { failure: self.describe_failure(evidence, &report), ..DataProbes::default() };
+        let has_other_revisions =
+            report.ok().flatten().is_some_and(|report| add_hashes(&mut probes, evidence, &report));
         // These may be two histories, between which the disks of stopped members must not decide.
         if !has_other_revisions {
             self.compare_disks(evidence, &mut probes).await;
@@ -112,27 +113,36 @@ impl DataProber<'_> {
         probes
     }
 
-    async fn hash_serving(&self, evidence: &ClusterEvidence) -> Option<HashReport> {
-        let serving = evidence.members.iter().filter(|member| member.is_serving && member.is_voter());
-        let serving: Vec<_> = serving.filter_map(|member| Some(member.view.as_ref()?.member.id)).collect();
+    /// Compares the voters that serve. Returns none if there is only one.
+    async fn hash_serving(&self, evidence: &ClusterEvidence) -> Result<Option<HashReport>> {
+        let serving = list_serving_ids(evidence);
         if serving.len() < 2 {
-            return None;
+            return Ok(None);
         }
 
-        let mut view = evidence.view.clone();
-        for member in &mut view.members {
-            if member.known_status().is_some() && !serving.contains(&member.member.id) {
-                member.status = None;
-            }
-        }
-
-        let cluster = self.ctx.require_cluster().ok()?;
+        let view = hide_members(&evidence.view, |member| serving.contains(&member.member.id));
+        let cluster = self.ctx.require_cluster()?;
         let limit = cluster.limits().at_least(HASH_TIMEOUT);
         // A check has no time to read all keys.
         if self.hasher.needed == NeededMember::Skip {
-            return compare_members(self.ctx, cluster, &view, None, limit, self.hasher).await.ok();
+            return compare_members(self.ctx, cluster, &view, None, limit, self.hasher).await.map(Some);
         }
-        Box::pin(compare_data(self.ctx, cluster, &view, limit, KeyFallback::IfUnproven, self.hasher)).await.ok()
+        Box::pin(compare_data(self.ctx, cluster, &view, limit, KeyFallback::IfUnproven, self.hasher)).await.map(Some)
+    }
+
+    /// Says why the voters that serve were not compared. A corrupt database is a result, and a check skips members on
+    /// purpose.
+    fn describe_failure(&self, evidence: &ClusterEvidence, report: &Result<Option<HashReport>>) -> Option<String> {
+        if self.hasher.needed == NeededMember::Skip {
+            return None;
+        }
+
+        let mut required = list_serving_ids(evidence);
+        required.retain(|id| self.hasher.find_corruption(*id).is_none());
+        match report {
+            Ok(report) => report.as_ref()?.describe_uncompared(&required),
+            Err(error) => Some(error.to_single_line()),
+        }
     }
 
     /// Compares each copied database with the other members, unless the result is known.
@@ -197,31 +207,12 @@ impl DataProber<'_> {
         let view = member.view.as_ref()?;
         if self.hasher.may_ask(self.ctx.require_cluster().ok()?, &evidence.view, view).await {
             let (path, facts) = own;
-            return self.compare_with_hash(path, facts, view).await;
+            let revision = facts.revision.min(view.known_status()?.revision);
+            return compare_file(self.ctx, path, revision, view).await.ok();
         }
 
         let snapshot = self.hasher.load_snapshot(self.ctx, view).await.ok()?;
         compare_files(self.ctx, [own, (&snapshot.path, snapshot.facts.as_ref().ok()?)]).await
-    }
-
-    /// Compares a database with a serving member, at the newest revision that both have.
-    async fn compare_with_hash(&self, path: &Path, facts: &DatabaseFacts, member: &MemberView) -> Option<bool> {
-        let revision = facts.revision.min(member.known_status()?.revision);
-        let cluster = self.ctx.require_cluster().ok()?;
-        let node = cluster.node(member.endpoint.as_ref()?).ok()?;
-
-        if has_cached_hash(cluster, member, Some(revision)).await {
-            return Box::pin(compare_file_keys(self.ctx, path, node, revision)).await;
-        }
-
-        let live = node.hash_store(revision, Instant::now() + cluster.limits().at_least(HASH_TIMEOUT)).await.ok()?;
-        if live.compact_revision >= Some(revision)
-            || live.compact_revision < facts.compacted
-            || live.member_id != member.member.id
-        {
-            return None;
-        }
-        Some(hash_checked_database(self.ctx, path, revision, live.compact_revision).await.ok()?.hash == live.hash)
     }
 
     /// Finds the disks that lack keys of the quorum, although those were created before their revision. Unlike a hash,
@@ -304,6 +295,11 @@ impl DataProber<'_> {
             }
         }
     }
+}
+
+fn list_serving_ids(evidence: &ClusterEvidence) -> Vec<MemberId> {
+    let serving = evidence.members.iter().filter(|member| member.is_serving && member.is_voter());
+    serving.filter_map(|member| Some(member.view.as_ref()?.member.id)).collect()
 }
 
 /// Keys, each after the revision that has created it.

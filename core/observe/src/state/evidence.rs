@@ -8,6 +8,7 @@ use etcdsh_base::id::{ClusterId, UNKNOWN_CLUSTER};
 use etcdsh_client::profile::SetLayout;
 use etcdsh_host::ExitCause;
 use etcdsh_storage::format::wal::WalMetadata;
+use itertools::Itertools;
 
 use super::data_copy::DataCopy;
 use super::facts::ClusterSetup;
@@ -154,6 +155,8 @@ pub struct ClusterEvidence {
     /// Whether two members have the same data at a revision that both have, by their positions in `members`, the lower
     /// one first.
     pub comparisons: BTreeMap<(usize, usize), bool>,
+    /// Why the voters that serve could not be compared with each other.
+    pub comparison_failure: Option<String>,
     pub lineage: ClusterLineage,
     /// Set if the hosts are the pods of a StatefulSet.
     pub layout: Option<SetLayout>,
@@ -181,6 +184,13 @@ impl ClusterEvidence {
     /// Returns whether two members have the same data; none if they were not compared.
     pub fn is_same(&self, a: usize, b: usize) -> Option<bool> {
         if a == b { Some(true) } else { self.comparisons.get(&(a.min(b), a.max(b))).copied() }
+    }
+
+    /// Returns true if several voters serve, and each pair of them was compared.
+    pub fn has_compared_voters(&self) -> bool {
+        let serving = self.members.iter().positions(|member| member.is_serving && member.is_voter());
+        let mut pairs = serving.array_combinations().peekable();
+        pairs.peek().is_some() && pairs.all(|[one, other]| self.is_same(one, other).is_some())
     }
 
     /// Returns the member whose log a newly restored one may not continue, although it matches: the first entries of

@@ -99,6 +99,8 @@ pub struct DataProbes {
     pub lacking_put: BTreeMap<String, Result<(), String>>,
     /// The corruption that the snapshot of a serving member has shown.
     pub corrupt: BTreeMap<String, String>,
+    /// Why the voters that serve could not be compared with each other.
+    pub failure: Option<String>,
 }
 
 impl DataProbes {

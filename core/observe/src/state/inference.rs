@@ -92,6 +92,7 @@ fn match_hosts(
         view,
         members,
         comparisons,
+        comparison_failure: facts.probes.failure.clone(),
         lineage: facts.lineage.clone(),
         layout: facts.profile.layout.clone(),
         setup: facts.profile.setup.clone(),

@@ -369,6 +369,31 @@ impl<'e> ClusterDiagnosis<'e> {
         voters.find_map(|(member, _)| Some((member, self.find_majority_against(member, |_| true)?)))
     }
 
+    /// Says why a voter may have the only correct data, although no difference was found: its database was not compared
+    /// with the quorum, which could not have outvoted it.
+    ///
+    /// For example, m1 is stopped, and a compaction has left no revision that it shares with m2 and m3. If both have
+    /// applied all entries themselves, they are right whatever m1 has. If m2 has received the database of m3, they are
+    /// one copy.
+    pub fn describe_unproven_quorum(&self, member: &DiagnosedMember<'_>) -> Option<String> {
+        let serving = || self.list_valid().filter(|(voter, _)| voter.is_serving && voter.is_voter());
+        let is_compared = serving().any(|(voter, _)| self.evidence.is_same(voter.at, member.at).is_some());
+        if is_compared || !member.is_voter() || member.valid_copy().is_none() {
+            return None;
+        }
+
+        let (received, own): (Vec<_>, Vec<_>) = serving().partition(|(_, copy)| copy.log.has_received_snapshot);
+        let (receiver, _) = received.first()?;
+        if own.len() >= self.evidence.view.quorum_size() {
+            return None;
+        }
+        Some(format!(
+            "the database of {0} was not compared with the quorum, usually because a compaction has left no common revision. A \
+             leader has sent its database to {1}, with any corruption in it, so {0} may have the only correct data",
+            member.name, receiver.name
+        ))
+    }
+
     /// Lists the members of a conflict, and all others with writes that the choice of one of them could give up.
     pub fn list_at_stake(&self, conflict: &DataConflict) -> Vec<&DiagnosedMember<'e>> {
         let listed = || conflict.members.iter().filter_map(|at| self.members.get(*at));

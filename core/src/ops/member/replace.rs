@@ -13,15 +13,14 @@ use etcdsh_change::actions::{
     StartMember, StopMember, WriteJoinWal,
 };
 use etcdsh_change::hosts::{NoHostDriver, observe_member_hosts};
-use etcdsh_change::recovery::refuse_last_copy;
+use etcdsh_change::recovery::{refuse_last_copy, refuse_uncompared};
 use etcdsh_change::{ChangeOptions, HostClosures, HostRequirements, PlanStep};
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_host::platform::HostChange;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::HostAccess;
-use etcdsh_observe::hash::compare_for_plan;
-use etcdsh_observe::hash::{MemberHasher, NeededMember};
+use etcdsh_observe::hash::{MemberHasher, NeededMember, compare_for_plan, hide_members, list_required_voters};
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
 use etcdsh_observe::view::{MemberVerdict, same_urls};
 
@@ -153,19 +152,25 @@ impl ClusterChange for MemberReplace {
 /// Compares the members by their hashes: one can respond to all requests and still have different data. The result
 /// replaces the comparison of their statuses if the plan depends on hashes, or if they show a problem.
 async fn compare_data(ctx: &CallContext<'_>, view: &mut ClusterView, args: &Args, hasher: &MemberHasher) -> Result<()> {
-    let mut comparison = view.inputs.comparison.take();
-    let needs_hashes = has_corrupt_alarm(view)
-        || MemberReplacement::from_view(view, args).is_ok_and(|case| case.refuse_healthy_member(view).is_some());
-    let can_compare = ctx.replay().is_none() && view.voters().filter(|voter| voter.is_serving()).count() > 1;
+    let by_status = view.inputs.comparison.take();
+    let case = MemberReplacement::from_view(view, args).ok();
+    let leaving = case.as_ref().and_then(|case| case.old).map(|old| old.member.id);
+    let needs_hashes = has_corrupt_alarm(view) || case.is_some_and(|case| case.refuse_healthy_member(view).is_some());
+    let can_compare = ctx.replay().is_none() && list_required_voters(view).len() > 1;
 
-    if needs_hashes || can_compare {
-        let by_hash = compare_for_plan(ctx, view, hasher).await?;
-        if needs_hashes || by_hash.is_undecided || !by_hash.differing.is_empty() {
-            comparison = Some(by_hash);
-        }
+    view.inputs.comparison = by_status;
+    if !needs_hashes && !can_compare {
+        return Ok(());
     }
 
-    view.inputs.comparison = comparison;
+    let compared = hide_members(view, |member| needs_hashes || member.is_serving());
+    let by_hash = compare_for_plan(ctx, &compared, leaving, hasher).await?;
+    view.inputs.comparison_failure.clone_from(&by_hash.failure);
+
+    let refutes_nothing = by_hash.failure.is_some() && view.inputs.comparison.is_some();
+    if by_hash.is_undecided || !by_hash.differing.is_empty() || needs_hashes && !refutes_nothing {
+        view.inputs.comparison = Some(by_hash);
+    }
     Ok(())
 }
 
@@ -313,6 +318,12 @@ impl<'v> MemberReplacement<'v> {
         plan.refusals.extend(self.refuse_unknown_process(view));
         plan.refusals.extend(self.refuse_undecided_data(view));
         plan.refusals.extend(view.inputs.last_copy.clone());
+
+        // Once the new member has its data, and the old one is gone, nothing is left to protect.
+        let is_copied = self.old.is_none() && self.new.is_some_and(MemberView::is_serving);
+        if !is_copied && let Some(cause) = &view.inputs.comparison_failure {
+            plan.refusals.push(refuse_uncompared(cause, "add `--allow check_failed`"));
+        }
 
         // The new member copies the leader's data, so that data must be correct.
         plan.steps.extend(self.plan_transfer(view, |leader| view.is_unfit_to_lead(leader)));

@@ -55,6 +55,7 @@ fn build_evidence(view: &ClusterView) -> ClusterEvidence {
     ClusterEvidence {
         view: view.clone(),
         comparisons: with_data.into_iter().array_combinations().map(|[one, other]| ((one, other), true)).collect(),
+        comparison_failure: None,
         members,
         lineage: Default::default(),
         layout: None,

@@ -207,3 +207,28 @@ fn leader_that_sends_a_corrupt_database_is_named() {
     cluster.call("member replace", json!({ "member": "infra3", "allow": ["member_healthy"] })).unwrap();
     broken.check_recovered();
 }
+
+#[test]
+fn replacement_whose_comparison_fails_needs_an_override() {
+    let broken = start_with_corrupt_leader(3);
+    let cluster = &broken.cluster;
+    cluster.call("leader move", json!({})).unwrap();
+
+    let error = cluster.call("member replace", json!({ "member": "infra1" })).unwrap_err();
+    assert_eq!(error.code(), "check_failed", "{error:?}");
+    assert!(error.to_string().contains("no hash from infra3: the member's database is corrupt"), "{error}");
+    assert!(error.help().unwrap().contains("`--allow check_failed`"), "{error:?}");
+
+    cluster.call("member replace", json!({ "member": "infra1", "allow": ["check_failed"] })).unwrap();
+    cluster.wait_until_healthy(3);
+}
+
+#[rstest]
+fn wiped_member_is_replaced_right_after_a_compaction(#[values("3.4", "3.7")] version: &str) {
+    let broken = break_cluster(version, &[Nothing, Nothing, Wiped]);
+    let cluster = &broken.cluster;
+    cluster.call("compact", json!({ "keep": 0 })).unwrap();
+
+    cluster.call("member replace", json!({ "member": "infra3" })).unwrap();
+    cluster.wait_until_healthy(3);
+}

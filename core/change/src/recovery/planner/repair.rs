@@ -9,6 +9,7 @@ use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{DiagnosedMember, MemberState};
 
 use super::{Members, Planner, RecoveryPlan, explain_step};
+use crate::ChangeAction;
 use crate::actions::recover_cluster::RecoveryStep;
 use crate::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, DisarmAlarm, MemberSelector, MoveLeader, PromoteMember,
@@ -212,6 +213,32 @@ impl<'d> Planner<'d> {
         // Without a host, a member that has diverged cannot be stopped.
         let unstoppable = self.select(|member| member.state == MemberState::Diverged && !member.has_host);
         (has_alarm && !all_agree) || !unstoppable.is_empty()
+    }
+
+    /// Refuses a replacement beside a quorum that rests on a comparison without a result. A plan that first starts
+    /// members goes ahead: its step `compare_hashes` then has more voters to ask.
+    pub(super) fn refuse_uncompared_replacement(&self, plan: &RecoveryPlan<'_>) -> Option<RecoveryRefusal<'d>> {
+        let actions = || plan.steps.iter().map(|step| &step.action);
+        if !actions().any(|action| matches!(action, ChangeAction::StartMember(_))) {
+            return None;
+        }
+
+        let starts =
+            actions().any(|action| matches!(action, ChangeAction::Recovery(RecoveryStep::StartWithData { .. })));
+        if starts {
+            return None;
+        }
+        if let Some(cause) = &self.diagnosis.evidence.comparison_failure {
+            return Some(RecoveryRefusal::Uncompared(cause));
+        }
+
+        // With a source, the operator has chosen the data.
+        if self.request.source.is_some() {
+            return None;
+        }
+        let replaced = self.select(|member| self.is_replaced(member));
+        let doubt = replaced.into_iter().find_map(|member| self.diagnosis.describe_unproven_quorum(member))?;
+        Some(RecoveryRefusal::UnprovenQuorum(doubt))
     }
 
     /// Returns true if a member that is not replaced keeps etcd from adding another one.
