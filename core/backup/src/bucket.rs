@@ -1,8 +1,8 @@
 //! Backups in a bucket: how they are listed and deleted.
 //!
 //! A backup counts when its metadata file exists, so that file is written last and deleted first. An interruption
-//! leaves at most a snapshot without metadata, which a later run deletes. Buckets have no locks, so a random tag in
-//! each name keeps runs apart.
+//! leaves at most a snapshot without metadata, which `leftovers` deletes later. Buckets have no locks, so a random tag
+//! in each name keeps runs apart.
 
 use etcdsh_base::file::ABANDONED_AFTER;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -10,6 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::prelude::*;
 use crate::acceptance::AcceptanceMarker;
 use crate::directory::BackupDirError;
+use crate::leftovers::UploadRecord;
 use crate::metadata::{
     BackupFile, BackupFileName, BackupMetadata, IncompleteUpload, MAX_METADATA_SIZE, MetadataError, SnapshotListing,
     assess_backup, file_name, find_invalid_name, is_snapshot_name, metadata_path, parse_metadata, report_archived,
@@ -18,7 +19,7 @@ use crate::metadata::{
 /// The number of small requests at a time.
 pub(crate) const REQUESTS_AT_ONCE: usize = 12;
 
-fn metadata_name(path: &Path) -> String {
+pub(crate) fn metadata_name(path: &Path) -> String {
     file_name(&metadata_path(path))
 }
 
@@ -105,7 +106,19 @@ pub(crate) async fn is_backup_locked(files: &Location, backup: &BackupFile) -> R
 }
 
 /// Deletes a backup. If the server refuses to delete the snapshot, the metadata file is put back.
-pub(crate) async fn delete_backup(files: &Location, backup: &BackupFile) -> Result<()> {
+pub(crate) async fn delete_backup(ctx: &CallContext<'_>, files: &Location, backup: &BackupFile) -> Result<()> {
+    let name = file_name(&backup.path);
+    let record = UploadRecord::open(ctx, files);
+    record.begin(&name);
+
+    let deleted = delete_both_files(files, backup).await;
+    if !deleted.as_ref().is_err_and(Error::is_retryable) {
+        record.end(&name);
+    }
+    deleted
+}
+
+async fn delete_both_files(files: &Location, backup: &BackupFile) -> Result<()> {
     let name = file_name(&backup.path);
     let metadata = metadata_name(&backup.path);
     files.delete(&metadata).await?;
@@ -117,30 +130,6 @@ pub(crate) async fn delete_backup(files: &Location, backup: &BackupFile) -> Resu
         files.create(&metadata, backup.metadata.to_text().map_err(Error::internal)?.into_bytes()).await?;
     }
     deleted
-}
-
-/// Deletes a snapshot that has had no metadata file for an hour. Returns false if it has one by now, or is locked.
-pub(crate) async fn delete_incomplete(files: &Location, path: &Path) -> Result<bool> {
-    let name = file_name(path);
-    if files.is_locked(&name).await? || files.find(&metadata_name(path)).await?.is_some() {
-        return Ok(false);
-    }
-    files.delete(&name).await?;
-    Ok(true)
-}
-
-pub(crate) async fn clear_uploads(ctx: &CallContext<'_>, files: &Location) {
-    let is_ours = |name: &str| BackupFileName::parse(name).is_some_and(|name| name.is_tagged);
-    match ctx.run_cancellable(files.clear_stale_uploads(&is_ours)).await {
-        Ok(names) => {
-            for name in names {
-                ctx.warn(format!("removed the upload of {name}, left by a killed run"));
-            }
-        }
-        // Listing uploads is a permission of its own. A warning from every run would hide the ones that matter.
-        Err(error) if error.code() == codes::STORE_DENIED => tracing::debug!("unfinished uploads cannot be listed"),
-        Err(error) => ctx.warn(format!("could not remove unfinished uploads: {}", error.to_single_line())),
-    }
 }
 
 /// Lists the objects that look like snapshots by their size or name, in a location and one level below, the newest
@@ -163,6 +152,10 @@ fn looks_like_snapshot(file: &StoredFile) -> bool {
     let is_wrapped = name != file.name || [".gz", ".zip", ".zlib", ".zst"].iter().any(|end| name.ends_with(end));
     // Gardener's incremental snapshots are lists of events, like our segments.
     let is_other_content = name.contains(".tar.") || name.ends_with(".pb.gz") || name.starts_with("Incr-");
-    // A snapshot is whole pages and a SHA-256.
-    (file.size > 4096 && file.size % 4096 == 32) || (is_wrapped && !is_other_content)
+    has_snapshot_size(file.size) || (is_wrapped && !is_other_content)
+}
+
+/// A snapshot is whole pages and a SHA-256.
+pub(crate) fn has_snapshot_size(size: u64) -> bool {
+    size > 4096 && size % 4096 == 32
 }

@@ -70,6 +70,9 @@ pub struct BackupMetadata {
     /// True if it was valid, but had a gap in its revisions: its member had lost writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_revisions: bool,
+    /// True if another voter had the same data when it was saved.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirmed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +119,7 @@ impl BackupMetadata {
             lineage: None,
             is_base: false,
             lacks_revisions: false,
+            confirmed: false,
         }
     }
 

@@ -6,6 +6,7 @@ use etcdsh_observe::diagnosis::facts::BackupFacts;
 use etcdsh_observe::replay::{Recording, Replay};
 
 use super::prelude::*;
+use crate::comparison::expects_comparison;
 use crate::metadata::{BackupFile, BackupMetadata, SnapshotListing, to_timestamp};
 use crate::status::select_valid_backups;
 
@@ -56,6 +57,7 @@ pub fn replace_backups(replay: &Replay, directory: &Path, contents: &SnapshotLis
 pub fn predict_backup(replay: &Replay, directory: &Path, time: DateTime<Utc>) -> BackupFile {
     let view = replay.lock().facts.view.clone();
     let mut metadata = BackupMetadata::for_planned_backup(view.cluster_id, time);
+    metadata.confirmed = expects_comparison(&view);
     if let Some((member, status)) =
         view.members.iter().find_map(|observed| Some((&observed.member, observed.known_status()?)))
     {

@@ -9,7 +9,7 @@ use crate::catalog::{BackupCatalog, UnsentEvents};
 use crate::directory::{is_gone, read_directory};
 use crate::log::{ChangeLogs, read_logs};
 use crate::metadata::{self, SnapshotListing};
-use crate::{bucket, recorded};
+use crate::{bucket, leftovers, recorded};
 
 /// Where backups are kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,14 +160,6 @@ impl BackupRepository {
         }
     }
 
-    /// Lists the objects of a bucket that look like snapshots of any tool, the newest first.
-    ///
-    /// # Errors
-    /// The bucket cannot be listed.
-    pub async fn list_snapshot_objects(&self) -> Result<Vec<(PathBuf, StoredFile)>> {
-        bucket::find_snapshot_objects(&self.files).await
-    }
-
     /// Searches a few levels below this location for other locations with backups.
     pub async fn find_nested_locations(&self) -> Vec<BackupLocation> {
         const MAX_LISTINGS: usize = 40;
@@ -193,10 +185,10 @@ impl BackupRepository {
         self.files.count_deleted_versions().await.unwrap_or(0)
     }
 
-    /// Aborts the uploads of killed runs. A failure does no harm to any backup.
+    /// Aborts the uploads of killed runs of this host. A failure does no harm to any backup.
     pub async fn clear_uploads(&self, ctx: &CallContext<'_>) {
         if self.location.is_bucket() {
-            bucket::clear_uploads(ctx, &self.files).await;
+            leftovers::clear_uploads(ctx, &self.files).await;
         }
     }
 }

@@ -15,8 +15,9 @@ use super::prelude::*;
 use crate::bucket::{self, REQUESTS_AT_ONCE};
 use crate::catalog::BackupCatalog;
 use crate::identity::{HistoryId, LiveHistory, compare_with_backup, match_history};
+use crate::leftovers::{delete_abandoned, list_abandoned};
 use crate::log::recent::TipMatch;
-use crate::metadata::{BackupFile, BackupFileName, InvalidBackup, file_name, has_backup_name};
+use crate::metadata::{BackupFile, InvalidBackup, file_name, has_backup_name};
 use crate::target::{BackupTarget, BackupTargetError, CheckedSnapshot};
 pub use rules::RetentionRules;
 
@@ -100,41 +101,11 @@ pub async fn apply_rules(
     // From here on, `removed` has only what was really deleted, the newest first.
     outcome.locked = delete_backups(ctx, target, &expired, |backup| outcome.removed.insert(0, backup.clone())).await?;
     if can_delete && repository.location.is_bucket() {
-        delete_abandoned(ctx, repository, &catalog, newest.metadata.cluster_id, &mut outcome).await;
+        let removed = delete_abandoned(ctx, repository, &catalog).await;
+        outcome.invalid.retain(|invalid| !removed.contains(&invalid.path));
     }
     repository.clear_uploads(ctx).await;
     Ok(outcome.drop_removed())
-}
-
-/// Deletes the snapshots of a cluster that killed runs have left in a bucket without their metadata.
-async fn delete_abandoned(
-    ctx: &CallContext<'_>,
-    repository: &BackupRepository,
-    catalog: &BackupCatalog,
-    cluster_id: ClusterId,
-    outcome: &mut RetentionOutcome,
-) {
-    let protected = catalog.list_protected(repository.now());
-    for upload in &catalog.snapshots.incomplete {
-        let path = &upload.path;
-        let is_own = BackupFileName::from_path(path).is_some_and(|name| name.cluster_id == cluster_id);
-        if !upload.is_abandoned || !is_own || protected.contains(&file_name(path)) {
-            continue;
-        }
-
-        match ctx.run_cancellable(bucket::delete_incomplete(&repository.files, path)).await {
-            Ok(false) => {}
-            Ok(true) => {
-                outcome.invalid.retain(|invalid| invalid.path != *path);
-                ctx.warn(format!("removed {}, left by a killed run", file_name(path)));
-            }
-            Err(error) => ctx.warn(format!(
-                "could not remove {}, left by a killed run: {}",
-                file_name(path),
-                error.to_single_line()
-            )),
-        }
-    }
 }
 
 /// Returns what the rules would do after a planned backup. It takes that for the newest history of its origin, and
@@ -160,6 +131,9 @@ pub async fn plan_rules(
     outcome.kept.retain(|backup| *backup != planned);
     let can_delete = is_clock_right(ctx, repository).await?;
     outcome.removed.retain(|backup| can_delete && may_have_same_history(backup, &planned));
+    for path in list_abandoned(ctx, repository, &catalog).into_iter().filter(|_| can_delete) {
+        ctx.inform(format!("would remove {}, left by a killed run", file_name(path)));
+    }
 
     let unlocked: Vec<_> = list_unlocked(repository, &outcome.removed).await?.into_iter().cloned().collect();
     outcome.locked = outcome.removed.len() - unlocked.len();
@@ -298,7 +272,7 @@ pub(crate) async fn delete_backups(
     for backup in unlocked.into_iter().rev() {
         let deleted = match &target.lock {
             Some(lock) => lock.delete_backup(backup),
-            None => ctx.run_cancellable(bucket::delete_backup(&target.repository.files, backup)).await,
+            None => ctx.run_cancellable(bucket::delete_backup(ctx, &target.repository.files, backup)).await,
         };
         match deleted {
             Ok(()) => report(backup),

@@ -11,6 +11,7 @@ use super::prelude::*;
 use crate::attempts::find_last_failure;
 use crate::catalog::{BackupCatalog, UnsentEvents};
 use crate::follow::settings::read_rule;
+use crate::foreign::find_foreign_backup;
 use crate::gaps::describe_gaps;
 use crate::hints::read_catalog_within;
 use crate::identity::{ClusterOrigin, EventReader, HistoryId, LiveCluster, find_live_log};
@@ -106,7 +107,12 @@ pub async fn read_backup_facts(ctx: &CallContext<'_>, location: &BackupLocation,
         is_log_ahead,
         abandoned: Vec::new(),
         complete: Vec::new(),
+        foreign: None,
     };
+    let newest_time = newest.map(|backup| backup.metadata.timestamp());
+    if newest_time.is_none_or(|time| now.0 - time.0 > BackupFacts::OLD_AGE) {
+        status.foreign = Box::pin(find_foreign_backup(ctx, &catalog, view, newest_time)).await;
+    }
     let valid = select_valid_backups(own, view.cluster_id, now);
 
     // Unsent events are no backup, but a state to restore must include them.

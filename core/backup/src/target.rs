@@ -9,11 +9,10 @@ use std::io;
 
 use chrono::{DateTime, Utc};
 use etcdsh_base::file::{NewFile, SavedFileInfo, io_error_code};
-use etcdsh_base::member::MemberRef;
 use etcdsh_base::units::escape_word;
+use etcdsh_observe::file_source;
 use etcdsh_observe::file_source::fetch::strip_snapshot_end;
 use etcdsh_observe::snapshot::save_from_member;
-use etcdsh_observe::{ClusterView, file_source};
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::check::{check_file, check_saved_file};
@@ -23,9 +22,11 @@ use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_r
 use futures_util::future::{join3, try_join};
 
 use super::prelude::*;
+use crate::comparison::SnapshotSource;
 use crate::directory::{BackupDirError, BackupDirLock, BackupJob, PendingBackup, is_gone};
 use crate::hints::record_location;
 use crate::identity::HistoryFinder;
+use crate::leftovers::UploadRecord;
 use crate::metadata::{
     BackupFile, BackupFileName, BackupMetadata, choose_snapshot_end, choose_tagged_name, file_name, metadata_path,
 };
@@ -131,9 +132,6 @@ impl CheckedSnapshot {
     }
 }
 
-/// A cluster, and the member to read a snapshot from, if the caller has chosen one.
-pub type SnapshotSource<'s> = (&'s ClusterView, Option<&'s MemberRef>);
-
 /// A repository that takes backups of one cluster.
 pub struct BackupTarget<'t> {
     pub(crate) repository: &'t BackupRepository,
@@ -179,23 +177,27 @@ impl<'t> BackupTarget<'t> {
         self
     }
 
-    /// Saves and checks a snapshot of the cluster, and adds it. A corrupt one is kept only in a directory, as a plain
-    /// file.
+    /// Saves, checks and compares a snapshot of the cluster, and adds it. A corrupt one is kept only in a directory, as
+    /// a plain file.
     ///
     /// # Errors
     /// The snapshot cannot be saved or stored, or the call was interrupted.
     pub async fn save_from_cluster(
         &self,
         ctx: &CallContext<'_>,
-        source: SnapshotSource<'_>,
+        source: &SnapshotSource<'_>,
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let (view, member) = source;
-        let (backup, snapshot) = match &self.lock {
+        let save = async || match &self.lock {
             Some(lock) if !self.encoding.changes_bytes() => {
-                ctx.run_cancellable(self.save_in_place(ctx, view, member, finder, lock)).await?
+                ctx.run_cancellable(self.save_in_place(ctx, source, finder, lock)).await
             }
-            _ => self.save_and_send(ctx, view, member, finder).await?,
+            _ => self.save_and_send(ctx, source, finder).await,
+        };
+        let (backup, snapshot) = match Box::pin(save()).await {
+            // The source now knows the majority.
+            Err(error) if error.code() == codes::DATA_DIFFERS => Box::pin(save()).await?,
+            saved => saved?,
         };
 
         record_location(ctx.caller_dirs(), self.cluster_id, &self.repository.location);
@@ -207,19 +209,23 @@ impl<'t> BackupTarget<'t> {
     async fn save_in_place(
         &self,
         ctx: &CallContext<'_>,
-        view: &ClusterView,
-        member: Option<&MemberRef>,
+        source: &SnapshotSource<'_>,
         finder: &HistoryFinder<'_>,
         lock: &BackupDirLock,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
         let pending = lock.start_backup(Utc::now())?;
         let receive = async {
             let file = NewFile::create(pending.snapshot_path(), false)?;
-            self.receive_snapshot(ctx, view, member, file).await
+            self.receive_snapshot(ctx, source, file).await
         };
         let (unchecked, written) = receive.await.map_err(|error| error.with_renamed_argument("path", "folder"))?;
 
-        let snapshot = CheckedSnapshot::check(ctx, pending.snapshot_path(), Some(written), unchecked, finder).await?;
+        let mut snapshot =
+            CheckedSnapshot::check(ctx, pending.snapshot_path(), Some(written), unchecked, finder).await?;
+        if snapshot.metadata.verified {
+            snapshot.metadata.confirmed = source.compare(ctx, pending.snapshot_path(), &snapshot.metadata).await?;
+        }
+
         let backup = pending.commit(lock, snapshot.metadata.clone())?;
         let path = backup.path.clone();
         Ok((backup, CheckedSnapshot { path, ..snapshot }))
@@ -229,11 +235,10 @@ impl<'t> BackupTarget<'t> {
     async fn save_and_send(
         &self,
         ctx: &CallContext<'_>,
-        view: &ClusterView,
-        member: Option<&MemberRef>,
+        source: &SnapshotSource<'_>,
         finder: &HistoryFinder<'_>,
     ) -> Result<(BackupFile, CheckedSnapshot)> {
-        let size = view.statuses().map(|status| status.db_size).max().unwrap_or(0);
+        let size = source.view().statuses().map(|status| status.db_size).max().unwrap_or(0);
         let is_secret = self.job == BackupJob::ChangeLog && self.encoding.encrypts();
         let (work, file) = create_work_file(ctx, is_secret && fits_in_memory(size))?;
         let path = work.data_path().to_owned();
@@ -243,7 +248,7 @@ impl<'t> BackupTarget<'t> {
         let (completion_sender, completion) = std::sync::mpsc::channel();
         let save = async {
             let output = NewFile::for_unnamed(&file, &ctx.caller_dirs().state)?;
-            let received = self.receive_snapshot(ctx, view, member, output).await;
+            let received = self.receive_snapshot(ctx, source, output).await;
             let (unchecked, written) = received.map_err(|error| explain_work_file(ctx, error))?;
             let _ = completion_sender.send(());
 
@@ -252,7 +257,8 @@ impl<'t> BackupTarget<'t> {
             if !metadata.verified {
                 return Err(BackupTargetError::SnapshotCorrupt { member: metadata.member }.into());
             }
-            Ok((metadata, sum))
+            let confirmed = source.compare(ctx, &path, &metadata).await?;
+            Ok((BackupMetadata { confirmed, ..metadata }, sum))
         };
 
         let extension = choose_snapshot_end(self.encoding.compresses, self.encoding.encrypts());
@@ -266,12 +272,12 @@ impl<'t> BackupTarget<'t> {
     async fn receive_snapshot(
         &self,
         ctx: &CallContext<'_>,
-        view: &ClusterView,
-        member: Option<&MemberRef>,
+        source: &SnapshotSource<'_>,
         file: NewFile,
     ) -> Result<(BackupMetadata, SavedFileInfo)> {
         let started = UtcTimestamp::now();
-        let (saved, written) = save_from_member(ctx, view, file, member).await?;
+        let view = source.view();
+        let (saved, written) = save_from_member(ctx, view, file, source.member).await?;
 
         let etcd =
             view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());
@@ -396,6 +402,11 @@ impl<'t> BackupTarget<'t> {
             ReservedName::Pending(pending) => file_name(pending.snapshot_path()),
             ReservedName::Final(name) => name.clone(),
         };
+        let record = UploadRecord::open(ctx, &self.repository.files);
+        if self.repository.location.is_bucket() {
+            record.begin(&upload_name);
+        }
+
         let mut upload = ctx.run_cancellable(self.repository.files.start_upload(&upload_name)).await?;
         upload.set_expected_size(source.size.unsigned_abs());
 
@@ -430,7 +441,11 @@ impl<'t> BackupTarget<'t> {
 
         let backup = match (name, &self.lock) {
             (ReservedName::Pending(pending), Some(lock)) => pending.commit(lock, metadata)?,
-            _ => ctx.run_cancellable(self.write_metadata(&upload_name, metadata)).await?,
+            _ => {
+                let backup = ctx.run_cancellable(self.write_metadata(&upload_name, metadata)).await?;
+                record.end(&upload_name);
+                backup
+            }
         };
         Ok((backup, local))
     }

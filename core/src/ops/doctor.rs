@@ -62,11 +62,12 @@ impl Operation for DoctorOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "doctor",
         summary: "Check the cluster for current and upcoming problems.",
-        details: "The command checks health, quorum, data consistency, alarms, space, certificates, disks, network, \
+        details: "The command checks health, quorum, revisions, alarms, space, certificates, disks, network, \
                   clocks, versions, settings and backups. The most severe findings are listed first. If the cluster is \
                   slow, the first line names the cause.\n\n\
                   An error means that something is broken now, or will break at the next restart or within a week. A \
-                  warning is a risk that needs a decision. Checks that could not be run are listed as not_checked.\n\n\
+                  warning is a risk that needs a decision. Checks that could not be run are listed as not_checked. \
+                  That usually includes the members' data, which `hash` compares.\n\n\
                   All members are queried in parallel, and again after the time given by `--sample`. Nothing is \
                   written to the cluster. A few counters are saved on this host, so that the next run can report how \
                   fast the database is growing.\n\n\
@@ -389,10 +390,13 @@ pub(super) fn describe_backup_time(time: Option<UtcTimestamp>) -> ReadingGauge {
 
 fn describe_backups(backups: &BackupFacts) -> Vec<ReadingGauge> {
     let BackupFacts::Listed { valid, restorable, status, .. } = backups else { return Vec::new() };
-    let newest = valid.first().map(|backup| backup.time);
-    let failure = status.last_failure;
-    // Another host may have saved a backup since the failure.
-    let mut gauges = vec![describe_backup_time(newest), describe_backup_result(newest > failure)];
+    let newest = backups.find_newest_time();
+    let is_saved = match status.last_failure {
+        // Another host may have saved a backup since the failure.
+        Some(failure) => valid.first().is_some_and(|backup| backup.time > failure),
+        None => newest.is_some(),
+    };
+    let mut gauges = vec![describe_backup_time(newest), describe_backup_result(is_saved)];
 
     if let Some(times) = restorable {
         let (from, to) = times.current_span().unzip();
@@ -449,7 +453,9 @@ async fn assess_and_record(
         samples::record_doctor_sample(ctx.caller_dirs(), &facts);
     }
 
-    Ok((checks::run_checks(&facts), facts))
+    let mut findings = checks::run_checks(&facts);
+    findings.extend(checks::report_uncompared_data(&facts));
+    Ok((findings, facts))
 }
 
 pub(super) async fn read_backups(

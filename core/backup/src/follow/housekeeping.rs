@@ -18,6 +18,7 @@ use super::ownership::LogClaimer;
 use super::settings::FollowSettings;
 use super::state::{FollowShared, RepeatedFailure};
 use super::watch::read_clock;
+use crate::comparison::SnapshotSource;
 use crate::directory::{BackupDirError, BackupJob};
 use crate::identity::{EventReader, HistoryFinder, LiveCluster, LiveHistory};
 use crate::log::cleanup::DEFAULT_KEEP_CHANGES;
@@ -78,6 +79,10 @@ impl std::fmt::Display for BaseReason {
     }
 }
 
+fn describe_suspension(difference: &str) -> String {
+    format!("nothing is deleted, because {difference}")
+}
+
 /// The last pass that found or saved a base snapshot.
 struct LastPass {
     chain: ChainId,
@@ -104,6 +109,8 @@ pub(super) struct Housekeeper<'k> {
     /// The last warning of a problem that the next base snapshot ends.
     warning: String,
     cleanup_failure: RepeatedFailure,
+    /// The difference between the members that the last base snapshot has shown.
+    difference: Option<String>,
 }
 
 impl<'k> Housekeeper<'k> {
@@ -130,6 +137,7 @@ impl<'k> Housekeeper<'k> {
             next_catalog: now,
             warning: String::new(),
             cleanup_failure: RepeatedFailure::default(),
+            difference: None,
         }
     }
 
@@ -299,7 +307,7 @@ impl<'k> Housekeeper<'k> {
         // A base snapshot that cannot be saved must not keep the expiry from freeing space.
         let base_kept = self.keep_base_current(spool, &writer, &log, id).await;
         if let Some(difference) = self.compare_members().await {
-            self.warn_once(format!("nothing is deleted, because {difference}"));
+            self.warn_once(describe_suspension(&difference));
             return base_kept;
         }
 
@@ -341,6 +349,9 @@ impl<'k> Housekeeper<'k> {
 
     /// Describes the members whose data differ. The older backups may be the only right ones then.
     async fn compare_members(&self) -> Option<String> {
+        if self.difference.is_some() {
+            return self.difference.clone();
+        }
         if !self.shared.lock_state().is_recording() {
             return None;
         }
@@ -522,6 +533,9 @@ impl<'k> Housekeeper<'k> {
         self.is_unproven = false;
         self.next_catalog = Instant::now();
         self.warning.clear();
+        if let Some(difference) = &self.difference {
+            self.warn_once(describe_suspension(difference));
+        }
 
         let mut state = self.shared.lock_state();
         state.bases += 1;
@@ -552,11 +566,13 @@ impl<'k> Housekeeper<'k> {
             HistoryFinder { catalog: &catalog, live: &live, recorded: recorded.map(|log| log.manifest.history_id) };
 
         let start = Instant::now();
+        let source = SnapshotSource::new(&view, None);
         let (backup, _) =
             BackupTarget::open(self.ctx, &repository, id.cluster_id, &settings.recipients, BackupJob::ChangeLog)?
                 .with_compression(settings.compress)
-                .save_from_cluster(&self.ctx.for_part(), (&view, None), &finder)
+                .save_from_cluster(&self.ctx.for_part(), &source, &finder)
                 .await?;
+        self.difference = source.difference().map(str::to_owned);
         self.next_base = Instant::now() + (start.elapsed() * PAUSE_FACTOR).saturating_sub(STATE_INTERVAL);
         if !backup.metadata.verified {
             return Err(BackupDirError::SnapshotCorrupt { path: backup.path }.into());

@@ -45,9 +45,9 @@ impl RetentionRules {
         *self != RetentionRules::default()
     }
 
-    /// Returns the backups to delete. The input has the backups of one history, newest first. The newest valid one and
-    /// the one with the highest revision are always kept. A backup that lacks revisions never takes the place of a
-    /// complete one.
+    /// Returns the backups to delete. The input has the backups of one history, newest first. The newest valid one, the
+    /// newest that another voter has confirmed, and the one with the highest revision are always kept. A backup that
+    /// lacks revisions never takes the place of a complete one.
     ///
     /// Backups with a time in the future are kept and not counted, so that they replace no backup with a correct time:
     /// a clock was wrong.
@@ -72,6 +72,7 @@ impl RetentionRules {
     /// Returns the positions of the backups that the rules keep.
     fn select_kept<'b>(&self, backups: &(impl Iterator<Item = (usize, &'b BackupFile)> + Clone)) -> BTreeSet<usize> {
         let mut kept: BTreeSet<usize> = backups.clone().take(self.last).map(|(at, _)| at).collect();
+        kept.extend(backups.clone().find(|(_, backup)| backup.metadata.confirmed).map(|(at, _)| at));
 
         // Each of the last periods keeps its newest backup, and the one with its highest revision.
         let mut keep_periods = |count: usize, period: &dyn Fn(&BackupMetadata) -> (i32, u32)| {
@@ -148,6 +149,17 @@ mod tests {
             removed(RetentionRules { last: 1, daily: 2, monthly: 2, ..NONE }, &hours, &[]),
             [1, 2, 3, 25, 48, 168, 336]
         );
+    }
+
+    #[test]
+    fn newest_confirmed_backup_is_kept_besides_the_rules() {
+        let build_backup = |ago: i64| {
+            let mut built = backup(&ago.to_string(), now() - chrono::Duration::hours(ago), true);
+            built.metadata.confirmed = ago >= 2;
+            built
+        };
+        let backups = [0, 1, 2, 3].map(build_backup);
+        assert_eq!(removed_of(RetentionRules { last: 1, ..NONE }, &backups), ["1", "3"]);
     }
 
     #[test]

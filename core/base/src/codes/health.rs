@@ -162,8 +162,9 @@ declare_codes! {
         remedy: "Run `space recover`, which compacts, defragments and disarms the alarm.",
     }
     NOT_CHECKED = "not_checked" {
-        meaning: "Some checks were skipped, because a host or its files could not be read.",
-        remedy: "Check the access of the user under `hosts` in the profile. A slow host needs a longer `--timeout`.",
+        meaning: "Some checks were skipped, such as the comparison of the data, or those of a host that cannot be read.",
+        remedy: "Run `hash` to compare the data. Check the access of the user under `hosts` in the profile. A slow host \
+            needs a longer `--timeout`.",
     }
     NOT_OK = "not_ok" {
         meaning: "A row of a check has failed, and has no code of its own for the monitoring output.",

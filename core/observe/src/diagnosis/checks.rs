@@ -33,12 +33,12 @@ pub use supervisors::check_pod_ready;
 
 use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_base::severity::Severity::{Error, Info, Warning};
-use etcdsh_base::units::escape_word;
+use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_client::profile::HostOrigin;
 use etcdsh_host::platform::{ContainerStorage, MOVE_DATA};
 use itertools::Itertools;
 
-use super::facts::{BackupFacts, ClusterFacts, MemberFacts, PeerPort};
+use super::facts::{BackupFacts, ClusterFacts, ForeignBackup, MemberFacts, PeerPort};
 use super::finding::{ClusterFinding, FindingCode, add_conditions, finding_codes};
 use crate::view::MemberView;
 
@@ -204,6 +204,27 @@ fn list_unchecked(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
             "set `backups` in the profile, or pass `--backups`",
         );
     }
+    if let Some(ForeignBackup { path, is_verified: false, .. }) = facts.backups.find_foreign() {
+        let message = format!("{} counts as the newest backup, but was not verified", escape_word(path));
+        add("backups", message, &format!("run `snapshot verify {} --live`", quote_argument(path)));
+    }
+}
+
+/// Says that the data of several voters were not compared. A hash reads a whole database, so a check asks for none
+/// without a reason.
+pub fn report_uncompared_data(facts: &ClusterFacts) -> Option<ClusterFinding> {
+    let view = &facts.view;
+    let is_compared = view.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.has_compared_data);
+    if is_compared || view.voters().count() < 2 || !view.has_quorum() {
+        return None;
+    }
+
+    let message = "the data of the members were not compared, except for their revisions";
+    let remedy = "run `hash` while all voters are healthy";
+    Some(ClusterFinding {
+        unchecked: Some("data"),
+        ..ClusterFinding::new(Info, FindingCode::NOT_CHECKED, message, remedy)
+    })
 }
 
 /// Returns a message and a remedy if the read-only hosts do not cover all members.

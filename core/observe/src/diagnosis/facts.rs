@@ -31,7 +31,7 @@ use etcdsh_host::tls_files::TlsFiles;
 use etcdsh_host::{MachineFacts, OutageKind, SettingProblem, StartSetting, SupervisorReport};
 use etcdsh_storage::format::prefix::KeyGrouping;
 
-pub use self::backups::{BackupFacts, BackupStatus, RecoveryWindow, ValidBackup};
+pub use self::backups::{BackupFacts, BackupStatus, ForeignBackup, RecoveryWindow, ValidBackup};
 pub use self::gather::{add_quotas, gather_flags, gather_for_setting_remedies, gather_ports, gather_ports_and_hosts};
 use self::host_load::HostLoad;
 pub use self::hosts::{add_process_facts, ask_hosts_of_unreached};

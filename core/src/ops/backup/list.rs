@@ -110,6 +110,8 @@ record! {
         compressed: bool,
         /// The SHA-256 of the whole file, in hex, as sha256sum prints it.
         file_sha256: Option<String>,
+        /// True if another voter had the same data when it was saved. False if they differed, or were not compared.
+        confirmed: bool,
     }
 }
 
@@ -443,6 +445,7 @@ pub(super) fn build_row(backup: &BackupFile) -> BackupRow {
         encrypted: metadata.is_encrypted(),
         compressed: metadata.is_compressed(),
         lacks_revisions: metadata.lacks_revisions,
+        confirmed: metadata.confirmed,
     }
 }
 

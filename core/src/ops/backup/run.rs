@@ -4,6 +4,7 @@ use chrono::Utc;
 use etcdsh_backup::acceptance::list_missing_markers;
 use etcdsh_backup::attempts::record_attempt;
 use etcdsh_backup::catalog::BackupCatalog;
+use etcdsh_backup::comparison::{SnapshotSource, expects_comparison};
 use etcdsh_backup::copy::BackupCopier;
 use etcdsh_backup::directory::{BackupDirError, BackupJob};
 use etcdsh_backup::follow::settings::read_rule;
@@ -115,9 +116,12 @@ impl Operation for BackupRun {
                   JSON metadata file with the same name describes the backup. Only one `backup run` at a time uses a \
                   directory for the same cluster. The files of an interrupted run are removed. If one of several \
                   locations fails, the others get the backup, and the command fails.\n\n\
-                  Older backups are deleted only if the members agree, and the new backup is valid and continues their \
-                  history. The newest valid backup, the one with the highest revision, renamed backups, and base \
-                  snapshots that a change log needs are always kept. A backup from before a loss of data, or one that \
+                  The snapshot is compared with another voter, if the quorum can spare that one. If they differ, the \
+                  backup is saved from the majority, if there is one, and the exit code is 3.\n\n\
+                  Older backups are deleted only if no members are found to differ, and the new backup is valid and \
+                  continues their history. The newest valid backup, the newest that passed the comparison, the one \
+                  with the highest revision, renamed backups, and base snapshots that a change log needs are always \
+                  kept. A backup from before a loss of data, or one that \
                   cannot be read, is kept with a warning. In a bucket, nothing is deleted under an object lock, or \
                   while the clocks of this host and the server differ by more than five minutes.\n\n\
                   Hours, days, weeks (from Monday) and months are in UTC. Periods without a backup are not counted. If \
@@ -208,7 +212,7 @@ impl Operation for BackupRun {
 
         let job = SnapshotJob {
             view: &view,
-            member: args.member.as_ref(),
+            source: SnapshotSource::new(&view, args.member.as_ref()),
             rules: if difference.is_some() { RetentionRules::default() } else { rules },
             compress: choose_compression(ctx, args.compress),
             only_pruned,
@@ -218,13 +222,17 @@ impl Operation for BackupRun {
         let (saved, outcomes) = if args.dry_run {
             (Vec::new(), job.plan(ctx, &locations).await?)
         } else {
-            job.save(ctx, &locations).await.inspect_err(|error| record(Some(error)))?
+            let saved = job.save(ctx, &locations).await;
+            if let Some(difference) = job.source.difference() {
+                ctx.warn(format!("no backup is deleted, because {difference}"));
+            }
+            saved.inspect_err(|error| record(Some(error)))?
         };
         record(None);
 
         let mut report = build_report(&saved, &outcomes, start);
         report.would_change = args.dry_run;
-        if difference.is_some() {
+        if difference.is_some() || job.source.difference().is_some() {
             report.verdict = BackupVerdict::Warning;
         }
         if args.dry_run && ctx.predicts_result {
@@ -284,7 +292,7 @@ fn list_locations(ctx: &CallContext<'_>, first: BackupLocation, also: &[PathBuf]
 /// The settings that all locations of a run share.
 struct SnapshotJob<'j> {
     view: &'j ClusterView,
-    member: Option<&'j MemberRef>,
+    source: SnapshotSource<'j>,
     rules: RetentionRules,
     /// The one location to which the rules apply, if they do not apply to all.
     only_pruned: Option<&'j BackupLocation>,
@@ -326,7 +334,7 @@ impl SnapshotJob<'_> {
 
     /// Returns the row that the new backup would have in each location.
     fn predict_rows(&self, locations: &[BackupLocation]) -> Result<Vec<BackupRow>> {
-        let planned = plan_backup(self.view, self.member)?;
+        let planned = plan_backup(self.view, self.source.member)?;
         let size = self.view.statuses().map(|status| status.db_size.unsigned_abs()).max().map(ByteSize::new);
 
         let mut rows = Vec::new();
@@ -338,7 +346,7 @@ impl SnapshotJob<'_> {
     }
 
     async fn plan(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<Vec<RetentionOutcome>> {
-        let planned = plan_backup(self.view, self.member)?;
+        let planned = plan_backup(self.view, self.source.member)?;
         let mut outcomes = Vec::new();
         let mut first = None;
         for location in locations {
@@ -363,7 +371,8 @@ impl SnapshotJob<'_> {
     }
 
     fn choose_rules(&self, location: &BackupLocation) -> RetentionRules {
-        if self.only_pruned.is_none_or(|only| only == location) { self.rules } else { RetentionRules::default() }
+        let is_pruned = self.only_pruned.is_none_or(|only| only == location);
+        if is_pruned && self.source.difference().is_none() { self.rules } else { RetentionRules::default() }
     }
 
     /// Reports the files that have expired in the copy of the cluster's change log.
@@ -395,7 +404,7 @@ impl SnapshotJob<'_> {
     ) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
         if locations.len() > 1 {
             // Otherwise each location would report that no member can send a snapshot.
-            choose_member(self.view, self.member, None)?;
+            choose_member(self.view, self.source.member, None)?;
         }
 
         let mut saved = SavedBackups::default();
@@ -450,7 +459,7 @@ impl SnapshotJob<'_> {
             }
             (slot, _) => {
                 let finder = HistoryFinder { catalog: &catalog, live: &live, recorded: None };
-                let (backup, snapshot) = target.save_from_cluster(ctx, (self.view, self.member), &finder).await?;
+                let (backup, snapshot) = target.save_from_cluster(ctx, &self.source, &finder).await?;
                 catalog.snapshots.backups.insert(0, backup.clone());
                 saved.first = Some(FirstLocation { repository: repository.clone(), catalog, backup: backup.clone() });
                 (backup, &*slot.insert(snapshot))
@@ -603,6 +612,11 @@ fn plan_backup(view: &ClusterView, member: Option<&MemberRef>) -> Result<BackupF
         BackupLineage { history_id, since: blank.timestamp(), previous: None, restored_from: Vec::new(), origin };
     Ok(BackupFile {
         path: PathBuf::new(),
-        metadata: BackupMetadata { revision: revision.unwrap_or(blank.revision), lineage: Some(lineage), ..blank },
+        metadata: BackupMetadata {
+            revision: revision.unwrap_or(blank.revision),
+            lineage: Some(lineage),
+            confirmed: expects_comparison(view),
+            ..blank
+        },
     })
 }

@@ -147,6 +147,47 @@ fn backups_in_a_bucket_expire_unless_there_is_doubt() {
 }
 
 #[test]
+fn snapshot_without_metadata_stays_unless_a_run_has_left_it() {
+    let setup = BucketSetup::start();
+    let server = &setup.server;
+    let address = "s3://bucket/prod";
+
+    // One backup has lost its metadata file, and another one is copied without it.
+    let lost = setup.save(address);
+    server.request("DELETE", metadata_of(&lost).trim_start_matches("s3:/"), &[], b"");
+    let original = setup.save("s3://bucket/other --compress");
+    let copy = original.replace("/other/", "/prod/");
+    server.put_object(&copy, &std::fs::read(server.path_of(&original)).unwrap());
+
+    // A run is killed between the two files of a backup that it deletes.
+    let expired = setup.save(address);
+    let target = expired.replace("s3:/", "");
+    setup.proxy.set_rule(move |request| {
+        (request.method == "DELETE" && request.target.ends_with(&target)).then_some(S3Fault::HoldBefore)
+    });
+    setup.proxy.run_until_held(&mut setup.command("backup run s3://bucket/prod --keep-last 1"));
+    setup.proxy.clear();
+    server.make_older(address, HOURS);
+
+    let report = setup.call("backup run s3://bucket/prod");
+    assert_eq!([&lost, &copy, &expired].map(|path| server.path_of(path).exists()), [true, true, false]);
+    assert!([lost, copy].iter().all(|path| report["summary"].as_str().unwrap().contains(path)), "{report}");
+}
+
+#[test]
+fn doctor_counts_a_snapshot_of_k3s_in_a_bucket_without_verifying_it() {
+    let setup = BucketSetup::start();
+    let list_findings = || setup.run("doctor --backups s3://bucket/k3s --sample 500ms").stdout;
+
+    setup.server.put_object("s3://bucket/k3s/logs.zip", b"no snapshot");
+    assert!(list_findings().contains("backup_old"));
+
+    setup.server.put_object("s3://bucket/k3s/etcd-snapshot-node1-1764212400.zip", b"not read");
+    let findings = list_findings();
+    assert!(!findings.contains("backup_old") && findings.contains("was not verified"), "{findings}");
+}
+
+#[test]
 fn locked_backups_stay_and_machines_do_not_overwrite_each_other() {
     let setup = BucketSetup::start();
     setup.server.create_bucket("locked", true);

@@ -164,3 +164,30 @@ fn unpacking_stays_within_the_memory_limit() {
         assert!(refused.stderr.contains("too_large"), "{refused:?}");
     }
 }
+
+#[test]
+fn doctor_counts_valid_snapshots_of_other_tools_as_backups() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    cluster.run_etcdctl(&["put", "a", "VALUE"]);
+    std::fs::create_dir(cluster.home().join("snapshots")).unwrap();
+    let read_backup_time = || {
+        let output = cluster.run_etcdsh("--profile sandbox doctor --backups snapshots --sample 500ms -o prometheus");
+        let line = output.stdout.lines().find(|line| !line.starts_with('#') && line.contains("backup_last_success"));
+        let time: f64 = line.unwrap_or_else(|| panic!("{output:?}")).rsplit(' ').next().unwrap().parse().unwrap();
+        assert_eq!(output.stdout.contains("backup_old"), time == 0.0, "{output:?}");
+        time
+    };
+
+    // Neither a corrupt snapshot nor one of another cluster counts.
+    let locate = |name: &str| cluster.home().join("snapshots").join(name);
+    let other = TestCluster::start("3.6", without_tls(1));
+    other.run_etcdctl(&["snapshot", "save", locate("etcd-snapshot-other-1764212400").to_str().unwrap()]);
+    let own = std::fs::read(save_snapshot(&cluster, "own.db")).unwrap();
+    let mut corrupt = own.clone();
+    corrupt[memchr::memmem::find(&own, b"VALUE").unwrap()] ^= 1;
+    std::fs::write(locate("etcd-snapshot-node1-1764212400"), corrupt).unwrap();
+    assert!(read_backup_time() == 0.0);
+
+    std::fs::write(locate("etcd-snapshot-node1-1764255600"), own).unwrap();
+    assert!(read_backup_time() > 0.0);
+}

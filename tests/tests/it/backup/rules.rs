@@ -2,6 +2,7 @@
 //! reference.
 
 mod checks;
+mod comparison;
 mod compression;
 mod copies;
 mod deletion;

@@ -44,7 +44,8 @@ fn healthy_cluster_has_no_finding_by_the_clock() {
             })
             .collect();
         assert!(wrong.is_empty(), "{version}: {wrong:#?}");
-        assert!(rows.iter().any(|row| row["code"] == "not_checked"), "{rows:#?}");
+        let is_about_data = |row: &&Json| row["remedy"].as_str().is_some_and(|remedy| remedy.contains("`hash`"));
+        assert!(rows.iter().filter(is_about_data).any(|row| row["code"] == "not_checked"), "{rows:#?}");
         let has_old_release = rows.iter().any(|row| row["code"] == "version_unsupported");
         assert_eq!(has_old_release, version == "3.4", "{rows:#?}");
         // Nothing was written to the cluster.

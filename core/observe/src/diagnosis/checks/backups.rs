@@ -4,7 +4,7 @@ use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp, format_minutes, quote_argument};
 use etcdsh_base::value::Value;
 
-use crate::diagnosis::facts::{BackupFacts, BackupStatus, ClusterFacts, RecoveryWindow, ValidBackup};
+use crate::diagnosis::facts::{BackupFacts, BackupStatus, ClusterFacts, RecoveryWindow};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 
 finding_codes! {
@@ -95,26 +95,30 @@ fn check_backups(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
 
     let BackupFacts::Listed { location, valid, status, .. } = &facts.backups else { return };
     let remedy = format!("run {}, and schedule it to run regularly", format_command("backup run", location, status));
-    let Some(ValidBackup { time, revision, .. }) = valid.first() else {
+    let Some(time) = facts.backups.find_newest_time() else {
         let message = format!("{location} has no valid backup of this cluster");
         found.push(ClusterFinding::new(Error, FindingCode::BACKUP_OLD, message, remedy));
         return;
     };
 
     let age = facts.now.0 - time.0;
-    let severity = if age > 48 * HOUR {
+    let severity = if age > 2 * BackupFacts::OLD_AGE {
         Error
-    } else if age > 24 * HOUR {
+    } else if age > BackupFacts::OLD_AGE {
         Warning
     } else {
         return;
     };
 
-    let missing = facts.newest_view().newest_revision().map_or(0, |newest| (newest.0 - revision.0).max(0));
-    let message =
-        format!("the newest valid backup is {} old; revisions since then: {missing}", ElapsedTime(age).to_words());
-    let finding = ClusterFinding::new(severity, FindingCode::BACKUP_OLD, message, remedy);
-    found.push(finding.with_evidence("age", Value::Elapsed(age)).with_evidence("missing_revisions", missing));
+    let message = format!("the newest valid backup is {} old", ElapsedTime(age).to_words());
+    let mut finding = ClusterFinding::new(severity, FindingCode::BACKUP_OLD, message, remedy)
+        .with_evidence("age", Value::Elapsed(age));
+    if let Some(own) = valid.first().filter(|own| own.time == time) {
+        let missing = facts.newest_view().newest_revision().map_or(0, |newest| (newest.0 - own.revision.0).max(0));
+        finding.message += &format!("; revisions since then: {missing}");
+        finding = finding.with_evidence("missing_revisions", missing);
+    }
+    found.push(finding);
 }
 
 /// Checks the change log of `backup follow`.

@@ -51,6 +51,19 @@ pub struct BackupStatus {
     /// If a backup lacks revisions, the newest complete state of each history, the newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub complete: Vec<ValidBackup>,
+    /// The snapshot of another tool that is newer than all valid backups, if those are missing or old.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign: Option<ForeignBackup>,
+}
+
+/// A snapshot of another tool, such as k3s, that counts as a backup.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub struct ForeignBackup {
+    pub path: String,
+    /// The time of its file.
+    pub time: UtcTimestamp,
+    /// True if it was read, and is a valid snapshot of this cluster.
+    pub is_verified: bool,
 }
 
 /// A backup that was verified when it was saved.
@@ -79,6 +92,19 @@ pub struct RecoveryWindow {
 }
 
 impl BackupFacts {
+    /// The age in nanoseconds from which a backup is old.
+    pub const OLD_AGE: i64 = 24 * 60 * RecoveryWindow::MINUTE;
+
+    pub fn find_foreign(&self) -> Option<&ForeignBackup> {
+        if let BackupFacts::Listed { status, .. } = self { status.foreign.as_ref() } else { None }
+    }
+
+    /// Returns the time of the newest backup of any tool.
+    pub fn find_newest_time(&self) -> Option<UtcTimestamp> {
+        let BackupFacts::Listed { valid, .. } = self else { return None };
+        valid.first().map(|backup| backup.time).max(self.find_foreign().map(|backup| backup.time))
+    }
+
     pub fn find_recovery_window(&self) -> Option<&RecoveryWindow> {
         if let BackupFacts::Listed { restorable, .. } = self { restorable.as_ref() } else { None }
     }

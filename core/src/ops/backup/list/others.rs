@@ -1,11 +1,10 @@
 //! What `backup list` finds besides the backups of a location: snapshots of other tools, and hints if it has none.
 
-use chrono::{DateTime, Utc};
+use etcdsh_backup::BackupRepository;
 use etcdsh_backup::catalog::BackupCatalog;
-use etcdsh_backup::metadata::has_backup_name;
-use etcdsh_backup::{BackupLocation, BackupRepository};
+use etcdsh_backup::foreign::{ForeignFile, find_foreign_files};
 use etcdsh_base::caller_dirs::is_bucket_url;
-use etcdsh_observe::file_source::{find_snapshots, modified_time, suggest_file};
+use etcdsh_observe::file_source::suggest_file;
 use etcdsh_storage::format::archive::ArchiveKind;
 use etcdsh_storage::format::check::check_file;
 use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
@@ -29,7 +28,8 @@ pub(super) async fn list_or_hint(
     let Some(checks) = checks else { return Ok(Vec::new()) };
 
     let mut rows = Vec::new();
-    for unread in find_others(repository, catalog, usize::MAX).await? {
+    for file in find_foreign_files(repository, catalog, usize::MAX).await? {
+        let unread = build_unread_row(file);
         let read = if checks {
             read_checked_row(ctx, unread.clone()).await
         } else {
@@ -65,8 +65,8 @@ async fn warn_of_empty(
                 }
             }
         }
-    } else if names_others && let Ok([snapshot]) = find_others(repository, catalog, 1).await.as_deref() {
-        ctx.warn(format!("{location} has no backups from `backup run`; {}", suggest_file(snapshot.path.as_ref())));
+    } else if names_others && let Ok([snapshot]) = find_foreign_files(repository, catalog, 1).await.as_deref() {
+        ctx.warn(format!("{location} has no backups from `backup run`; {}", suggest_file(&snapshot.path)));
     } else if let count @ 1.. = repository.count_deleted_versions().await {
         ctx.warn(format!(
             "{location} has no backups, but the bucket still has versions of deleted objects there: {count}. Remove their delete \
@@ -95,43 +95,16 @@ fn describe_recovery(catalog: &BackupCatalog) -> Vec<String> {
     lines
 }
 
-/// Finds at most `limit` snapshots of other tools, the newest first. Files with metadata are backups, whatever their
-/// name.
-async fn find_others(repository: &BackupRepository, catalog: &BackupCatalog, limit: usize) -> Result<Vec<BackupRow>> {
-    let is_other =
-        |path: &PathBuf| !has_backup_name(path) && catalog.snapshots.backups.iter().all(|backup| backup.path != *path);
-    if let BackupLocation::Directory(directory) = &repository.location {
-        return Ok(find_snapshots(directory)
-            .filter(is_other)
-            .take(limit)
-            .map(|path| build_unread_row(&path))
-            .collect());
-    }
-
-    let objects = repository.list_snapshot_objects().await?.into_iter().filter(|(path, _)| is_other(path));
-    let rows = objects.take(limit).map(|(path, file)| BackupRow {
-        time: Some(file.modified),
-        size: Some(ByteSize::new(file.size)),
-        encrypted: file.name.ends_with(".age"),
-        compressed: is_compressed(&file.name),
-        path: path.to_string_lossy().into_owned(),
-        ..BackupRow::default()
-    });
-    Ok(rows.collect())
-}
-
 fn is_compressed(name: &str) -> bool {
     [".gz", ".zip", ".zst"].iter().any(|end| name.trim_end_matches(".age").ends_with(end))
 }
 
-/// Builds a row without reading the file. The file time may have changed when it was copied.
-fn build_unread_row(path: &Path) -> BackupRow {
-    let time = modified_time(path).and_then(|time| DateTime::<Utc>::from(time).timestamp_nanos_opt());
-    let size = path.metadata().ok().map(|meta| ByteSize::new(meta.len()));
+/// Builds a row without reading the file.
+fn build_unread_row(ForeignFile { path, time, size }: ForeignFile) -> BackupRow {
     let path = path.to_string_lossy().into_owned();
     BackupRow {
-        time: time.map(UtcTimestamp),
-        size,
+        time,
+        size: size.map(ByteSize::new),
         encrypted: path.ends_with(".age"),
         compressed: is_compressed(&path),
         path,
