@@ -3,7 +3,7 @@
 //! | when | module | what |
 //! | --- | --- | --- |
 //! | before the plan is approved | `host_checks` | the host can start the member |
-//! | | `mount_checks` | an empty data directory is no disk that is not mounted |
+//! | | `mount_checks` | the disks of a member that does not serve are mounted |
 //! | | `data_checks` | the started data form neither another cluster nor an outdated quorum |
 //! | after the confirmation and the lock | `stale_plan` | the cluster is still the one that the plan was made for |
 //! | before a stop | `ready_pods` | clients reach the other members |

@@ -17,9 +17,10 @@ use etcdsh_base::wait::PROGRESS_INTERVAL;
 use etcdsh_storage::format::wal::{WalMetadata, find_metadata, parse_name};
 use etcdsh_storage::restore::WAL_SIZE;
 
+use crate::etcd_user::choose_data_owner;
 use crate::local_copy::link_files;
 use crate::machine::{EtcdProcess, HostMachine, current_timestamp, split_path};
-use crate::{DataOwner, HostError, HostWork};
+use crate::{DataOwner, HostError, ProcessControl};
 
 /// The paths to which the old data of a member was moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -220,8 +221,8 @@ impl MemberDirs {
         Ok(archive)
     }
 
-    /// Tries the commands that archive data in a scratch directory, and for a restore also those that copy new data.
-    async fn rehearse_archive(&self, ctx: &CallerContext<'_>, scratch: &str, work: HostWork) -> Result<()> {
+    /// Tries the commands that archive data in a scratch directory.
+    async fn rehearse_archive(&self, ctx: &CallerContext<'_>, scratch: &str) -> Result<()> {
         let old = format!("{scratch}/a");
         let new = format!("{scratch}/b");
         self.machine.run_action(&["mkdir", "-m", "700", "--", &old]).await?;
@@ -230,18 +231,22 @@ impl MemberDirs {
         if self.machine.list_dir(ctx, &new).await??.is_none() {
             return Err(HostError::MoveFailed { path: old, place: self.machine.machine_name(), output }.into());
         }
-
-        if work == HostWork::Restore {
-            let owner = read_owner_ids(ctx, &self.machine, &self.data).await?;
-            Box::pin(self.machine.rehearse_upload(ctx, &new)).await?;
-            self.machine.run_action(&["chown", "-R", &owner, "--", &new]).await?;
-            self.machine.run_action(&["test", "!", "-e", &old]).await?;
-        }
         Ok(())
     }
 
-    pub(crate) async fn precheck_archive(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
-        let archive = async |scratch: &str| self.rehearse_archive(ctx, scratch, work).await;
+    /// Stages a sample of new data in a scratch directory, in the same way as the real ones.
+    pub(crate) async fn precheck_staging(&self, ctx: &CallerContext<'_>, owner: Option<&str>) -> Result<()> {
+        let stage = async |scratch: &str| {
+            Box::pin(self.machine.rehearse_upload(ctx, scratch)).await?;
+            change_owner(&self.machine, owner, scratch).await?;
+            self.machine.run_action(&["test", "!", "-e", &format!("{scratch}/member")]).await?;
+            Ok(())
+        };
+        self.machine.run_in_scratch(ctx, &self.data, stage).await
+    }
+
+    pub(crate) async fn precheck_archive(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        let archive = async |scratch: &str| self.rehearse_archive(ctx, scratch).await;
         let wal_parent = self.wal.as_ref().map(|wal| split_path(wal).0);
         for directory in [Some(&*self.data), wal_parent].into_iter().flatten() {
             // A new host has nothing to archive.
@@ -261,8 +266,11 @@ impl MemberDirs {
     ) -> Result<()> {
         if is_created {
             self.machine.run_in_scratch(ctx, &self.data, async |_| Ok(())).await?;
-        } else {
-            read_owner_ids(ctx, &self.machine, &self.data).await?;
+        } else if self.machine.list_dir(ctx, &self.data).await??.is_none() {
+            let what = format!("the data directory {}", self.data);
+            let missing = HostError::NotFound { what, place: self.machine.machine_name() };
+            return Err(etcdsh_base::Error::from(missing)
+                .with_help("on a new host, first create the data directory, owned by the user that runs etcd"));
         }
 
         self.check_free_space(ctx, size, WAL_SIZE).await
@@ -272,7 +280,7 @@ impl MemberDirs {
     pub(crate) async fn create_data_dir(&self, owner: &str) -> Result<()> {
         let part = choose_staged_path(&self.data);
         self.machine.run_action(&["mkdir", "-m", "700", "--", &part]).await?;
-        self.machine.run_action(&["chown", "-R", owner, "--", &part]).await?;
+        change_owner(&self.machine, Some(owner), &part).await?;
         self.machine.run_action(&["mv", "-f", "-T", "--", &part, &self.data]).await?;
         Ok(self.machine.sync_paths(&[split_path(&self.data).0]).await?)
     }
@@ -317,14 +325,19 @@ impl MemberDirs {
 
     /// Copies a data directory next to the member's own. A separate WAL directory is copied last, because the WAL
     /// identifies the owner of the data.
-    pub(crate) async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
+    pub(crate) async fn stage_data(
+        &self,
+        ctx: &CallerContext<'_>,
+        owner: Option<&str>,
+        source: &Path,
+    ) -> Result<StagedData> {
         let new_data = source.join("member");
         let member = self.member_dir();
         let wanted = match &self.wal {
             None => vec![(new_data, ".", &*member)],
             Some(wal) => vec![(new_data.clone(), "./snap", &*member), (new_data.join("wal"), ".", wal)],
         };
-        StagedData::copy_all(ctx, &self.machine, &self.data, &wanted).await
+        StagedData::copy_all(ctx, &self.machine, owner, &wanted).await
     }
 
     /// Finds the etcd process that uses this data directory. The path may differ in a container, and the same path in
@@ -459,27 +472,21 @@ fn parse_owner(head: &[u8]) -> DataOwner {
     }
 }
 
-/// Returns the owner of a directory, as `UID:GID` for `chown`.
-async fn read_owner_ids(ctx: &CallerContext<'_>, machine: &HostMachine, directory: &str) -> Result<String> {
-    let stat = machine.run_query(ctx, &["stat", "-L", "-c", "%u:%g", "--", directory]).await?;
-    if stat.code != 0 {
-        let missing =
-            HostError::NotFound { what: format!("the data directory {directory}"), place: machine.machine_name() };
-        return Err(etcdsh_base::Error::from(missing)
-            .with_help("on a new host, first create the data directory, owned by the user that runs etcd"));
+/// Creates a missing data directory for etcd's user, or else with the owner that could have created it.
+pub(crate) async fn create_missing_dir(driver: &dyn ProcessControl, ctx: &CallerContext<'_>) -> Result<()> {
+    let MemberDirs { machine, data, .. } = driver.resolve_dirs(ctx).await?;
+    if machine.list_dir(ctx, data).await??.is_some() {
+        return Ok(());
     }
 
-    // The volume of a pod belongs to root, even if etcd runs as another user.
-    if machine.is_pod() {
-        let user = machine.read_output(ctx, &["id", "-u"]).await?;
-        if user.trim() != "0" {
-            return Ok(user.trim().to_owned());
-        }
-    }
-    Ok(stat.stdout_text().trim().to_owned())
+    let owner = choose_data_owner(driver, ctx).await?.unwrap_or_else(|| format!("--reference={}", split_path(data).0));
+    machine.run_action(&["mkdir", "-p", "-m", "700", "--", data]).await?;
+    // Only root may change the owner, and only root needs to.
+    let _ = machine.run_action(&["chown", &owner, "--", data]).await;
+    Ok(())
 }
 
-/// New data on a member's host, under temporary names next to the final ones. It has the owner of the data directory,
+/// New data on a member's host, under temporary names next to the final ones. It belongs to etcd's user,
 /// is synced to disk, and is renamed only after the old data was archived. So a failed copy changes nothing, and data
 /// under the final name is always complete.
 #[derive(Debug)]
@@ -490,18 +497,16 @@ pub struct StagedData {
 }
 
 impl StagedData {
-    /// Copies all parts or none, with the owner of the directory `owner_source`.
+    /// Copies all parts or none, for this owner or else for the user of the commands.
     pub(crate) async fn copy_all(
         ctx: &CallerContext<'_>,
         machine: &HostMachine,
-        owner_source: &str,
+        owner: Option<&str>,
         wanted: &[CopyRequest<'_>],
     ) -> Result<Self> {
-        let owner = read_owner_ids(ctx, machine, owner_source).await?;
-
         let mut copied = StagedData { machine: machine.clone(), parts: Vec::new() };
         for request in wanted {
-            if let Err(error) = copied.copy_part(ctx, &owner, request).await {
+            if let Err(error) = copied.copy_part(ctx, owner, request).await {
                 copied.delete_staged().await;
                 return Err(error);
             }
@@ -512,7 +517,7 @@ impl StagedData {
     async fn copy_part(
         &mut self,
         ctx: &CallerContext<'_>,
-        owner: &str,
+        owner: Option<&str>,
         (from, what, to): &CopyRequest<'_>,
     ) -> Result<()> {
         let (parent, name) = split_path(to);
@@ -545,7 +550,7 @@ impl StagedData {
             ctx.run_cancellable(Box::pin(self.machine.upload(ctx, &from, what, &part, &report_progress))).await?;
         }
 
-        self.machine.run_action(&["chown", "-R", owner, "--", &part]).await?;
+        change_owner(&self.machine, owner, &part).await?;
         Ok(self.sync_disk(&part).await?)
     }
 
@@ -604,6 +609,11 @@ impl StagedData {
     async fn sync_disk(&self, path: &str) -> Result<(), HostError> {
         self.machine.pipe(&["true"], &["sync", "-f", path], &|_| {}).await
     }
+}
+
+async fn change_owner(machine: &HostMachine, owner: Option<&str>, path: &str) -> Result<(), HostError> {
+    let Some(owner) = owner else { return Ok(()) };
+    machine.run_action(&["chown", "-R", owner, "--", path]).await.map(drop)
 }
 
 fn choose_staged_path(path: &str) -> String {

@@ -10,6 +10,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::member::StartConfiguration;
 
 use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
+use crate::etcd_user::choose_data_owner;
 use crate::machine::{CommandOutput, EtcdProcess, UserProgram};
 use crate::setting_files::SettingSources;
 use crate::settings::EtcdSettings;
@@ -140,8 +141,9 @@ pub trait ProcessControl: MemberLocation {
         Ok(TlsSource::Files { settings: self.read_settings(ctx).await?, mounts: Vec::new() })
     }
 
-    /// Returns the user that etcd runs as, in the syntax of `chown`, if that is certain.
-    async fn find_process_owner(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
+    /// Returns the user that the member's definition gives etcd, in the syntax of `chown`. It is one source of
+    /// `find_etcd_user`.
+    async fn find_configured_user(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
         Ok(None)
     }
 
@@ -239,7 +241,8 @@ pub trait DiskAccess: ProcessControl {
         if let Some(owner) = find_owner_of_missing_dir(self, ctx).await? {
             dirs.create_data_dir(&owner).await?;
         }
-        dirs.stage_data(ctx, source).await
+        let owner = choose_data_owner(self, ctx).await?;
+        dirs.stage_data(ctx, owner.as_deref(), source).await
     }
 
     /// Archives the data directory and WAL directory under new names, and returns these, or none if there was no data.

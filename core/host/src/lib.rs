@@ -23,6 +23,7 @@ mod docker;
 mod driver;
 mod drivers;
 mod error;
+mod etcd_user;
 mod inspect;
 mod last_run;
 mod local_copy;
@@ -67,6 +68,7 @@ pub use disk_copy::{CopiedPart, DiskCopy};
 pub use docker::with_container_lookup;
 pub use driver::{DiskAccess, EtcdRunner, HostDriver, MemberLocation, ProcessControl, SafetyGuards, StopAndStart};
 pub use error::HostError;
+pub use etcd_user::{format_chown, guess_local_user};
 pub use etcdsh_client::profile::JoinMethod;
 pub use inspect::{DiskFacts, MachineFacts, OutageKind};
 pub use last_run::RecentLog;
@@ -108,6 +110,7 @@ use etcdsh_client::profile::{HostsConfig, ProcessManager, Profile};
 
 use crate::sandbox::{Sandbox, end_of_log};
 use data_dirs::MemberDirs;
+use etcd_user::choose_data_owner;
 use machine::HostMachine;
 use settings::{DEFRAGMENT_THRESHOLD, PEER_URLS};
 use statefulset::session::SetSession;
@@ -245,7 +248,13 @@ impl MemberDriver {
             }
             ProcessManager::Manifest { path: manifest, file_check } => {
                 let site = build_site(format!("the static pod {manifest}"));
-                Arc::new(drivers::static_pod::StaticPodDriver { site, manifest, file_check, dirs: Default::default() })
+                Arc::new(drivers::static_pod::StaticPodDriver {
+                    site,
+                    manifest,
+                    file_check,
+                    dirs: Default::default(),
+                    has_outlived_manifest: Default::default(),
+                })
             }
             ProcessManager::Container { name } => {
                 let site = build_site(format!("the container {name}"));
@@ -409,11 +418,15 @@ impl MemberDriver {
     /// Tries the commands for some work, before anything is stopped.
     pub async fn precheck_work(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
         self.precheck_commands(ctx, work).await?;
-        if matches!(work, HostWork::Replace | HostWork::Restore)
-            && !self.manages_dirs()
-            && !self.is_disk_skipped(ctx).await
-        {
-            self.resolve_dirs(ctx).await?.precheck_archive(ctx, work).await?;
+        let archives_data = matches!(work, HostWork::Replace | HostWork::Restore);
+        if !archives_data || self.manages_dirs() || self.is_disk_skipped(ctx).await {
+            return Ok(());
+        }
+
+        let dirs = self.resolve_dirs(ctx).await?;
+        dirs.precheck_archive(ctx).await?;
+        if work == HostWork::Restore || self.choose_join_method(ctx).await? == JoinMethod::Wal {
+            dirs.precheck_staging(ctx, choose_data_owner(&**self, ctx).await?.as_deref()).await?;
         }
         Ok(())
     }
@@ -524,7 +537,7 @@ async fn find_owner_of_missing_dir(
     if driver.read_settings(ctx).await?.find_dir("data-dir") != Some(data) {
         return Ok(None);
     }
-    driver.find_process_owner(ctx).await
+    choose_data_owner(driver, ctx).await
 }
 
 /// The progress of a start.

@@ -37,6 +37,7 @@ use compressor::HostCompressor;
 pub(crate) use lock::DirectoryLock;
 pub(crate) use pod_shell::PodShell;
 pub(crate) use processes::EtcdProcess;
+pub(crate) use transfer::READING;
 pub use user_program::{ProgramInput, UserProgram};
 
 use crate::HostError;
@@ -290,7 +291,8 @@ impl HostMachine {
         self.check_writable()?;
 
         let here = self.to_local();
-        let mut source = here.build_command(from)?.spawn().map_err(io_error(from))?;
+        // Without this variable, the tar of macOS adds a file `._NAME` for each one with extended attributes.
+        let mut source = here.build_command(from)?.env("COPYFILE_DISABLE", "1").spawn().map_err(io_error(from))?;
         let mut sink = self.build_command(command)?.spawn().map_err(io_error(words))?;
         drop(source.stdin.take());
 

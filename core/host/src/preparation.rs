@@ -9,6 +9,7 @@ use etcdsh_base::units::escape_word;
 use itertools::Itertools;
 use zeroize::Zeroizing;
 
+use crate::etcd_user::{UserEvidence, find_etcd_user};
 use crate::machine::{current_timestamp, split_path};
 use crate::releases::SettingOrigin;
 use crate::settings::{CONFIG_FILE, EtcdSettings};
@@ -153,7 +154,7 @@ impl MemberDriver {
 
     async fn check_access(&self, ctx: &CallerContext<'_>, test: &str, path: &str) -> Result<()> {
         let machine = &self.site().machine;
-        let Some(user) = self.find_process_owner(ctx).await? else { return Ok(()) };
+        let Some(user) = self.find_certain_user(ctx).await? else { return Ok(()) };
 
         // Only root can run a program as another user, and runuser takes no ID.
         if user.parse::<u32>().is_ok() || machine.read_output(ctx, &["id", "-u"]).await?.trim() != "0" {
@@ -210,9 +211,15 @@ impl MemberDriver {
         Ok(settings.chain(preparation.files.iter().map(|file| file.path.clone())).collect())
     }
 
+    /// Old data on the host of a new member may be those of another installation.
+    async fn find_certain_user(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+        let user = find_etcd_user(&**self, ctx).await?.filter(|user| user.evidence != UserEvidence::Data);
+        Ok(user.map(|user| user.name().to_owned()))
+    }
+
     /// Returns etcd's user, or none if the files can belong to the user that writes them.
     async fn find_file_owner(&self, ctx: &CallerContext<'_>, preparation: &HostPreparation) -> Result<Option<String>> {
-        match self.find_process_owner(ctx).await? {
+        match self.find_certain_user(ctx).await? {
             None if preparation.files.iter().any(|file| file.is_private) => {
                 Err(PreparationError::UnknownUser { by: self.describe_driver() }.into())
             }

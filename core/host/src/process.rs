@@ -7,6 +7,7 @@ use etcdsh_base::units::escape_text;
 use etcdsh_base::version::Version;
 use itertools::Itertools;
 
+use crate::etcd_user::{UserEvidence, find_etcd_user};
 use crate::log_signatures::{ExitCause, match_exit_cause};
 use crate::sandbox::find_exit_message;
 use crate::{HostError, MemberDriver};
@@ -61,7 +62,7 @@ pub struct DataAccess {
     pub directories: Vec<String>,
     /// The users that own them and their files. There are none if etcd could not create them.
     pub owners: Vec<String>,
-    /// The user that etcd runs as, if that is certain.
+    /// The user that etcd runs as, if anything shows it.
     pub user: Option<String>,
 }
 
@@ -72,6 +73,11 @@ impl MemberDriver {
         // The fields after the name of the program; see proc_pid_stat(5).
         let fields: Vec<_> = text.rsplit_once(") ")?.1.split(' ').map(str::to_owned).collect();
         Some(ProcessActivity { state: fields.first()?.clone(), ticks: fields.get(11..13)?.to_vec() })
+    }
+
+    /// Returns true if the member's log ends with a fatal error.
+    pub async fn has_logged_exit(&self, ctx: &CallerContext<'_>) -> bool {
+        self.read_log(ctx).await.is_ok_and(|log| find_exit_message(&log).is_some())
     }
 
     /// Fails if the member's process is shown to have a database that was deleted.
@@ -107,7 +113,10 @@ impl MemberDriver {
         let found = dirs.machine.run_query(ctx, &words).await.ok()?.stdout_text();
 
         let owners: Vec<_> = found.lines().map(escape_text).sorted().dedup().collect();
-        let user = self.find_process_owner(ctx).await.ok().flatten();
+
+        // etcd was denied, so it is not the user that owns everything.
+        let user = find_etcd_user(&**self, ctx).await.ok().flatten();
+        let user = user.filter(|user| user.evidence != UserEvidence::Data || owners.len() > 1).map(|user| user.owner);
         Some(DataAccess { directories, owners, user })
     }
 

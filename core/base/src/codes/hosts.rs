@@ -51,8 +51,8 @@ declare_codes! {
         remedy: "Make sure that nothing else works on them, and run the command again.",
     }
     DISK_NOT_MOUNTED = "disk_not_mounted" {
-        meaning: "A member has no data, and /etc/fstab or a mount unit has a file system for its data directory or its \
-            WAL directory that is not mounted.",
+        meaning: "A member does not serve, and /etc/fstab or a mount unit has a file system for its data directory or \
+            its WAL directory that is not mounted.",
         remedy: "Mount it. Override this only if the disk is lost: the member then gets its data on the file system \
             below, so also remove or correct the entry.",
         allow: Offered(&[RESTARTS, REPLACEMENTS, STARTS, RESTORES, &["member add"]]),
@@ -66,7 +66,8 @@ declare_codes! {
         remedy: "Move the duplicate out of the manifest directory; the kubelet reads files with any extension.",
     }
     HOST_DATA_DIR = "host_data_dir" {
-        meaning: "A data or WAL directory differs from the profile, has unexpected contents, or cannot be renamed.",
+        meaning: "A data or WAL directory differs from the profile, has unexpected contents, cannot be renamed, or is \
+            not writable for etcd's user.",
         remedy: "Make `data_dir` and `wal_dir` in the profile match etcd's settings. Each must be on the host, and \
             belong to one member.",
     }

@@ -7,7 +7,9 @@ use etcdsh_base::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_base::value::Value;
-use etcdsh_host::{HostProcessState, MemberDriver, QUOTA_SETTING, SettingChange, find_known_setting, resolve_quota};
+use etcdsh_host::{
+    HostError, HostProcessState, MemberDriver, QUOTA_SETTING, SettingChange, find_known_setting, resolve_quota,
+};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, add_quotas};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
@@ -181,7 +183,7 @@ impl Action for SettingsStep {
 
         let is_serving = view.get(edit.restart.id).is_some_and(MemberView::is_serving);
         let start = PlannedStart::NewSettings { is_serving, unsets_force_new_cluster: edit.unsets_force_new_cluster() };
-        check_startable(ctx, &host, view.host_data(&edit.restart.name), start, allow).await
+        check_startable(ctx, &host, start, allow).await
     }
 
     fn predict(&self, view: &mut ClusterView) {
@@ -334,6 +336,11 @@ impl SettingsStep {
         }
 
         let member = edit.restart.name.clone();
+        if self.is_untried(step, &gate.host, &failure).await {
+            step.ctx.warn(format!("{} has not run with the new settings yet, and keeps them", escape_word(&member)));
+            return failure;
+        }
+
         step.ctx.warn(format!("{} has failed with the new settings, and gets its old ones back", escape_word(&member)));
         let restored = match gate.restart_with_settings(&old_files).await {
             Ok(()) => self.await_member(step).await,
@@ -341,6 +348,17 @@ impl SettingsStep {
         };
         let second_failure = restored.err().map(|error| error.to_single_line());
         SettingsRolledBack { member, second_failure, source: failure }.into()
+    }
+
+    /// Returns true if no process has run with the new settings: the start is still pending, or lacks its supervisor.
+    async fn is_untried(&self, step: &RunningStep<'_>, host: &MemberDriver, failure: &Error) -> bool {
+        if !matches!(failure.downcast_ref(), Some(HostError::StillPending { .. } | HostError::NoKubelet { .. })) {
+            return false;
+        }
+
+        // A supervisor's process can end before it is seen. The log of a member that was down has older errors.
+        let was_serving = step.view.get(self.edit().restart.id).is_some_and(MemberView::is_serving);
+        !(was_serving && host.has_logged_exit(step.ctx).await)
     }
 
     async fn must_keep_files(&self, step: &RunningStep<'_>, failure: &Error) -> bool {

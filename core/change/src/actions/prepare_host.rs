@@ -39,7 +39,7 @@ impl Action for PrepareHost {
     /// This takes the place of the checks of the start, which would judge the settings that are about to be replaced.
     async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
         let host = require_driver(ctx, &self.name)?;
-        check_startable(ctx, &host, view.host_data(&self.name), PlannedStart::WithData, allow).await?;
+        check_startable(ctx, &host, PlannedStart::WithData, allow).await?;
         host.precheck_preparation(ctx, self.require_preparation()?).await?;
 
         if allow.contains(&RefusalCode::DiskFull) {

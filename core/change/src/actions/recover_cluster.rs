@@ -156,7 +156,7 @@ impl Action for RecoveryStep {
         members.iter().map(String::as_str).collect()
     }
 
-    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
+    async fn check_host(&self, ctx: &CallContext<'_>, _: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
         if matches!(self, Self::CheckUnused { .. } | Self::ChooseSource { .. }) {
             return Ok(());
         }
@@ -164,7 +164,7 @@ impl Action for RecoveryStep {
         let check = async |name: &String| {
             let host = require_driver(ctx, name)?;
             if let Self::StartWithData { .. } = self {
-                return check_startable(ctx, &host, view.host_data(name), PlannedStart::WithData, allow).await;
+                return check_startable(ctx, &host, PlannedStart::WithData, allow).await;
             }
 
             host.check_stays_stopped(ctx).await?;

@@ -78,7 +78,7 @@ impl Action for RestartMember {
         let defragment_flag = self.find_defragment_flag(view);
         let version = view.get(self.id).and_then(MemberView::etcd_version);
         let start = PlannedStart::Restart { is_serving, version, defragment_flag };
-        check_startable(ctx, &host, view.host_data(&self.name), start, allow).await?;
+        check_startable(ctx, &host, start, allow).await?;
 
         if defragment_flag.is_some() {
             check_room_to_defragment(ctx, view, self.id, allow).await?;

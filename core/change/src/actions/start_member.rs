@@ -56,8 +56,7 @@ impl Action for StartMember {
         let advise = |error: Error| {
             if error.code() == codes::HOST_UNREACHABLE { error.with_help(LOST_HOST_ADVICE) } else { error }
         };
-        let owner = view.host_data(&self.name);
-        check_startable(ctx, &host, owner, PlannedStart::Join { db_size }, allow).await.map_err(advise)
+        check_startable(ctx, &host, PlannedStart::Join { db_size }, allow).await.map_err(advise)
     }
 
     fn find_done_reason(&self, view: &ClusterView) -> Option<String> {

@@ -161,9 +161,9 @@ impl Action for StartWithoutQuorum {
         self.start().host_name()
     }
 
-    async fn check_host(&self, ctx: &CallContext<'_>, view: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
+    async fn check_host(&self, ctx: &CallContext<'_>, _: &ClusterView, allow: &[RefusalCode]) -> Result<()> {
         let name = &self.start().name;
-        check_startable(ctx, &require_driver(ctx, name)?, view.host_data(name), PlannedStart::WithData, allow).await
+        check_startable(ctx, &require_driver(ctx, name)?, PlannedStart::WithData, allow).await
     }
 
     fn predict(&self, view: &mut ClusterView) {

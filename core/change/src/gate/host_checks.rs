@@ -2,7 +2,7 @@
 
 use etcdsh_base::error::Result;
 use etcdsh_base::version::Version;
-use etcdsh_host::{DataOwner, HostWork, MemberDriver};
+use etcdsh_host::{HostWork, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_storage::restore::WAL_SIZE;
@@ -29,27 +29,29 @@ pub enum PlannedStart {
         db_size: Option<u64>,
     },
     Restore {
+        is_serving: bool,
         db_size: u64,
     },
 }
 
-/// Checks the disks, the unit, the directories and the commands that a start needs. `owner` is that of the data that the
-/// host has now, if it was read.
+/// Checks the disks, the unit, the directories, etcd's access to them, and the commands that a start needs.
 ///
 /// # Errors
 /// The start would fail, or would use other data than the profile names.
 pub async fn check_startable(
     ctx: &CallContext<'_>,
     host: &MemberDriver,
-    owner: Option<&DataOwner>,
     start: PlannedStart,
     allow: &[RefusalCode],
 ) -> Result<()> {
-    if !matches!(
-        start,
-        PlannedStart::Restart { is_serving: true, .. } | PlannedStart::NewSettings { is_serving: true, .. }
-    ) {
-        check_mounted(ctx, host, owner, allow).await?;
+    let is_serving = match start {
+        PlannedStart::Restart { is_serving, .. }
+        | PlannedStart::NewSettings { is_serving, .. }
+        | PlannedStart::Restore { is_serving, .. } => is_serving,
+        PlannedStart::WithData | PlannedStart::Join { .. } => false,
+    };
+    if !is_serving {
+        check_mounted(ctx, host, allow).await?;
     }
 
     // The checks after this one would use the old settings.
@@ -63,10 +65,15 @@ pub async fn check_startable(
         _ => host.check_profile_dirs(ctx).await?,
     }
 
+    // The start of a stopped member with its own data takes nothing down, and shows etcd's own error.
+    let keeps_data = !matches!(start, PlannedStart::Join { .. } | PlannedStart::Restore { .. });
+    if is_serving || !keeps_data {
+        host.check_data_access(ctx, keeps_data).await?;
+    }
+
     match start {
         PlannedStart::WithData => host.precheck_work(ctx, HostWork::Start).await,
-        PlannedStart::Restart { is_serving, version, defragment_flag } => {
-            // The start of a stopped member takes nothing down, and shows etcd's own error.
+        PlannedStart::Restart { version, defragment_flag, .. } => {
             if is_serving && !allow.contains(&RefusalCode::SettingInvalid) {
                 host.check_setting_values(ctx, version).await?;
             }
@@ -94,7 +101,7 @@ pub async fn check_startable(
             }
             host.precheck_work(ctx, HostWork::Replace).await
         }
-        PlannedStart::Restore { db_size } => {
+        PlannedStart::Restore { db_size, .. } => {
             host.check_can_receive_data(ctx, db_size).await?;
             host.precheck_work(ctx, HostWork::Restore).await
         }

@@ -1,9 +1,9 @@
-//! Keeps a member from getting data on the mount point of its disk. The disk may have newer ones, and would hide the
-//! others once it is mounted.
+//! Keeps a member from using or getting data on the mount point of its disk. The disk may have newer ones, and would
+//! hide the others once it is mounted.
 
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::units::escape_word;
-use etcdsh_host::{DataOwner, MemberDriver, UnmountedDisk};
+use etcdsh_host::{MemberDriver, UnmountedDisk};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::state::evidence::MemberEvidence;
@@ -50,17 +50,12 @@ struct DiskNotMounted {
     remedy: String,
 }
 
-/// Checks that a member without data has all its disks. `owner` is what its WAL has shown.
+/// Checks that a member has all its disks, whatever its directories contain.
 ///
 /// # Errors
 /// A disk is not mounted, or the host cannot be queried.
-pub async fn check_mounted(
-    ctx: &CallContext<'_>,
-    host: &MemberDriver,
-    owner: Option<&DataOwner>,
-    allow: &[RefusalCode],
-) -> Result<()> {
-    let Some(disk) = host.find_unmounted_if_empty(ctx, owner).await? else { return Ok(()) };
+pub(super) async fn check_mounted(ctx: &CallContext<'_>, host: &MemberDriver, allow: &[RefusalCode]) -> Result<()> {
+    let Some(disk) = host.find_unmounted_disk(ctx).await? else { return Ok(()) };
     let member = UnmountedMember { name: host.member_name(), disk: &disk, has_process: false };
 
     if disk.is_noauto || allow.contains(&RefusalCode::DiskNotMounted) {

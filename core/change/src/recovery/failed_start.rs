@@ -2,7 +2,7 @@
 
 use etcdsh_base::units::quote_argument;
 use etcdsh_host::platform::Platform;
-use etcdsh_host::{DataAccess, ExitCause, ProcessExit};
+use etcdsh_host::{DataAccess, ExitCause, ProcessExit, format_chown};
 use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use itertools::Itertools;
@@ -20,16 +20,18 @@ pub(super) fn suggest_repair(member: &DiagnosedMember<'_>) -> String {
     let repair = cause.and_then(ExitCause::obstacle).map_or(UNKNOWN_REPAIR, |obstacle| obstacle.repair);
     let mut repair = supervisor.complete_repair(cause, repair);
     if let Some(access) = &member.details.access {
-        repair += &format!(": `{}`", format_chown(access));
+        repair += &format!(": {}", suggest_chown(access));
     }
     format!("on {}, {repair}; then run `cluster recover`", member.name)
 }
 
-fn format_chown(access: &DataAccess) -> String {
-    let user = quote_argument(access.user.as_deref().unwrap_or("USER"));
+fn suggest_chown(access: &DataAccess) -> String {
+    let chown = format_chown(access.user.as_deref().unwrap_or("USER"), &access.directories);
     let paths = access.directories.iter().map(|path| quote_argument(path)).join(" ");
     let create = if access.owners.is_empty() { format!("mkdir -p {paths} && ") } else { String::new() };
-    format!("{create}chown -RH {user} {paths} && chmod -R u+rwX {paths}")
+    let unknown =
+        if access.user.is_some() { "" } else { " (nothing shows etcd's user, so look for it in what starts etcd)" };
+    format!("`{create}{chown}`{unknown}")
 }
 
 /// Says what to try before a restore, if no disk has data: there may never have been any, or an old volume has them.
@@ -51,9 +53,9 @@ fn suggest_for_empty_disks(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
 
     // A start bootstraps an empty cluster, which is right only for a new one.
     let suggest_owner = |member: &&DiagnosedMember<'_>| {
-        let chown = format_chown(member.details.access.as_ref()?);
+        let chown = suggest_chown(member.details.access.as_ref()?);
         let start = diagnosis.evidence.setup.describe_for(&member.name, Platform::describe_start);
-        Some(format!("on {}, run `{chown}`, and {start}", member.name))
+        Some(format!("on {}, run {chown}, and {start}", member.name))
     };
     let repairs = empty.iter().filter_map(suggest_owner).join("; ");
     if repairs.is_empty() || empty.len() < diagnosis.members.len() {

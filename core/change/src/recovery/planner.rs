@@ -270,8 +270,10 @@ impl<'d> Planner<'d> {
             self.awaits_disk(member) && (member.may_be_member() || is_joining)
         });
 
-        let starts_them = unmounted.iter().any(|member| member.state.can_start());
-        let repairs_others = !plan.steps.is_empty() && plan.new_cluster.is_none() && !starts_them;
+        let has_only_copy = !self.has_quorum()
+            && unmounted.iter().any(|member| member.state.can_run())
+            && self.list_electable().iter().all(|member| self.awaits_disk(member));
+        let repairs_others = !plan.steps.is_empty() && plan.new_cluster.is_none() && !has_only_copy;
         if unmounted.is_empty() || repairs_others {
             return None;
         }

@@ -6,7 +6,6 @@ use etcdsh_base::error::Result;
 
 use super::{ArchivedData, MemberDirs, StagedData, choose_staged_path};
 use crate::DataOwner;
-use crate::machine::split_path;
 
 /// The beginning of the file, by which later versions recognise it.
 const GUARD_MARK: &str = "etcdsh is replacing this member.";
@@ -48,7 +47,6 @@ impl MemberDirs {
             return self.archive_data(ctx, new).await;
         }
 
-        self.create_missing_dir(ctx).await?;
         self.replace_by_guard(ctx).await
     }
 
@@ -58,17 +56,6 @@ impl MemberDirs {
             && !self.machine.is_true(ctx, &["test", "-e", &self.member_dir()]).await?
         {
             self.archive_or_guard(ctx, None).await?;
-        }
-        Ok(())
-    }
-
-    /// Creates a missing data directory, with the owner that could have created it.
-    pub(crate) async fn create_missing_dir(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        let MemberDirs { machine, data, .. } = self;
-        if machine.list_dir(ctx, data).await??.is_none() {
-            machine.run_action(&["mkdir", "-p", "-m", "700", "--", data]).await?;
-            // Only root may change the owner, and only root needs to.
-            let _ = machine.run_action(&["chown", &format!("--reference={}", split_path(data).0), "--", data]).await;
         }
         Ok(())
     }

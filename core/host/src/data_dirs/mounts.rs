@@ -1,5 +1,5 @@
 //! Finds a file system that belongs at or above a member's directories, but is not mounted. Its mount point looks like
-//! a wiped member.
+//! a wiped member, or shows the data from before they were moved to that disk.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::MemberDirs;
+use crate::MemberDriver;
 use crate::machine::HostMachine;
-use crate::{DataOwner, MemberDriver};
 
 const FSTAB: &str = "/etc/fstab";
 const UNIT_PROPERTIES: &str = "--property=Id,LoadState,FragmentPath,SourcePath,What,Where,Options";
@@ -37,7 +37,7 @@ impl UnmountedDisk {
 }
 
 impl MemberDriver {
-    /// Finds the unmounted disk of a member that seems to have no data.
+    /// Finds a disk of the member that is not mounted.
     pub async fn find_unmounted_disk(&self, ctx: &CallerContext<'_>) -> Result<Option<UnmountedDisk>> {
         if !self.has_own_mounts() {
             return Ok(None);
@@ -45,25 +45,8 @@ impl MemberDriver {
         self.resolve_dirs(ctx).await?.find_unmounted_disk(ctx).await
     }
 
-    /// Does the same, unless the member has data. `owner` is what its WAL has shown.
-    pub async fn find_unmounted_if_empty(
-        &self,
-        ctx: &CallerContext<'_>,
-        owner: Option<&DataOwner>,
-    ) -> Result<Option<UnmountedDisk>> {
-        if self.has_own_mounts() && matches!(owner, Some(DataOwner::Member { .. })) {
-            // A WAL in a directory of its own says nothing about the data directory.
-            let dirs = self.resolve_dirs(ctx).await?;
-            let database = format!("{}/snap/db", dirs.member_dir());
-            if dirs.wal.is_none() || dirs.machine.is_true(ctx, &["test", "-f", &database]).await? {
-                return Ok(None);
-            }
-        }
-        self.find_unmounted_disk(ctx).await
-    }
-
     /// A pod does not start without its volumes, and a sandbox creates its own directories.
-    fn has_own_mounts(&self) -> bool {
+    pub(crate) fn has_own_mounts(&self) -> bool {
         !self.manages_dirs() && !self.site().machine.is_pod()
     }
 }

@@ -132,7 +132,7 @@ async fn leftovers_behind_a_symbolic_link_are_deleted() {
         inside: None,
         archives: None,
     };
-    dirs.stage_data(&ctx, &disk).await.unwrap().delete_staged().await;
+    dirs.stage_data(&ctx, None, &disk).await.unwrap().delete_staged().await;
     let left: Vec<_> = std::fs::read_dir(&disk).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["member"]);
 }

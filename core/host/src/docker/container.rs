@@ -64,10 +64,11 @@ impl Container {
         split_assignments(self.list_texts("/Config/Env"))
     }
 
-    /// Returns its user in the syntax of `chown`, unless that is a name in the image.
+    /// Returns its user in the syntax of `chown`, unless that is a name in the image, or a start script may switch
+    /// from root to another one.
     pub(crate) fn user(&self) -> Option<&str> {
         match self.text("/Config/User") {
-            "" | "root" => Some("0"),
+            "" | "root" | "0" | "0:0" => Path::new(self.text("/Path")).ends_with("etcd").then_some("0"),
             user => user.split(':').all(|id| id.parse::<u32>().is_ok()).then_some(user),
         }
     }

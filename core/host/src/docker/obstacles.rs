@@ -79,6 +79,13 @@ impl Container {
         Ok(!matches!(machine.list_dir(ctx, &directory).await?, Ok(None)))
     }
 
+    /// Returns true if its user IDs are others on the host, as with `userns-remap` and rootless Docker. The files that
+    /// Docker mounts into it belong to its root.
+    pub(crate) async fn maps_users(&self, ctx: &CallerContext<'_>, machine: &HostMachine) -> Result<bool> {
+        let owner = machine.run_query(ctx, &["stat", "-c", "%u", "--", self.text("/HostnamePath")]).await?;
+        Ok(!["", "0"].contains(&owner.stdout_text().trim()))
+    }
+
     /// Checks that an endpoint on its host still leads to it. That port may belong to another etcd by now.
     pub(crate) fn check_endpoint(&self, endpoint: &Endpoint, machine: &HostMachine) -> Result<(), ContainerObstacle> {
         let is_on_host = if machine.is_local() {

@@ -22,6 +22,7 @@ use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::profile::{CommandLine, MemberCommands};
 
 use crate::data_dirs::ArchivedData;
+use crate::data_dirs::create_missing_dir;
 use crate::driver::StopAndStart;
 use crate::error::with_state_left;
 use crate::machine::{CommandOutput, EtcdProcess};
@@ -327,6 +328,7 @@ impl ProcessControl for CommandDriver {
 impl DiskAccess for CommandDriver {
     async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
+        create_missing_dir(self, ctx).await?;
         self.site.dirs.archive_or_guard(ctx, new).await
     }
 }
@@ -454,6 +456,7 @@ impl SafetyGuards for CommandDriver {
 
     /// The data may be lost already. Otherwise `archive_data` sets the guard.
     async fn set_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        create_missing_dir(self, ctx).await?;
         self.site.dirs.guard_if_empty(ctx).await
     }
 
@@ -674,7 +677,7 @@ impl CommandDriver {
     ) -> Result<()> {
         let machine = &self.site.machine;
         let words = self.fill(&self.commands.start, "start", field);
-        self.site.dirs.create_missing_dir(ctx).await?;
+        create_missing_dir(self, ctx).await?;
         self.launch(&self.output_path(), environment, &words).await?;
 
         let has_own_log = self.site.log.is_some() || self.commands.log.is_some();

@@ -14,7 +14,7 @@ use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::wait::{WaitStatus, poll_until};
 
-use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
+use crate::data_dirs::{ArchivedData, MemberDirs, StagedData, create_missing_dir};
 use crate::docker::obstacles::ContainerObstacle;
 use crate::docker::readings::STATE_AGE;
 use crate::docker::{Container, inspect_container};
@@ -210,8 +210,11 @@ impl ProcessControl for DockerDriver {
         Ok(TlsSource::Files { settings: in_file.unwrap_or(settings.clone()), mounts: container.file_view().mounts })
     }
 
-    async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+    async fn find_configured_user(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let (container, _) = self.read_definition(ctx).await?;
+        if container.maps_users(ctx, &self.site.machine).await? {
+            return Ok(None);
+        }
         Ok(container.user().map(str::to_owned))
     }
 
@@ -248,6 +251,7 @@ impl DiskAccess for DockerDriver {
 
     async fn archive_data(&self, ctx: &CallerContext<'_>, new: Option<&StagedData>) -> Result<Option<ArchivedData>> {
         self.check_stopped(ctx).await?;
+        create_missing_dir(self, ctx).await?;
         self.resolve_dirs(ctx).await?.archive_or_guard(ctx, new).await
     }
 }
@@ -321,6 +325,7 @@ impl SafetyGuards for DockerDriver {
     }
 
     async fn set_join_guard(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        create_missing_dir(self, ctx).await?;
         self.resolve_dirs(ctx).await?.guard_if_empty(ctx).await
     }
 

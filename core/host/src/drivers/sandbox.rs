@@ -191,7 +191,7 @@ impl DiskAccess for SandboxDriver {
     /// Copies the whole data directory: a sandbox archives it as a whole, not only its `member` directory.
     async fn stage_data(&self, ctx: &CallerContext<'_>, source: &Path) -> Result<StagedData> {
         let MemberDirs { machine, data, .. } = &self.site.dirs;
-        StagedData::copy_all(ctx, machine, &source.to_string_lossy(), &[(source.to_owned(), ".", data)]).await
+        StagedData::copy_all(ctx, machine, None, &[(source.to_owned(), ".", data)]).await
     }
 
     async fn archive_data(&self, ctx: &CallerContext<'_>, _: Option<&StagedData>) -> Result<Option<ArchivedData>> {

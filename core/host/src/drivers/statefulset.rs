@@ -191,7 +191,7 @@ impl ProcessControl for PodDriver {
         Ok(SettingSources::fixed(FixedSettings::StatefulSet))
     }
 
-    async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+    async fn find_configured_user(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let dirs = self.resolve_dirs(ctx).await?;
         let user = dirs.machine.read_output(ctx, &["id", "-u"]).await?;
         Ok(Some(user.trim().to_owned()))

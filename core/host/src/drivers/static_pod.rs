@@ -3,17 +3,17 @@
 //! is the only state.
 //!
 //! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the
-//! driver ends etcd itself, and restarts the kubelet. The restart also helps if the API server runs without etcd: the
-//! kubelet then tries for minutes to delete the mirror pod, and reads no manifest meanwhile. A new kubelet waits for
-//! only one such request, of 34 s.
+//! driver ends etcd itself, and restarts the kubelet.
 
 mod logs;
 pub(crate) mod manifest_flags;
 mod manifest_text;
 mod pod_manifest;
+mod start;
 mod supervisor;
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -33,8 +33,7 @@ use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
     DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings, MemberLocation,
-    MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartProgress,
-    wait_until_stable,
+    MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration,
 };
 use manifest_text::{
     ANCHOR, extend_startup_probe, find_manifest_problem, image_version, parse_settings, set_flags, set_start_flags,
@@ -43,9 +42,6 @@ pub(crate) use pod_manifest::{EtcdMounts, parse_etcd_container, parse_main_conta
 
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
 const KUBELET_DELAY: Duration = Duration::from_secs(3);
-/// The longest time that a kubelet gets to start a pod before it is restarted. It watches its directory, so it normally
-/// needs 2 s.
-const LONGEST_START: Duration = Duration::from_secs(10);
 /// The time that etcd gets to end after SIGTERM, as from a kubelet.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The command that restarts the kubelet. Its pods keep running.
@@ -66,6 +62,8 @@ pub(crate) struct StaticPodDriver {
     pub(crate) file_check: Duration,
     /// The data directory and WAL directory on the host, once the manifest was read.
     pub(crate) dirs: OnceLock<MemberDirs>,
+    /// True if the kubelet has not stopped the pod at the last stop.
+    pub(crate) has_outlived_manifest: AtomicBool,
 }
 
 /// Where the member's manifest is. At least one of the places has it.
@@ -178,14 +176,16 @@ impl StopAndStart for StaticPodDriver {
             }
             self.write_variables(ctx, &with.to_variables()).await?;
         }
+
+        let logged = self.read_log_time(ctx).await?;
         if !pod.placed {
             self.move_manifest(ctx, &self.parked_path(), &self.manifest).await?;
         }
 
         let left = || "the manifest is in place, so the kubelet will start the pod".to_owned();
-        match self.wait_until_stable(ctx, timeout).await.map_err(with_state_left(left)) {
+        match self.wait_for_start(ctx, logged, timeout).await.map_err(with_state_left(left)) {
             Err(error) if error.code() == WaitTimedOut::CODE => Err(error.with_help(
-                "restart the kubelet on that host; a kubelet that cannot reach an API server does not apply changed manifests",
+                "`journalctl -u kubelet` on that host shows why the pod does not start; a kubelet that has reached no API server needs a restart",
             )),
             started => started,
         }
@@ -282,7 +282,7 @@ impl ProcessControl for StaticPodDriver {
         Ok(SettingSources { files, fixed_by, ..SettingSources::default() })
     }
 
-    async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+    async fn find_configured_user(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         // The kubelet would create the directory for root, too.
         let manifest = self.read_manifest(ctx).await?;
         let is_root = manifest.contains("DirectoryOrCreate") && !manifest.contains("runAsUser");
@@ -615,6 +615,7 @@ impl StaticPodDriver {
         timeout: Duration,
         time_to_notice: Duration,
     ) -> Result<()> {
+        self.has_outlived_manifest.store(false, Ordering::Relaxed);
         let mut away_since = None;
         let moved = Instant::now();
         let overdue = self.file_check + KUBELET_DELAY;
@@ -624,6 +625,7 @@ impl StaticPodDriver {
             if let Some(EtcdProcess { pid, .. }) = self.find_process(ctx).await? {
                 away_since = None;
                 if let Some((_, signal)) = signals.next_if(|(after, _)| moved.elapsed() >= *after) {
+                    self.has_outlived_manifest.store(true, Ordering::Relaxed);
                     self.end_process(ctx, &pid, signal).await?;
                 }
                 return Ok(WaitStatus::NotYet(format!("process {pid} is still running")));
@@ -636,25 +638,6 @@ impl StaticPodDriver {
             Ok(WaitStatus::Ready(()))
         };
         poll_until(ctx, what, timeout + overdue + time_to_notice, check_stopped).await
-    }
-
-    async fn wait_until_stable(&self, ctx: &CallerContext<'_>, timeout: Duration) -> Result<()> {
-        let overdue = self.file_check + KUBELET_DELAY;
-        let placed = Instant::now();
-        let mut may_restart_kubelet = true;
-        let read_progress = async || {
-            if let Some(process) = self.find_process(ctx).await? {
-                may_restart_kubelet = false;
-                return Ok(StartProgress::Running(process.pid));
-            }
-
-            if may_restart_kubelet && placed.elapsed() >= overdue.min(LONGEST_START) {
-                may_restart_kubelet = false;
-                self.restart_kubelet(ctx).await?;
-            }
-            Ok(StartProgress::Waiting("the kubelet has not started the pod yet".to_owned()))
-        };
-        wait_until_stable(self, ctx, timeout + overdue, read_progress).await
     }
 
     /// Sends a signal to an etcd that has outlived its manifest. Without a kubelet it is left alone, because nothing
@@ -670,30 +653,6 @@ impl StaticPodDriver {
         };
         let message = format!(
             "the kubelet has not stopped {}, possibly because it cannot reach an API server; {outcome}",
-            self.site.about
-        );
-        ctx.send_event(&OperationEvent::Warning { message });
-        Ok(())
-    }
-
-    /// Restarts a kubelet that runs but has not started the pod.
-    async fn restart_kubelet(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        if !self.is_kubelet_running(ctx).await? {
-            return Ok(());
-        }
-
-        // RKE2 runs its kubelet itself, and a unit of that name would be a second one.
-        let is_unit =
-            self.site.machine.read_output(ctx, &["systemctl", "is-active", "--", "kubelet.service"]).await.is_ok();
-        let is_restarted = is_unit && self.site.machine.run_action(&RESTART_KUBELET).await.is_ok();
-
-        let outcome = if is_restarted {
-            "the kubelet was restarted, and may need another minute"
-        } else {
-            "restart the kubelet on that host"
-        };
-        let message = format!(
-            "the kubelet has not started {}, possibly because it cannot reach an API server; {outcome}",
             self.site.about
         );
         ctx.send_event(&OperationEvent::Warning { message });

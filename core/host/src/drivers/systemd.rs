@@ -42,7 +42,7 @@ pub(crate) use unit_state::{UnitState, expand_variables, parse_volumes};
 
 /// The time that a process may take to end after its unit has stopped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,DynamicUser";
+const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,Group,DynamicUser";
 /// The command that makes systemd read changed units.
 pub(crate) const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
 /// The names of our files in the unit's drop-in directory. Drop-ins are read in alphabetical order, and `~` sorts after
@@ -254,7 +254,7 @@ impl ProcessControl for SystemdDriver {
         Ok(if settings.config_file.is_some() { settings } else { state.parse_settings() })
     }
 
-    async fn find_process_owner(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
+    async fn find_configured_user(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let state = self.read_unit_state(ctx).await?;
         let line = state.command_line();
         if state.get("DynamicUser") == "yes" || !self.read_start_script(ctx, &line).await?.is_empty() {
@@ -263,7 +263,7 @@ impl ProcessControl for SystemdDriver {
 
         let user = state.get("User");
         if !user.is_empty() {
-            return Ok(Some(user.to_owned()));
+            return Ok(Some([user, state.get("Group")].join(":").trim_end_matches(':').to_owned()));
         }
 
         // Another program may switch to another user.

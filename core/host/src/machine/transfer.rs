@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::{Error, Result};
-use etcdsh_base::file::{FileWriteError, SparseFile};
+use etcdsh_base::file::{FileWriteError, SparseFile, random_suffix};
 use itertools::Itertools;
 use parking_lot::Mutex;
 
 use super::compressor::HostCompressor;
-use super::{FINISH_FACTOR, HostMachine, SUDO};
+use super::{FINISH_FACTOR, HostMachine, SUDO, make_dir};
 use crate::HostError;
 use crate::local_copy::copy_local_file;
 
 /// The name of the scripts that only read.
-const READING: &str = "etcdsh-read";
+pub(crate) const READING: &str = "etcdsh-read";
 /// Prints [`PROBE_CHECKSUM`] if the host has what [`SEND_SCRIPT`] needs.
 const PROBE_SCRIPT: &str = "echo | tee /dev/fd/1 | cksum";
 const PROBE_CHECKSUM: &str = "3518178554 2";
@@ -33,6 +33,8 @@ const SEND_SCRIPT: &str = concat!(
 const TRAILER_BYTES: usize = 32;
 /// Prints the `cksum` of a command's output. That of a failed read fits no complete copy.
 const CHECKSUM_SCRIPT: &str = r#""$@" | cksum"#;
+/// The size of the file in a rehearsal. As in a new WAL, all but its beginning is a hole.
+const REHEARSED_BYTES: usize = 1 << 20;
 /// The size of the transfer that measures a link.
 const SAMPLE_BYTES: &str = "4000000";
 /// If that takes longer, the link has less than 32 MB/s, and gzip is faster than the link.
@@ -182,8 +184,8 @@ impl HostMachine {
         into: &str,
         moved: &dyn Fn(u64),
     ) -> Result<()> {
-        // tar keeps WAL files sparse.
-        self.unpack_archive(ctx, &["tar", "-C", from, "-cSf", "-", what], into, moved).await?;
+        let format = self.choose_archive_format(ctx).await?;
+        self.unpack_archive(ctx, &["tar", "-C", from, format, "-cf", "-", what], into, moved).await?;
         if self.choose_transfer(ctx).await? == TransferMethod::Unchecked {
             return Ok(());
         }
@@ -193,9 +195,32 @@ impl HostMachine {
         if sent == arrived { Ok(()) } else { Err(self.corruption_error(into)) }
     }
 
-    /// Tries the commands of [`Self::upload`] in an empty directory.
+    /// Uploads a sparse file into an empty directory.
     pub(crate) async fn rehearse_upload(&self, ctx: &CallerContext<'_>, into: &str) -> Result<()> {
-        self.unpack_archive(ctx, &["tar", "-cSf", "-", "-T", "/dev/null"], into, &|_| {}).await
+        // The real data come from the same disk.
+        let directory = ctx.dirs.state.join(format!(".etcdsh-try-{}", random_suffix()));
+        let write_sample = || {
+            make_dir(&directory)?;
+            let mut sample = SparseFile::create(&directory.join("sample"))?;
+            sample.append(b"sample")?;
+            sample.append(&vec![0; REHEARSED_BYTES])?;
+            sample.finish()
+        };
+
+        let uploaded = match write_sample() {
+            Ok(()) => self.upload(ctx, &directory.to_string_lossy(), ".", into, &|_| {}).await,
+            Err(source) => Err(FileWriteError::from_io("write to", &directory, source).into()),
+        };
+        let _ = std::fs::remove_dir_all(&directory);
+        uploaded
+    }
+
+    /// Returns the option of tar that keeps WAL files sparse, unless the host has BusyBox, which cannot unpack that.
+    async fn choose_archive_format(&self, ctx: &CallerContext<'_>) -> Result<&'static str> {
+        let WrappedCommand { shell, script, .. } =
+            self.wrap_in_script(&[r#""$@" 2>&1"#, READING], &["tar", "--version"]);
+        let version = shell.run_query(ctx, &script).await?.stdout_text();
+        Ok(if version.to_lowercase().contains("busybox") { "--format=ustar" } else { "-S" })
     }
 
     async fn unpack_archive(

@@ -66,7 +66,7 @@ pub struct HostDetails {
     /// All its settings with addresses, which are read with that one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub address_settings: Vec<etcdsh_host::AddressSetting>,
-    /// Read only if it has no data.
+    /// A disk of it that is not mounted. Not read if it may be serving.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unmounted: Option<etcdsh_host::UnmountedDisk>,
     pub supervisor: SupervisorReport,
@@ -165,7 +165,7 @@ pub(super) async fn read_host(
         _ => {}
     }
 
-    if may_be_mount_point(&known, &files) {
+    if !known.details.is_locked {
         known.details.unmounted = driver.find_unmounted_disk(ctx).await.unwrap_or_default();
     }
 
@@ -185,13 +185,6 @@ fn is_stopped_on_request(ctx: &CallContext<'_>, log: &RecentLog, known: &MemberE
     let Some(owner) = known.owner else { return false };
     let Some(log_end) = log.find_clean_stop() else { return false };
     !known.may_run() && is_requested_stop(&ctx.caller_dirs().state, owner.cluster, owner.member, log_end)
-}
-
-/// Returns true if a member lacks its WAL or its database, or has only those that etcd creates in an empty directory.
-fn may_be_mount_point(known: &MemberEvidence, files: &DiskCopy) -> bool {
-    let is_unused = known.copy().is_some_and(|copy| copy.database.as_ref().is_ok_and(|database| database.is_unused));
-    let lacks_database = known.disk.is_ok() && files.database.is_none();
-    known.owner.is_none() || lacks_database || is_unused
 }
 
 /// Adds the state of the process and of its supervisor, and returns the log from after that. A member that keeps

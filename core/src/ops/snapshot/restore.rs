@@ -19,11 +19,9 @@ mod tests;
 mod voters;
 pub(crate) mod wal;
 
-use std::os::unix::fs::MetadataExt;
-
 use etcdsh_backup::hints::{RestoreSource, warn_of_losses};
 use etcdsh_base::caller_dirs::CallerDirs;
-use etcdsh_base::units::format_with_local_time;
+use etcdsh_base::units::{format_with_local_time, quote_argument};
 use etcdsh_change::actions::restore_cluster::check_urls_free;
 use etcdsh_change::root_password::{
     RESET_ROOT_PASSWORD, describe_old_tokens, find_reset_capability, hash_root_password,
@@ -239,7 +237,9 @@ impl Operation for SnapshotRestore {
             ctx.send_event(&warning);
         }
         let moment = point.map(|point| format_with_local_time(point.time.0));
-        Ok(RestoredDataDir { moment, leased_keys: review.prefixes, ..build_report(&spec, restored, start.elapsed()) })
+        let user = etcdsh_host::guess_local_user(ctx, &restored.data_dir).await;
+        let report = build_report(&spec, restored, user.as_deref(), start.elapsed());
+        Ok(RestoredDataDir { moment, leased_keys: review.prefixes, ..report })
     }
 
     fn build_screen(report: &RestoredDataDir, _cluster: &str) -> Option<ResultScreen> {
@@ -394,7 +394,7 @@ pub(crate) fn generate_token() -> String {
     format!("etcdsh-{:016x}", etcdsh_base::random::random_number())
 }
 
-fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) -> RestoredDataDir {
+fn build_report(spec: &RestoreSpec, restored: RestoredMember, user: Option<&str>, took: Duration) -> RestoredDataDir {
     let member = |member: etcdsh_base::member::Member| NewMember {
         name: member.display_name(),
         member_id: member.id,
@@ -403,7 +403,7 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, took: Duration) ->
     let path = |path: &std::path::Path| path.to_string_lossy().into_owned();
     let mut advice =
         list_recommendations(spec.bump_revision, restored.alarms_kept, restored.was_full, spec.wal_dir.as_deref());
-    advice.extend(suggest_chown(&restored.data_dir, spec.wal_dir.as_deref(), read_owner));
+    advice.extend(user.map(|user| suggest_chown(user, &restored.data_dir, spec.wal_dir.as_deref())));
     if spec.root_password_hash.is_some() {
         advice.push(describe_old_tokens(false));
     }
@@ -458,45 +458,13 @@ fn list_recommendations(
     advice
 }
 
-/// A user id and a group id.
-type OwnerIds = (u32, u32);
-
-/// Returns the owner of a path.
-fn read_owner(path: &Path) -> Option<OwnerIds> {
-    path.metadata().ok().map(|meta| (meta.uid(), meta.gid()))
-}
-
-/// Suggests a `chown` if root created a data directory in another user's directory: etcd could not write to it.
-fn suggest_chown(data_dir: &Path, wal_dir: Option<&Path>, owner: impl Fn(&Path) -> Option<OwnerIds>) -> Option<String> {
-    const ROOT: u32 = 0;
-    let member = data_dir.join("member");
-    let (creator, _) = owner(&member)?;
-    if creator != ROOT {
-        return None;
-    }
-
-    let parent = data_dir.parent()?;
-    let is_of_other_user = |path: &Path| owner(path).is_some_and(|(user, _)| user != ROOT);
-    let (created, within) = if is_of_other_user(data_dir) {
-        (member.as_path(), data_dir)
-    } else if is_of_other_user(parent) {
-        (data_dir, parent)
-    } else {
-        return None;
-    };
-    let (user, group) = owner(within)?;
-
-    let mut directories = vec![created];
-    if let Some(wal_dir) = wal_dir
-        && !wal_dir.starts_with(created)
-    {
-        directories.push(wal_dir);
-    }
-    let paths = directories.iter().map(|path| path.display()).join(" ");
-
-    Some(format!(
-        "the data directory belongs to root, but {} belongs to another user. If etcd runs as that user, run \
-         `chown -R {user}:{group} {paths}` first",
-        within.display()
-    ))
+/// Suggests a `chown` for data that root has written for another user: etcd could not write to them.
+fn suggest_chown(user: &str, data_dir: &Path, wal_dir: Option<&Path>) -> String {
+    let separate_wal = wal_dir.filter(|wal_dir| !wal_dir.starts_with(data_dir));
+    let paths =
+        [data_dir].into_iter().chain(separate_wal).map(|path| quote_argument(&path.to_string_lossy())).join(" ");
+    format!(
+        "the new data belong to root, but the files around them to another user. If etcd runs as that user, run \
+         `chown -R {user} {paths}` first"
+    )
 }

@@ -22,6 +22,7 @@ fn changed_manifests_start() {
     fleet.corrupt_database("infra2");
     fleet.call("member replace", json!({ "member": "infra2" })).unwrap();
     check_replaced_member(&fleet, "infra2", &old);
+    assert_eq!(std::fs::read_to_string(fleet.machine_dir("infra2").join("kubelet_calls")).unwrap(), "restart\n");
 
     let manifest = fleet.machine_dir("infra1").join("manifests/etcd.yaml");
     let read = || std::fs::read_to_string(&manifest).unwrap();

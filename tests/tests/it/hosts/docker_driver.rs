@@ -80,6 +80,14 @@ impl<'m> Project<'m> {
     }
 }
 
+fn boot_with_etcdsh() -> OperatorMachine {
+    let operator = boot_docker_host();
+    let mut copy = operator.command("cp");
+    let copied = ProgramOutput::run(copy.arg(find_program("etcdsh")).arg("machines/1/root/opt/kit"));
+    assert!(copied.status.success(), "{copied:?}");
+    operator
+}
+
 fn follow_recreated_container(project: &Project<'_>) {
     assert!(project.run("etcdsh setting list").contains("auto-compaction-retention = 1000"));
     project.expect_failure("etcdsh setting set max-wals=7", &["ETCD_MAX_WALS=7", "Compose file"]);
@@ -202,11 +210,7 @@ fn name_lack_of_memory(project: &Project<'_>) {
 #[test]
 #[ignore = "slow"]
 fn outages_in_compose_are_named_and_repaired() {
-    let operator = boot_docker_host();
-    let mut copy = operator.command("cp");
-    let copied = ProgramOutput::run(copy.arg(find_program("etcdsh")).arg("machines/1/root/opt/kit"));
-    assert!(copied.status.success(), "{copied:?}");
-
+    let operator = boot_with_etcdsh();
     let single = Project::start(&operator, "single");
     follow_recreated_container(&single);
     refuse_data_outside_a_volume(&single);
@@ -220,6 +224,29 @@ fn outages_in_compose_are_named_and_repaired() {
     replace_and_recreate_members(&three);
     keep_serving_members(&three);
     name_lack_of_memory(&three);
+}
+
+/// The project has a bind mount that only its group lets etcd write to.
+#[test]
+#[ignore = "slow"]
+fn user_on_a_directory_of_root_is_restored_and_replaced() {
+    let operator = boot_with_etcdsh();
+    operator.run_shell(1, "install -d -m 775 /srv/a /srv/b /srv/c");
+    let project = Project::start(&operator, "owners");
+
+    project.run("etcdsh snapshot save saved.db; etcdsh put key undone");
+    project.run("etcdsh restore cluster saved.db --allow cluster_serves");
+    project.check_value("saved");
+
+    // Neither a process nor data show the user.
+    project.run("docker stop owners_b_1; rm -r /srv/b/member*; etcdsh member replace b");
+    project.run("chmod 755 /srv/c");
+    let refusal = project.expect_failure("etcdsh member replace c --allow member_healthy", &["host_data_dir"]);
+    project.run(refusal.split('`').find(|part| part.starts_with("chown")).unwrap());
+    project.run("etcdsh member replace c --allow member_healthy; etcdsh health");
+
+    assert_eq!(project.run("stat -c %u /srv/[ab] /srv/*/member"), "0 0 1001 1001 1001");
+    project.check_value("saved");
 }
 
 #[test]

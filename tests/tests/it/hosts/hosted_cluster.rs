@@ -247,9 +247,10 @@ impl HostedCluster {
             .parse_json()
     }
 
-    /// Waits until all three members are healthy.
+    /// Waits until all three members are healthy, or the only one.
     pub(crate) fn wait_until_healthy(&self) {
-        wait_until("all three are healthy", || self.cluster.check_all_healthy(&self.profile(), 3));
+        let count = if self.dirs.len() == 1 { 1 } else { 3 };
+        wait_until("all members are healthy", || self.cluster.check_all_healthy(&self.profile(), count));
     }
 
     /// Returns the member IDs by name. An unstarted member has an empty name.

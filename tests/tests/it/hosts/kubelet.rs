@@ -171,6 +171,8 @@ impl PodProcess {
         let back_off = if place.with_file_name("backs_off").exists() { Duration::from_secs(300) } else { BACK_OFF };
         match (manifest, &mut self.process) {
             (None, None) => self.ended = None,
+            // This file simulates a kubelet that waits for an API server without etcd.
+            (Some(_), None) if place.with_file_name("waits").exists() => {}
             (Some(manifest), None) if is_cut_off && self.known.as_ref().is_some_and(|known| known != manifest) => {}
             (None, Some(_)) if !is_cut_off => {
                 stop_pod(self.process.take());

@@ -173,6 +173,18 @@ fn full_disks_are_refused_and_explained() {
 
 #[test]
 #[ignore = "slow"]
+fn new_user_of_a_unit_needs_access_before_the_restart() {
+    let machines = RealMachines::boot("3.6");
+    let drop_in = "/etc/systemd/system/etcd.service.d";
+    machines.run_shell(2, &format!("mkdir -p {drop_in}; printf '[Service]\\nUser=nobody\\n' >{drop_in}/user.conf"));
+    machines.run_shell(2, "systemctl daemon-reload");
+
+    let expected = ["host_data_dir", "chown -RH nobody /var/lib/etcd"];
+    expect_refusal(&machines, 2, "rolling-restart", &expected);
+}
+
+#[test]
+#[ignore = "slow"]
 fn members_that_do_not_run_are_explained() {
     let machines = RealMachines::boot("3.6");
     machines.remove_initial_cluster();

@@ -1,4 +1,4 @@
-//! Data directories that are empty because their disks are not mounted.
+//! Data directories whose disks are not mounted.
 
 use std::path::Path;
 
@@ -78,8 +78,31 @@ fn either_directory_of_a_member_with_a_separate_wal_may_be_unmounted() {
         std::fs::rename(&aside, point).unwrap();
     }
 
-    // The entry does not matter to a member that has its data.
-    assert_eq!(fleet.call("member start", json!({ "member": "infra3" })).unwrap()["ok"], true);
+    let start = json!({ "member": "infra3", "allow": ["disk_not_mounted"] });
+    assert_eq!(fleet.call("member start", start).unwrap()["ok"], true);
+}
+
+#[test]
+fn old_data_on_a_mount_point_are_not_started() {
+    let fleet = HostedCluster::start("3.6", without_tls(3), HostKind::RemoteUnit);
+    fleet.cluster.run_etcdctl(&["put", "kept", "before"]);
+    let file = fleet.cluster.home().join("s.db");
+    fleet.call("snapshot save", json!({ "path": file })).unwrap();
+    write_fstab(&fleet, "infra3", fleet.data_dir("infra3"), "nofail");
+
+    // The entry does not matter to a member that serves.
+    fleet.call("restore cluster", json!({ "file": file, "allow": ["cluster_serves"], "dry_run": true })).unwrap();
+
+    ["infra3", "infra2", "infra1"].into_iter().for_each(|name| fleet.stop_by_hand(name));
+    let report = fleet.call("cluster recover", json!({})).unwrap();
+    assert_eq!((&report["changed"], &report["ok"]), (&json!(true), &json!(false)), "{report}");
+
+    let infra3 = json!({ "member": "infra3" });
+    let restore = json!({ "file": file, "allow": ["cluster_serves"] });
+    for (command, args) in [("member start", &infra3), ("member replace", &infra3), ("restore cluster", &restore)] {
+        assert_eq!(fleet.call(command, args.clone()).unwrap_err().code(), "disk_not_mounted", "{command}");
+    }
+    assert_eq!(fleet.process_id("infra3"), None);
 }
 
 const UNMOUNT: &str = "systemctl stop --no-block etcd; pkill -9 -x etcd || true; systemctl stop etcd

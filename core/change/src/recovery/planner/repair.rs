@@ -73,7 +73,7 @@ impl<'d> Planner<'d> {
 
     /// Adds the stops, the starts and the replacements. Returns the members that need nothing else afterwards.
     fn plan_repair_steps(&self, plan: &mut RecoveryPlan<'_>) -> Members<'d> {
-        let stopped = self.select(|member| member.view.is_some() && member.state.can_start());
+        let stopped = self.select(|member| member.view.is_some() && self.may_start(member));
         let replaced = self.select(|member| self.is_replaced(member));
         let given_up = self.list_given_up();
 
@@ -104,6 +104,11 @@ impl<'d> Planner<'d> {
         self.count_voters(|member| self.is_voting(member)) >= self.quorum
     }
 
+    /// The data on a mount point may be older than those that the member has acknowledged.
+    fn may_start(&self, member: &DiagnosedMember<'_>) -> bool {
+        member.state.can_start() && !self.awaits_disk(member)
+    }
+
     /// Returns true if enough members run for a quorum, and still have none.
     fn is_cut_off(&self) -> bool {
         !self.has_quorum() && self.count_voters(|member| member.state == MemberState::Waiting) >= self.quorum
@@ -112,11 +117,12 @@ impl<'d> Planner<'d> {
     /// Returns true if the start of the stopped members can give a quorum.
     fn can_form_quorum(&self) -> bool {
         if !self.is_cut_off() {
-            return self.count_voters(|member| self.is_voting(member) || member.state.can_run()) >= self.quorum;
+            let can_run = |member: &DiagnosedMember<'_>| member.state.can_run() && !self.awaits_disk(member);
+            return self.count_voters(|member| self.is_voting(member) || can_run(member)) >= self.quorum;
         }
 
         // Only a start can show which of the running members another one reaches.
-        let stopped = self.count_voters(|member| member.state.can_start());
+        let stopped = self.count_voters(|member| self.may_start(member));
         let reachable = self
             .count_voters(|member| member.state == MemberState::Waiting && !matches!(member.peer_port, Some(Err(_))));
 

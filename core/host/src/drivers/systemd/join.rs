@@ -11,7 +11,7 @@ use etcdsh_base::units::escape_word;
 use super::overrides::{find_conflict, find_override};
 use super::{SystemdDriver, UnitState};
 use crate::settings::{EtcdSettings, etcd_command, split_script, variable_for_flag};
-use crate::{HostError, HostWork, JoinMethod, ProcessControl, StartConfiguration, find_owner_of_missing_dir};
+use crate::{HostError, JoinMethod, ProcessControl, StartConfiguration, find_owner_of_missing_dir};
 
 const USE_JOIN_WAL: &str = "set `join = \"wal\"` in the profile, with which etcd needs no start settings. If etcd gets all its \
                             settings from one environment file, you can set `env_file` to that file instead";
@@ -94,11 +94,10 @@ impl SystemdDriver {
         }
     }
 
-    /// Tries the commands that install a join WAL, which are those of a restore.
+    /// Checks that there is a place for a join WAL.
     pub(super) async fn precheck_join_wal(&self, ctx: &CallerContext<'_>) -> Result<()> {
         let is_created = find_owner_of_missing_dir(self, ctx).await?.is_some();
-        self.site.dirs.check_can_receive_data(ctx, 0, is_created).await?;
-        self.site.dirs.precheck_archive(ctx, HostWork::Restore).await
+        self.site.dirs.check_can_receive_data(ctx, 0, is_created).await
     }
 
     pub(super) async fn read_join_setup(&self, ctx: &CallerContext<'_>) -> Result<UnitSetup> {

@@ -287,7 +287,7 @@ impl PlannedRestore {
         }
 
         // The hosts come first, because the newer data may be on a disk that is not mounted.
-        run_on_all(self.new.list_pending(), async |member| self.check_can_restore(ctx, member, &hosts).await).await?;
+        run_on_all(self.new.list_pending(), async |member| self.check_can_restore(ctx, member).await).await?;
         if !self.args.dry_run && !self.allows(RestoreRefusalCode::ClusterServes) {
             self.new.mark_wals(ctx).await;
         }
@@ -450,11 +450,13 @@ impl PlannedRestore {
     }
 
     /// Checks that a host can receive the data, and that its etcd version can read it.
-    async fn check_can_restore(&self, ctx: &CallContext<'_>, new: &RestoreMember, hosts: &[HostView]) -> Result<()> {
+    async fn check_can_restore(&self, ctx: &CallContext<'_>, new: &RestoreMember) -> Result<()> {
         let host = new.require_host()?;
         let member = new.spec.name.clone();
-        let owner = hosts.iter().find(|view| view.name == member).map(|view| &view.data);
-        check_startable(ctx, host, owner, PlannedStart::Restore { db_size: self.size() }, &self.list_allowed()).await?;
+        let is_serving =
+            self.old.as_ref().and_then(|old| find_by_name(old, &member)).is_some_and(MemberView::is_serving);
+        let start = PlannedStart::Restore { is_serving, db_size: self.size() };
+        check_startable(ctx, host, start, &self.list_allowed()).await?;
 
         let find_reported = || Some(find_by_name(self.old.as_ref()?, &member)?.known_status()?.version.clone());
         let Some(etcd) = host.etcd_version(ctx).await?.or_else(find_reported) else { return Ok(()) };

@@ -3,7 +3,6 @@
 use etcdsh_base::error::Result;
 use etcdsh_base::file::StagingDir;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
-use etcdsh_change::gate::mount_checks::check_mounted;
 use etcdsh_change::unfinished::later_writes::OWN_KEYS;
 use etcdsh_host::{CopiedPart, DataOwner, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
@@ -71,13 +70,6 @@ impl PlannedRestore {
             match self.read_disk_data(ctx, &host, needs_proof).await {
                 Ok(None) => {}
                 Ok(Some(data)) => {
-                    // etcd may have bootstrapped these data on a mount point.
-                    let is_empty = data.revision.0 <= 1 && data.pending == 0;
-                    let is_replaced = self.new.find_member(name).is_some();
-                    if is_empty && is_replaced && !responds && !self.allows(RestoreRefusalCode::DiskNotMounted) {
-                        check_mounted(ctx, &host, None, &[]).await?;
-                    }
-
                     // A process may have more than its disk, if that was changed under it.
                     found.retain(|known| known.member != name || known.revision > data.revision);
                     found.push(data);

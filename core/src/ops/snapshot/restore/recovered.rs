@@ -60,8 +60,8 @@ pub(crate) async fn prepare_cluster(
 
     let checks = run_on_all(&members, async |member| {
         let host = member.require_host()?;
-        let owner = old.host_data(host.member_name());
-        check_startable(ctx, host, owner, PlannedStart::Restore { db_size: size }, allow).await?;
+        let is_serving = old.members.iter().any(|view| view.member.name == host.member_name() && view.is_serving());
+        check_startable(ctx, host, PlannedStart::Restore { is_serving, db_size: size }, allow).await?;
         host.etcd_version(ctx).await
     });
     let mut versions: Vec<_> = checks.await?.into_iter().flatten().collect();

@@ -95,19 +95,3 @@ fn each_recommendation_has_its_condition() {
     );
     assert!(list_recommendations(Some(7), 0, false, None).is_empty());
 }
-
-#[test]
-fn chown_is_suggested_for_data_of_root_in_another_users_directory() {
-    let suggest = |etcds: &str, data: &str, wal: Option<&str>| {
-        let owner = |path: &Path| Some(if path == Path::new(etcds) { (998, 997) } else { (0, 0) });
-        suggest_chown(data.as_ref(), wal.map(Path::new), owner)
-    };
-    let etcds = "/var/lib/etcd";
-    let advice = [suggest(etcds, etcds, None), suggest(etcds, "/var/lib/etcd/default", Some("/wal"))];
-    let commands = ["chown -R 998:997 /var/lib/etcd/member`", "chown -R 998:997 /var/lib/etcd/default /wal`"];
-    assert!(
-        advice.iter().flatten().zip(commands).filter(|(advice, command)| advice.contains(command)).count() == 2,
-        "{advice:?}"
-    );
-    assert_eq!([suggest(etcds, "/home/new", None), suggest("/home/new/member", "/home/new", None)], [None, None]);
-}
