@@ -2,6 +2,7 @@
 
 mod stored_backups;
 pub(crate) mod stored_files;
+mod stored_history;
 mod stored_recovery;
 mod stored_renewal;
 mod stored_runs;

@@ -16,8 +16,8 @@ const JOIN: &str = "20270102T194935Z-member-add-ed52";
 /// `restore cluster backup.db --allow cluster_serves` of one member, killed as it began to install the data.
 const RESTORE: &str = "20270102T194939Z-restore-cluster-7911";
 
-fn install_journal(cluster: &TestCluster, run: &str, replacements: &[(&str, String)]) {
-    let mut journal = std::fs::read_to_string(find_stored("3c01bba5", &format!("state/changes/{run}.jsonl"))).unwrap();
+pub(super) fn install_journal(cluster: &TestCluster, release: &str, run: &str, replacements: &[(&str, String)]) {
+    let mut journal = std::fs::read_to_string(find_stored(release, &format!("state/changes/{run}.jsonl"))).unwrap();
     for (stored, own) in replacements {
         assert!(journal.contains(stored), "{stored}");
         journal = journal.replace(stored, own);
@@ -26,7 +26,7 @@ fn install_journal(cluster: &TestCluster, run: &str, replacements: &[(&str, Stri
 }
 
 /// Pairs the stored IDs of a cluster, and of infra1 and its further members, with those of this cluster.
-fn pair_ids(cluster: &TestCluster, stored: &[&'static str]) -> Vec<(&'static str, String)> {
+pub(super) fn pair_ids(cluster: &TestCluster, stored: &[&'static str]) -> Vec<(&'static str, String)> {
     let mut view = cluster.observe().unwrap();
     view.members.sort_by_key(|listed| listed.member.name.clone());
 
@@ -53,7 +53,7 @@ fn interrupted_restart_of_3c01bba5_is_resumed_with_its_hooks() {
     // The member whose last hook is missing would otherwise come last.
     cluster.call("leader move", json!({ "member": "infra3" })).unwrap();
     let ids = pair_ids(&cluster, &["63bbb2a5f014321f", "f9a664be2844c070", "3e99ca8d1e16bfba", "77eba51b4dda8b89"]);
-    install_journal(&cluster, RESTART, &ids);
+    install_journal(&cluster, "3c01bba5", RESTART, &ids);
     let processes = list_process_ids(&cluster);
 
     let error = cluster.call("change resume", json!({ "id": RESTART })).unwrap_err();
@@ -78,7 +78,7 @@ fn interrupted_join_of_3c01bba5_is_resumed() {
     let url = cluster.find_free_peer_url();
     let mut replacements = pair_ids(&cluster, &["d9e8246271de4cae", "9d65612751e135d7"]);
     replacements.push(("https://127.0.0.1:32002", url.clone()));
-    install_journal(&cluster, JOIN, &replacements);
+    install_journal(&cluster, "3c01bba5", JOIN, &replacements);
     cluster.run_etcdctl(&["put", "/saved", "1"]);
     cluster.run_etcdctl(&["member", "add", "infra2", "--learner", "--peer-urls", &url]);
 
@@ -103,7 +103,7 @@ fn interrupted_restore_of_3c01bba5_is_resumed() {
         ("https://127.0.0.1:23762", url),
         ("/home/operator/backup.db", file.display().to_string()),
     ]);
-    install_journal(&cluster, RESTORE, &replacements);
+    install_journal(&cluster, "3c01bba5", RESTORE, &replacements);
     cluster.kill(&["infra1"]);
     std::fs::remove_dir_all(cluster.member("infra1").data_dir().join("member")).unwrap();
 
