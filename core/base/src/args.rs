@@ -423,7 +423,7 @@ macro_rules! choice {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Column {
-    /// Name in snake_case. Scripts rely on it: columns are added, never renamed.
+    /// Name in snake_case. Scripts rely on it, so a new name needs an upgrade step.
     pub name: &'static str,
     /// Help text of one sentence.
     pub doc: &'static str,

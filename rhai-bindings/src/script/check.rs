@@ -32,7 +32,7 @@ use crate::script::resolver::{ScriptModuleResolver, missing_module_message};
 pub struct ScriptFinding {
     /// Name of the script.
     pub source: String,
-    /// Code of the mistake. Codes never change.
+    /// Code of the mistake, which programs can rely on.
     pub code: &'static str,
     /// Description.
     pub problem: String,

@@ -6,23 +6,10 @@ use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
 use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_tests::pages::{read_page, read_product_sources};
+use etcdsh_tests::pages::read_product_sources;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 const DECLARATIONS: &str = "core/base/src/codes";
-
-/// Words in `tests/surface/` that are not codes: steps, variables of rules, types, fields and the attributes of styles.
-const OTHER_WORDS: &str = "add_member answered await_healthy cancel_downgrade check_object check_space compact compare_hashes datetime db_free \
-    db_in_use db_quota db_size defragment detail disarm_alarm enable_downgrade entry etcd is_leader is_learner lag maybe member_id \
-    move_leader name never outcome profile promote_member prove_write quota_usage raft_applied_index raft_index raft_term record \
-    remove_member restart_member role save_snapshot set_data_aside start_member stop_member storage_version table time \
-    update_peer_urls version add_role add_user checksum delete_keys delete_role delete_user disable_auth enable_auth \
-    grant_permission grant_user_role hard_state metadata nothing put_key restore_keys revoke_lease revoke_permission \
-    revoke_user_role set_user_password snapshot text user bold dim italic on plain reverse underline check_unused choose_source \
-    fence_members start_with_data check_certificates compare_members copy_data_dirs create_data_dirs edit_keys from \
-    grant_lease install_data_dirs read_disks recover_space reload_ca renew_lease replace_certificate start_members \
-    stop_members write_join_wal apply_transaction disable_at_boot enable_at_boot error info reboot_host reboot_with_hook \
-    restart_with_hook run_after run_before run_program update_profile prepare_host vacate_host warning";
 
 /// Returns the tokens as text, without test items, and without attributes other than those of errors.
 fn flatten_tokens(stream: TokenStream, words: &mut Vec<String>) {
@@ -127,17 +114,6 @@ fn each_constant_has_the_name_of_its_code() {
         assert!(declarations.contains(&format!(" {} = {word:?}", word.to_uppercase())), "{word}");
         assert_eq!(ErrorCode::all().filter(|other| other.word == *word).count(), 1, "{word}");
     }
-}
-
-#[test]
-fn each_released_code_is_declared() {
-    let released = read_page("tests/surface/names.txt");
-    let words = released.lines().filter_map(|line| line.split_once(' ')?.1.strip_prefix("word "));
-
-    let is_code =
-        |word: &&str| !word.contains(char::is_uppercase) && !OTHER_WORDS.split(' ').any(|other| other == *word);
-    let missing: Vec<_> = words.filter(is_code).filter(|word| ErrorCode::find(word).is_none()).collect();
-    assert_eq!(missing, [""; 0]);
 }
 
 #[test]

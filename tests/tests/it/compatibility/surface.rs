@@ -1,8 +1,9 @@
-//! Checks that nothing that users rely on was removed: commands, flags, parameters, columns, words, codes, settings,
-//! variables and script arguments. Each line of `tests/surface/names.txt` has the release that added an item, and the
-//! item. With `ETCDSH_FREEZE=COMMIT` this test adds the new items as those of that release.
+//! `tests/surface/names.txt` is a snapshot of all that programs can rely on: commands, flags, parameters, columns, words,
+//! codes, settings, variables and script arguments. A line may leave it only with an upgrade step in the changelog.
+//!
+//! A line is a path of names, and may end with a property of the last one: `member add / (name): position 1`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use etcdsh_core::args::{Args, Kind, Param};
@@ -11,12 +12,16 @@ use etcdsh_core::codes::ErrorCode;
 use etcdsh_core::data_source::FileSourceArgs;
 use etcdsh_core::profile::{ConnectionSettings, HostSettings};
 use etcdsh_core::report::Column;
-use etcdsh_tests::pages::{read_page, read_product_sources, work_tree_root};
+use etcdsh_tests::pages::{compare_page, read_page, read_product_sources, work_tree_root};
 use etcdsh_tests::{find_nu, find_program};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use rstest::rstest;
 use serde_json::Value;
 
-/// All names that users rely on, one item a line.
+const SNAPSHOT: &str = "tests/surface/names.txt";
+/// The one property that breaks programs when it appears, and not when it goes.
+const REQUIRED: &str = ": required";
+
 #[derive(Default)]
 struct SurfaceList(BTreeSet<String>);
 
@@ -25,59 +30,60 @@ impl SurfaceList {
         self.0.insert(line);
     }
 
-    fn add_kind(&mut self, item: &str, kind: Kind) {
+    fn add_kind(&mut self, path: &str, kind: Kind) {
+        let mut kind = kind;
+        let mut lists = String::new();
+        while let Kind::List(inner) = kind {
+            lists += "list of ";
+            kind = *inner;
+        }
+
         let word = match kind {
             Kind::Choice(words) => {
-                words.iter().for_each(|word| self.add(format!("value {item} {word}")));
+                words.iter().for_each(|word| self.add(format!("{path} / {word}")));
                 "choice".to_owned()
             }
-            Kind::List(inner) => {
-                self.add_kind(&format!("{item}[]"), *inner);
-                "list".to_owned()
-            }
             Kind::Record(columns) => {
-                self.add_columns(item, columns);
+                self.add_columns(path, columns);
                 "record".to_owned()
             }
             Kind::Run { .. } => "run".to_owned(),
-            // The lists have the names of the first one.
-            Kind::KeyBytes => "octets".to_owned(),
-            Kind::Closure => "hook".to_owned(),
+            // Programs cannot tell these from the plain kinds.
             Kind::Message => "text".to_owned(),
             Kind::Share => "float".to_owned(),
             other => format!("{other:?}").to_lowercase(),
         };
-        self.add(format!("type {item} {word}"));
+        self.add(format!("{path}: {lists}{word}"));
     }
 
-    fn add_columns(&mut self, item: &str, columns: &[Column]) {
+    fn add_columns(&mut self, path: &str, columns: &[Column]) {
         for column in columns {
-            self.add_kind(&format!("{item}.{}", column.name), column.kind);
+            self.add_kind(&format!("{path} / {}", column.name), column.kind);
         }
     }
 
     fn add_params<'p>(&mut self, owner: &str, params: impl Iterator<Item = &'p Param>) {
         let mut position = 0;
         for param in params {
-            let item = format!("{owner}({})", param.name);
+            let path = format!("{owner} / ({})", param.name);
             if param.positional {
                 position += 1;
-                self.add(format!("place {item} {position}"));
+                self.add(format!("{path}: position {position}"));
             }
-            if !param.required {
-                self.add(format!("optional {item}"));
+            if param.required {
+                self.add(format!("{path}{REQUIRED}"));
             }
             if let Some(default) = param.default {
-                self.add(format!("default {item} {default}"));
+                self.add(format!("{path}: default {default}"));
             }
-            self.add_kind(&item, param.kind);
+            self.add_kind(&path, param.kind);
         }
     }
 
     fn add_operations(&mut self) {
         for entry in CATALOGUE {
             let name = entry.spec.name;
-            self.add(format!("operation {name} needs {}", entry.spec.capability));
+            self.add(format!("{name}: needs {}", entry.spec.capability));
             self.add_params(name, entry.all_params());
             self.add_columns(name, entry.shape.columns());
         }
@@ -91,21 +97,21 @@ impl SurfaceList {
             "help commands | where category == etcd | select name params | to json --raw",
         ))
         .unwrap();
+
         for command in commands.as_array().unwrap() {
+            let name = command["name"].as_str().unwrap();
+            let name = name.strip_prefix("etcd ").unwrap_or(name);
             for param in command["params"].as_array().unwrap() {
-                let text = |field: &str| param[field].as_str().unwrap_or_default().to_owned();
-                let name = command["name"].as_str().unwrap();
-                let kind = text("type");
                 // The short form of a flag follows in parentheses.
-                let full = text("name");
-                let long = full.split('(').next().unwrap();
-                // A parameter may take more types later.
-                let types = kind.strip_prefix("oneof<").and_then(|types| types.strip_suffix('>')).unwrap_or_default();
-                let types: Vec<_> = types.split(", ").collect();
-                let first_and_last = format!("oneof<{}, {}>", types[0], types[types.len() - 1]);
-                let narrower = (types.len() > 2).then_some(first_and_last.as_str());
-                for kind in types.into_iter().chain(narrower).chain([kind.as_str(), ""]) {
-                    [&full, long].iter().for_each(|param| self.add(format!("nushell {name} {param} {kind}")));
+                let mut spellings = param["name"].as_str().unwrap().trim_end_matches(')').split('(');
+                let long = spellings.next().unwrap();
+                spellings.for_each(|short| self.add(format!("{name} / {short}: nushell {long}")));
+
+                // Each type has its own line, because a further one breaks nothing.
+                let kind = param["type"].as_str().unwrap_or_default();
+                let types = kind.strip_prefix("oneof<").and_then(|types| types.strip_suffix('>')).unwrap_or(kind);
+                for kind in types.split(", ") {
+                    self.add(format!("{name} / {long}: nushell {kind}").trim_end().to_owned());
                 }
             }
         }
@@ -119,7 +125,7 @@ impl SurfaceList {
             let is_ours = CATALOGUE.iter().any(|entry| entry.spec.to_identifier() == name)
                 || HAND_WRITTEN.iter().any(|(known, _)| *known == format!("rhai: {name}"));
             if is_ours {
-                self.add(format!("rhai {name} with {} arguments", function["numParams"]));
+                self.add(format!("rhai / {name}: {} arguments", function["numParams"]));
             }
         }
     }
@@ -129,10 +135,14 @@ impl SurfaceList {
         let own = ["", "run", "eval", "check", "docs", "test", "completion", "man", "help"];
         for command in own.into_iter().chain(CATALOGUE.iter().map(|entry| entry.spec.name)) {
             let words: Vec<&str> = command.split_whitespace().chain(["--help"]).collect();
-            for line in run(find_program("etcdsh"), &words).lines().map(str::trim).filter(|line| line.starts_with('-'))
-            {
-                let options = line.split([' ', ',']).filter(|word| word.starts_with('-') && word.len() > 1);
-                options.for_each(|option| self.add(format!("option etcdsh {command} {option}")));
+            let help = run(find_program("etcdsh"), &words);
+            let owner = if command.is_empty() { "etcdsh" } else { command };
+
+            for line in help.lines().map(str::trim).filter(|line| line.starts_with('-')) {
+                // A description follows after two spaces, and may name the options of other programs.
+                let usage = line.split("  ").next().unwrap();
+                let options = usage.split([' ', ',']).filter(|word| is_option(word));
+                options.for_each(|option| self.add(format!("{owner} / {option}: command line")));
             }
         }
     }
@@ -146,7 +156,7 @@ impl SurfaceList {
             let name = entry.file_name().into_string().unwrap();
             let text = std::fs::read_to_string(entry.path()).unwrap();
             for argument in if name.ends_with(".rhai") { rhai_arguments(&text) } else { nu_arguments(&text) } {
-                self.add(format!("script {name} {argument}"));
+                self.add(format!("scripts / {name} / {argument}"));
             }
         }
     }
@@ -160,10 +170,16 @@ impl SurfaceList {
         list.add_rhai();
         list.add_command_line();
         list.add_scripts();
-        ErrorCode::all().for_each(|code| list.add(format!("word {}", code.word)));
-        words.stable.iter().for_each(|word| list.add(format!("word {word}")));
+        ErrorCode::all().for_each(|code| list.add(format!("codes / {}", code.word)));
+        words.stable.iter().for_each(|word| list.add(format!("words / {word}")));
         list
     }
+}
+
+fn is_option(word: &str) -> bool {
+    word.starts_with('-')
+        && word.len() > 1
+        && word.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-')
 }
 
 /// Returns the quoted positional arguments and the names in the map in a call of `options`.
@@ -297,102 +313,106 @@ fn nushell(pipeline: &str) -> String {
     run(find_nu(), &["-n", "--no-std-lib", "--plugins", &plugin, "-c", pipeline])
 }
 
-/// Released defaults that were wrong. With this one, an ordinary election ended the lock.
-const CORRECTED: [&str; 1] = ["default lock(ttl) 10s"];
-
-const FROZEN_LIST: &str = "tests/surface/names.txt";
-
-/// Each released item, with the release that added it.
-type FrozenItems<'t> = BTreeMap<&'t str, &'t str>;
-
-fn parse_frozen(text: &str) -> FrozenItems<'_> {
-    let mut frozen = FrozenItems::new();
-    for line in text.lines() {
-        let (release, item) = line.split_once(' ').unwrap();
-        frozen.insert(item, release);
-    }
-    frozen
+fn split_path(line: &str) -> Vec<&str> {
+    line.split_once(": ").map_or(line, |(path, _)| path).split(" / ").collect()
 }
 
-/// Returns the text of the list with the new items of a release.
-fn add_release<'t>(mut frozen: FrozenItems<'t>, release: &'t str, current: &'t SurfaceList) -> String {
-    for item in &current.0 {
-        frozen.entry(item).or_insert(release);
+/// Lists the paths of all lines, and those of their owners.
+fn list_paths<'l>(lines: &BTreeSet<&'l str>) -> BTreeSet<Vec<&'l str>> {
+    let mut paths = BTreeSet::new();
+    for path in lines.iter().map(|line| split_path(line)) {
+        paths.extend((1..=path.len()).map(|length| path[..length].to_vec()));
     }
-    frozen.iter().map(|(item, release)| format!("{release} {item}\n")).collect()
+    paths
 }
 
-/// Returns the released items that are missing now, and the required parameters that are newer than their operation.
-fn find_breaking_changes(frozen: &FrozenItems<'_>, current: &SurfaceList, all_texts: &BTreeSet<String>) -> Vec<String> {
-    let mut changes = Vec::new();
-    for (item, release) in frozen {
-        let exists = match item.strip_prefix("word ") {
-            Some(word) => all_texts.contains(word),
-            None => current.0.contains(*item) || CORRECTED.contains(item),
-        };
-        if !exists {
-            changes.push(format!("{release} {item}"));
+/// Lists the lines that break programs, each with the name that an upgrade step has to quote. That is the first name of
+/// its path that is gone, so the step for a command covers its flags and columns.
+fn list_breaks<'l>(old: &BTreeSet<&'l str>, new: &BTreeSet<&'l str>) -> Vec<(&'l str, &'l str)> {
+    let old_paths = list_paths(old);
+    let new_paths = list_paths(new);
+    let mut breaks = Vec::new();
+
+    for line in old.difference(new).filter(|line| !line.ends_with(REQUIRED)) {
+        let path = split_path(line);
+        let gone = (0..path.len()).find(|last| !new_paths.contains(&path[..=*last]));
+        breaks.push((*line, path[gone.unwrap_or(path.len() - 1)]));
+    }
+
+    for line in new.difference(old).filter(|line| line.ends_with(REQUIRED)) {
+        let path = split_path(line);
+        if old_paths.contains(&path[..1]) {
+            breaks.push((*line, path[1]));
         }
     }
-
-    let find_release =
-        |start: &str| frozen.iter().find(|(item, _)| item.starts_with(start)).map(|(_, release)| *release);
-    for entry in CATALOGUE {
-        let name = entry.spec.name;
-        let Some(release) = find_release(&format!("operation {name} needs ")) else { continue };
-        for param in entry.all_params().filter(|param| param.required) {
-            if find_release(&format!("type {name}({}) ", param.name)) != Some(release) {
-                changes.push(format!("{name}({}) is new and required", param.name));
-            }
-        }
-    }
-    changes
+    breaks
 }
 
+/// Gives `--peer-urls`, `(peer_urls)` and `peer_urls` the same form, with a space at each end.
+fn normalize_name(text: &str) -> String {
+    let words = text.split(|letter: char| !letter.is_alphanumeric() && !"-_".contains(letter));
+    let words: Vec<_> = words.map(|word| word.trim_start_matches('-').replace('-', "_")).collect();
+    format!(" {} ", words.join(" ").trim())
+}
+
+/// Returns the code spans in the upgrade steps of the next release.
+fn list_quoted_in_upgrade_steps(changelog: &str) -> Vec<String> {
+    let unreleased = changelog.split("\n## ").find(|section| section.starts_with("Unreleased\n")).unwrap_or_default();
+    let steps = unreleased.split("\n### ").find(|section| section.starts_with("Upgrading")).unwrap_or_default();
+    steps.split('`').skip(1).step_by(2).map(normalize_name).collect()
+}
+
+fn list_unannounced<'l>(old: &BTreeSet<&'l str>, new: &BTreeSet<&'l str>, changelog: &str) -> Vec<&'l str> {
+    let quoted = list_quoted_in_upgrade_steps(changelog);
+    let is_announced = |name: &str| {
+        // In Rhai, `member add` is `member_add`.
+        let spellings = [normalize_name(name), normalize_name(&name.replace('_', " "))];
+        quoted.iter().any(|span| spellings.iter().any(|spelling| span.contains(spelling)))
+    };
+    list_breaks(old, new).into_iter().filter(|(_, name)| !is_announced(name)).map(|(line, _)| line).collect()
+}
+
+/// The check comes first, so that `ETCDSH_UPDATE` cannot drop a name without its step.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the variable is set to add a release to the list")]
-fn released_names_still_exist() {
-    let text = read_page(FROZEN_LIST);
-    let frozen = parse_frozen(&text);
-    assert!(frozen.len() > 10_000, "{FROZEN_LIST} has {} items", frozen.len());
+fn surface_page_loses_names_only_with_an_upgrade_step() {
+    let snapshot = read_page(SNAPSHOT);
+    let mut old: BTreeSet<_> = snapshot.lines().collect();
+    assert!(old.len() > 10_000, "{SNAPSHOT} has {} lines", old.len());
 
     let words = WordScan::of_sources();
     let current = SurfaceList::of_current_commit(&words);
-    let changes = find_breaking_changes(&frozen, &current, &words.all);
-    assert!(changes.is_empty(), "changes that break a release:\n{}", changes.join("\n"));
+    let new: BTreeSet<_> = current.0.iter().map(String::as_str).collect();
+    // The scan misses a word that has only moved to another function.
+    old.retain(|line| !line.strip_prefix("words / ").is_some_and(|word| words.all.contains(word)));
 
-    if let Ok(release) = std::env::var("ETCDSH_FREEZE") {
-        let is_commit = release.len() >= 7 && release.chars().all(|digit| digit.is_ascii_hexdigit());
-        assert!(is_commit, "ETCDSH_FREEZE must be the hash of the released commit, not {release:?}");
-        std::fs::write(work_tree_root().join(FROZEN_LIST), add_release(frozen, &release, &current)).unwrap();
-    }
+    let unannounced = list_unannounced(&old, &new, &read_page("CHANGELOG.md")).join("\n");
+    assert!(unannounced.is_empty(), "quote these names under Unreleased, Upgrading in CHANGELOG.md:\n{unannounced}");
+
+    compare_page(SNAPSHOT, &new.iter().flat_map(|line| [*line, "\n"]).collect::<String>());
 }
 
-#[test]
-fn new_release_keeps_the_lines_of_earlier_ones() {
-    let current = SurfaceList(["word added", "word kept"].map(str::to_owned).into());
-    let text = add_release(parse_frozen("old word kept\nold word unlisted\n"), "new", &current);
-    assert_eq!(text, "new word added\nold word kept\nold word unlisted\n");
-}
+#[rstest]
+#[case::added("get: needs read", "get: needs read; get / size: int; put / (key): required", None)]
+#[case::made_optional("get / (key): text; get / (key): required", "get / (key): text", None)]
+#[case::column("get / key: text; get / size: int", "get / key: text", Some("Read `bytes` instead of `size`."))]
+#[case::value("get / kind / a; get / kind / b", "get / kind / a", Some("`kind` is never `b`."))]
+#[case::flag(
+    "get / (keys_only): bool; get / --keys-only: command line; get / a",
+    "get / a",
+    Some("Omit `--keys-only`.")
+)]
+#[case::default("lock / (ttl): default 10s", "lock / (ttl): default 1min", Some("Pass `lock --ttl 10s`."))]
+#[case::required("get / a", "get / a; get / (key): required", Some("Pass `key`."))]
+#[case::command("user add / (name): text; rhai / user_add; rhai / get", "rhai / get", Some("Avoid `etcdsh user add`."))]
+fn break_needs_its_name_in_the_next_upgrade_steps(#[case] old: &str, #[case] new: &str, #[case] step: Option<&str>) {
+    let passes = |changelog: String| {
+        list_unannounced(&old.split("; ").collect(), &new.split("; ").collect(), &changelog).is_empty()
+    };
+    let upgrading = "# Changelog\n\n## Unreleased\n\n### Upgrading\n\n";
+    assert_eq!(passes(format!("{upgrading}1. Run `get_size keys`.\n")), step.is_none());
 
-#[test]
-fn missing_and_newly_required_items_are_reported() {
-    let mut current = SurfaceList::default();
-    current.add_operations();
-    let texts = BTreeSet::from(["timeout".to_owned()]);
-    let find = |lines: &[&str]| find_breaking_changes(&parse_frozen(&lines.join("\n")), &current, &texts);
-
-    assert_eq!(find(&["old optional member promote(wait)", "old word timeout"]), [""; 0]);
-    let removed = [
-        "old optional member promote(member)",
-        "old type health.colour text",
-        "old value get.colour blue",
-        "old word colour",
-    ];
-    assert_eq!(find(&removed), removed);
-
-    let operation = "old operation get needs read";
-    assert_eq!(find(&[operation, "old type get(key) octets"]), [""; 0]);
-    assert_eq!(find(&[operation, "new type get(key) octets"]), ["get(key) is new and required"]);
-    assert_eq!(find(&[operation]), ["get(key) is new and required"]);
+    let Some(step) = step else { return };
+    assert!(passes(format!("{upgrading}1. {step}\n")));
+    assert!(!passes(format!("{upgrading}### Changed\n\n- {step}\n")));
+    assert!(!passes(format!("{upgrading}## 0.5.0\n\n### Upgrading\n\n1. {step}\n")));
 }
