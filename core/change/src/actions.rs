@@ -18,6 +18,7 @@ pub mod host_maintenance;
 pub(crate) mod move_leader;
 mod prepare_host;
 pub(crate) mod promote_member;
+pub(crate) mod record_peer_urls;
 pub mod recover_cluster;
 pub mod reload_ca;
 pub(crate) mod remove_member;
@@ -130,6 +131,7 @@ list_actions! {
     start_at_boot::EnableAtBoot = "enable_at_boot",
     start_at_boot::DisableAtBoot = "disable_at_boot",
     update_profile::UpdateProfile = "update_profile",
+    record_peer_urls::RecordPeerUrls = "record_peer_urls",
     write_join_wal::WriteJoinWal = "write_join_wal",
     start_member::StartMember = "start_member",
     restart_member::RestartMember = "restart_member",

@@ -13,7 +13,7 @@ use etcdsh_client::profile::{HostsConfig, ProcessManager};
 use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::call::script::SimulatedPrograms;
-use etcdsh_observe::hosts::{find_driver, observe_hosts_except};
+use etcdsh_observe::hosts::{add_join_urls, find_driver, observe_hosts_except};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberRole, MemberView};
 use futures_util::future::join_all;
@@ -185,7 +185,15 @@ pub async fn observe_member_hosts(
         |member: &&MemberView| view.has_quorum() && view.is_host_unresponsive(member) && !is_named(member);
     let unresponsive: Vec<&str> =
         view.members.iter().filter(is_left_out).map(|listed| listed.member.name.as_str()).collect();
-    ctx.run_cancellable(observe_hosts_except(ctx, &all, &unresponsive)).await
+
+    let observe = async {
+        let mut hosting = observe_hosts_except(ctx, &all, &unresponsive).await?;
+        if let HostAccess::Drivers(hosts) = &mut hosting {
+            join_all(hosts.iter_mut().map(|host| add_join_urls(ctx, view, host))).await;
+        }
+        Ok(hosting)
+    };
+    ctx.run_cancellable(observe).await
 }
 
 /// Checks that the profile names the right hosts, and that the steps can be done there. Refusals are added to the plan.

@@ -486,6 +486,7 @@ async fn complete_view(
     }
     wait_until_members_healthy(ctx, view, requirements).await?;
     add_resume_inputs(view, ctx.resume_state());
+    view.inputs.profile_peer_urls = ctx.require_settings().map(Profile::list_peer_urls).unwrap_or_default();
 
     let comparison = ctx.run_cancellable(async { Ok(compare_statuses(ctx, view).await) }).await;
     // Without a majority, no member is known to be worse than another.

@@ -7,7 +7,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::member::{Member, MemberRef};
 use etcdsh_host::{DataOwner, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
-use etcdsh_observe::hosts::{find_driver, observe_hosts};
+use etcdsh_observe::hosts::{find_driver, find_join_urls, observe_hosts};
 use etcdsh_observe::local_history::runs::list_runs;
 use etcdsh_observe::prediction::{find_real_view, list_awaited};
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberView, same_urls};
@@ -28,11 +28,7 @@ pub async fn name_unstarted(ctx: &CallContext<'_>, view: &ClusterView, member: &
     }
 
     for host in list_spare_hosts(ctx, view)? {
-        let peer_urls = match host.peer_urls() {
-            None => host.read_peer_urls(ctx).await,
-            configured => configured,
-        };
-        if peer_urls.is_some_and(|urls| same_urls(&urls, &member.peer_urls)) {
+        if find_join_urls(ctx, view, &host).await.is_some_and(|urls| same_urls(&urls, &member.peer_urls)) {
             return Ok(Some(host.member_name().to_owned()));
         }
     }

@@ -42,6 +42,7 @@ const STEP_WORDS: &[(&str, &str, &str)] = &[
     ("read_disks", "read the disks of {}", ""),
     ("reboot_host", "reboot {}", "rebooted {}"),
     ("reboot_with_hook", "stop, work on and reboot {}", "rebooted {}"),
+    ("record_peer_urls", "write the peer URLs of {} into the profile", "updated the profile"),
     ("recover_space", "free space", ""),
     ("reload_ca", "restart {}", "restarted {}"),
     ("remove_member", "remove {}", "removed {}"),

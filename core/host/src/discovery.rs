@@ -482,7 +482,7 @@ fn listens_at(listener: &Endpoint, url: &Endpoint) -> bool {
     listener == url || is_wildcard_on_port
 }
 
-fn is_routable(url: &Endpoint) -> bool {
+pub(crate) fn is_routable(url: &Endpoint) -> bool {
     !url.is_loopback() && !is_wildcard(url)
 }
 

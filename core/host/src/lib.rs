@@ -25,6 +25,7 @@ mod drivers;
 mod error;
 mod etcd_user;
 mod inspect;
+mod join_urls;
 mod last_run;
 mod local_copy;
 mod lock;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use etcdsh_base::codes;
 use etcdsh_base::error::Result;
+use etcdsh_base::member::Member;
 use etcdsh_base::units::ElapsedTime;
 use etcdsh_host::{DataOwner, HostProcessState, HostView, JoinMethod, MemberDriver};
 use futures_util::future::{join, join_all};
@@ -11,10 +12,63 @@ use futures_util::future::{join, join_all};
 use crate::call::context::CallContext;
 use crate::prediction::predict_hosts;
 use crate::serving_pods::open_unless_serving;
-use crate::view::{HostAccess, HostObservation};
+use crate::view::{ClusterView, HostAccess, HostObservation};
 
 pub fn find_driver(ctx: &CallContext<'_>, name: &str) -> Result<Option<MemberDriver>> {
     MemberDriver::find_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs(), name)
+}
+
+/// Returns the peer URLs with which the member on a host has joined, or will join.
+pub async fn find_join_urls(ctx: &CallContext<'_>, view: &ClusterView, host: &MemberDriver) -> Option<Vec<String>> {
+    // A member that was added with those of the profile has no name until it starts.
+    if let Some(urls) = host.peer_urls()
+        && view.find_by_peer_urls(&urls).is_some()
+    {
+        return Some(urls);
+    }
+
+    let listed = view.members.iter().find(|listed| listed.member.name == host.member_name());
+    let chosen = host.choose_join_urls(ctx, listed.map(|listed| listed.member.peer_urls.as_slice())).await?;
+
+    // The settings may be a copy of another member's.
+    if is_taken(view, host.member_name(), &chosen) { host.peer_urls().or(Some(chosen)) } else { Some(chosen) }
+}
+
+/// Returns the peer URLs for the successor of a listed member on a host, if it cannot join at the listed ones.
+pub async fn find_successor_urls(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    host: &HostView,
+    old: &Member,
+) -> Option<Vec<String>> {
+    // If the profile names the wrong host, its settings say nothing about this member.
+    let has_other_data = matches!(host.data, DataOwner::Member { member, .. } if member != old.id);
+    if has_other_data || host.process == HostProcessState::Unknown {
+        return None;
+    }
+
+    let driver = find_driver(ctx, &host.name).ok()??;
+    let chosen = Box::pin(driver.choose_join_urls(ctx, Some(&old.peer_urls))).await?;
+    view.find_by_peer_urls(&chosen).is_none().then_some(chosen)
+}
+
+fn is_taken(view: &ClusterView, name: &str, peer_urls: &[String]) -> bool {
+    view.find_by_peer_urls(peer_urls).is_some_and(|listed| listed.member.has_started() && listed.member.name != name)
+}
+
+/// Gives a host that the member list does not name the peer URLs of [`find_join_urls`], in place of the profile's.
+pub async fn add_join_urls(ctx: &CallContext<'_>, view: &ClusterView, host: &mut HostObservation) {
+    let is_listed = view.members.iter().any(|listed| listed.member.name == host.view.name);
+    if is_listed || host.view.process == HostProcessState::Unknown {
+        return;
+    }
+
+    if let Ok(Some(driver)) = find_driver(ctx, &host.view.name)
+        && let Some(urls) = Box::pin(find_join_urls(ctx, view, &driver)).await
+        && !is_taken(view, &host.view.name, &urls)
+    {
+        host.peer_urls = Some(urls);
+    }
 }
 
 /// Observes the hosts of these members, if the profile configures them.

@@ -23,6 +23,8 @@ pub struct PlanInputs {
     pub removed: Vec<MemberId>,
     /// The member whose host the plan retires. The member list may lack it, or its name.
     pub retiring: Option<RetiringMember>,
+    /// The `peer_urls` of the profile's hosts, by name.
+    pub profile_peer_urls: std::collections::BTreeMap<String, Vec<String>>,
     /// The member that the interrupted run took down, if it does not serve.
     pub taken_down: Option<MemberId>,
     /// The result of comparing the members' data, if the plan depends on it.

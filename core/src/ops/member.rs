@@ -17,13 +17,15 @@ use etcdsh_base::codes;
 use etcdsh_base::endpoint::parse_peer_urls;
 use etcdsh_base::member::check_member_name;
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
-use etcdsh_change::actions::{AddMember, MoveLeader, PrepareHost, PromoteMember, RemoveMember, UpdatePeerUrls};
+use etcdsh_change::actions::{
+    AddMember, MoveLeader, PrepareHost, PromoteMember, RecordPeerUrls, RemoveMember, UpdatePeerUrls,
+};
 use etcdsh_change::member_hosts::find_unstarted;
 use etcdsh_change::{ChangeOptions, HostRequirements};
 use etcdsh_client::profile::Profile;
 use etcdsh_host::platform::HostChange;
 use etcdsh_observe::refusal::RefusalCode;
-use etcdsh_observe::view::MemberRole;
+use etcdsh_observe::view::{MemberRole, same_urls};
 
 use super::prelude::*;
 
@@ -476,8 +478,8 @@ impl ClusterChange for MemberUpdate {
     const SPEC: OperationSpec = OperationSpec {
         name: "member update",
         summary: "Change a member's peer URLs.",
-        details: "The command only updates the membership list. Change the member's own configuration too, so that \
-                  it listens on the new URLs.\n\n\
+        details: "The command updates the membership list, and the member's `peer_urls` if the profile has them. Change \
+                  the member's own settings too, so that it listens on the new URLs and advertises them.\n\n\
                   The safety checks assume that the member may become unreachable, so any other voters must have \
                   quorum without it.",
         search: &["etcdctl", "address", "rename", "host", "ip", "https"],
@@ -492,12 +494,27 @@ impl ClusterChange for MemberUpdate {
     type Args = MemberUpdateArgs;
 
     fn plan(view: &ClusterView, MemberUpdateArgs { member, peer_urls: given }: MemberUpdateArgs) -> Result<ChangePlan> {
-        let id = view.select_member(&member)?.member.id;
-        let action = UpdatePeerUrls { id, peer_urls: parse_peer_urls(&given)? };
-        Ok(ChangePlan::new(Self::SPEC.name, view)
-            .with_resume_argument("member", id.to_string())
-            .with_step(action, ChangePlan::REQUESTED))
+        let member = &view.select_member(&member)?.member;
+        let peer_urls = parse_peer_urls(&given)?;
+        let host = find_profile_host(view, member);
+        let record = host.and_then(|name| RecordPeerUrls::plan_if_outdated(view, name, &peer_urls));
+
+        let mut plan = ChangePlan::new(Self::SPEC.name, view)
+            .with_resume_argument("member", member.id.to_string())
+            .with_step(UpdatePeerUrls { id: member.id, peer_urls }, ChangePlan::REQUESTED);
+        plan.steps.extend(record);
+        Ok(plan)
     }
+}
+
+/// Returns the name of a member's host in the profile. Without a name of its own, its peer URLs tell the host.
+fn find_profile_host<'v>(view: &'v ClusterView, member: &'v Member) -> Option<&'v str> {
+    if member.has_started() && !view.shares_name(member) {
+        return Some(&member.name);
+    }
+
+    let mut hosts = view.inputs.profile_peer_urls.iter();
+    hosts.find(|(_, urls)| same_urls(urls, &member.peer_urls)).map(|(name, _)| name.as_str())
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ mod member_damage;
 mod member_steps;
 mod old_data;
 mod operations;
+mod peer_urls;
 mod reboots;
 mod recovery;
 mod restart_loops;

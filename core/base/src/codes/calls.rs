@@ -104,6 +104,11 @@ declare_codes! {
         meaning: "A profile with this name already exists.",
         remedy: "Choose another name, or pass `--force` to replace its endpoints, TLS files and hosts.",
     }
+    PROFILE_OUTDATED = "profile_outdated" {
+        meaning: "The profile has other `peer_urls` for a member than the member list, so a recovery could use the \
+            wrong ones.",
+        remedy: "Run `member update` with the right peer URLs, which corrects both.",
+    }
     PROFILE_REQUIRED = "profile_required" {
         meaning: "A command that can change a cluster does not use a discovered etcd without a profile. Inside a \
                   hook or `change lock`, no command uses a default cluster that differs from that of the run.",

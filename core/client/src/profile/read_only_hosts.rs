@@ -53,6 +53,21 @@ impl Profile {
         self.read_only_hosts.as_ref().is_some_and(|hosts| hosts.origin == HostOrigin::Discovery)
     }
 
+    /// Returns the `peer_urls` that are written under `hosts`, by member.
+    pub fn list_peer_urls(&self) -> BTreeMap<String, Vec<String>> {
+        let hosts: Vec<_> = match (&self.hosts, &self.read_only_hosts) {
+            _ if self.has_discovered_host() => Vec::new(),
+            (Some(HostsConfig::Members(members)), _) | (_, Some(ReadOnlyHosts { members, .. })) => {
+                members.iter().map(|(name, host)| (name, &host.peer_urls)).collect()
+            }
+            (Some(HostsConfig::StatefulSet(set)), _) => {
+                set.members.iter().map(|(name, pod)| (name, &pod.peer_urls)).collect()
+            }
+            _ => Vec::new(),
+        };
+        hosts.into_iter().filter_map(|(name, urls)| Some((name.clone(), urls.clone()?))).collect()
+    }
+
     pub fn has_k3s_hosts(&self) -> bool {
         self.read_only_hosts.as_ref().is_some_and(|hosts| hosts.members.values().any(is_k3s))
     }

@@ -1,4 +1,4 @@
-//! Adds members to a profile in its file, and removes them.
+//! Adds members to a profile in its file, updates them, and removes them.
 
 #[cfg(test)]
 mod tests;
@@ -149,6 +149,15 @@ impl StoredProfile {
         let path = self.build_path(&["hosts", "members", member]);
         let text = toml_text::insert_table(&self.text, &path, self.table.len(), &settings);
         self.accept_edit("hosts", text, |edited| edited.find_host(member).is_some())
+    }
+
+    /// Replaces the `peer_urls` of a member's host.
+    pub fn set_peer_urls(&mut self, member: &str, urls: &[String]) -> Result<()> {
+        let keys = ["hosts", "members", member, "peer_urls"];
+        let text = toml_text::replace_list(&self.text, &self.build_path(&keys), urls);
+
+        let expected = Value::List(urls.iter().cloned().map(Value::Text).collect());
+        self.accept_edit("hosts", text, |edited| edited.find_setting(&keys).as_ref() == Some(&expected))
     }
 
     /// Removes the host and the metrics URL of a member.

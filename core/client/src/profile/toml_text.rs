@@ -42,6 +42,16 @@ pub(super) fn map_strings(text: &str, path: &[&str], change: impl Fn(&str) -> St
     Some(text)
 }
 
+/// Replaces the value of a setting with a list.
+pub(super) fn replace_list(text: &str, path: &[&str], list: &[String]) -> Option<String> {
+    let document = Document::parse(text).ok()?;
+    let span = find_item(document.as_item(), path)?.as_value()?.span()?;
+
+    let mut text = text.to_owned();
+    text.replace_range(span, &Toml::from(list.to_vec()).to_string());
+    Some(text)
+}
+
 /// Appends to a list, which is an array or a string with commas.
 pub(super) fn append_string(text: &str, path: &[&str], new: &str) -> Option<String> {
     let document = Document::parse(text).ok()?;

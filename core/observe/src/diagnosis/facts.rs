@@ -91,6 +91,9 @@ pub struct ClusterFacts {
     /// The command that brings the profile up to date with the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub init_command: Option<String>,
+    /// The `peer_urls` of the profile's hosts, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub profile_peer_urls: BTreeMap<String, Vec<String>>,
     /// In a StatefulSet, the claims that have the databases, by the names of their members.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, DataClaim>,
@@ -318,6 +321,7 @@ impl ClusterFacts {
             read_only_hosts: None,
             platform_place: None,
             init_command: None,
+            profile_peer_urls: BTreeMap::new(),
             claims: BTreeMap::new(),
             cpu_limits: BTreeMap::new(),
             is_auth_enabled: None,
@@ -347,6 +351,7 @@ impl ClusterFacts {
             read_only_hosts: profile.read_only_hosts.as_ref().map(|hosts| hosts.origin),
             platform_place: Platform::from_profile(profile).setting_place(),
             init_command: profile.format_init_command(&responding),
+            profile_peer_urls: profile.list_peer_urls(),
             cpu_limits: profile.layout().map(|layout| layout.cpu_limits.clone()).unwrap_or_default(),
             claims: profile.layout().map(|layout| layout.data_claims.clone()).unwrap_or_default(),
             ..ClusterFacts::from_view(view)

@@ -30,7 +30,7 @@ use super::rebuilds::read_lineage;
 use super::small_cluster::{has_few_hosts, has_first_members};
 use crate::call::context::CallContext;
 use crate::hash::{MemberHasher, NeededMember};
-use crate::hosts::find_driver;
+use crate::hosts::{add_join_urls, find_driver, find_successor_urls};
 use crate::serving_pods::read_rival_pod;
 use crate::view::{ClusterView, HostObservation, MemberVerdict, MemberView};
 
@@ -254,8 +254,16 @@ impl FactReader<'_> {
         directory: Option<PathBuf>,
     ) -> Result<(HostFacts, DiskCopy)> {
         let mut host = observed.clone();
+        if host.peer_urls.is_some() {
+            add_join_urls(self.ctx, view, &mut host).await;
+        }
+        // Without a quorum, the host may still turn out to be a member, whose new address only the profile has.
+        let observed = if view.confirmed { host.clone() } else { observed.clone() };
+
+        // The settings tell an outdated profile from a member that has moved.
+        let is_in_doubt = host.peer_urls.as_ref().is_some_and(|urls| view.find_by_peer_urls(urls).is_none());
         let mut configured_urls = None;
-        if (!is_whole || needs_configured_urls(view, &host))
+        if (!is_whole || is_in_doubt || needs_configured_urls(view, &host))
             && host.view.process != HostProcessState::Unknown
             && let Ok(Some(driver)) = find_driver(self.ctx, &host.view.name)
         {
@@ -266,7 +274,7 @@ impl FactReader<'_> {
         }
 
         let member = find_member(&view.members, &host);
-        let (reading, files) = if let Some(member) = member
+        let (mut reading, files) = if let Some(member) = member
             && is_in_quorum(view, member)
         {
             (describe_serving(&host, member), DiskCopy::default())
@@ -277,7 +285,13 @@ impl FactReader<'_> {
         } else {
             (describe_unread(&host, member), DiskCopy::default())
         };
-        Ok((HostFacts { observed: observed.clone(), configured_urls, reading }, files))
+
+        if let Some(old) = member.filter(|old| view.confirmed && !old.is_serving())
+            && self.depth != EvidenceDepth::Quick
+        {
+            reading.details.join_urls = find_successor_urls(self.ctx, view, &host.view, &old.member).await;
+        }
+        Ok((HostFacts { observed, configured_urls, reading }, files))
     }
 
     /// Probes the peer URLs that no host stands for, and looks for the members that a small cluster has had.

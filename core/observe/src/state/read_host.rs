@@ -63,6 +63,9 @@ pub struct HostDetails {
     /// The setting with its peer URLs, and where that is. A quick look does not read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_url_setting: Option<String>,
+    /// The peer URLs for the member that replaces it, if not the listed ones. They are read beside a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join_urls: Option<Vec<String>>,
     /// All its settings with addresses, which are read with that one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub address_settings: Vec<etcdsh_host::AddressSetting>,

@@ -6,7 +6,8 @@ use etcdsh_base::member::check_member_name;
 use etcdsh_base::units::quote_argument;
 use etcdsh_change::actions::vacate_host::refuse_used_host;
 use etcdsh_change::actions::{
-    AddMember, AwaitHealthy, CompareHashes, EnableAtBoot, MemberSelector, PrepareHost, UpdateProfile, VacateHost,
+    AddMember, AwaitHealthy, CompareHashes, EnableAtBoot, MemberSelector, PrepareHost, RecordPeerUrls, UpdateProfile,
+    VacateHost,
 };
 use etcdsh_change::guard::check_action;
 use etcdsh_change::hosts::NoHostDriver;
@@ -15,7 +16,7 @@ use etcdsh_host::discovery::{DiscoveryError, EtcdStarter, NodeEtcds, list_routab
 use etcdsh_host::platform::HostChange;
 use etcdsh_host::{DataOwner, HostPreparation, HostProcessState, MemberDriver};
 use etcdsh_observe::HostAccess;
-use etcdsh_observe::hosts::observe_hosts;
+use etcdsh_observe::hosts::{find_join_urls, observe_hosts};
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 
 use super::like::{ModelMember, check_unit};
@@ -83,7 +84,7 @@ pub(super) async fn add_host_to_profile(ctx: &CallContext<'_>, args: &MemberAddA
     let driver = find_new_driver(ctx, &extend_profile(&host), &args.name)?;
     let advice = "if the settings of etcd were edited while it ran, stop it, and try again";
     driver.check_profile_dirs(ctx).await.map_err(|error| error.with_help(advice))?;
-    host.peer_urls = Some(choose_peer_urls(ctx, &driver, &args.peer_urls, model.as_ref()).await?);
+    host.peer_urls = Some(choose_peer_urls(ctx, None, &driver, &args.peer_urls, model.as_ref()).await?);
     Ok(Some(extend_profile(&host)))
 }
 
@@ -149,9 +150,10 @@ fn find_new_driver(ctx: &CallContext<'_>, profile: &Profile, name: &str) -> Resu
     driver.ok_or_else(|| NewHostUnknown::NotNamed { name: escape_word(name) }.into())
 }
 
-/// Takes the peer URLs from the arguments, the profile, the model, or the settings of the host's etcd.
+/// Takes the peer URLs from the arguments, the model, the settings of the host's etcd, or the profile.
 async fn choose_peer_urls(
     ctx: &CallContext<'_>,
+    view: Option<&ClusterView>,
     host: &MemberDriver,
     given: &[String],
     model: Option<&ModelMember>,
@@ -159,14 +161,21 @@ async fn choose_peer_urls(
     if !given.is_empty() {
         return Ok(parse_peer_urls(given)?);
     }
-    if let Some(urls) = host.peer_urls() {
-        return Ok(urls);
-    }
+
+    // The settings of the host are about to be replaced with those of the model.
     if let Some(model) = model {
-        return model.derive_peer_urls(ctx, host).await;
+        return match host.peer_urls() {
+            Some(urls) => Ok(urls),
+            None => model.derive_peer_urls(ctx, host).await,
+        };
     }
-    if let Some(urls) = host.read_peer_urls(ctx).await {
-        return Ok(parse_peer_urls(&urls)?);
+
+    let known = match view {
+        Some(view) => find_join_urls(ctx, view, host).await,
+        None => host.choose_join_urls(ctx, None).await,
+    };
+    if let Some(urls) = known {
+        return Ok(urls);
     }
 
     let listened = host.read_urls(ctx, "listen-peer-urls").await.unwrap_or_default();
@@ -204,7 +213,7 @@ pub(super) async fn examine_host(
         // The view has only the message of the failure.
         host.inspect_member(ctx).await?;
     }
-    args.peer_urls = choose_peer_urls(ctx, &host, &args.peer_urls, model.as_ref()).await?;
+    args.peer_urls = choose_peer_urls(ctx, Some(view), &host, &args.peer_urls, model.as_ref()).await?;
     wait_for_member_ids(ctx, view, std::slice::from_ref(&args.name)).await?;
     view.inputs.unsafe_start = Vec::from_iter(refuse_older_etcd(ctx, view, &host).await);
 
@@ -318,6 +327,7 @@ pub(super) fn plan_join(
         plan = plan.with_step(prepare, format!("they are like those of {}", escape_word(&like.0)));
     }
     plan.steps.extend(plan_learner(view, &name, &peer_urls, new, None));
+    plan.steps.extend(RecordPeerUrls::plan_if_outdated(view, &name, &peer_urls));
 
     let who = MemberSelector::At { name: name.clone(), peer_urls };
     Ok(plan

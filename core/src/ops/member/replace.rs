@@ -9,8 +9,8 @@ use etcdsh_base::units::ClosureId;
 use etcdsh_base::wait::{MAX_PAUSE, sleep_cancellable};
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
 use etcdsh_change::actions::{
-    AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RemoveMember,
-    StartMember, StopMember, WriteJoinWal,
+    AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RecordPeerUrls,
+    RemoveMember, StartMember, StopMember, WriteJoinWal,
 };
 use etcdsh_change::hosts::{NoHostDriver, observe_member_hosts};
 use etcdsh_change::recovery::{refuse_last_copy, refuse_uncompared};
@@ -21,6 +21,7 @@ use etcdsh_host::platform::HostChange;
 use etcdsh_host::{DataOwner, HostProcessState, MemberDriver};
 use etcdsh_observe::HostAccess;
 use etcdsh_observe::hash::{MemberHasher, NeededMember, compare_for_plan, hide_members, list_required_voters};
+use etcdsh_observe::hosts::{find_join_urls, find_successor_urls};
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
 use etcdsh_observe::view::{MemberVerdict, same_urls};
 
@@ -34,7 +35,7 @@ args! {
     ) {
         /// Name of the new member; by default that of the old one.
         name: Option<String>,
-        /// Peer URLs of the new member; by default those of the old one.
+        /// Peer URLs of the new member; by default those of the old one, unless the host's settings listen elsewhere.
         peer_urls: Vec<String>,
         /// File for the snapshot that is saved first; by default in the state directory, which keeps the five newest
         /// snapshots per cluster.
@@ -108,6 +109,9 @@ impl ClusterChange for MemberReplace {
             args.name = Some(name);
         }
         wait_for_member_ids(ctx, view, &Self::host_requirements(&args).unwrap_or_default().extra_members).await?;
+        if args.peer_urls.is_empty() {
+            args.peer_urls = choose_urls_for_broken(ctx, view, &args).await.unwrap_or_default();
+        }
 
         let hasher = MemberHasher::new(NeededMember::UseSnapshot);
         compare_data(ctx, view, &args, &hasher).await?;
@@ -337,6 +341,7 @@ impl<'v> MemberReplacement<'v> {
             plan.steps.extend(leave);
             plan.steps.extend(join);
         }
+        plan.steps.extend(RecordPeerUrls::plan_if_outdated(view, &self.name, &self.peer_urls));
 
         Ok(plan
             .with_step(CompareHashes { all: false }, "check that all members hold the same data")
@@ -516,6 +521,18 @@ fn has_own_data(view: &ClusterView, member: &MemberView, name: &str) -> bool {
     }
 }
 
+/// Chooses the peer URLs for the successor of a member that does not serve. One that serves keeps its own, because
+/// others would make its replacement a move, which is allowed for a healthy member.
+async fn choose_urls_for_broken(ctx: &CallContext<'_>, view: &ClusterView, args: &Args) -> Option<Vec<String>> {
+    let old = view.select_member(&args.member).ok()?;
+    if old.is_serving() || !old.member.has_started() {
+        return None;
+    }
+
+    let host = view.hosting.find_host(args.name.as_ref().unwrap_or(&old.member.name))?;
+    find_successor_urls(ctx, view, &host.view, &old.member).await
+}
+
 /// Finds the host of a member that never started: the profile, or the etcd that runs there, has its peer URLs.
 async fn find_host_of_unstarted(
     ctx: &CallContext<'_>,
@@ -533,11 +550,7 @@ async fn find_host_of_unstarted(
             continue;
         }
 
-        let urls = match host.peer_urls() {
-            None => host.read_peer_urls(ctx).await,
-            urls => urls,
-        };
-        if urls.is_some_and(|urls| same_urls(&urls, &target.member.peer_urls)) {
+        if find_join_urls(ctx, view, host).await.is_some_and(|urls| same_urls(&urls, &target.member.peer_urls)) {
             return Ok(Some(host.member_name().to_owned()));
         }
     }

@@ -121,7 +121,7 @@ fn has_later_data(evidence: &ClusterEvidence, member: &MemberEvidence) -> bool {
 }
 
 impl RoundInput<'_> {
-    /// Finds the peer URLs of a host that is no member: in the profile, in its settings, or in an earlier member list.
+    /// Finds the peer URLs of a host that is no member: in its settings, in the profile, or in an earlier member list.
     pub(super) fn find_peer_urls(&self, host: &MemberEvidence) -> Result<Vec<String>, PeerUrlsUnknown> {
         if !host.peer_urls.is_empty() {
             return Ok(host.peer_urls.clone());

@@ -414,7 +414,11 @@ impl<'d> Planner<'d> {
     fn plan_join(&self, plan: &mut RecoveryPlan<'_>, member: &DiagnosedMember<'_>, entry: ListEntry) {
         let joining = self.request.joining.iter().find(|joining| joining.name == member.name);
         let name = member.name.clone();
-        let peer_urls = joining.map_or(&member.peer_urls, |joining| &joining.peer_urls).clone();
+        let peer_urls = match (joining, &member.details.join_urls) {
+            (Some(joining), _) => joining.peer_urls.clone(),
+            (None, Some(urls)) if entry == ListEntry::Added => urls.clone(),
+            (None, _) => member.peer_urls.clone(),
+        };
         let who = MemberSelector::At { name: name.clone(), peer_urls: peer_urls.clone() };
 
         if self.has_bad_files(member) {

@@ -56,6 +56,16 @@ fn hosts_are_edited_in_every_layout(#[case] members: &str) {
 }
 
 #[rstest]
+#[case("[profiles.p.hosts.members.a]\npeer_urls = URLS # one\n", "[\n  'http://a:1',\n  'http://a:2',\n]")]
+#[case("members.a = { peer_urls = URLS, host = 'a' }\n", "['http://a:1']")]
+#[case("members.a.peer_urls = URLS\nmembers.b.peer_urls = ['http://b:1']\n", "'http://a:1'")]
+fn peer_urls_are_replaced_in_place(#[case] members: &str, #[case] old: &str) {
+    let mut profile = load(&format!("{HOSTS}{}", members.replace("URLS", old)));
+    profile.set_peer_urls("a", &["https://a:3".to_owned()]).unwrap();
+    assert_eq!(profile.text, format!("{HOSTS}{}", members.replace("URLS", "[\"https://a:3\"]")));
+}
+
+#[rstest]
 #[case("[profiles]\np = { endpoints = 'a:1' }\n")]
 #[case("profiles.p.endpoints = 'a:1'\nprofiles.q.endpoints = 'b:1'\n")]
 fn profile_without_a_heading_gets_a_host(#[case] old: &str) {

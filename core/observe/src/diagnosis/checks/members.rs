@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::severity::Severity::{Error, Info, Warning};
-use etcdsh_base::units::{escape_text, escape_word};
+use etcdsh_base::units::{escape_text, escape_word, quote_argument};
 use etcdsh_host::HostError;
 
 use crate::diagnosis::describe_wrong_cluster;
@@ -16,7 +16,7 @@ use crate::diagnosis::setting_remedy::{suggest_setting_repair, suggest_settings}
 use crate::refusal::MAX_LAG;
 use crate::state::{MemberState, RECOVER_ADVICE};
 use crate::unreachable_cluster::has_running_quorum;
-use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence, to_i64};
+use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence, same_urls, to_i64};
 
 finding_codes! {
     10 NO_QUORUM,
@@ -32,6 +32,7 @@ finding_codes! {
     540 UNIT_CHANGED,
     590 VOTERS_ON_ONE_HOST,
     600 URL_ONLY_LOCAL,
+    605 PROFILE_OUTDATED,
     610 EVEN_VOTERS,
 }
 
@@ -348,8 +349,33 @@ fn check_topology(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_number_of_voters(facts));
     found.extend(check_shared_hosts(facts));
     for (member, _) in facts.each_member() {
-        found.extend(check_urls(facts, member).map(|finding| finding.for_member(member)));
+        let findings = [check_urls(facts, member), check_profile_urls(facts, member)];
+        found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
+}
+
+fn check_profile_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
+    let in_profile = facts.profile_peer_urls.get(&member.member.name)?;
+    if same_urls(in_profile, &member.member.peer_urls) || facts.view.shares_name(&member.member) {
+        return None;
+    }
+
+    let listed = member.member.peer_urls.join(",");
+    let in_profile = in_profile.join(",");
+    let message = format!(
+        "the profile has the `peer_urls` {}, but the member list has {}",
+        escape_word(&in_profile),
+        escape_word(&listed)
+    );
+
+    let update =
+        |urls: &str| format!("member update {} --peer-urls {}", member.member.command_name(), quote_argument(urls));
+    let remedy = format!(
+        "correct the profile with `{}`; if the member has moved instead, run `{}`",
+        update(&listed),
+        update(&in_profile)
+    );
+    Some(ClusterFinding::new(Warning, FindingCode::PROFILE_OUTDATED, message, remedy))
 }
 
 fn check_number_of_voters(facts: &ClusterFacts) -> Option<ClusterFinding> {
