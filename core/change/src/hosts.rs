@@ -212,6 +212,8 @@ pub async fn check_hosts_ready(
 
     crate::planned_stops::announce_stops(ctx, view, plan, allow);
     plan.refusals.extend(crate::own_procedure::refuse_replacement(ctx, plan));
+    let removal = Box::pin(crate::own_procedure::refuse_running_removal(ctx, view, plan)).await;
+    plan.refusals.extend(removal);
     ctx.run_cancellable(Box::pin(check_started_data(ctx, view, plan, allow))).await.map_err(Error::mark_not_sent)?;
 
     // A compaction changes how much a defragmentation copies, so the steps after it check for themselves.

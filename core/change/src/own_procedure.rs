@@ -6,6 +6,7 @@ use etcdsh_base::error::{Error, ErrorInfo, SendState};
 use etcdsh_host::platform::{Platform, RancherProduct, rancher};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
+use etcdsh_observe::view::ClusterView;
 
 use crate::{ChangeAction, ChangePlan};
 
@@ -31,6 +32,37 @@ pub(crate) fn refuse_replacement(ctx: &CallContext<'_>, plan: &ChangePlan) -> Op
         rancher::suggest_replacement(product)
     );
     Some(refuse_untested(product, remedy))
+}
+
+/// Refuses to remove the member of a running server. That server restarts, gives up its data, and bootstraps an empty
+/// cluster unless its settings name another server.
+pub(crate) async fn refuse_running_removal(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    plan: &ChangePlan,
+) -> Option<StepRefusal> {
+    let removed = plan.actions().find_map(|action| match action {
+        ChangeAction::RemoveMember(removal) => view.get(removal.id),
+        _ => None,
+    })?;
+    let is_running = removed.known_status().is_some() || view.is_not_reached(removed);
+    if !is_running || plan.has_step(|traits| traits.stops_process) {
+        return None;
+    }
+
+    let Platform::Rancher(product) = ctx.read_platform(view).await else { return None };
+    let message = format!(
+        "{} is still running, and after its removal {} could start a new, empty cluster there",
+        removed.member.display_name(),
+        product.name()
+    );
+    let remedy = format!(
+        "on its server, {}. Then, if the other voters have a quorum without it, {}, and run this command again; otherwise pass \
+         `--allow process_runs`",
+        rancher::describe_join_settings(product),
+        rancher::describe_stop(product)
+    );
+    Some(refusal(RefusalCode::ProcessRuns, message, remedy))
 }
 
 /// Replaces the advice to configure a host driver if the platform can have none.

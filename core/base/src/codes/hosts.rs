@@ -174,7 +174,7 @@ declare_codes! {
     }
     PROCESS_RUNS = "process_runs" {
         meaning: "The member is still running, and uses its data directory.",
-        remedy: "Run `member stop` first.",
+        remedy: "Run `member stop` first; on k3s and RKE2, follow the steps in the message.",
         allow: Offered(&[REPLACEMENTS, &["member archive", "member remove"]]),
     }
     PROCESS_UNKNOWN = "process_unknown" {

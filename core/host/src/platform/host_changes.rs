@@ -58,8 +58,8 @@ impl HostChange<'_> {
                 let join =
                     format!("install {name} on the new host, with the server token and the --server of a healthy one");
                 let retire = format!(
-                    "if `can remove {member}` agrees, run `kubectl drain NODE --ignore-daemonsets` and `kubectl delete node NODE`, and \
-                     uninstall {name} there"
+                    "if `member remove {member} --dry-run --allow process_runs` passes, run `kubectl drain NODE --ignore-daemonsets` and \
+                     `kubectl delete node NODE`, and uninstall {name} there"
                 );
                 (name, join, retire)
             }

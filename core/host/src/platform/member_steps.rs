@@ -26,7 +26,8 @@ impl Platform {
             }
             Self::Kubeadm => "for kubeadm, whose default DATA_DIR is /var/lib/etcd".to_owned(),
             Self::Rancher(product) => {
-                format!("for {}, whose default DATA_DIR is {}/db/etcd", product.name(), product.server_dir())
+                let check = rancher::describe_rancher_check(product);
+                format!("for {}, whose default DATA_DIR is {}/db/etcd; {check}", product.name(), product.server_dir())
             }
         };
         format!("By hand ({assumption}):")

@@ -10,6 +10,12 @@ fn run_line(cluster: &TestCluster, line: &str) -> String {
     format!("{} {}", output.stdout, output.stderr).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+#[track_caller]
+fn check_order(text: &str, parts: &[&str]) {
+    let positions: Vec<_> = parts.iter().map(|part| text.find(part)).collect();
+    assert!(positions.is_sorted() && !positions.contains(&None), "{positions:?} in {text}");
+}
+
 #[test]
 fn keys_of_k3s_bring_its_token_and_its_procedures() {
     let cluster = TestCluster::start("3.6", without_tls(3));
@@ -28,11 +34,27 @@ fn keys_of_k3s_bring_its_token_and_its_procedures() {
     let extract = plan.split('`').find_map(|part| part.strip_prefix("etcdsh backup extract ")).unwrap();
     let extracted = run_line(&cluster, &format!("backup extract {}", extract.replace('\'', "")));
     let plan = run_line(&cluster, "snapshot restore plan snapshot.db");
-    assert!(plan.contains("1. copy "), "{extracted}\n{plan}");
+    assert!(plan.contains("2. copy "), "{extracted}\n{plan}");
+    let reset = "k3s server --cluster-reset";
+    check_order(
+        &plan,
+        &["50-rancher.yaml", "config.yaml.d until", "systemctl stop k3s", reset, "newer than datastore"],
+    );
+
+    let refusal = run_on_cluster("member remove infra3");
+    check_order(&refusal, &["--server https://", "systemctl stop k3s", "--allow process_runs"]);
+    assert_eq!(cluster.observe().unwrap().members.len(), 3);
 
     cluster.kill_and_wait_for_others("infra3");
     let steps = run_on_cluster("cluster recover --dry-run");
-    assert!(steps.contains("--server https://") && !steps.contains("member add"), "{steps}");
+    check_order(
+        &steps,
+        &["50-rancher.yaml", "--server https://", "systemctl stop k3s", "member remove", "/db/etcd.old-"],
+    );
+    assert!(!steps.contains("member add"), "{steps}");
+
+    let removal = run_on_cluster("member remove infra3");
+    assert_eq!(cluster.observe().unwrap().members.len(), 2, "{removal}");
 }
 
 #[test]
@@ -50,6 +72,11 @@ fn replacement_and_restore_on_rke2_need_an_override() {
     ] {
         let error = cluster.call_with_profile(&profile, operation, args.clone()).unwrap_err();
         assert_eq!(error.code(), "platform_untested", "{error}");
+        if operation == "member replace" {
+            let order =
+                ["50-rancher.yaml", "--server https://", "stop rke2-server", "member remove", "start rke2-server"];
+            check_order(&error.help().unwrap(), &order);
+        }
 
         args["allow"].as_array_mut().unwrap().push(json!("platform_untested"));
         args["dry_run"] = json!(true);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use etcdsh_base::units::quote_argument;
 use etcdsh_client::rpc::AlarmKind;
-use etcdsh_host::platform::Platform;
+use etcdsh_host::platform::{Platform, rancher};
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::facts::ClusterSetup;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
@@ -141,13 +141,14 @@ fn list_replacements(diagnosis: &ClusterDiagnosis<'_>, members: &[&DiagnosedMemb
 
     for member in members {
         let stop = format!("on {}, {}", member.name, setup.describe_for(&member.name, Platform::describe_stop));
-        steps.push(match setup.platform {
-            // Its data stay until it knows which server to join.
-            Platform::Rancher(_) => stop,
-            _ => format!(
+        if let Platform::Rancher(product) = setup.platform {
+            steps.push(format!("on {}, {}", member.name, rancher::describe_join_settings(product)));
+            steps.push(stop);
+        } else {
+            steps.push(format!(
                 "{stop} and `mv DATA_DIR/member DATA_DIR/member.old`; keep that, as it may have writes of its own"
-            ),
-        });
+            ));
+        }
     }
 
     // The alarm can name a member whose data are right.
@@ -181,7 +182,7 @@ fn list_join_steps(setup: &ClusterSetup, member: &DiagnosedMember<'_>) -> Vec<St
     }
 
     let name = if member.is_unstarted() { "NAME".to_owned() } else { quote_argument(&member.name) };
-    let urls = quote_argument(&member.peer_urls.join(","));
+    let urls = quote_argument(&member.details.join_urls.as_ref().unwrap_or(&member.peer_urls).join(","));
     let mut steps = vec![format!("here, run `member add {name} --peer-urls {urls}`"), start];
     if member.is_voter() {
         steps.push(format!("here, run `member promote {name}`, again if it is still catching up"));

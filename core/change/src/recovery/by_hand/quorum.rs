@@ -117,7 +117,10 @@ fn list_single_steps(setup: &ClusterSetup, name: &str) -> Vec<String> {
 /// Says how to keep the data of a member that does not serve.
 pub fn suggest_for_stopped_source(setup: &ClusterSetup, name: &str) -> String {
     let steps = match setup.platform {
-        Platform::Rancher(product) => rancher::list_reset_steps(product, name, None).join("; "),
+        Platform::Rancher(product) => {
+            let steps = rancher::list_reset_steps(product, name, None).join("; ");
+            format!("{}; {steps}", rancher::describe_rancher_check(product))
+        }
         platform => format!(
             "{} on every host, run `{REPAIR_DATA_DIR}` on {name}, follow `{RESTORE_REPAIRED}`, and keep all old directories",
             platform.describe_stop()

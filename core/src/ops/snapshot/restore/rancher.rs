@@ -43,7 +43,8 @@ impl PlannedRestore {
     }
 
     pub(super) fn list_own_steps(&self, ctx: &CallContext<'_>, product: RancherProduct) -> Vec<String> {
-        let mut steps = vec![format!("{} to {SERVER_COPY} on one server", self.describe_copy(ctx))];
+        let mut steps = vec![rancher::describe_rancher_check(product)];
+        steps.push(format!("{} to {SERVER_COPY} on one server", self.describe_copy(ctx)));
         steps.extend(rancher::list_reset_steps(product, "that server", Some(SERVER_COPY)));
         steps.push(
             "restart the agents, and the controllers that cache objects, because the revision can go back".to_owned(),
