@@ -1,5 +1,6 @@
-//! `tests/surface/names.txt` is a snapshot of all that programs can rely on: commands, flags, parameters, columns, words,
-//! codes, settings, variables and script arguments. A line may leave it only with an upgrade step in the changelog.
+//! `tests/surface/names.txt` is a snapshot of all that programs can rely on: commands, flags, parameters, columns,
+//! words, codes, settings, variables and script arguments. A line may leave it only with an upgrade step in the
+//! changelog.
 //!
 //! A line is a path of names, and may end with a property of the last one: `member add / (name): position 1`.
 
