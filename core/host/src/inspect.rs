@@ -20,7 +20,7 @@ use crate::log_signatures::{ExitCause, SignatureKind, find_signature};
 use crate::machine::{HostMachine, io_error, split_path};
 use crate::process::quote_log_line;
 use crate::releases::SettingOrigin;
-use crate::{HostError, MemberDriver, StartSetting};
+use crate::{HostError, MemberDriver, StartSetting, UnmountedDisk};
 
 /// The number of bytes of a file that one command reads.
 const PIECE: usize = 1024 * 1024;
@@ -47,6 +47,8 @@ pub struct MachineFacts {
     pub is_unit_changed: bool,
     /// True if its process has a database that was deleted.
     pub is_database_deleted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unmounted: Option<UnmountedDisk>,
 }
 
 /// The disk of a directory.
@@ -133,6 +135,7 @@ impl MemberDriver {
             old_data,
             is_unit_changed: self.check_unit_loaded(ctx).await.is_err_and(|error| error.code() == codes::UNIT_CHANGED),
             is_database_deleted: self.has_deleted_database(ctx).await,
+            unmounted: self.find_unmounted_disk(ctx).await?,
         })
     }
 

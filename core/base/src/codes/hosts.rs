@@ -51,8 +51,8 @@ declare_codes! {
         remedy: "Make sure that nothing else works on them, and run the command again.",
     }
     DISK_NOT_MOUNTED = "disk_not_mounted" {
-        meaning: "A member does not serve, and /etc/fstab or a mount unit has a file system for its data directory or \
-            its WAL directory that is not mounted.",
+        meaning: "A file system that /etc/fstab or a mount unit has for a member's data directory or WAL directory is \
+            not mounted.",
         remedy: "Mount it. Override this only if the disk is lost: the member then gets its data on the file system \
             below, so also remove or correct the entry.",
         allow: Offered(&[RESTARTS, REPLACEMENTS, STARTS, RESTORES, &["member add"]]),

@@ -191,6 +191,10 @@ fn add_earlier_run(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
 #[case::database_deleted(Error, FindingCode::DATABASE_DELETED, |f: &mut ClusterFacts| {
     f.members[1].machine = Some(Ok(MachineFacts { is_database_deleted: true, ..MachineFacts::default() }));
 })]
+#[case::disk_not_mounted(Warning, FindingCode::DISK_NOT_MOUNTED, |f: &mut ClusterFacts| {
+    let unmounted = Some(etcdsh_host::UnmountedDisk::default());
+    f.members[1].machine = Some(Ok(MachineFacts { unmounted, ..MachineFacts::default() }));
+})]
 #[case::disk_almost_full(Error, FindingCode::DISK_ALMOST_FULL, |f: &mut ClusterFacts| {
     let disks = vec![DiskFacts { mount: "/".to_owned(), size: 100 * GIB, available: 1 << 20 }];
     f.members[1].machine = Some(Ok(MachineFacts { disks, ..MachineFacts::default() }));

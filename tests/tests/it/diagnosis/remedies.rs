@@ -34,7 +34,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 13] = [
     ),
     (
         "it needs machines, so the tests in hosts/ carry it out",
-        "old_data unit_changed manifest_parked no_start_at_boot",
+        "old_data unit_changed manifest_parked no_start_at_boot disk_not_mounted",
     ),
     (
         "it needs Kubernetes, so the tests in kubeadm/ carry it out",

@@ -8,7 +8,7 @@ use etcdsh_tests::{get_row, without_tls};
 use serde_json::{Value as Json, json};
 
 use super::hosted_cluster::{HostKind, HostedCluster};
-use super::machine_faults::{carry_out, find_command};
+use super::machine_faults::{carry_out, find_by_code, find_command};
 
 /// Gives the machine of a member an fstab of its own.
 fn write_fstab(fleet: &HostedCluster, name: &str, point: &Path, options: &str) {
@@ -90,7 +90,9 @@ fn old_data_on_a_mount_point_are_not_started() {
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     write_fstab(&fleet, "infra3", fleet.data_dir("infra3"), "nofail");
 
-    // The entry does not matter to a member that serves.
+    // A member that serves gets only a warning.
+    let findings = fleet.call("doctor", json!({})).unwrap();
+    assert_eq!(find_by_code(&findings, "disk_not_mounted")["member"], "infra3");
     fleet.call("restore cluster", json!({ "file": file, "allow": ["cluster_serves"], "dry_run": true })).unwrap();
 
     ["infra3", "infra2", "infra1"].into_iter().for_each(|name| fleet.stop_by_hand(name));

@@ -23,6 +23,7 @@ finding_codes! {
     70 MEMBER_UNHEALTHY,
     110 MEMBER_WAITING,
     135 DATABASE_DELETED,
+    137 DISK_NOT_MOUNTED,
     140 MANIFEST_PARKED,
     145 CHANGE_LEFTOVER,
     280 MEMBER_UNSTARTED,
@@ -272,6 +273,20 @@ fn check_host(member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding
         let message = error.to_single_line();
         let remedy = error.help().unwrap_or_default();
         return Some(ClusterFinding::new(Error, FindingCode::DATABASE_DELETED, message, remedy));
+    }
+
+    // For a member that does not serve, the disk is the cause in the finding of its outage.
+    if let Some(disk) = &machine.unmounted
+        && !disk.is_noauto
+        && member.is_serving()
+    {
+        let message = format!("{}; a later mount would hide the data that the member serves", disk.describe());
+        let remedy = format!(
+            "remove the entry if it is outdated. Otherwise stop the member, run `{}` on its host, and then run \
+             `cluster recover`",
+            disk.command
+        );
+        return Some(ClusterFinding::new(Warning, FindingCode::DISK_NOT_MOUNTED, message, remedy));
     }
 
     if machine.is_unit_changed {
