@@ -3,8 +3,8 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -217,8 +217,9 @@ pub(super) struct ConnectionMonitor {
     head: Mutex<Vec<u8>>,
     end: Mutex<Option<Arc<io::Error>>>,
     changed: Notify,
-    /// Kept with the connection, because that ends with the server's process.
-    pub(super) has_sent_empty_snapshot: AtomicBool,
+    /// The size of a snapshot that the server has announced, but could not send. That lasts until its process ends, as
+    /// the connection does.
+    pub(super) unsent_snapshot: OnceLock<u64>,
 }
 
 impl ConnectionMonitor {

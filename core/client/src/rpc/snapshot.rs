@@ -1,7 +1,6 @@
 //! Snapshot stream, checked as it arrives.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use etcd_client::proto::PbSnapshotResponse;
@@ -24,8 +23,8 @@ impl Node {
     pub async fn request_snapshot(self: &Arc<Self>, deadline: Instant, idle: Duration) -> Result<SnapshotStream> {
         // Each further request can crash a server that cannot open its database.
         let connection = self.link.reusable_connection(Instant::now());
-        if connection.is_some_and(|open| open.monitor.has_sent_empty_snapshot.load(Ordering::Relaxed)) {
-            return Err(EmptySnapshot { endpoint: self.endpoint().to_string() }.into());
+        if let Some(size) = connection.and_then(|open| open.monitor.unsent_snapshot.get().copied()) {
+            return Err(EmptySnapshot { endpoint: self.endpoint().to_string(), size }.into());
         }
 
         let ask = || async {
@@ -35,9 +34,11 @@ impl Node {
         };
 
         let ((stream, first), opened) = self.open_call("Snapshot", CallKind::Read, deadline, ask).await?;
-        if first.as_ref().is_some_and(|chunk| chunk.blob().is_empty()) {
-            opened.connection.monitor.has_sent_empty_snapshot.store(true, Ordering::Relaxed);
-            return Err(EmptySnapshot { endpoint: self.endpoint().to_string() }.into());
+        if let Some(chunk) = &first
+            && chunk.blob().is_empty()
+        {
+            let size = *opened.connection.monitor.unsent_snapshot.get_or_init(|| chunk.remaining_bytes());
+            return Err(EmptySnapshot { endpoint: self.endpoint().to_string(), size }.into());
         }
 
         let incoming = ResponseStream::new(self, opened, "the next chunk of the snapshot", idle);
@@ -46,7 +47,7 @@ impl Node {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-#[error("{endpoint} has sent an empty snapshot, because it cannot read its database")]
+#[error("{endpoint} has announced a snapshot of {size} bytes, but sends no data, because it cannot read its database")]
 #[info(code = "protocol", endpoint)]
 #[help(
     "do not ask this member again, which can crash it; use another one. If its database was deleted, its data end with its \
@@ -54,6 +55,7 @@ impl Node {
 )]
 struct EmptySnapshot {
     endpoint: String,
+    size: u64,
 }
 
 /// Chunk of a snapshot. The last one, of 32 bytes, is the SHA-256 of all others.
