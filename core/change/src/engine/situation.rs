@@ -1,11 +1,11 @@
 //! Lets the error of a run begin with the members that the run has left down.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use etcdsh_base::error::Error;
 use etcdsh_base::screen::join_with_and;
 use etcdsh_base::units::escape_word;
+use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::HostProcessState;
 use etcdsh_observe::view::ClusterView;
 use futures_util::future::join_all;
@@ -15,7 +15,7 @@ use super::{Executor, describe_health};
 use crate::hosts::require_driver;
 
 /// The time limit for a host to tell the state of its member, which an operator may wait for after Ctrl-C.
-const HOST_TIMEOUT: Duration = Duration::from_secs(3);
+const HOST_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
 
 impl Executor<'_> {
     /// `stops` has the members that closures have stopped. There is no view if the cluster has not responded.
@@ -85,7 +85,7 @@ impl Executor<'_> {
         let ctx = &self.ctx.without_cancellation();
         let Ok(host) = require_driver(ctx, name) else { return HostProcessState::Unknown };
 
-        let asked = tokio::time::timeout(HOST_TIMEOUT, host.process_state(ctx)).await;
+        let asked = tokio::time::timeout(ctx.limits().at_least(HOST_TIMEOUT), host.process_state(ctx)).await;
         asked.ok().and_then(Result::ok).unwrap_or(HostProcessState::Unknown)
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use etcdsh_base::caller_dirs::is_bucket_url;
 use etcdsh_base::id::Revision;
 use etcdsh_base::units::{escape_word, quote_argument};
-use etcdsh_change::actions::restore_cluster::RestoreMember;
+use etcdsh_change::actions::restore_cluster::{RestoreMember, suggest_way_back};
 use etcdsh_client::profile::find_object_storage_settings;
 use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::call::context::CallContext;
@@ -87,11 +87,7 @@ impl PlannedRestore {
         if let Some(new) = self.new.find_member(name)
             && let Some(archive) = new.archive.get()
         {
-            return format!(
-                "to go back, run `restore cluster {} --skip-hash-check --allow cluster_serves`; the other archives may \
-                 have more",
-                quote_argument(&archive.data)
-            );
+            return format!("{}; the other archives may have more", suggest_way_back(&archive.data));
         }
 
         // A cluster that serves has nothing to recover from.
