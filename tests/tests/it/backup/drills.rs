@@ -57,6 +57,8 @@ fn run_successful_drill(cluster: &TestCluster, args: Json) -> Vec<Json> {
 fn a_drill_succeeds_with_each_version() {
     run_on_versions(ETCD_VERSIONS, |setup| {
         let cluster = with_all_versions(start_with_data(setup.version, setup.options));
+        // The drill chooses its etcd by the storage version.
+        cluster.wait_for_storage_version();
         let file = save_snapshot(&cluster, "drill.db");
         let members = if setup.version == "3.6" { 3 } else { 1 };
         let report = run_drill(&cluster, json!({ "file": file, "members": members }));

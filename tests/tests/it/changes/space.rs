@@ -78,7 +78,7 @@ fn space_recover_enables_writes_again(#[values("3.4", "3.5", "3.6", "3.7")] vers
     let report =
         etcdsh_tests::value_to_json(&report.unwrap_or_else(|error| panic!("{error:?} {:?}", error.partial_report())));
     let warnings = warnings.into_inner();
-    assert!(matches!(&warnings[..], [warning] if warning.contains("NOSPACE")), "{warnings:?}");
+    assert_eq!(warnings, [""; 0], "the hosts hold the lock during the alarm");
     let steps = list_outcomes(&report);
     assert_eq!(report["ok"], true, "{report}");
     for (step, count) in

@@ -28,7 +28,7 @@ fn check_commands(member: &SingleMember, host: &BackupHost, limit: &str, state: 
         format!("snapshot status {location}"),
         format!("snapshot verify {location}"),
         format!("snapshot drill {location}"),
-        format!("snapshot restore {location} {restore}"),
+        format!("snapshot restore {location} {restore} --bump-revision 0"),
         format!("backup extract {location} extracted.db --force"),
     ] {
         assert_eq!(run(line.clone())["revision"], state.revision, "{line} {limit}");
