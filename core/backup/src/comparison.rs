@@ -7,7 +7,7 @@
 //! | m1 | m2, which differs | All hashes outvote m1. A snapshot of m2 is saved instead, and compared with m3. |
 //! | m2 | m1, which differs | All hashes outvote m1. The same snapshot is compared with m3. |
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 
 use etcdsh_base::member::MemberRef;
 use etcdsh_observe::hash::{MemberHasher, NeededMember, can_spare, compare_for_plan, compare_new_snapshot};
@@ -21,9 +21,9 @@ use crate::metadata::BackupMetadata;
 /// The cluster that a backup is saved from, and what the comparisons of its snapshots have shown.
 pub struct SnapshotSource<'s> {
     view: &'s ClusterView,
-    /// The member to read from, if the caller has chosen one.
-    pub member: Option<&'s MemberRef>,
+    member: Option<&'s MemberRef>,
     difference: OnceCell<FoundDifference>,
+    is_sender_outvoted: Cell<bool>,
 }
 
 struct FoundDifference {
@@ -39,11 +39,17 @@ pub fn expects_comparison(view: &ClusterView) -> bool {
 
 impl<'s> SnapshotSource<'s> {
     pub fn new(view: &'s ClusterView, member: Option<&'s MemberRef>) -> Self {
-        SnapshotSource { view, member, difference: OnceCell::new() }
+        SnapshotSource { view, member, difference: OnceCell::new(), is_sender_outvoted: Cell::new(false) }
     }
 
     pub fn view(&self) -> &ClusterView {
         self.difference.get().map_or(self.view, |difference| &difference.view)
+    }
+
+    /// Returns the member to read from, if the caller has chosen one and no majority has outvoted it. Its snapshot would
+    /// be the newest backup, which a restore takes.
+    pub fn member(&self) -> Option<&'s MemberRef> {
+        if self.is_sender_outvoted.get() { None } else { self.member }
     }
 
     /// Describes the difference that a comparison has found. No backup may be deleted then.
@@ -64,7 +70,8 @@ impl<'s> SnapshotSource<'s> {
 
         let difference = self.find_minority(ctx, &metadata.member, voter).await?;
         let view = &self.difference.get_or_init(|| difference).view;
-        if view.has_different_data(metadata.member_id) && self.member.is_none() {
+        if view.has_different_data(metadata.member_id) {
+            self.is_sender_outvoted.set(true);
             return Err(SourceOutvoted { member: metadata.member.clone() }.into());
         }
         if !view.has_different_data(voter.member.id) {

@@ -277,7 +277,7 @@ impl<'t> BackupTarget<'t> {
     ) -> Result<(BackupMetadata, SavedFileInfo)> {
         let started = UtcTimestamp::now();
         let view = source.view();
-        let (saved, written) = save_from_member(ctx, view, file, source.member).await?;
+        let (saved, written) = save_from_member(ctx, view, file, source.member()).await?;
 
         let etcd =
             view.get(saved.member_id).and_then(|member| member.known_status()).map(|status| status.version.clone());

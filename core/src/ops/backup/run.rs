@@ -334,7 +334,7 @@ impl SnapshotJob<'_> {
 
     /// Returns the row that the new backup would have in each location.
     fn predict_rows(&self, locations: &[BackupLocation]) -> Result<Vec<BackupRow>> {
-        let planned = plan_backup(self.view, self.source.member)?;
+        let planned = plan_backup(self.view, self.source.member())?;
         let size = self.view.statuses().map(|status| status.db_size.unsigned_abs()).max().map(ByteSize::new);
 
         let mut rows = Vec::new();
@@ -346,7 +346,7 @@ impl SnapshotJob<'_> {
     }
 
     async fn plan(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<Vec<RetentionOutcome>> {
-        let planned = plan_backup(self.view, self.source.member)?;
+        let planned = plan_backup(self.view, self.source.member())?;
         let mut outcomes = Vec::new();
         let mut first = None;
         for location in locations {
@@ -404,7 +404,7 @@ impl SnapshotJob<'_> {
     ) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
         if locations.len() > 1 {
             // Otherwise each location would report that no member can send a snapshot.
-            choose_member(self.view, self.source.member, None)?;
+            choose_member(self.view, self.source.member(), None)?;
         }
 
         let mut saved = SavedBackups::default();

@@ -76,9 +76,8 @@ fn backup_is_saved_from_the_majority_if_its_member_has_a_changed_value(#[values(
         6
     );
 
-    // A member that the user names sends the backup in any case.
     let saved = check_difference(&cluster.run_etcdsh(&format!("{RUN} --member {name}")), &name);
-    assert_eq!((read_value(&cluster, &saved), &saved["confirmed"]), (json!("WRONG"), &json!(false)));
+    assert_eq!((read_value(&cluster, &saved), &saved["confirmed"]), (json!("RIGHT"), &json!(true)));
 
     let server = S3Server::start();
     let key = AgeKeyPair::generate(&cluster, "key.txt");
