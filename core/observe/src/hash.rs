@@ -175,7 +175,7 @@ pub const DATA_COMPARISON: &str = "comparison of the data";
 /// `leaving` is the member whose data the plan gives up.
 ///
 /// # Errors
-/// Ctrl-C was pressed.
+/// Ctrl-C was pressed, or the user may not replace a member.
 pub async fn compare_for_plan(
     ctx: &CallContext<'_>,
     view: &ClusterView,
@@ -200,6 +200,10 @@ pub async fn compare_for_plan(
     );
     let report = match ctx.run_cancellable(compare).await {
         Err(error) if error.code() == CallInterrupted::CODE => return Err(error),
+        // No override would help, because a replacement needs the root role too.
+        Err(error) if error.code() == codes::PERMISSION_DENIED && leaving.is_some() => {
+            return Err(error.mark_not_sent());
+        }
         Err(error) => {
             let cause = error.to_single_line();
             let reason = format!("the members' data could not be compared: {cause}");

@@ -41,8 +41,7 @@ fn two_of_three_stopped_members_are_started() {
         let report = call_with_events(&cluster, "rolling-restart", args, &events)
             .unwrap_or_else(|e| panic!("{}", error_text(&e)));
         assert_eq!((&report["ok"], &report["after"]["verdict"]), (&json!(true), &json!("healthy")), "{report}");
-        // Without a quorum there is no lock against other changes.
-        assert!(matches!(&warnings.borrow()[..], [warning] if warning.contains("quorum")), "{warnings:?}");
+        assert_eq!(*warnings.borrow(), [""; 0], "the hosts hold the lock without a quorum");
         assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
         assert_eq!(list_process_ids(&cluster)["infra2"], before["infra2"]);
         assert!(cluster.run_etcdctl(&["get", "kept"]).contains("before"));

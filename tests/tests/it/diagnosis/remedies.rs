@@ -34,7 +34,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 13] = [
     ),
     (
         "it needs machines, so the tests in hosts/ carry it out",
-        "old_data unit_changed manifest_parked no_start_at_boot disk_not_mounted",
+        "old_data unit_changed manifest_parked no_start_at_boot disk_not_mounted profile_outdated",
     ),
     (
         "it needs Kubernetes, so the tests in kubeadm/ carry it out",
@@ -402,11 +402,12 @@ fn cluster_behind_one_port_is_healthy_and_takes_writes() {
         }
         assert!(!run("space recover --dry-run", 4)["refusals"].to_string().contains("back online first"));
         run("backup run saved", 0);
-        let changes =
-            ["defrag", "rolling-restart true", "member remove infra2", &format!("member replace {other} --host true")];
-        for line in changes {
+        for line in ["defrag", "rolling-restart true", "member remove infra2"] {
             assert_eq!(run(&format!("{line} --dry-run"), 4)["refusals"][0]["code"], "member_not_reached", "{line}");
         }
+        // The leader's data cannot be compared either.
+        let replacement = run(&format!("member replace {other} --host true --dry-run"), 4);
+        assert_eq!(get_column(&replacement["refusals"], "code")[..2], ["check_failed", "member_not_reached"]);
         find(
             run(&format!("cluster upgrade-check {}", setup.version), 4)["findings"].as_array().unwrap(),
             "member_not_reached",
