@@ -32,7 +32,7 @@ use crate::engine::{RunningStep, StepEffect, assess_shown};
 use crate::gate::StopScope;
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::stale_plan::DisksChanged;
-use crate::gate::wait::StartWait;
+use crate::gate::wait::{StartWait, is_rejected_login};
 use crate::guard::PlanRefused;
 use crate::hosts::{require_driver, run_on_all};
 use crate::recovery::planner::{KnownState, NewData, RecoveryRequest, ReplacedData, plan_recovery};
@@ -266,8 +266,14 @@ async fn start_with_data(step: &RunningStep<'_>, members: &[String], serving: &[
         let is_settled = |id: &MemberId| view.get(*id).is_some_and(|listed| listed.is_serving() || has_failed(listed));
         Ok(assess_shown(view, view.has_quorum() && serving.iter().all(is_settled)))
     });
-    write_while(step.ctx, step.view, served).await?;
-    Ok(StepEffect::default())
+    match write_while(step.ctx, step.view, served).await {
+        // That is the case after an interrupted password reset, whose login has the new password.
+        Err(error) if is_rejected_login(&error) => {
+            let situation = "the members have been started with their data, but they reject this login";
+            Err(error.with_situation(Some(situation.to_owned())))
+        }
+        served => served.map(|_| StepEffect::default()),
+    }
 }
 
 async fn choose_source(

@@ -519,9 +519,11 @@ impl ClusterRestore {
     }
 }
 
-/// Says how to get the data back that a restore has archived.
+/// Says how to get the data back that a restore has archived. Only the host that ran the restore knows that the two
+/// clusters are related.
 pub fn suggest_way_back(archive: &str) -> String {
-    format!("to go back, run `restore cluster {} --skip-hash-check --allow cluster_serves`", quote_argument(archive))
+    let archive = quote_argument(archive);
+    format!("to go back, run `restore cluster {archive} --skip-hash-check --allow cluster_serves,other_cluster`")
 }
 
 /// Keeps a member from starting without data. A user who may not write units can still restore.

@@ -98,6 +98,9 @@ impl Executor<'_> {
         match (self.restore, names) {
             // These members could not form a quorum, or the recovery would not have stopped them.
             (Some(restore), _) if restore.is_of_recovery() && !restore.is_reset() => None,
+            (Some(restore), _) if restore.is_reset() => Some(
+                "`cluster recover` starts the members with their old data, which reject the new password".to_owned(),
+            ),
             (Some(_), _) => Some("`cluster recover` starts the members with their old data".to_owned()),
             (None, [name]) => Some(suggest_start(name)),
             (None, _) => None,

@@ -137,15 +137,19 @@ fn describe_files(run: &RunRecord, action: &ChangeAction, outcome: Option<&str>)
             "copies of the snapshot's data may lie in .member.etcdsh-* beside the members' data until the next restore"
                 .to_owned(),
         ),
+        // The run may have ended before it renamed anything, and the old cluster may serve again.
+        ChangeAction::Restore(RestoreStep::InstallDataDirs { .. }) if outcome != Some("done") => Some(
+            "members that are still stopped may have the new data; if a start would complete the change, \
+             `cluster recover --dry-run` says so"
+                .to_owned(),
+        ),
         ChangeAction::Restore(RestoreStep::InstallDataDirs { .. }) => {
+            let installed = "the members have the new data, and starting them completes the change";
             let archive = run.steps.iter().find_map(|step| step.result.get(NEWEST_ARCHIVE)?.as_str());
-            let verb = if outcome == Some("done") { "have" } else { "may have" };
-            let lookup = if archive.is_none() { "; `doctor` lists the archives" } else { "" };
-            Some(format!(
-                "the members {verb} the new data, and starting them completes the change; their old data are archived: \
-                 {}{lookup}",
-                suggest_way_back(archive.unwrap_or("ARCHIVE"))
-            ))
+            Some(match archive {
+                Some(archive) => format!("{installed}; their old data are archived: {}", suggest_way_back(archive)),
+                None => format!("{installed}; `doctor` lists the archives of their old data"),
+            })
         }
         _ => {
             let file = action.saved_snapshot().filter(|file| file.exists())?;

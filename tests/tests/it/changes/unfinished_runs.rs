@@ -52,7 +52,8 @@ fn interrupted_reset_names_the_stopped_member_and_outlasts_its_start() {
     let help = error.help().unwrap();
 
     // The profile has the new password, which the old data reject.
-    run_shell(&cluster, &format!("$E {}", find_command(&help, "cluster recover")));
+    let started = run_shell(&cluster, &format!("$E {}", find_command(&help, "cluster recover")));
+    assert!(started.stderr.contains("have been started"), "{started:?}");
     assert!(serves_with_lost_password(&cluster));
 
     let resumed = run_shell(&cluster, &format!("$E {}", find_command(&help, "change resume")));
