@@ -141,17 +141,24 @@ pub fn refuse_by_tls_files(facts: &ClusterFacts, is_affected: impl Fn(&Member) -
 }
 
 /// Returns the faults with which a member would run, but never serve. A file that etcd cannot load shows at once in a
-/// start.
-pub fn refuse_futile_starts(facts: &ClusterFacts, is_started: impl Fn(&Member) -> bool) -> Vec<StepRefusal> {
+/// start, so it counts only for a member that runs now, and is stopped first.
+pub fn refuse_futile_starts(
+    facts: &ClusterFacts,
+    is_started: impl Fn(&Member) -> bool,
+    is_stopped_first: impl Fn(&Member) -> bool,
+) -> Vec<StepRefusal> {
     let mut refusals = Vec::new();
-    for found in check_tls(facts).into_iter().filter(|found| found.code != FindingCode::CERT_FILE_INVALID) {
-        if let Some((code, RefusedPlans::OwnStart | RefusedPlans::NewLinks)) = found.refusal
-&& let Some(MemberView { member, .. }) = found.member_id.and_then(|id| facts.view.get(id))
-&& is_started(member)
-// The member list may have old addresses, and the only member has no peers.
-&& code != RefusalCode::CertNameMismatch
-&& (code != RefusalCode::PeerCertExpired || facts.members.len() > 1)
-        {
+    for found in check_tls(facts) {
+        let Some((code, RefusedPlans::OwnStart | RefusedPlans::NewLinks)) = found.refusal else { continue };
+        let Some(MemberView { member, .. }) = found.member_id.and_then(|id| facts.view.get(id)) else { continue };
+
+        let is_obstacle = match code {
+            // The member list may have old addresses.
+            RefusalCode::CertNameMismatch => false,
+            RefusalCode::PeerCertExpired => facts.members.len() > 1,
+            _ => found.code != FindingCode::CERT_FILE_INVALID || is_stopped_first(member),
+        };
+        if is_obstacle && is_started(member) {
             let message = format!("{}: {}", member.display_name(), found.message);
             refusals.push(StepRefusal { code, message, remedy: found.remedy });
         }

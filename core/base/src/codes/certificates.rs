@@ -1,7 +1,7 @@
 //! The codes for TLS and certificates.
 
 use super::Override::Offered;
-use super::commands::{JOINS, RESTARTS, STARTS};
+use super::commands::{JOINS, RESTARTS, RESTORES, STARTS};
 use super::declare_codes;
 
 declare_codes! {
@@ -29,7 +29,7 @@ declare_codes! {
         meaning: "A certificate, key, CA or revocation list on a host would keep a member from serving.",
         remedy: "Correct the file that the message names before the member starts; `cert renew` renews expired \
             certificates.",
-        allow: Offered(&[JOINS, RESTARTS, STARTS]),
+        allow: Offered(&[JOINS, RESTARTS, STARTS, RESTORES]),
     }
     CERT_MANAGED = "cert_managed" {
         meaning: "A platform such as k3s, Talos or OpenShift manages the certificates.",
@@ -75,7 +75,7 @@ declare_codes! {
             others.",
         remedy: "Check the clock, and renew the certificate first, with `cert renew` or with the platform that manages \
             it.",
-        allow: Offered(&[JOINS, RESTARTS, STARTS]),
+        allow: Offered(&[JOINS, RESTARTS, STARTS, RESTORES]),
     }
     PEER_CERT_EXPIRING = "peer_cert_expiring" {
         meaning: "A peer certificate has expired, expires soon, or is not valid yet.",

@@ -210,7 +210,7 @@ declare_codes! {
     SETTING_INVALID = "setting_invalid" {
         meaning: "A setting would be rejected by etcd, so the member would not start again.",
         remedy: "Correct the setting that the message names before the member is stopped.",
-        allow: Offered(&[RESTARTS]),
+        allow: Offered(&[RESTARTS, RESTORES, &["cluster recover"]]),
     }
     SETTING_NOT_TUNING = "setting_not_tuning" {
         meaning: "The setting is not one for tuning, or its value is very low. Clients may fail although the member \

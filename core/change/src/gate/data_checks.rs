@@ -143,7 +143,7 @@ async fn check_certificates(
 
     let is_started = |member: &Member| names.contains(&member.name.as_str());
     let facts = gather_tls_files_of(ctx, view, |listed| is_started(&listed.member)).await?;
-    plan.refusals.extend(refuse_futile_starts(&facts, is_started));
+    plan.refusals.extend(refuse_futile_starts(&facts, is_started, |_| false));
     Ok(())
 }
 

@@ -102,6 +102,11 @@ pub async fn check_startable(
             host.precheck_work(ctx, HostWork::Replace).await
         }
         PlannedStart::Restore { db_size, .. } => {
+            // A member may serve although it rejects this login, so its host is asked.
+            if !allow.contains(&RefusalCode::SettingInvalid) && host.is_running(ctx).await? {
+                let version = host.etcd_version(ctx).await?.as_deref().and_then(Version::parse);
+                host.check_setting_values(ctx, version).await?;
+            }
             host.check_can_receive_data(ctx, db_size).await?;
             host.precheck_work(ctx, HostWork::Restore).await
         }

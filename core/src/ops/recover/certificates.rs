@@ -1,5 +1,6 @@
 //! The faults in the members' TLS files, which a recovery names but does not repair.
 
+use etcdsh_base::member::Member;
 use etcdsh_base::severity::Severity;
 use etcdsh_change::actions::recover_cluster::RecoveryStep;
 use etcdsh_change::refusals::refuse_futile_starts;
@@ -33,11 +34,15 @@ pub(super) async fn refuse_starts(round: &PlannedRound<'_>) -> Result<Vec<StepRe
         _ => action.traits().starts_process && action.host_name() == Some(name),
     };
 
-    let facts = read_files(round).await?;
-    Ok(refuse_futile_starts(&facts, |member| {
-        round.recovery.new_cluster.is_some()
-            || round.recovery.steps.iter().any(|step| starts(&step.action, &member.name))
-    }))
+    let is_rebuild = round.recovery.new_cluster.is_some();
+    let is_started =
+        |member: &Member| is_rebuild || round.recovery.steps.iter().any(|step| starts(&step.action, &member.name));
+    let is_stopped_first = |member: &Member| {
+        let known = &round.input.diagnosis.members;
+        is_rebuild && known.iter().any(|known| known.name == member.name && known.process == ProcessFact::Running)
+    };
+
+    Ok(refuse_futile_starts(&read_files(round).await?, is_started, is_stopped_first))
 }
 
 /// Lists the faults that keep members from serving, now or after their next start.

@@ -333,6 +333,9 @@ fn faults_in_the_files_are_found_before_a_restart() {
     let cluster = CertCluster::start("3.5", 1, EC);
     assert_eq!(cluster.examine(), [Json::Null; 0]);
     let restart = json!({ "dry_run": true, "allow": ["quorum_at_risk"] });
+    let file = cluster.sandbox.directory().join("s.db");
+    cluster.call("snapshot save", json!({ "path": file })).unwrap();
+    let restore = json!({ "file": file, "dry_run": true, "allow": ["cluster_serves"] });
     // Unlike the profile, etcd reads the CA file only at its start.
     cluster.run_shell("make_other; cp ca/ca.crt own.crt; sed -i s,ca/ca.crt,own.crt, *.toml");
     for (fault, code, may_restart) in [
@@ -348,6 +351,9 @@ fn faults_in_the_files_are_found_before_a_restart() {
             assert!(cluster.examine().iter().any(|row| row["code"] == code), "{fault}");
             let report = cluster.call("rolling-restart", restart.clone()).unwrap();
             assert_eq!(report["ok"], may_restart, "{fault}: {report:#}");
+            let refusal = cluster.call("restore cluster", restore.clone()).err();
+            let expected = if may_restart { None } else { Some("cert_invalid") };
+            assert_eq!(refusal.as_ref().map(etcdsh_core::error::Error::code), expected, "{fault}: {refusal:?}");
         });
     }
     cluster.use_crl();

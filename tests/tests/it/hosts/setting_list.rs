@@ -56,6 +56,11 @@ fn edits_of_an_environment_file_are_listed_and_validated() {
     assert_eq!(get_column(&refused["refusals"], "code"), ["setting_invalid"]);
     assert_eq!(list_findings(&fleet), ["infra3 setting_invalid", "infra2 setting_ignored"]);
 
+    let file = fleet.cluster.home().join("s.db");
+    fleet.call("snapshot save", json!({ "path": file })).unwrap();
+    let restore = json!({ "file": file, "allow": ["cluster_serves"] });
+    assert_eq!(fleet.call("restore cluster", restore).unwrap_err().code(), "setting_invalid");
+
     fleet.member_names().for_each(|name| fleet.kill(name));
     let rows = fleet.call("setting list", json!({ "pattern": "ETCD_AUTO_COMPACTION_RETENTION" })).unwrap();
     let retention = find_setting(&rows, "infra3", "auto-compaction-retention");

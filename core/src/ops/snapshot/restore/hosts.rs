@@ -20,13 +20,16 @@ use etcdsh_change::actions::restore_cluster::{
 use etcdsh_change::engine::run_on_hosts;
 use etcdsh_change::engine::shared_lock::lock_for_restore;
 use etcdsh_change::gate::host_checks::{PlannedStart, check_startable};
+use etcdsh_change::guard::PlanRefused;
 use etcdsh_change::hosts::run_on_all;
+use etcdsh_change::refusals::refuse_futile_starts;
 use etcdsh_change::root_password::RESET_ROOT_PASSWORD;
 use etcdsh_change::unfinished::later_writes::{check_no_later_writes, read_log_ends};
 use etcdsh_change::{ChangeOptions, ChangePlan, ChangeReport};
 use etcdsh_host::releases::FIRST_WITHOUT_V2_API;
-use etcdsh_host::{DataOwner, HostView, MemberDriver};
+use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use etcdsh_observe::call::context::{CallContext, ResumeState};
+use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
 use etcdsh_observe::diagnosis::facts::inspection::has_v2_data;
 use etcdsh_observe::local_history::runs::{RunRecord, list_runs};
 use etcdsh_observe::refusal::RefusalCode;
@@ -264,7 +267,10 @@ impl PlannedRestore {
         let mut replaced = Vec::new();
         for (new, host) in self.new.members.iter_mut().zip(&hosts) {
             let DataOwner::Member { member, cluster } = host.data else { continue };
-            new.is_restored = (member, cluster) == (new.id, cluster_id);
+            // `member replace` has given a member of the restored cluster another ID.
+            let current = self.old.as_ref().and_then(|old| find_by_name(old, &new.spec.name));
+            let is_member = member == new.id || current.is_some_and(|current| current.member.id == member);
+            new.is_restored = is_member && cluster == cluster_id;
             if !new.is_restored {
                 replaced.push((member, cluster));
             }
@@ -288,6 +294,7 @@ impl PlannedRestore {
 
         // The hosts come first, because the newer data may be on a disk that is not mounted.
         run_on_all(self.new.list_pending(), async |member| self.check_can_restore(ctx, member).await).await?;
+        Box::pin(self.check_certificates(ctx, &hosts)).await?;
         if !self.args.dry_run && !self.allows(RestoreRefusalCode::ClusterServes) {
             self.new.mark_wals(ctx).await;
         }
@@ -447,6 +454,28 @@ impl PlannedRestore {
 
     pub(super) fn is_in_snapshot(&self, id: MemberId) -> bool {
         self.checked.records.members.iter().any(|member| member.id == id)
+    }
+
+    /// Checks that the members that run now would serve again with the TLS files on their hosts.
+    async fn check_certificates(&self, ctx: &CallContext<'_>, hosts: &[HostView]) -> Result<()> {
+        let mut running = Vec::new();
+        for (new, host) in self.new.members.iter().zip(hosts) {
+            if !new.is_restored && host.process == HostProcessState::Running {
+                running.push(&new.spec.name);
+            }
+        }
+        if running.is_empty() {
+            return Ok(());
+        }
+
+        // Without a member list, the processes have no cluster that could be taken down.
+        let Ok(facts) = gather_tls_files(ctx).await else { return ctx.check_cancelled() };
+        let is_running = |member: &Member| running.contains(&&member.name);
+        let mut refusals = refuse_futile_starts(&facts, is_running, is_running);
+
+        let allowed = self.list_allowed();
+        refusals.retain(|refusal| !allowed.contains(&refusal.code));
+        if refusals.is_empty() { Ok(()) } else { Err(PlanRefused { operation: "restore cluster", refusals }.into()) }
     }
 
     /// Checks that a host can receive the data, and that its etcd version can read it.

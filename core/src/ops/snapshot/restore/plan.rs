@@ -49,6 +49,9 @@ etcdsh_base::code_subset! {
         ChangeUnderWay = CHANGE_UNDER_WAY,
         StalePlan = STALE_PLAN,
         DiskNotMounted = DISK_NOT_MOUNTED,
+        SettingInvalid = SETTING_INVALID,
+        CertInvalid = CERT_INVALID,
+        PeerCertExpired = PEER_CERT_EXPIRED,
     }
 }
 
@@ -90,7 +93,8 @@ args! {
         /// Timeout for each step on a member's host, and for all members to become healthy.
         wait: ElapsedTime = "2min",
         /// Checks to override: member_answers, cluster_serves, other_cluster, newer_data, writes_missing,
-        /// leader_differs, claims_remain, selinux_relabel, runtime_untested, platform_untested, disk_not_mounted.
+        /// leader_differs, claims_remain, selinux_relabel, runtime_untested, platform_untested, disk_not_mounted,
+        /// setting_invalid, cert_invalid, peer_cert_expired, change_under_way, stale_plan.
         allow: Vec<RestoreRefusalCode>,
         /// Run all checks, but change nothing.
         dry_run: bool,
