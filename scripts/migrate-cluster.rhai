@@ -74,8 +74,8 @@ for words in moves {
         for variable in start.keys() {
             settings += `${variable}=${start[variable]}` + "\n";
         }
-        steps::change_host(name, `tee ${params.settings_file}`, #{ stdin: settings, dry_run: params.dry_run });
-        steps::change_host(name, params.start, #{ dry_run: params.dry_run });
+        steps::change_host(name, `tee ${params.settings_file}`, settings);
+        steps::change_host(name, params.start);
     }
     if params.dry_run {
         print(`then ${name} would be promoted, and ${old} would be removed`);
@@ -89,6 +89,6 @@ for words in moves {
         }
         print(`${name} has replaced ${old}`);
     }
-    steps::change_host(old, params.stop, #{ dry_run: params.dry_run });
+    steps::change_host(old, params.stop);
 }
 print(table(etcd.member_list(), ["name", "role", "client_url"]));

@@ -27,11 +27,11 @@ for name in chosen {
 }
 
 let cordoned = ();
-defer(|| if cordoned != () { steps::change(["kubectl", "uncordon", "--", cordoned], #{ dry_run: params.dry_run }) });
-let upgrade = |member| steps::change_host(member.name, params.upgrade, #{ dry_run: params.dry_run });
+defer(|| if cordoned != () { run(["kubectl", "uncordon", "--", cordoned], #{ live: true }) });
+let upgrade = |member| steps::change_host(member.name, params.upgrade);
 let patch = |member| {
     upgrade.call(member);
-    steps::change_host(member.name, params.reboot, #{ dry_run: params.dry_run });
+    steps::change_host(member.name, params.reboot);
 };
 
 for name in members.filter(|name| chosen.is_empty() || name in chosen) {
@@ -48,7 +48,7 @@ for name in members.filter(|name| chosen.is_empty() || name in chosen) {
     steps::show_plan(etcd.rolling_restart(restart + #{ dry_run: true }));
     if !params.no_drain {
         cordoned = name;
-        steps::change(["kubectl", "drain", "--ignore-daemonsets", "--", name], #{ dry_run: params.dry_run });
+        run(["kubectl", "drain", "--ignore-daemonsets", "--", name], #{ live: true });
     }
     // An upgrade can restart etcd, so it is part of the guarded step.
     if params.dry_run {
@@ -58,7 +58,7 @@ for name in members.filter(|name| chosen.is_empty() || name in chosen) {
         print(`${name} is patched`);
     }
     if !params.no_drain {
-        steps::change(["kubectl", "uncordon", "--", name], #{ dry_run: params.dry_run });
+        run(["kubectl", "uncordon", "--", name], #{ live: true });
         cordoned = ();
     }
 }

@@ -22,10 +22,7 @@ fn reboot(command, member) {
         word
     });
     print(words.join(" "));
-    let result = run(words);
-    if !result.success {
-        throw `${words[0]} failed with status ${result.status}: ${result.stderr}`;
-    }
+    run(words);
 }
 
 let params = options(["command..."], #{ members: (), settle: "30s", wait: "15min", dry_run: false });

@@ -1,13 +1,5 @@
 //! Steps that the runbook scripts share: import "lib/steps" as steps;
 
-/// Runs a program that changes something, shows its output, and throws if it fails. The options are those of `run`.
-fn change(words, options) {
-    let result = run(words, options + #{ live: true });
-    if !result.success {
-        throw `${words.join(" ")} failed with exit code ${result.status}`;
-    }
-}
-
 /// Returns true if `hosts` in the profile has a machine for a member. Sandboxes and StatefulSets have none.
 fn has_host(name) {
     try {
@@ -20,10 +12,14 @@ fn has_host(name) {
 }
 
 /// Runs a command line as root on the host of a member. Unless the profile has that host, it has the name of the member.
-fn change_host(name, line, options) {
-    // member_exec does not take the options of `run`.
-    if has_host(name) && options.keys().all(|option| option == "dry_run") {
-        let result = etcd.member_exec(name, ["sh", "-c", line], #{ dry_run: options.get("dry_run") });
+fn change_host(name, line) {
+    change_host(name, line, ());
+}
+
+/// The same. Text for the standard input of the command always goes through ssh.
+fn change_host(name, line, input) {
+    if input == () && has_host(name) {
+        let result = etcd.member_exec(name, ["sh", "-c", line]);
         print(if result.changed { result.stdout + result.stderr } else { result.summary });
         return;
     }
@@ -32,7 +28,7 @@ fn change_host(name, line, options) {
     if name.starts_with("-") {
         throw `cannot pass the member name ${name} to ssh, because it begins with -`;
     }
-    change(["ssh", name, `sudo ${line}`], options);
+    run(["ssh", name, `sudo ${line}`], #{ stdin: input, live: true });
 }
 
 /// Prints the plan of a dry run, and throws if the change would be refused. Returns the report.

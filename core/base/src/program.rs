@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use crate::args::{Kind, Typed};
+
 /// Environment variables by name.
 pub type VariableMap = BTreeMap<String, String>;
 
@@ -44,6 +46,30 @@ impl ProgramEnvironment {
 impl std::fmt::Debug for ProgramEnvironment {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("ProgramEnvironment")
+    }
+}
+
+/// The output of a program in a result: a string if it is UTF-8, and otherwise bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OutputBytes(pub Vec<u8>);
+
+impl OutputBytes {
+    /// Returns the output for a message, with replacements for the bytes that are not UTF-8.
+    pub fn to_text(&self) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(&self.0)
+    }
+}
+
+impl Typed for OutputBytes {
+    const KIND: Kind = Kind::KeyBytes;
+}
+
+impl serde::Serialize for OutputBytes {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match std::str::from_utf8(&self.0) {
+            Ok(text) => serializer.serialize_str(text),
+            Err(_) => serializer.serialize_bytes(&self.0),
+        }
     }
 }
 

@@ -91,15 +91,16 @@ impl CommandTemplate {
         };
 
         let result = session.driver()?.block_on(run_program(session, args, env, !is_quiet))?;
+        let stdout = result.stdout.to_text();
         if !result.success {
             if is_quiet && result.stderr.trim().contains('\n') {
                 session.debug(&mask_secrets(result.stderr.trim_end()));
             }
-            let cause = find_cause(&result.stderr).or(find_cause(&result.stdout));
+            let cause = find_cause(&result.stderr).or(find_cause(&stdout));
             return Err(describe_failure(&words, result.status, cause.unwrap_or_default()));
         }
 
-        let output = result.stdout.trim_end();
+        let output = stdout.trim_end();
         Ok(if output.is_empty() { Value::Null } else { Value::from(output) })
     }
 }

@@ -121,14 +121,10 @@ fn format_value(value: &Value) -> String {
         Value::Bool(flag) => flag.to_string(),
         Value::Int(number) => number.to_string(),
         Value::List(items) => format!("[{}]", items.iter().map(format_value).join(", ")),
-        Value::Closure(HOST_CLOSURE) => {
-            r#"|it| if !run(["member.sh", it.task, it.name, it.start.to_json()]).success { throw it.task }"#.to_owned()
-        }
-        Value::Closure(RESTART_CLOSURE) => {
-            r#"|m| run(["ssh", m.name, "sudo systemctl restart etcd"], #{ check: true })"#.to_owned()
-        }
+        Value::Closure(HOST_CLOSURE) => r#"|it| run(["member.sh", it.task, it.name, it.start.to_json()])"#.to_owned(),
+        Value::Closure(RESTART_CLOSURE) => r#"|m| run(["ssh", m.name, "sudo systemctl restart etcd"])"#.to_owned(),
         Value::Closure(PATCH_CLOSURE) => r#"|m| etcd.member_exec(m.name, ["/usr/local/sbin/patch-host"])"#.to_owned(),
-        Value::Closure(_) => r#"|| run(["./job.sh"], #{ check: true })"#.to_owned(),
+        Value::Closure(_) => r#"|| run(["./job.sh"])"#.to_owned(),
         _ => format!("{:?}", value.as_text().unwrap_or_default()),
     }
 }

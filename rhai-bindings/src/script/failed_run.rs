@@ -1,5 +1,5 @@
-//! The last program that has failed in a closure. That ends no restart by itself, because `ssh HOST reboot` often exits
-//! with 255. But it explains a restart that never came.
+//! The last program that has failed in a closure with `check: false`, as a script needs for `ssh HOST reboot`, which
+//! often exits with 255. It explains a restart that never came.
 
 use etcdsh_core::Error;
 use etcdsh_core::masking::mask_command;

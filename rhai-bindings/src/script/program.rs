@@ -2,6 +2,7 @@
 //! The program is an array of words and never passes through a shell.
 
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcdsh_core::args;
@@ -10,13 +11,15 @@ use etcdsh_core::change::engine::shared_lock::list_closure_variables;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::masking::{mask_command, mask_secrets};
 use etcdsh_core::process_tree::TERMINATION_GRACE;
-use etcdsh_core::program::quote_output_end;
-use etcdsh_core::units::{ByteSize, ElapsedTime};
+use etcdsh_core::program::{OutputBytes, quote_output_end};
+use etcdsh_core::units::{ByteSize, ElapsedTime, KeyBytes};
 use etcdsh_core::value::Value;
+use rhai::{Dynamic, Engine, ImmutableString, NativeCallContext};
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
+use crate::script::error::{EngineResult, fault_to_engine_error};
 use crate::script::memory::default_memory_limit;
 use crate::script::session::ScriptSession;
 use crate::script::webhook::AnyValue;
@@ -27,19 +30,19 @@ args! {
         /// The program and its arguments.
         words: Vec<String>,
     ) {
-        /// Text for standard input.
-        stdin: Option<String>,
+        /// Text or bytes for standard input.
+        stdin: Option<KeyBytes>,
         /// Working directory.
         cwd: Option<std::path::PathBuf>,
         /// Additional environment variables.
         env: Option<AnyValue>,
         /// Also show the program's output while it runs.
         live: bool,
-        /// Throw `command_failed` unless the exit code is 0.
-        check: bool,
+        /// Throw `command_failed` unless the exit code is 0. With false, the result has the exit code.
+        check: bool = true,
         /// Time limit.
         timeout: Option<ElapsedTime>,
-        /// Print the command instead of running it, and return success. No capability is required.
+        /// Print the command instead of running it. With false, the program also runs in a dry run of the script.
         dry_run: bool,
     }
 }
@@ -51,8 +54,8 @@ etcdsh_core::record! {
         success: bool,
         /// Exit code; null if a signal ended the program.
         status: Option<i64>,
-        /// Standard output, as text.
-        stdout: String,
+        /// Standard output: a string, or a blob if it is not UTF-8.
+        stdout: OutputBytes,
         /// Standard error, as text.
         stderr: String,
     }
@@ -74,6 +77,29 @@ enum RunProgramError {
     #[error("{program} did not exit within {limit}")]
     #[info(code = "command_timeout")]
     Timeout { program: String, limit: ElapsedTime },
+    #[error("the dry run has skipped this program, so it has no result")]
+    #[info(code = "missing_dry_run")]
+    #[help("if the program only reads, pass #{{ dry_run: false }} to run; otherwise use its result only in a real run")]
+    Skipped,
+}
+
+/// What `run` returns in a dry run. Any invented result could send the script down the wrong path.
+#[derive(Debug, Clone)]
+pub(super) struct SkippedProgram;
+
+impl SkippedProgram {
+    /// Makes it an error to read a field.
+    pub(super) fn register(engine: &mut Engine, session: &Arc<ScriptSession>) {
+        let session = Arc::clone(session);
+        let refuse = move |ctx: NativeCallContext<'_>, _: &mut Self, _: ImmutableString| -> EngineResult<Dynamic> {
+            Err(fault_to_engine_error(RunProgramError::Skipped, &session, &ctx))
+        };
+
+        // Rhai also calls the indexer for a property that has no getter.
+        engine.register_type_with_name::<Self>("SkippedProgram");
+        engine.register_fn("index$get$", refuse.clone());
+        engine.register_fn("get", refuse);
+    }
 }
 
 /// Checks the result of a program, which may be real or simulated.
@@ -89,7 +115,8 @@ pub(crate) fn check_success(words: &[String], result: &Value) -> Result<()> {
     let status = if let Some(Value::Int(status)) = field("status") { Some(*status) } else { None };
     let outputs = ["stderr", "stdout"].into_iter().filter_map(|name| field(name)?.as_text());
     let output = outputs.map(quote_output_end).find(|output| !output.is_empty()).unwrap_or_default();
-    Err(describe_failure(words, status, output))
+    let help = "to handle the failure in the script, pass #{ check: false } to run, and test .success";
+    Err(describe_failure(words, status, output).with_help(help))
 }
 
 pub(crate) fn describe_failure(words: &[String], status: Option<i64>, output: &str) -> Error {
@@ -219,14 +246,14 @@ async fn wait_until_elapsed(limit: Option<Duration>) -> ElapsedTime {
 /// Writes the input and waits until the program exits.
 async fn wait_for_exit(
     mut child: Child,
-    input: Option<String>,
+    input: Option<KeyBytes>,
     show_output: impl Fn(&str),
     show_error: impl Fn(&str),
 ) -> std::io::Result<std::process::Output> {
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         // This needs its own task, because a program may write output before it has read all input. It may also ignore
         // its input, so write errors are ignored.
-        tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
+        tokio::spawn(async move { stdin.write_all(&input.0).await });
     }
 
     let stdout = read_lines(child.stdout.take(), show_output);
@@ -260,7 +287,7 @@ fn to_program_result(program: &str, done: std::io::Result<std::process::Output>)
     Ok(ProgramResult {
         success: output.status.success(),
         status: output.status.code().map(i64::from),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stdout: OutputBytes(output.stdout),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     })
 }

@@ -22,7 +22,7 @@ use rhai::{
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::operations::{check_allowed, read_arguments};
-use crate::script::program::{ProgramArgs, ProgramResult, check_success, list_variables, run_program};
+use crate::script::program::{ProgramArgs, ProgramResult, SkippedProgram, check_success, list_variables, run_program};
 use crate::script::session::ScriptSession;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::script::webhook::{WebhookArgs, WebhookResult, WebhookUrl, build_request, send_webhook};
@@ -57,16 +57,20 @@ pub struct IoFunction {
     body: fn(&IoCall<'_>, Record) -> Result<Value>,
 }
 
+/// Name of the function that runs a program.
+pub(super) const RUN: &str = "run";
+
 /// Name of the function that is allowed per URL.
 pub const WEBHOOK: &str = "webhook";
 
 /// All such functions.
 pub const IO_FUNCTIONS: &[IoFunction] = &[
     IoFunction {
-        name: "run",
-        about: "Runs a program. Pass the program and its arguments as an array; no shell is involved. The program runs even in a \
-                dry run of the script, because it may be read-only; pass `dry_run` if it makes changes.",
-        example: "let version = run([\"etcd\", \"--version\"]).stdout;",
+        name: RUN,
+        about: "Runs a program, and throws if it fails. Pass the program and its arguments as an array; no shell is involved. A \
+                dry run of the script skips the program, and reading its result is then an error; pass `dry_run: false` if the \
+                program only reads.",
+        example: "let version = run([\"etcd\", \"--version\"], #{ dry_run: false }).stdout;",
         params: ParamList::for_args::<ProgramArgs>(),
         result: Some(ProgramResult::KIND),
         capability: Capability::Exec,
@@ -222,6 +226,8 @@ pub fn find_io_function(name: &str) -> Option<&'static IoFunction> {
 
 /// Registers the functions, once for each number of arguments.
 pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) {
+    SkippedProgram::register(engine, session);
+
     let mut module = Module::new();
     for function in IO_FUNCTIONS {
         let params = function.params;
@@ -237,8 +243,11 @@ pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) 
             let call = move |ctx: Option<NativeCallContext<'_>>, args: &mut [&mut Dynamic]| -> EngineResult<Dynamic> {
                 let Some(ctx) = ctx else { return Ok(Dynamic::UNIT) };
                 let values = args.iter().map(|argument| argument.flatten_clone()).collect();
-                let result = call_function(function, &session, &ctx, values);
-                result.map(to_dynamic).map_err(|error| to_engine_error(error, &session, Some(&ctx)))
+                match call_function(function, &session, &ctx, values) {
+                    Ok(Value::Null) if function.name == RUN => Ok(Dynamic::from(SkippedProgram)),
+                    Ok(result) => Ok(to_dynamic(result)),
+                    Err(error) => Err(to_engine_error(error, &session, Some(&ctx))),
+                }
             };
             let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
 
@@ -315,19 +324,15 @@ impl IoCall<'_> {
     }
 }
 
+/// Returns null if the program is skipped.
 fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let program = ProgramArgs::read(args.clone())?;
     let env = list_variables(args.get("env"))?;
-    if program.dry_run && call.skip_effect(&format!("run {}", mask_command(&program.words))) {
-        let skipped = ProgramResult { success: true, status: Some(0), stdout: String::new(), stderr: String::new() };
-        return to_value(&skipped).map_err(Error::internal);
+    if call.skip_effect(&format!("run {}", mask_command(&program.words))) {
+        return Ok(Value::Null);
     }
 
     let result = call.execute(&args, || {
-        if call.dry_run.is_none() && call.session.is_dry_run() {
-            let name = program.words.first().map_or("", String::as_str);
-            call.session.debug(&format!("dry run: {name} runs anyway, because the call of run has no dry_run"));
-        }
         if let Some(warning) = call.session.selected.describe_other_default(&program.words, &env) {
             call.session.debug(&format!("warning: {warning}"));
         }

@@ -9,6 +9,7 @@ use rhai::{Array, Blob, Dynamic, FLOAT, FnPtr, INT, ImmutableString, Map};
 
 use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
+use crate::script::program::SkippedProgram;
 use crate::script::quantities::NumberUnit;
 use crate::script::stream::Rows;
 use crate::script::tables::ColumnChoice;
@@ -49,7 +50,7 @@ pub fn from_dynamic_with_units(value: &Dynamic) -> Value {
 }
 
 fn convert_dynamic(value: &Dynamic, with_units: bool) -> Value {
-    if value.is_unit() {
+    if value.is_unit() || value.is::<SkippedProgram>() {
         Value::Null
     } else if let Ok(flag) = value.as_bool() {
         Value::Bool(flag)
@@ -106,7 +107,7 @@ impl ArgumentClosures {
         let value = value.flatten();
         let kind = value.type_name();
 
-        if value.is_unit() {
+        if value.is_unit() || value.is::<SkippedProgram>() {
             Ok(Value::Null)
         } else if let Ok(flag) = value.as_bool() {
             Ok(Value::Bool(flag))

@@ -83,7 +83,6 @@ fn whatever_is_caught_has_the_fields_of_an_error(#[case] call: &str, #[case] exp
     r#"[true, ["1", (), "1"], ["1", "2"]]"#
 )]
 #[case(r#""a1".regex_replace(`(\d)`, "<$1>")"#, r#""a<1>""#)]
-#[case("run([\"sh\", \"-c\", \"echo $A\"], #{ env: #{ A: 1 }, dry_run: true }).success", "true")]
 fn script_has_this_value(#[case] script: &str, #[case] expected: &str) {
     assert_eq!(script_value(script), expected);
 }
@@ -116,8 +115,11 @@ fn program_gets_variables_and_shows_its_output() {
 #[case("[#{ a: 1 }].min()", "invalid_argument")]
 #[case(r#"format_time(now(), "%Q")"#, "invalid_argument")]
 #[case(r#"format_time("%F", now())"#, "invalid_argument")]
-#[case(r#"run(["true"], #{ check: true, cwd: "/" }); run(["false"], #{ cwd: "/" }); throw 1"#, "thrown")]
-#[case(r#"run(["false"], #{ check: true, cwd: "/" })"#, "command_failed")]
+#[case(r#"run(["true"], #{ cwd: "/" }); run(["false"], #{ check: false, cwd: "/" }); throw 1"#, "thrown")]
+#[case(r#"run(["false"], #{ cwd: "/" })"#, "command_failed")]
+#[case(r#"run(["true"], #{ dry_run: true }).success"#, "missing_dry_run")]
+#[case(r#"let done = run(["true"], #{ dry_run: true }); done["stdout"].len()"#, "missing_dry_run")]
+#[case(r#"run(["true"], #{ dry_run: true }).get("status")"#, "missing_dry_run")]
 fn wrong_values_and_checked_programs_throw(#[case] call: &str, #[case] code: &str) {
     assert_eq!(run_to_end(&format!("try {{ {call}; }} catch (error) {{ print(error.code); }}")), format!("{code}: ok"));
 }

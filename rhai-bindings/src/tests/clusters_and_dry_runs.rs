@@ -27,7 +27,7 @@ fn a_dry_run_needs_no_capability(#[case] options: &str, #[case] expected: &str) 
 
 #[rstest]
 #[case("etcd.test_guarded()", "\"dry_run_ignored\"")]
-#[case("run([\"true\"])", "\"dry_run_ignored\"")]
+#[case("run([\"true\"], #{ dry_run: false })", "\"dry_run_ignored\"")]
 #[case("caught = etcd.test_echo(\"a\").text", "\"a\"")]
 #[case("let given = options(#{ dry_run: false }); caught = etcd.test_guarded(given).number", "0")]
 #[case("if args[0] == \"--dry-run\" { caught = etcd.test_guarded().number }", "0")]

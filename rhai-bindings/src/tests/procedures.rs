@@ -138,11 +138,11 @@ fn files_are_read_and_written() {
 fn dry_run_has_no_effects_and_needs_no_capabilities(#[case] head: &str, #[case] flag: &str) {
     let directory = tempfile::tempdir().unwrap();
     let script = format!(
-        r#"{head} write_file("a", "b");
-        [webhook("http://127.0.0.1:1/secret", "c").status, wait_until(|| false), run(["false"], #{{ dry_run: true }}).success]"#
+        r#"{head} write_file("a", "b"); run(["touch", "a"]);
+        [webhook("http://127.0.0.1:1/secret", "c").status, wait_until(|| false)]"#
     );
     let (value, notes) = run_in(directory.path(), read_only(), &[flag], &script);
-    assert_eq!((value.as_str(), notes.len()), ("[0, false, true]", 4));
+    assert_eq!((value.as_str(), notes.len()), ("[0, false]", 4));
     assert!(notes.iter().all(|note| note.starts_with("dry run: would") && !note.contains("secret")), "{notes:?}");
     assert!(!directory.path().join("a").exists());
     let (refused, _) = run_in(
@@ -177,7 +177,7 @@ fn io_can_be_replaced() {
     let interpreter = test_interpreter(setup(GrantedCapabilities::all(), Arc::default()), |_| {});
     interpreter.session.replace_io(Arc::new(FakeIo(AtomicI64::new(0))));
     let script = r#"sleep("1970-01-02" - now()); wait_until(|| now() >= "1970-01-02T00:03:00Z");
-        [now(), run(["a"]), read_file("a"), file_exists("a"), write_file("a", "b"), webhook("http://127.0.0.1:1", 1), ask("a"), confirm("a")].join(" ")"#;
+        [now(), run(["a"], #{ check: false }), read_file("a"), file_exists("a"), write_file("a", "b"), webhook("http://127.0.0.1:1", 1), ask("a"), confirm("a")].join(" ")"#;
     let expected = "1970-01-02T00:03:00Z run read_file file_exists write_file webhook ask confirm";
     assert_eq!(interpreter.run("test", script).unwrap().to_string(), expected);
 }

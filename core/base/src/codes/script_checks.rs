@@ -10,8 +10,8 @@ declare_codes! {
         remedy: "Correct the path, or move what the modules share into a third one.",
     }
     IGNORED_RESULT = "ignored_result" {
-        meaning: "Nothing looks at the result of `run`, which does not throw if the program fails.",
-        remedy: "Test the field `success` of the result.",
+        meaning: "Nothing looks at the verdict of a check, which does not throw if it finds a problem.",
+        remedy: "Pass `fail_on`, or test the result.",
     }
     INTEGER_DIVISION = "integer_division" {
         meaning: "A division of two integers drops the fraction that the script then uses.",
@@ -26,8 +26,8 @@ declare_codes! {
         remedy: "Return the new value, or assign to the array by index.",
     }
     MISSING_DRY_RUN = "missing_dry_run" {
-        meaning: "A program would also run in a dry run of the script.",
-        remedy: "Pass the script's `dry_run` to `run`, or `dry_run: false` if the program only reads.",
+        meaning: "The script reads the result of a program that a dry run skips.",
+        remedy: "If the program only reads, pass `dry_run: false` to `run`. Otherwise use its result only in a real run.",
     }
     NO_RESULT = "no_result" {
         meaning: "The script uses the result of a function that returns nothing.",

@@ -19,7 +19,7 @@ use super::types::{BOOLEAN, ClosureType, FieldType, INTEGER, MapType, ScriptType
 use crate::render::rhai_syntax::WITH_SETTINGS;
 use crate::script::docs::{self, find_operation};
 use crate::script::quantities::NumberUnit;
-use crate::script::script_io::find_io_function;
+use crate::script::script_io::{RUN, find_io_function};
 
 /// A call with the types of its arguments.
 pub(super) struct CallSite<'a> {
@@ -327,11 +327,9 @@ impl<'a> FlowChecker<'a> {
         }
 
         if let Some(function) = find_io_function(site.name) {
-            if site.name == "run" {
-                self.inspect_run(site);
-            }
             let result = match function.result {
                 Some(Kind::Text) => TEXT,
+                Some(kind) if site.name == RUN => self.note_run(site, ScriptType::from_kind(kind, site.name)),
                 Some(kind) => ScriptType::from_kind(kind, site.name),
                 None => result,
             };

@@ -255,6 +255,7 @@ impl<'a> FlowChecker<'a> {
 
     pub(super) fn read_field(&mut self, value: &ScriptType, name: &str, pos: Position) -> ScriptType {
         if let ScriptType::Map(map) = value {
+            self.inspect_run_result(map, name, pos);
             return map.find_field(name).unwrap_or_else(|| self.report_unknown_field(map, name, pos));
         }
 

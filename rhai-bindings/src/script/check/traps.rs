@@ -9,7 +9,7 @@ use rhai::{ASTFlags, Expr, FnCallExpr, Position, Stmt};
 
 use super::calls::CallSite;
 use super::flow::{FlowChecker, TypedExpr, ValueSlot};
-use super::types::{ScriptType, TextType};
+use super::types::{MapType, ScriptType, TextType};
 use crate::script::quantities::NumberUnit;
 
 pub(super) const WARNING_CODES: [&str; 8] = [
@@ -43,13 +43,22 @@ pub(super) struct TrapState {
     pub(super) loops: usize,
     /// The calls that only return their verdict, by script and position, with the name of the function.
     pub(super) verdicts: HashMap<(usize, Position), String>,
-    /// The calls of `run` that have the option `check`.
-    checked_runs: HashSet<(usize, Position)>,
+    /// The calls of `run`, by script and position.
+    runs: HashMap<(usize, Position), RunCall>,
     /// The variables that were read, and those whose last use has changed a part of them.
     pub(super) read: HashSet<ValueSlot>,
     changed: HashMap<ValueSlot, Position>,
     /// The streams that were certainly read to their end.
     pub(super) taken: Vec<ValueSlot>,
+}
+
+/// What is certain about a call of `run`.
+#[derive(Clone, Copy)]
+struct RunCall {
+    /// True if it lacks the option `check`, and so throws if the program fails.
+    throws: bool,
+    /// True if a dry run reaches it, and skips the program.
+    is_skipped: bool,
 }
 
 /// Reports whether a condition depends on the dry run, by the names in it.
@@ -269,16 +278,6 @@ impl<'a> FlowChecker<'a> {
         // The value of a function, a branch or a block is that of its last statement, which is then unused too.
         let last: Vec<&Stmt> = match (statement, call) {
             (Stmt::Expr(expr), None) => return self.inspect_unread_verdict(expr),
-            (_, Some((_, pos))) if self.traps.checked_runs.contains(&(self.script_index, pos)) => return,
-            (_, Some((call, pos))) if call.name == "run" && self.script.find_functions("run").next().is_none() => {
-                let help = "run does not throw if the program fails: pass #{ check: true }, or test .success";
-                return self.report(
-                    ErrorCode::IGNORED_RESULT,
-                    "the result of run is ignored".to_owned(),
-                    Some(help.to_owned()),
-                    pos,
-                );
-            }
             (_, Some((call, _))) if depth < MAX_CALL_DEPTH => {
                 self.script.find_functions(&call.name).filter_map(|function| function.body.last()).collect()
             }
@@ -305,36 +304,46 @@ impl<'a> FlowChecker<'a> {
         }
 
         self.inspect_unread_verdict(&var.1);
-        if let Expr::FnCall(call, pos) = &var.1
-            && call.name == "run"
-            && call.namespace.is_empty()
-            && !self.traps.checked_runs.contains(&(self.script_index, *pos))
-        {
-            let help = format!("run does not throw if the program fails: test {}.success", var.0.name);
-            self.report(ErrorCode::IGNORED_RESULT, "the result of run is ignored".to_owned(), Some(help), var.0.pos);
-        }
     }
 
-    pub(super) fn inspect_run(&mut self, site: &CallSite<'a>) {
-        if let Some(TypedExpr { value: ScriptType::Map(options), .. }) = site.args.get(1)
-            && options.find_field("check").is_some()
-        {
-            self.traps.checked_runs.insert((self.script_index, site.pos));
+    /// Remembers the options of a call of `run`, and marks the fields of its result with the place of the call.
+    pub(super) fn note_run(&mut self, site: &CallSite<'a>, result: ScriptType) -> ScriptType {
+        let find_option = |name| match site.args.get(1).map(|options| &options.value) {
+            Some(ScriptType::Map(options)) => options.find_field(name),
+            other => other.map(|_| ScriptType::Any),
+        };
+        let may_be_dry = match find_option(DRY_RUN) {
+            None => self.traps.has_dry_run,
+            Some(given) => matches!(given, ScriptType::Bool(None | Some(true))),
+        };
+        let is_skipped = may_be_dry && self.is_running && !self.traps.is_guarded;
+        let call = RunCall { throws: find_option("check").is_none(), is_skipped };
+        self.traps.runs.insert((self.script_index, site.pos), call);
+
+        let ScriptType::Map(result) = result else { return result };
+        let mut result = (*result).clone();
+        for field in result.fields.values_mut() {
+            field.origin = Some(self.added_at(site.pos));
+        }
+        result.into()
+    }
+
+    /// Checks that a field is read, if it belongs to the result of `run`.
+    pub(super) fn inspect_run_result(&mut self, result: &MapType, name: &str, pos: Position) {
+        let Some(origin) = result.fields.get(name).and_then(|field| field.origin) else { return };
+        let Some(&call) = self.traps.runs.get(&(origin.script, origin.pos)) else { return };
+
+        if call.throws && matches!(name, "success" | "status") {
+            let problem = format!("{name} never shows a failure here, because run throws if the program fails");
+            let help = "pass #{ check: false } to run, or remove the test".to_owned();
+            self.report(ErrorCode::WRONG_VALUE, problem, Some(help), pos);
         }
 
-        let may_have_dry_run = match site.args.get(1).map(|options| &options.value) {
-            Some(ScriptType::Map(options)) => options.find_field(DRY_RUN).is_some(),
-            other => other.is_some(),
-        };
-        if self.traps.has_dry_run && self.is_running && !self.traps.is_guarded && !may_have_dry_run {
-            let help =
-                "pass #{ dry_run: params.dry_run } if it changes something, and #{ dry_run: false } if it only reads";
-            self.report(
-                ErrorCode::MISSING_DRY_RUN,
-                "this program also runs in a dry run of the script".to_owned(),
-                Some(help.to_owned()),
-                site.pos,
-            );
+        if call.is_skipped && !self.traps.is_guarded {
+            let problem = "a dry run skips this program, and then cannot read its result".to_owned();
+            let help = "if the program only reads, pass #{ dry_run: false } to run; otherwise use its result only in a \
+                        real run";
+            self.report(ErrorCode::MISSING_DRY_RUN, problem, Some(help.to_owned()), pos);
         }
     }
 

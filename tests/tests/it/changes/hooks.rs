@@ -62,7 +62,7 @@ fn restart_that_was_not_seen_is_not_claimed() {
     assert!(allowed.stdout.starts_with("Restarted no member"), "{allowed:?}");
 
     cluster.write_file("remote", "echo Permission denied >&2; exit 255");
-    let script = r#"etcd.rolling_restart(|m| { run(["sh", "remote"]); }, #{ wait: "2s" })"#;
+    let script = r#"etcd.rolling_restart(|m| { run(["sh", "remote"], #{ check: false }); }, #{ wait: "2s" })"#;
     let failed = run_shell(&cluster, &format!("$E eval '{script}'"));
     assert!(["not_restarted", "255", "denied"].iter().all(|word| failed.stderr.contains(word)), "{failed:?}");
 

@@ -88,7 +88,7 @@ fn commands_inside_never_fall_back_to_another_cluster() {
     let script = format!(
         r#"connect(#{{ endpoints: ["{url}"] }}).change_lock("a", || {{
             assert_throws("profile_required", || etcd.put("/a", "1"));
-            run(["{etcdsh}", "put", "/a", "1"]).success
+            run(["{etcdsh}", "put", "/a", "1"], #{{ check: false }}).success
         }}).result"#
     );
     assert_eq!(run_shell(&default, &format!("$E eval '{script}'")).parse_json(), false);

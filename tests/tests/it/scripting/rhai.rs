@@ -263,16 +263,33 @@ fn programs_are_run_without_a_shell(directory: ScriptDir) {
         let said = run(["printf", "%s|", "a b", "$HOME", "*"]);
         print(said.stdout); print(said.success);
         print(run(["cat"], #{ stdin: "fed" }).stdout);
-        print(run(["sh", "-c", "exit 3"]).status);
+        print(run(["cat"], #{ stdin: blob(2, 255) }).stdout == blob(2, 255));
+        print(run(["sh", "-c", "exit 3"], #{ check: false }).status);
+        try { run(["false"]) } catch (error) { print(error.code) }
         try { run(["no-such-program"]) } catch (error) { print(error.code) }
         try { run(["sleep", "60"], #{ timeout: "100ms" }) } catch (error) { print(error.code) }
     "#;
     let (code, out, err) = run_with_input(&mut directory.command(&["run", "--allow", "exec", "-"]), script);
     assert_eq!((code, err.as_str()), (0, ""));
-    assert_eq!(out, "a b|$HOME|*|\ntrue\nfed\n3\ncommand_failed\ncommand_timeout\n");
+    assert_eq!(out, "a b|$HOME|*|\ntrue\nfed\ntrue\n3\ncommand_failed\ncommand_failed\ncommand_timeout\n");
     assert_eq!(run_to_end(&mut directory.command(&["run", "-"])).0, 0);
     let (code, _, err) = run_with_input(&mut directory.command(&["run", "-"]), "run([\"true\"])");
     assert!(code == 1 && err.contains("--allow exec"), "{err}");
+}
+
+#[rstest]
+fn dry_run_runs_only_the_programs_that_read(directory: ScriptDir) {
+    let script = r#"
+        options(#{ dry_run: false });
+        run(["rm", "job.rhai"]);
+        print(run(["ls", "job.rhai"], #{ dry_run: false }).stdout);
+        print(run(["ls"]).stdout);
+    "#;
+    directory.write("job.rhai", script);
+
+    let (code, out, err) = run_to_end(&mut directory.command(&["run", "--allow", "exec", "job.rhai", "--dry-run"]));
+    assert_eq!((code, out.trim()), (1, "job.rhai"), "{err}");
+    assert!(["would run rm", "job.rhai:5:", "dry_run: false"].iter().all(|part| err.contains(part)), "{err}");
 }
 
 #[rstest]

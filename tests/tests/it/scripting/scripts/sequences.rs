@@ -20,7 +20,7 @@ const OWN_START: &str = r#"
     etcd.member_remove("infra2", #{ dry_run: true });
     etcd.member_remove("infra2", #{ dry_run: params.dry_run });
     etcd.member_add("infra2", #{ peer_urls: old.peer_urls });
-    run(["start-member"], #{ dry_run: params.dry_run });
+    run(["start-member"]);
     print(etcd.member_promote("infra2").after.healthy_voters);"#;
 
 const KEYS_AND_ROLES: &str = r#"
