@@ -31,7 +31,7 @@ pub const NAMED_KEYS: usize = 5;
 #[serde(rename_all = "snake_case")]
 pub enum KeySelection {
     Key(KeyBytes),
-    /// All keys that begin with these bytes, which are never empty.
+    /// All keys that begin with these bytes. Only a read may have none, and selects all keys then.
     Prefix(KeyBytes),
     /// These keys, sorted and each once.
     List(Vec<KeyBytes>),
@@ -43,6 +43,8 @@ impl KeySelection {
     pub fn to_range(&self) -> (Vec<u8>, Vec<u8>) {
         match self {
             KeySelection::Key(key) => (key.0.clone(), Vec::new()),
+            // etcd has no empty key.
+            KeySelection::Prefix(prefix) if prefix.0.is_empty() => (vec![0], prefix_end(&[])),
             KeySelection::Prefix(prefix) => (prefix.0.clone(), prefix_end(&prefix.0)),
             KeySelection::List(keys) => {
                 (self.first_key().to_vec(), keys.last().map(|last| [&last.0[..], &[0]].concat()).unwrap_or_default())

@@ -22,6 +22,7 @@ pub mod inputs;
 pub mod keys;
 pub mod local_history;
 pub mod members;
+pub mod past_revision;
 mod platform;
 pub mod prediction;
 pub mod ready_pods;

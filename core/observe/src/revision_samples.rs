@@ -13,14 +13,12 @@ use std::time::Duration;
 use etcdsh_base::args::BadArgument;
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{ErrorInfo, Result};
-use etcdsh_base::event::OperationEvent;
 use etcdsh_base::id::{ClusterId, Revision};
-use etcdsh_base::units::{ElapsedTime, UtcTimestamp, format_minutes, format_rfc3339};
+use etcdsh_base::units::{UtcTimestamp, format_minutes, format_rfc3339};
 use etcdsh_base::value::{Value, parse_time};
 
-use crate::call::context::{CallContext, ReadSource};
+use crate::call::context::CallContext;
 use crate::local_history::line_file::LineFile;
-use crate::members::{ObserveDepth, observe_cluster};
 use crate::view::ClusterView;
 
 /// The shortest time between two samples, in nanoseconds.
@@ -178,14 +176,14 @@ pub(crate) fn list_terms(dirs: &CallerDirs, view: &ClusterView) -> Vec<(i64, i64
     known.into_iter().filter(|sample| sample.term > 0).map(|sample| (sample.time, sample.term)).collect()
 }
 
-/// The revision of a cluster at or before a time.
+/// The recorded revisions between which a cluster was at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordedRevision {
+    /// The last one before that time.
     pub revision: Revision,
-    /// The time at which the cluster had it.
-    pub(crate) time: UtcTimestamp,
-    /// True if the cluster had no newer revision until the requested time.
-    pub(crate) is_exact: bool,
+    /// The first one after it.
+    pub(crate) next: Revision,
+    pub(crate) at: UtcTimestamp,
 }
 
 /// Returns the newest revision that was recorded up to a time.
@@ -206,9 +204,7 @@ fn find_revision_at(
     let found = found.ok_or_else(|| known.first().map(|oldest| UtcTimestamp(oldest.time)))?;
 
     let next = known.get(later).unwrap_or(&now);
-    let revision = Revision(found.revision);
-    let time = UtcTimestamp(found.time);
-    Ok(RecordedRevision { revision, time, is_exact: next.revision == found.revision })
+    Ok(RecordedRevision { revision: Revision(found.revision), next: Revision(next.revision), at })
 }
 
 /// Returns the recorded revisions of a cluster that is now at `newest`, with their times, the oldest first.
@@ -321,34 +317,7 @@ fn read_restores(dirs: &CallerDirs, source: &str) -> Vec<RecordedRestore> {
     restored_clusters_file(dirs, source).read_lines(RecordedRestore::parse_line)
 }
 
-/// The gap between a sample and the requested time at which the user is warned.
-const NOTABLE_AGE_NS: i64 = 60_000_000_000;
-
-/// Returns the revision that the arguments `revision` and `at` select, if any.
-///
-/// # Errors
-/// Both are given; the source is a file; or no revision of that time is known.
-pub async fn resolve_revision(
-    ctx: &CallContext<'_>,
-    revision: Option<i64>,
-    at: Option<UtcTimestamp>,
-) -> Result<Option<i64>> {
-    let Some(at) = at else { return Ok(revision) };
-    if revision.is_some() {
-        return Err(
-            BadArgument::invalid("at", "cannot be combined with revision", "pass either a time or a revision").into()
-        );
-    }
-    let ReadSource::Cluster(cluster) = ctx.read_source()? else {
-        let help = "pass `--revision`; `snapshot status` shows the newest revision";
-        return Err(BadArgument::invalid("at", "needs a running cluster", help).into());
-    };
-
-    let view = observe_cluster(&cluster.for_keys(), ObserveDepth::Status).await?;
-    Ok(Some(resolve_time(ctx, &view, "at", at)?.revision.0))
-}
-
-/// Returns the newest revision that was recorded up to a time. `argument` is the name of the parameter.
+/// Returns the recorded revisions around a time. `argument` is the name of the parameter.
 ///
 /// # Errors
 /// The time is in the future, or no revision of that time is known.
@@ -367,24 +336,8 @@ pub fn resolve_time(
     }
 
     record_revision(ctx.caller_dirs(), view);
-    let found = find_revision_at(ctx.caller_dirs(), view, at).map_err(|oldest| RevisionTimeUnknown {
-        argument,
-        at,
-        oldest,
-        cluster: view.cluster_id,
-    })?;
-
-    let age = at.0.saturating_sub(found.time.0);
-    if !found.is_exact && age >= NOTABLE_AGE_NS {
-        let message = format!(
-            "using revision {}, recorded at {}: it is the closest one that this host knows, and is {} older than the requested time",
-            found.revision,
-            format_minutes(found.time.0),
-            ElapsedTime(age).to_words()
-        );
-        ctx.send_event(&OperationEvent::Warning { message });
-    }
-    Ok(found)
+    find_revision_at(ctx.caller_dirs(), view, at)
+        .map_err(|oldest| RevisionTimeUnknown { argument, at, oldest, cluster: view.cluster_id }.into())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
@@ -487,12 +440,12 @@ mod tests {
         std::fs::write(&file, [line(-3, 10, None), line(-2, 20, None), line(-1, 20, None)].concat()).unwrap();
         let found = |minutes: i64| {
             let found = find_revision_at(&dirs, &now, UtcTimestamp(at(0) - minutes * 60_000_000_000));
-            found.map(|found| (found.revision.0, found.is_exact)).map_err(|oldest| oldest.is_some())
+            found.map(|found| (found.revision.0, found.next.0)).map_err(|oldest| oldest.is_some())
         };
         // The cluster wrote between the first two samples, and after the last one.
         assert_eq!(
             [found(150), found(90), found(30), found(240)],
-            [Ok((10, false)), Ok((20, true)), Ok((20, false)), Err(true)]
+            [Ok((10, 20)), Ok((20, 20)), Ok((20, 30)), Err(true)]
         );
         let time =
             |revision| find_time_of(&dirs, now.cluster_id, Revision(revision)).map(|time| (time.0 - at(0)) / HOUR);

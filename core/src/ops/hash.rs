@@ -71,7 +71,8 @@ impl Operation for HashOperation {
     type Report = HashReport;
 
     async fn run(ctx: &CallContext<'_>, Args { revision, wait, at, keys }: Args) -> Result<HashReport> {
-        let revision = match check_revision(resolve_revision(ctx, revision, at).await?)? {
+        let all_keys = KeySelection::Prefix(KeyBytes::default());
+        let revision = match check_revision(resolve_revision(ctx, revision, at, &all_keys).await?)? {
             0 => None,
             given => Some(Revision(given)),
         };

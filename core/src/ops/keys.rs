@@ -47,10 +47,11 @@ impl Operation for GetOperation {
         ctx: &CallContext<'_>,
         GetArgs { key, revision, serializable, at }: GetArgs,
     ) -> Result<Option<KeyValueRow>> {
+        let selection = KeySelection::Key(key.clone());
         let query = RangeQuery {
             key: check_key(key)?,
             end: Vec::new(),
-            revision: check_revision(resolve_revision(ctx, revision, at).await?)?,
+            revision: check_revision(resolve_revision(ctx, revision, at, &selection).await?)?,
             limit: 1,
             keys_only: false,
             count_only: false,
@@ -73,9 +74,9 @@ impl Operation for GetOperation {
         let node = find_reader(cluster, query.consistency).await?;
         let page = node.read_range(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
         if page.items.is_empty() && query.key.ends_with(b"/") {
-            let key = KeySelection::Key(KeyBytes(query.key));
+            let label = selection.label();
             let message =
-                format!("no key found for {}; `keys {}` lists the keys below it", key.label(), key.to_arguments());
+                format!("no key found for {label}; `keys {}` lists the keys below it", selection.to_arguments());
             ctx.send_event(&OperationEvent::Summary { message });
         }
         Ok(page.items.into_iter().next().map(|item| KeyValueRow::new(item, false)))
@@ -168,11 +169,16 @@ impl Operation for KeysOperation {
     type Report = RowStream<KeyValueRow>;
 
     async fn run(ctx: &CallContext<'_>, args: KeysArgs) -> Result<RowStream<KeyValueRow>> {
-        let revision = resolve_revision(ctx, args.revision, args.at).await?;
         if args.under.is_some() && args.prefix.is_some() {
             return Err(BadArgument::invalid("prefix", "is given twice", "pass one prefix").into());
         }
-        let args = KeysArgs { revision, at: None, prefix: args.prefix.or(args.under), under: None, ..args };
+        let mut args = KeysArgs { prefix: args.prefix.or(args.under), under: None, ..args };
+
+        if let Some(recorded) = find_recorded_revision(ctx, args.revision, args.at).await? {
+            let keys = KeySelection::Prefix(args.prefix.clone().unwrap_or_default());
+            let from = args.from.clone().unwrap_or_default().0;
+            args.revision = Some(recorded.require_exact(ctx, &keys, &|key| *key >= *from).await?.0);
+        }
 
         let limit = check_limit(args.limit)?;
         let mut query = build_query(&args)?;

@@ -57,8 +57,9 @@ impl Operation for LsOperation {
     type Report = RowStream<LevelRow>;
 
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RowStream<LevelRow>> {
-        let revision = check_revision(resolve_revision(ctx, args.revision, args.at).await?)?;
         let prefix = args.prefix.unwrap_or_default().0;
+        let keys = KeySelection::Prefix(KeyBytes(prefix.clone()));
+        let revision = check_revision(resolve_revision(ctx, args.revision, args.at, &keys).await?)?;
         let consistency = if args.serializable { ReadConsistency::Serializable } else { ReadConsistency::Linearizable };
         let query = RangeQuery { keys_only: true, consistency, ..build_prefix_query(&prefix, revision) };
 

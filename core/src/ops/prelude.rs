@@ -35,7 +35,7 @@ pub(crate) use etcdsh_observe::call::spec::{
 use etcdsh_observe::call::spec::{ExampleValue, MultiCluster, OperationEffect};
 pub(crate) use etcdsh_observe::file_source;
 pub(crate) use etcdsh_observe::keys::KeySelection;
-pub(crate) use etcdsh_observe::revision_samples::resolve_revision;
+pub(crate) use etcdsh_observe::past_revision::{find_recorded_revision, resolve_revision};
 pub(crate) use etcdsh_observe::view::MemberView;
 pub(crate) use etcdsh_observe::{ClusterView, ObserveDepth, observe_cluster, observe_members};
 pub(crate) use etcdsh_storage::format::bolt::BoltFile;

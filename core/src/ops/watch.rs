@@ -106,8 +106,9 @@ impl Operation for WatchOperation {
         let query = build_query(&args)?;
 
         let given = check_first_revision(args.revision)?;
-        let resolved = resolve_revision(ctx, args.revision, args.at).await?;
-        let revision = given.or(resolved.map(|reached| Revision(reached + 1)));
+        // An earlier start loses no event.
+        let recorded = find_recorded_revision(ctx, args.revision, args.at).await?;
+        let revision = given.or(recorded.map(|reached| Revision(reached.revision.0 + 1)));
 
         let cluster = Arc::clone(ctx.require_cluster()?);
         ctx.stream_live_rows(move |pages| async move {

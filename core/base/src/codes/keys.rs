@@ -88,7 +88,8 @@ declare_codes! {
     }
     TIME_UNKNOWN = "time_unknown" {
         meaning: "This host has no record of the revision that the cluster had at that time.",
-        remedy: "Use a later time, or pass a revision; `history` lists the revisions of a key.",
+        remedy: "Pass a revision; the message or `history` lists those of the keys. `backup follow` records the time \
+            of every revision.",
     }
     UNEXPECTED_COUNT = "unexpected_count" {
         meaning: "The number of keys or backups to delete needs a confirmation, or differs from the expected one.",

@@ -120,8 +120,17 @@ impl Operation for KubeGet {
 
 async fn read_from_source(ctx: &CallContext<'_>, args: Args) -> Result<VariableRecord> {
     let Args { kind, name, namespace, manifest, managed_fields, prefix, revision, at, serializable, .. } = args;
-    let revision = resolve_revision(ctx, revision, at).await?;
+    let recorded = find_recorded_revision(ctx, revision, at).await?;
+    let revision = revision.or(recorded.map(|recorded| recorded.revision.0));
     let request = ScopeRequest::new(Some(kind), prefix.clone(), revision, serializable)?;
+    if let Some(recorded) = recorded {
+        let scope = request.find_in_cluster(ctx.require_cluster()?).await?;
+        for key in scope.list_object_keys(namespace.as_deref(), &name) {
+            // The user may lack permission for the keys that do not match the kind.
+            ignore_denial(recorded.require_exact(ctx, &KeySelection::Key(KeyBytes(key)), &|_| true).await)?;
+        }
+    }
+
     let Some((key, (value, mod_revision))) = find_value(ctx, request, namespace, name).await? else {
         return Ok(VariableRecord(None));
     };

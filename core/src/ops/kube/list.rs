@@ -168,7 +168,8 @@ impl Operation for KubeList {
 
     async fn run(ctx: &CallContext<'_>, args: KubeListArgs) -> Result<RowStream<KubernetesObjectRow>> {
         let limit = check_limit(args.limit)?;
-        let revision = resolve_revision(ctx, args.revision, args.at).await?;
+        let recorded = find_recorded_revision(ctx, args.revision, args.at).await?;
+        let revision = args.revision.or(recorded.map(|recorded| recorded.revision.0));
         let request = ScopeRequest::new(args.kind, args.prefix, revision, args.serializable)?;
         let left = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         let build_filter = move |scope| ObjectFilter { scope, namespace: args.namespace, name: args.name, left };
@@ -198,9 +199,16 @@ impl Operation for KubeList {
                 .await
             }
             ReadSource::Cluster(cluster) => {
+                let filter = build_filter(request.find_in_cluster(cluster).await?);
+                if let Some(recorded) = recorded {
+                    for query in filter.scope.build_queries(filter.namespace.as_deref(), &request) {
+                        let keys = KeySelection::Prefix(KeyBytes(query.key));
+                        recorded.require_exact(ctx, &keys, &|key| filter.select_object(key).is_some()).await?;
+                    }
+                }
+
                 let cluster = Arc::clone(cluster);
                 ctx.stream_rows(move |pages| async move {
-                    let filter = build_filter(request.find_in_cluster(&cluster).await?);
                     read_rows(&cluster, &request, ObjectRowSink { pages, filter }).await
                 })
                 .await
@@ -242,12 +250,16 @@ impl ObjectFilter {
 
     fn build_row(&self, item: KeyValue) -> Option<KubernetesObjectRow> {
         let key = item.key.clone();
-        let parsed = self.scope.prefixes.iter().find_map(|prefix| KubernetesKey::parse_below(prefix, &key));
+        Some(KubernetesObjectRow::new(item, &self.select_object(&key)?))
+    }
+
+    fn select_object<'k>(&self, key: &'k [u8]) -> Option<ObjectKey<'k>> {
+        let parsed = self.scope.prefixes.iter().find_map(|prefix| KubernetesKey::parse_below(prefix, key));
         let Some(KubernetesKey::Object(object)) = parsed else { return None };
 
         let is_wanted = |wanted: &Option<String>, found| wanted.is_none() || wanted.as_deref() == found;
         let is_selected = is_wanted(&self.namespace, object.namespace) && is_wanted(&self.name, Some(object.name));
-        is_selected.then(|| KubernetesObjectRow::new(item, &object))
+        is_selected.then_some(object)
     }
 }
 
