@@ -392,6 +392,10 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
     fn finish_report(report: ChangeReport) -> ChangeReport {
         report.join_summary()
     }
+
+    fn check_report(report: &ChangeReport) -> Result<()> {
+        report.check_complete()
+    }
 }
 
 /// Returns whether an error may be due to an effect of a script that its dry run cannot predict.

@@ -8,7 +8,7 @@ use etcdsh_base::event::StepOutcome;
 use etcdsh_base::id::{ClusterId, MemberId, Revision};
 use etcdsh_base::severity::Severity;
 use etcdsh_base::units::{ElapsedTime, quote_argument};
-use etcdsh_base::value::{Record, Value};
+use etcdsh_base::value::{Record, Value, to_value};
 use etcdsh_base::{codes, record};
 use etcdsh_observe::diagnosis::describe_wrong_cluster;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
@@ -291,8 +291,13 @@ record! {
         /// The revision of the last write to keys; null if there was none.
         #[role(Detail)]
         revision: Option<Revision>,
+        /// Warning if a part of the job is left out; error if a comparison of `txn` fails without an else branch.
+        #[role(Verdict)]
+        severity: Option<Severity>,
     }
     internal {
+        /// The parts of the job that are left out, each with its reason.
+        left_out: Vec<String>,
         /// True if the summary has the settings with which the user starts a new member.
         shows_start_settings: bool,
         /// Why a dry run has omitted a step.
@@ -303,7 +308,9 @@ record! {
 impl ChangeReport {
     /// Returns the report of a plan before its first step. Only a dry run has no journal.
     pub(crate) fn new(plan: &ChangePlan, before: &ClusterView, journal: Option<&Path>) -> Self {
-        ChangeReport {
+        let mut report = ChangeReport {
+            severity: None,
+            left_out: Vec::new(),
             summary: String::new(),
             operation: plan.operation.to_owned(),
             cluster_id: plan.cluster_id,
@@ -329,7 +336,42 @@ impl ChangeReport {
                 crate::ChangeAction::GrantLease(grant) => Some(grant.id),
                 _ => None,
             }),
+        };
+
+        for part in &before.inputs.left_out {
+            report.leave_out(part.clone());
         }
+        for action in plan.actions() {
+            if let crate::ChangeAction::ApplyTransaction(apply) = action {
+                report.severity = apply.assess_outcome(report.succeeded);
+            }
+        }
+        report
+    }
+
+    /// Records a part of the job that the change does not do.
+    pub(crate) fn leave_out(&mut self, part: String) {
+        self.left_out.push(part);
+        self.severity = Some(Severity::Warning);
+    }
+
+    /// Checks that a run has done its whole job. The command line shows the report in spite of the error.
+    ///
+    /// # Errors
+    /// A part was left out.
+    pub fn check_complete(&self) -> Result<(), Error> {
+        if !self.executed || self.left_out.is_empty() {
+            return Ok(());
+        }
+
+        let report = to_value(self).map_err(Error::internal)?;
+        let error = PartlyDone {
+            operation: self.operation.clone(),
+            left_out: self.left_out.join("; "),
+            summary: self.summary.clone(),
+            report: report.clone(),
+        };
+        Err(Error::from(error).with_refused_plan(Some(report)))
     }
 
     /// Adds a step that has ended.
@@ -361,6 +403,16 @@ pub(crate) fn build_plan_table(steps: &[PlanStep], view: &ClusterView) -> Vec<Pl
         reason: step.reason.clone(),
     };
     steps.iter().enumerate().map(build_row).collect()
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{operation} is incomplete: {left_out}")]
+#[info(code = "partly_done", outcome = Some(summary.clone()), report = report.clone())]
+struct PartlyDone {
+    operation: String,
+    left_out: String,
+    summary: String,
+    report: Value,
 }
 
 /// Follows the command that resumes a run. The CLI replaces it with the command line of the call.

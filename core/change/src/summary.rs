@@ -234,7 +234,8 @@ impl ChangeReport {
         } else {
             format!("Dry run: {change} would take {steps}{}.", self.describe_new_quorum())
         };
-        ChangeReport { summary: [vec![answer], self.abridge_tables()].concat().join("\n"), ..self }
+        let left_out = self.left_out.iter().map(|part| format!("Incomplete: {part}")).collect();
+        ChangeReport { summary: [vec![answer], left_out, self.abridge_tables()].concat().join("\n"), ..self }
     }
 
     /// Returns the first refusal and the plan of a dry run as lines of the summary, for those who see no nested tables.

@@ -48,6 +48,8 @@ pub struct PlanInputs {
     pub diff: Option<String>,
     /// The action that reverts an earlier run, as a journal has it.
     pub reversal: Option<serde_json::Value>,
+    /// The parts of the job that the plan leaves out, each with its reason.
+    pub left_out: Vec<String>,
     /// The users and roles, if the plan changes them.
     pub access: Option<AccessView>,
     /// The lease that the plan revokes.

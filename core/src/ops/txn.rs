@@ -45,8 +45,9 @@ impl ClusterChange for TxnOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "txn",
         summary: "Compare, write and delete keys in one transaction.",
-        details: "A comparison that fails is neither an error nor a warning: the column `succeeded` tells which branch \
-                  was applied. On the command line, repeat an option for each item.\n\n\
+        details: "If a comparison fails and there is no else branch, the exit code is 4. Scripts get no error: the \
+                  column `succeeded` tells which branch was applied. On the command line, repeat an option for each \
+                  item.\n\n\
                   A comparison has one of the fields value, mod_revision, create_revision and version, and one of the \
                   operators =, !=, < and >; in a record, the operator is the field op. If a key does not exist, its \
                   revisions and its version are 0, and every comparison of its value fails.\n\n\
@@ -68,11 +69,6 @@ impl ClusterChange for TxnOperation {
     type Args = Args;
 
     async fn prepare_call(ctx: &CallContext<'_>, args: &Args, options: &ChangeOptions) -> Result<Option<Profile>> {
-        let of_puts = args.put.iter().chain(&args.else_put).map(|clause| &clause.warning);
-        for warning in args.compare.iter().map(|clause| &clause.warning).chain(of_puts).flatten() {
-            ctx.warn(warning.clone());
-        }
-
         // The real run gets etcd's own response.
         let keys = (args.put.len() + args.delete.len()).max(args.else_put.len() + args.else_delete.len());
         for (count, what) in [(args.compare.len(), "comparisons"), (keys, "keys in one branch")] {

@@ -1,13 +1,20 @@
 //! The operation `undelete`.
 
+use std::collections::HashSet;
+
 use etcdsh_backup::hints::{EarlierBackups, find_backup, find_earlier_backups};
 use etcdsh_backup::point_in_time::describe_point_in_time;
 use etcdsh_base::codes;
 use etcdsh_change::actions::RestoreKeys;
 use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
-use etcdsh_observe::keys::{DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys};
+use etcdsh_client::rpc::KeyChange;
+use etcdsh_observe::keys::{
+    ChangeSink, DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys, read_listed_keys,
+};
 use etcdsh_observe::revision_samples::resolve_time;
+use futures_util::FutureExt;
 
+use crate::ops::change::undo::find_bulk_write;
 use crate::ops::keys::check_revision;
 use crate::ops::prelude::*;
 
@@ -63,9 +70,9 @@ impl ClusterChange for UndeleteOperation {
             example!("Restore a key that was just deleted", key = "/config/limit"),
             example!("Restore the keys that were last deleted under a prefix", prefix = "/config/"),
             example!(
-                "Show which keys existed ten minutes ago and have been deleted since",
+                "Show which keys existed at revision 42 and have been deleted since",
                 prefix = "/config/",
-                at = "10min",
+                revision = 42,
                 dry_run = true
             ),
             example!("Restore the missing keys from a snapshot", prefix = "/config/", snapshot = "backup.db"),
@@ -94,11 +101,11 @@ impl ClusterChange for UndeleteOperation {
         refuse_kubernetes_key(&keys, &observed, Some("--revision REVISION".to_owned()))?;
 
         if let Some(at) = args.at.take() {
-            args.revision = Some(resolve_time(ctx, view, "at", at)?.revision.0);
+            args.revision = Some(resolve_time(ctx, view, "at", at)?.require_exact(ctx, &keys, &|_| true).await?.0);
         } else if let Some(file) = &args.snapshot {
             warn_of_other_cluster(ctx, view, file).await;
         } else if args.revision.is_none() {
-            args.revision = Some(find_last_deletion(ctx, view, &keys, observed.revision).await?.0 - 1);
+            args.revision = Some(find_state_before_deletion(ctx, view, &keys, observed.revision).await?.0);
         }
 
         let source = choose_source(&args)?;
@@ -115,12 +122,9 @@ impl ClusterChange for UndeleteOperation {
         };
 
         if missing.count == 0 && observed.count == 0 {
-            ctx.warn(format!(
-                "neither the cluster nor the chosen state has {}; choose a state from before the deletion. {}",
-                keys.label(),
-                suggest_earlier_state(&keys)
-            ));
-        } else if missing.count == 0 && args.snapshot.is_some() && ctx.resume_state().is_none() {
+            return Err(KeysNotInState { keys }.into());
+        }
+        if missing.count == 0 && args.snapshot.is_some() && ctx.resume_state().is_none() {
             ctx.warn(format!(
                 "the chosen state has no key that the cluster lacks; if keys are missing, choose a state from before their deletion. {}",
                 suggest_earlier_state(&keys)
@@ -185,11 +189,11 @@ const FIRST_SEARCH: i64 = 100;
 /// The factor by which the next, older part of the history is longer.
 const SEARCH_GROWTH: i64 = 8;
 
-/// Returns the revision of the last deletion. A server reads the whole history from the first revision of a scan on, so
-/// the search begins with the newest part. It stops when the next older part has no deletion.
-async fn find_last_deletion(
+/// Returns the revision before the last deletion. A server reads the whole history from the first revision of a scan
+/// on, so the search begins with the newest part. It stops when the next older part has no deletion.
+async fn find_state_before_deletion(
     ctx: &CallContext<'_>,
-    view: &ClusterView,
+    view: &mut ClusterView,
     keys: &KeySelection,
     newest: Revision,
 ) -> Result<Revision> {
@@ -219,15 +223,50 @@ async fn find_last_deletion(
         return Err(NoDeletionFound { keys: keys.clone(), compacted, backups }.into());
     };
 
-    if first < last && matches!(keys, KeySelection::Prefix(_)) {
-        let oldest = first.0.max(compacted.map_or(1, |compacted| compacted.0 + 1)) - 1;
-        let message = format!(
-            "only the last deletion, at revision {last}, is reverted. Other keys with this prefix have been deleted \
-             since revision {first}; to restore those too, pass `--revision {oldest}`"
-        );
-        ctx.send_event(&OperationEvent::Warning { message });
+    let KeySelection::Prefix(prefix) = keys else { return Ok(Revision(last.0 - 1)) };
+
+    // A long list of keys is deleted in several transactions.
+    let run = find_bulk_write(ctx.caller_dirs(), view.cluster_id, last, &prefix.0);
+    let revision = Revision(run.as_ref().map_or(last, |run| run.first_revision).0 - 1);
+    if revision < first.max(oldest) || run.is_some_and(|run| run.is_whole_job) {
+        return Ok(revision);
     }
-    Ok(last)
+
+    // Nothing shows whether the earlier deletions belong to the last one.
+    let mut earlier = StillDeleted { cluster, node: &node, revision, first: None };
+    KeyScan::new(cluster, keys, first, revision).with_deletions_only().read_changes(&mut earlier).await?;
+    if let Some(deleted) = earlier.first {
+        let before = oldest.max(Revision(deleted.0 - 1));
+        view.inputs.left_out.push(format!(
+            "only the last deletion is reverted, and other keys with this prefix have been deleted since revision \
+             {deleted}; to restore those too, pass `--revision {before}`, and to restore only the last ones, \
+             `--revision {revision}`"
+        ));
+    }
+    Ok(revision)
+}
+
+/// Finds the first deletion whose key does not exist again at a later revision.
+struct StillDeleted<'c> {
+    cluster: &'c Cluster,
+    node: &'c Node,
+    revision: Revision,
+    first: Option<Revision>,
+}
+
+impl ChangeSink for StillDeleted<'_> {
+    async fn accept_changes(&mut self, changes: Vec<KeyChange>) -> Result<()> {
+        if self.first.is_some() {
+            return Ok(());
+        }
+
+        let keys: Vec<_> = changes.iter().map(|change| KeyBytes(change.key.clone())).collect();
+        let keys_only = true;
+        let existing = read_listed_keys(self.cluster, self.node, &keys, self.revision, keys_only).boxed().await?;
+        let existing: HashSet<_> = existing.into_iter().map(|item| item.key).collect();
+        self.first = changes.iter().find(|change| !existing.contains(&change.key)).map(|change| change.revision);
+        Ok(())
+    }
 }
 
 /// Warns if a snapshot is the backup of another cluster.
@@ -281,6 +320,14 @@ fn suggest_earlier_state(keys: &KeySelection) -> String {
          `--revision` takes the revision before it",
         keys.to_arguments()
     )
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("neither the cluster nor the chosen state has {}", keys.label())]
+#[info(code = "key_not_found", sent = SendState::Never)]
+#[help("check the name, and choose a state from before the deletion. {}", suggest_earlier_state(keys))]
+struct KeysNotInState {
+    keys: KeySelection,
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

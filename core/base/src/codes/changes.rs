@@ -98,6 +98,10 @@ declare_codes! {
         remedy: "Check its effect, for example with `history`, `status` or `member list`, before you run the command \
             again.",
     }
+    PARTLY_DONE = "partly_done" {
+        meaning: "The change has finished, but has left out some keys or files. The exit code is 3.",
+        remedy: "The message says what was left out, and why. What the change has written stays.",
+    }
     QUORUM_AT_RISK = "quorum_at_risk" {
         meaning: "The step would leave fewer healthy voters than a quorum requires.",
         remedy: "Make the other voters healthy first, or add voters. Only a cluster of one or two members has to \

@@ -4,6 +4,7 @@
 use async_trait::async_trait;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::screen::format_count;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::units::KeyBytes;
 use etcdsh_base::value::Value;
 use etcdsh_client::rpc::{KeyEdit, KeyTransaction, TransactionOutcome};
@@ -89,6 +90,7 @@ impl Action for ApplyTransaction {
     fn finish(&self, _run: &Executor<'_>, _after: &ClusterView, report: &mut ChangeReport) {
         let verdict = report.find_step(Self::WORD).and_then(|step| step.find_result(SUCCEEDED));
         report.succeeded = verdict.map(|verdict| *verdict == Value::Bool(true));
+        report.severity = self.assess_outcome(report.succeeded);
     }
 
     fn describe_result(&self, run: &Executor<'_>, report: &ChangeReport) -> Option<String> {
@@ -97,6 +99,11 @@ impl Action for ApplyTransaction {
 }
 
 impl ApplyTransaction {
+    /// Without an else branch, the caller has not provided for a comparison that fails.
+    pub(crate) fn assess_outcome(&self, succeeded: Option<bool>) -> Option<Severity> {
+        if succeeded == Some(false) && self.transaction.on_failure.is_empty() { Some(Severity::Error) } else { None }
+    }
+
     fn save_applied(&self, step: &RunningStep<'_>, applied: &[KeyEdit]) -> Result<()> {
         let mut writer = EditWriter::create_temporary(step.ctx)?;
         for edit in applied {

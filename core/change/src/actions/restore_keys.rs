@@ -25,6 +25,7 @@ use crate::actions::write_keys::{explain_denial, find_no_keys, is_too_large, rea
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, NoHealthyVoter, OutcomeUnknown, RunningStep, StepEffect, WritePermit};
 use crate::observe_keys::{is_kubernetes_value, refuse_kubernetes_value};
+use crate::report::ChangeReport;
 
 /// The number of keys in a transaction. It is etcd's default limit, `--max-txn-ops`.
 pub(super) const BATCH_KEYS: usize = 128;
@@ -81,6 +82,22 @@ impl Action for RestoreKeys {
     /// The restore has already determined the outcome of each of its requests.
     async fn resolve_lost_response(&self, _step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         Err(lost)
+    }
+
+    fn finish(&self, _run: &Executor<'_>, _after: &ClusterView, report: &mut ChangeReport) {
+        let Some(step) = report.find_step(Self::WORD) else { return };
+        let [restored, expired, deleted] =
+            ["keys", "expired", "deleted"].map(|name| step.find_number(name).unwrap_or(0));
+
+        if expired > 0 {
+            report.leave_out(format!(
+                "the lease of {} has expired or was revoked; `--without-lease` restores such keys without a lease",
+                format_key_count(expired)
+            ));
+        }
+        if deleted > 0 && restored < self.count {
+            report.leave_out(format!("another client has deleted {} again", format_key_count(deleted)));
+        }
     }
 }
 
@@ -208,11 +225,7 @@ impl RestoreCounts {
             parts.push(format!("{} skipped: deleted again later", format_key_count(self.deleted)));
         }
         if self.expired > 0 {
-            parts.push(format!(
-                "{} skipped: the lease has expired or was revoked; `--without-lease` restores such keys without a \
-                 lease",
-                format_key_count(self.expired)
-            ));
+            parts.push(format!("{} skipped: the lease has ended", format_key_count(self.expired)));
         }
         parts.join("; ")
     }

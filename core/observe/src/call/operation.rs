@@ -48,6 +48,11 @@ pub trait Operation: 'static {
     fn finish_report(report: Self::Report) -> Self::Report {
         report
     }
+
+    /// Fails a call whose report must not pass for a success in a script.
+    fn check_report(_report: &Self::Report) -> Result<()> {
+        Ok(())
+    }
 }
 
 etcdsh_base::args! {
@@ -142,7 +147,9 @@ pub const fn make_entry<O: Operation>() -> CatalogueEntry {
                 if let Some(screen) = O::build_screen(&report, &ctx.name_source()) {
                     ctx.show(screen);
                 }
-                O::finish_report(report).into_output()
+                let report = O::finish_report(report);
+                O::check_report(&report)?;
+                report.into_output()
             })
         },
     }

@@ -20,7 +20,7 @@ pub(crate) async fn undo_renewal(
     options: &ChangeOptions,
 ) -> Result<ChangeReport> {
     let mut cluster = ctx.run_cancellable(ClusterFiles::read(ctx)).await?;
-    let view = &cluster.facts.view.clone();
+    let mut view = cluster.facts.view.clone();
     if run.cluster_id != view.cluster_id {
         return Err(ClusterChanged { planned: run.cluster_id, found: view.cluster_id }.into());
     }
@@ -29,7 +29,7 @@ pub(crate) async fn undo_renewal(
     let names: Vec<_> = steps.iter().filter_map(|step| step.member.clone()).collect();
     cluster.check_members(&names)?;
 
-    let mut plan = ChangePlan::new("change undo", view);
+    let mut plan = ChangePlan::new("change undo", &view);
     for step in &steps {
         let file =
             cluster.files.iter().find(|placed| placed.member == step.member && placed.file.path == step.path).cloned();
@@ -38,7 +38,8 @@ pub(crate) async fn undo_renewal(
         };
         let (Some(file), Some(current)) = (&file, find(&step.new)) else {
             if find(&step.old).is_none() {
-                ctx.warn(format!("{} is left alone, because it was changed after that run", escape_word(&step.path)));
+                let path = escape_word(&step.path);
+                view.inputs.left_out.push(format!("{path} is left alone, because it was changed after that run"));
             }
             continue;
         };
@@ -62,8 +63,8 @@ pub(crate) async fn undo_renewal(
         plan.steps.push(cluster.plan_check(ctx.require_cluster()?, &names, &[], false));
     }
 
-    complete_plan(&mut plan, view, given, options);
-    let mut report = run_replacements(ctx, plan, view, options).await?;
+    complete_plan(&mut plan, &view, given, options);
+    let mut report = run_replacements(ctx, plan, &view, options).await?;
     if cluster.replaced.iter().any(|placed| placed.member.is_some() && placed.file.role.is_ca()) {
         report.summary += "\nThe members keep the CA that they have loaded until `rolling-restart`.";
     }

@@ -12,10 +12,12 @@ use etcdsh_client::rpc::KeyEdit;
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::edits::{DifferenceBuilder, EditFile, KeyDifference, SentMarks};
 use etcdsh_observe::keys::{
-    NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, is_revision_readable, read_listed_keys,
-    read_stored_key, read_stored_keys,
+    NAMED_KEYS, NewValue, ObservedKeys, ValueSource, count_missing_keys, format_key_count, is_revision_readable,
+    read_listed_keys, read_stored_key, read_stored_keys,
 };
-use etcdsh_observe::local_history::runs::{RunName, RunRecord, RunState, StepRecord, find_last_resume, find_run};
+use etcdsh_observe::local_history::runs::{
+    RunName, RunRecord, RunState, StepRecord, find_last_resume, find_run, list_runs,
+};
 use etcdsh_observe::local_history::snapshots::find_final_path;
 use serde::Deserialize;
 
@@ -97,6 +99,10 @@ impl Operation for ChangeUndo {
     fn finish_report(report: ChangeReport) -> ChangeReport {
         report.join_summary()
     }
+
+    fn check_report(report: &ChangeReport) -> Result<()> {
+        report.check_complete()
+    }
 }
 
 async fn undo_run(ctx: &CallContext<'_>, args: ChangeArgs<Args>) -> Result<ChangeReport> {
@@ -138,7 +144,7 @@ impl ClusterChange for KeyUndo {
 
         match &write.action {
             ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) => {
-                let reversal = plan_deletion_undo(ctx, &write, keys, args.without_lease).await?;
+                let reversal = plan_deletion_undo(ctx, view, &write, keys, args.without_lease).await?;
                 reversal.store_in(view)?;
             }
             ChangeAction::PutKey(PutKey { key, unchanged, .. }) => {
@@ -146,7 +152,7 @@ impl ClusterChange for KeyUndo {
                 reversal.store_in(view)?;
             }
             ChangeAction::EditKeys(edits) | ChangeAction::ApplyTransaction(ApplyTransaction { edits, .. }) => {
-                view.inputs.difference = Some(plan_edits_undo(ctx, &write, edits, args.without_lease).await?);
+                view.inputs.difference = Some(plan_edits_undo(ctx, view, &write, edits, args.without_lease).await?);
             }
             _ => return Err(NothingToUndo { id: write.run }.into()),
         }
@@ -216,6 +222,36 @@ fn find_write(ctx: &CallContext<'_>, id: &RunName) -> Result<RecordedWrite> {
     let last = find_last_resume(state, run.clone());
     let write = read_write(&run).or_else(|| read_write(&last));
     Ok(write.ok_or(NothingToUndo { id: run.id })?)
+}
+
+/// A run that has changed many keys, possibly in several transactions.
+pub(crate) struct BulkWrite {
+    pub first_revision: Revision,
+    /// True if no earlier deletion under the prefix can be a part of the same job.
+    pub is_whole_job: bool,
+}
+
+/// Finds the finished run that has written a revision, for the keys with a prefix.
+pub(crate) fn find_bulk_write(
+    dirs: &CallerDirs,
+    cluster: ClusterId,
+    revision: Revision,
+    prefix: &[u8],
+) -> Option<BulkWrite> {
+    list_runs(&dirs.state).iter().find_map(|run| {
+        let write = read_write(run)?;
+        if write.cluster != cluster || !(write.revision..=write.last_revision?).contains(&revision) {
+            return None;
+        }
+
+        // A loop deletes one key or a narrower prefix in each run.
+        let is_whole_job = match &write.action {
+            ChangeAction::DeleteKeys(DeleteKeys { keys: keys @ KeySelection::Prefix(_), .. }) => keys.contains(prefix),
+            ChangeAction::DeleteKeys(DeleteKeys { keys: KeySelection::List(keys), .. }) => keys.len() > 1,
+            action => matches!(action, ChangeAction::EditKeys(_)),
+        };
+        Some(BulkWrite { first_revision: write.revision, is_whole_job: is_whole_job && run.resumes.is_none() })
+    })
 }
 
 /// Reads the write and its revision from a journal. Without an outcome, it is unknown whether the run has written
@@ -325,6 +361,7 @@ impl Reversal {
 /// Plans to restore deleted keys that no client wrote or deleted since.
 async fn plan_deletion_undo(
     ctx: &CallContext<'_>,
+    view: &mut ClusterView,
     write: &RecordedWrite,
     keys: &KeySelection,
     without_lease: bool,
@@ -333,6 +370,9 @@ async fn plan_deletion_undo(
     let mut kubernetes = None;
     let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
     let missing = count_missing_keys(ctx, keys, &source, NAMED_KEYS, check).await?;
+    if missing.existing > 0 {
+        leave_out_changed(view, count_other_values(ctx, keys, &source).await?);
+    }
 
     let observed = ObservedKeys {
         revision: write.revision,
@@ -346,6 +386,36 @@ async fn plan_deletion_undo(
     let since = write.last_revision.unwrap_or(Revision(i64::MAX));
     let restore = RestoreKeys { keys: keys.clone(), source, since, count: missing.count, without_lease };
     Ok(Reversal { observed, action: Some(restore.into()), new_value: None })
+}
+
+/// Counts the keys of an old state that exist with another value now.
+async fn count_other_values(ctx: &CallContext<'_>, keys: &KeySelection, source: &ValueSource) -> Result<i64> {
+    let cluster = ctx.require_cluster()?;
+    let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
+    let now = read_revision(cluster, &node, keys).await?;
+
+    let mut count = 0;
+    let keys_only = false;
+    let compare = async |old_items: Vec<KeyValue>| {
+        let listed: Vec<_> = old_items.iter().map(|item| KeyBytes(item.key.clone())).collect();
+        for current in read_listed_keys(cluster, &node, &listed, now, keys_only).await? {
+            if find_item(&old_items, &current.key).is_some_and(|old| old.value != current.value) {
+                count += 1;
+            }
+        }
+        Ok(())
+    };
+    read_stored_keys(ctx, keys, source, keys_only, compare).await?;
+    Ok(count)
+}
+
+fn leave_out_changed(view: &mut ClusterView, count: i64) {
+    if count > 0 {
+        let keys = format_key_count(count);
+        view.inputs
+            .left_out
+            .push(format!("another client has changed {keys} since that run, and such keys are left alone"));
+    }
 }
 
 /// Plans to write the old value of a key, or to delete a key that the run created, if no client changed the key since.
@@ -392,6 +462,7 @@ async fn plan_put_undo(
 /// Plans to revert the edits of many keys, each only if the key is as the run has left it.
 async fn plan_edits_undo(
     ctx: &CallContext<'_>,
+    view: &mut ClusterView,
     write: &RecordedWrite,
     action: &EditKeys,
     without_lease: bool,
@@ -454,9 +525,7 @@ async fn plan_edits_undo(
         }
     }
 
-    if skipped > 0 {
-        ctx.warn(format!("keys that are left alone, because another client has changed them since: {skipped}"));
-    }
+    leave_out_changed(view, skipped);
 
     let is_range_empty = false;
     builder.finish(is_range_empty)

@@ -18,14 +18,14 @@ pub(crate) trait ClauseFields: DeserializeOwned {
     /// Returns the fields that a short text stands for.
     fn parse_text(text: &str) -> Option<Record>;
 
-    /// Returns a warning if a short text probably means something else. It quotes no value, which may be a secret.
-    fn warn_of_misreading(&self, text: &str) -> Option<String>;
+    /// Returns the problem and, in a second line, the right form, if a short text probably means something else. It
+    /// quotes no value, which may be a secret.
+    fn find_misreading(&self, text: &str) -> Option<String>;
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct TxnClause<F> {
     pub(super) fields: F,
-    pub(super) warning: Option<String>,
 }
 
 impl<F> Typed for TxnClause<F> {
@@ -49,17 +49,20 @@ impl<'de, F: ClauseFields> Visitor<'de> for ClauseVisitor<F> {
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Self::Value, A::Error> {
         let fields = F::deserialize(MapAccessDeserializer::new(fields)).map_err(reject_record)?;
-        Ok(TxnClause { fields, warning: None })
+        Ok(TxnClause { fields })
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
         if text.trim_start().starts_with('{') {
-            return Ok(TxnClause { fields: serde_json::from_str(text).map_err(reject_record)?, warning: None });
+            return Ok(TxnClause { fields: serde_json::from_str(text).map_err(reject_record)? });
         }
 
         let fields = F::parse_text(text).and_then(|record| from_record(record).ok());
         let fields: F = fields.ok_or_else(|| E::custom(format_args!("has an unknown form\n{}", F::FORM)))?;
-        Ok(TxnClause { warning: fields.warn_of_misreading(text), fields })
+        match fields.find_misreading(text) {
+            Some(problem) => Err(E::custom(problem)),
+            None => Ok(TxnClause { fields }),
+        }
     }
 }
 
@@ -109,18 +112,21 @@ impl ClauseFields for ComparisonFields {
         Some(Record::from_iter([("key", Value::Text(unquote(key)?)), ("op", Value::from(operator)), compared]))
     }
 
-    fn warn_of_misreading(&self, text: &str) -> Option<String> {
+    fn find_misreading(&self, text: &str) -> Option<String> {
         let (_, rest) = text.split_once(')')?;
-        let operand = rest.trim_start_matches([' ', '=', '!', '<', '>']);
-        let signs = ["&&", "||", "value(", "mod(", "create(", "version(", "revision("];
+        let operand = rest.trim_start_matches([' ', '=', '!', '<', '>']).trim();
+        let key = label_key(&self.key.0);
+        if operand.is_empty() {
+            return Some(format!("compares {key} with nothing\nfor an empty value, write two double quotes"));
+        }
+
+        let signs = ["&&", "||", "value(", "val(", "mod(", "create(", "version(", "ver(", "revision("];
         if operand.starts_with('"') || !signs.iter().any(|sign| operand.contains(sign)) {
             return None;
         }
-
         Some(format!(
-            "{} is compared with all the text after the first operator; pass each comparison separately, or put the \
-             value in double quotes",
-            label_key(&self.key.0)
+            "would compare {key} with all the text after the first operator\npass each comparison separately, as in \
+             `--compare 'value(/a) = 1' --compare 'value(/b) = 2'`, or put the value in double quotes"
         ))
     }
 }
@@ -182,12 +188,16 @@ impl ClauseFields for PutFields {
         Some(Record::from_iter([("key", Value::from(key)), ("value", Value::from(value))]))
     }
 
-    fn warn_of_misreading(&self, text: &str) -> Option<String> {
+    fn find_misreading(&self, text: &str) -> Option<String> {
         let (key, _) = text.split_once('=')?;
         if key.trim() == key {
             return None;
         }
-        Some(format!("the key \"{}\" begins or ends with a space; write KEY=VALUE without spaces", escape_word(key)))
+        Some(format!(
+            "has the key \"{}\", which begins or ends with a space\nwrite KEY=VALUE without spaces; for such a key, \
+             pass a record with key and value",
+            escape_word(key)
+        ))
     }
 }
 
@@ -205,6 +215,7 @@ mod tests {
     #[rstest]
     #[case(r#"value("/a") = " x,\n""#, ComparisonOperator::Equal, ComparedField::Value(b" x,\n".into()))]
     #[case("value(/a)!=f(x) = 1", ComparisonOperator::NotEqual, ComparedField::Value(b"f(x) = 1".into()))]
+    #[case(r#"value(/a) = "a && b""#, ComparisonOperator::Equal, ComparedField::Value(b"a && b".into()))]
     #[case(r#"mod("/a") > "7""#, ComparisonOperator::Greater, ComparedField::ModRevision(7))]
     #[case("create(/a) == 0", ComparisonOperator::Equal, ComparedField::CreateRevision(0))]
     #[case(r#"{"key":"/a","op":"<","version":3}"#, ComparisonOperator::Less, ComparedField::Version(3))]
@@ -215,6 +226,9 @@ mod tests {
     #[rstest]
     #[case("value(/a) >= 1")]
     #[case("value('/a') = 1")]
+    #[case("value(/a) != 1 && value(/b) = 9")]
+    #[case("value(/a) != 1 and ver(/b) = 9")]
+    #[case("value(/a) != ")]
     #[case("mod(/a) = x")]
     #[case("mod() = 1")]
     #[case(r#"{"key":"/a","mod_revision":null}"#)]

@@ -9,7 +9,7 @@ use etcdsh_core::units::{UtcTimestamp, format_rfc3339};
 use etcdsh_core::value::{Record, Value};
 use etcdsh_tests::load::LoadWriter;
 use etcdsh_tests::{
-    ETCD_VERSIONS, TestCluster, get_column, json_to_record, run_on_versions, select_versions, wait_until,
+    ETCD_VERSIONS, TestCluster, get_column, json_to_record, run_on_versions, select_versions, wait_until, without_tls,
 };
 use serde_json::{Value as Json, json};
 
@@ -26,6 +26,13 @@ fn fail(cluster: &TestCluster, name: &str, args: Json) -> &'static str {
         Ok(report) => panic!("{name} {args} succeeded: {report}"),
         Err(error) => error.code(),
     }
+}
+
+/// Returns the report of a change that has to leave out a part of its job.
+fn run_partly(cluster: &TestCluster, name: &str, args: Json) -> Json {
+    let error = cluster.call(name, args).unwrap_err();
+    assert_eq!(error.code(), "partly_done", "{error}");
+    json!(error.partial_report())
 }
 
 /// Returns the ID of the run that made a report.
@@ -113,7 +120,7 @@ fn check_delete_and_undelete(cluster: &TestCluster) {
     cluster.run_etcdctl(&["put", "/app/00007", "newer"]);
     cluster.run_etcdctl(&["put", "/app/00008", "newer"]);
     cluster.run_etcdctl(&["del", "/app/00008"]);
-    let report = run(cluster, "change undo", json!({ "id": run_id(&deleted) }));
+    let report = run_partly(cluster, "change undo", json!({ "id": run_id(&deleted) }));
     assert_eq!(report["steps"][0]["result"]["keys"], 298, "{report}");
     let mut expected = before.clone();
     expected.insert("/app/00007".to_owned(), json!("newer"));
@@ -129,11 +136,12 @@ fn check_delete_and_undelete(cluster: &TestCluster) {
     cluster.run_etcdctl(&["del", "/app/00001"]);
     let revision = run(cluster, "quorum", json!({}))["revision"].as_i64().unwrap();
     cluster.run_etcdctl(&["del", "--prefix", "/app/0001"]);
-    run(cluster, "undelete", json!({ "prefix": "/app/" }));
+    run_partly(cluster, "undelete", json!({ "prefix": "/app/" }));
     assert_eq!(read_keys(cluster, "/app/").len(), 299);
     run(cluster, "undelete", json!({ "prefix": "/app/", "revision": revision - 1 }));
     assert_eq!(read_keys(cluster, "/app/").len(), 300);
     assert_eq!(fail(cluster, "undelete", json!({ "key": "/never" })), "nothing_deleted");
+    assert_eq!(fail(cluster, "undelete", json!({ "key": "/never", "revision": revision })), "key_not_found");
 
     let deletions = run(cluster, "history", json!({ "prefix": "/app/0001", "deleted": true }));
     assert_eq!(deletions.as_array().unwrap().len(), 20, "{deletions}");
@@ -153,7 +161,7 @@ fn check_leases(cluster: &TestCluster) {
     cluster.run_etcdctl(&["put", "/lease/gone", "1", "--lease", &gone]);
     run(cluster, "delete", json!({ "prefix": "/lease/" }));
     cluster.run_etcdctl(&["lease", "revoke", &gone]);
-    let report = run(cluster, "undelete", json!({ "prefix": "/lease/" }));
+    let report = run_partly(cluster, "undelete", json!({ "prefix": "/lease/" }));
     let result = &report["steps"][0]["result"];
     assert_eq!((&result["keys"], &result["expired"]), (&json!(1), &json!(1)), "{report}");
     assert_eq!(run(cluster, "get", json!({ "key": "/lease/kept" }))["lease"], json!(kept));
@@ -248,20 +256,30 @@ fn old_deletions_are_found() {
             if now > before + 500 { Ok(()) } else { Err(format!("{now}")) }
         });
         writer.stop();
-        let warnings = std::cell::RefCell::new(String::new());
-        let events = |event: &OperationEvent| {
-            if let OperationEvent::Warning { message } = event {
-                warnings.borrow_mut().push_str(message);
-            }
-        };
-        let args = json_to_record(json!({ "prefix": "/app/" }));
-        cluster.caller.call_for_value_with_events(&cluster.profile(), "undelete", args, &events).unwrap();
+        let partly = cluster.run_etcdsh("undelete --prefix /app/");
         assert_eq!(read_keys(&cluster, "/app/").len(), 299);
         let oldest = format!("`--revision {}`", before - 2);
-        assert!(warnings.borrow().contains(&oldest), "{oldest}: {warnings:?}");
+        assert!(partly.status.code() == Some(3) && partly.stderr.contains(&oldest), "{oldest}: {partly:?}");
         run(&cluster, "undelete", json!({ "prefix": "/app/", "revision": before - 2 }));
         assert_eq!(read_keys(&cluster, "/app/").len(), 300);
     });
+}
+
+#[test]
+fn deletion_in_several_transactions_is_reverted_whole() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    put_many(&cluster, "/app/", 301);
+    cluster.run_etcdctl(&["del", "/app/00300"]);
+    let before = read_keys(&cluster, "/app/");
+
+    let deleted = run(&cluster, "delete", json!({ "keys": Vec::from_iter(before.keys()), "expect": 300 }));
+    run(&cluster, "undelete", json!({ "prefix": "/app/" }));
+    assert_eq!(read_keys(&cluster, "/app/"), before);
+
+    // Keys that have their old values again leave nothing to undo, unlike one with another value.
+    assert_eq!(run(&cluster, "change undo", json!({ "id": run_id(&deleted) }))["changed"], false);
+    cluster.run_etcdctl(&["put", "/app/00007", "newer"]);
+    run_partly(&cluster, "change undo", json!({ "id": run_id(&deleted) }));
 }
 
 #[test]
@@ -270,6 +288,7 @@ fn times_select_revisions() {
         let cluster = TestCluster::start(setup.version, SandboxOptions { members: 1, ..setup.options });
         assert_eq!(fail(&cluster, "get", json!({ "key": "/a", "at": "1hr" })), "time_unknown");
         cluster.run_etcdctl(&["put", "/a", "old"]);
+        cluster.run_etcdctl(&["put", "/same", "old"]);
         let id = run(&cluster, "quorum", json!({}))["cluster_id"].as_str().unwrap().to_owned();
         let revision = run(&cluster, "quorum", json!({}))["revision"].as_i64().unwrap();
         // As if a change had recorded the revision two hours ago.
@@ -278,8 +297,16 @@ fn times_select_revisions() {
         std::fs::write(file, format!("{old} {revision}\n")).unwrap();
         cluster.run_etcdctl(&["put", "/a", "new"]);
         cluster.run_etcdctl(&["put", "/b", "1"]);
-        assert_eq!(run(&cluster, "get", json!({ "key": "/a", "at": "1hr" }))["value"], "old");
-        assert_eq!(run(&cluster, "keys", json!({ "at": "90min" })).as_array().unwrap().len(), 1);
+        assert_eq!(run(&cluster, "get", json!({ "key": "/same", "at": "1hr" }))["value"], "old");
+        assert_eq!(run(&cluster, "keys", json!({ "from": "/c", "at": "90min" })).as_array().unwrap().len(), 1);
+
+        // The writes may have come before or after that time.
+        let doubt = cluster.call("get", json!({ "key": "/a", "at": "1hr" })).unwrap_err();
+        assert!(doubt.to_string().ends_with(&format!(": {} (put /a)", revision + 1)), "{doubt}");
+        assert!(doubt.help().unwrap().contains(&format!("`--revision {revision}`")), "{doubt:?}");
+        for name in ["keys", "ls", "hash"] {
+            assert_eq!(fail(&cluster, name, json!({ "at": "90min" })), "time_unknown", "{name}");
+        }
         assert_eq!(fail(&cluster, "get", json!({ "key": "/a", "at": "3hr" })), "time_unknown");
         assert_eq!(fail(&cluster, "get", json!({ "key": "/a", "at": "1hr", "revision": 2 })), "invalid_argument");
         cluster.run_etcdctl(&["del", "/a"]);
@@ -288,8 +315,12 @@ fn times_select_revisions() {
         assert_eq!(fail(&cluster, "watch", json!({ "key": "/a", "at": "1hr", "revision": 2 })), "invalid_argument");
         let changes = run(&cluster, "history", json!({ "prefix": "/", "since": "1hr" }));
         assert_eq!(get_column(&changes, "change"), ["put", "put", "delete"]);
-        run(&cluster, "undelete", json!({ "key": "/a", "at": "1hr" }));
-        assert_eq!(run(&cluster, "get", json!({ "key": "/a" }))["value"], "old");
+        assert_eq!(fail(&cluster, "undelete", json!({ "key": "/a", "at": "1hr" })), "time_unknown");
+
+        // The sample of the first read is from before this deletion.
+        cluster.run_etcdctl(&["del", "/same"]);
+        run(&cluster, "undelete", json!({ "key": "/same", "at": "1hr" }));
+        assert_eq!(run(&cluster, "get", json!({ "key": "/same" }))["value"], "old");
     });
 }
 

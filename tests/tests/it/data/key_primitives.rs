@@ -86,7 +86,7 @@ fn pipe_copies_a_prefix_and_undo_reverts_it(#[values("3.4", "3.6")] version: &st
     // The undo keeps a key that another client has written since.
     to.run_etcdctl(&["put", "/app/0", "of another client"]);
     let written_since = read_pairs(&to, "/app/0");
-    to.call("change undo", name_newest_run(&to)).unwrap();
+    assert_eq!(to.call("change undo", name_newest_run(&to)).unwrap_err().code(), "partly_done");
     assert_eq!(read_pairs(&to, "/"), [written_since, before].concat());
 }
 

@@ -67,6 +67,7 @@ fn check_refusals(cluster: &TestCluster) {
     for (args, code) in [
         (json!({}), "invalid_argument"),
         (json!({ "compare": null, "put": ["/a=1"] }), "invalid_argument"),
+        (json!({ "put": ["/a = 1"] }), "invalid_argument"),
         (json!({ "put": ["/a=1"], "delete": ["/a"] }), "invalid_argument"),
         (json!({ "put": ["/a=1"], "else_delete": ["/registry/pods/default/web"] }), "kubernetes_key"),
         (json!({ "else_delete": many }), "unexpected_count"),
@@ -121,6 +122,13 @@ fn each_front_end_has_its_form_of_a_transaction() {
     };
 
     run(&["txn", "--compare", r#"create("/a") = "0""#, "--put", "/a=x,y", "--put", r#"{"key":"/b=","value":"1"}"#]);
+
+    // Only the command line fails, and only without an else branch.
+    let failing = "txn -P sandbox --compare value(/a)=z --put /a=z";
+    assert_eq!(home.run_etcdsh(failing).status.code(), Some(4));
+    assert_eq!(home.run_etcdsh(&format!("{failing} --else-delete /none")).status.code(), Some(0));
+    let pipeline = "etcd txn -P sandbox --compare 'value(/a) = z' --put /a=z | to json";
+    assert_eq!(home.run_nu(pipeline).parse_json()["succeeded"], false);
 
     home.write_file("swap.rhai", r#"etcd.txn(#{ compare: [etcd.get("/a")], put: [#{ key: "/c", value: "2" }] });"#);
     run(&["run", "--allow", "write", "swap.rhai"]);
