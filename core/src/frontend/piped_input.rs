@@ -53,8 +53,6 @@ pub struct PipedCall {
     has_unused_item: bool,
     /// A single item that selects a member if the cluster has one of this name.
     possible_member: Option<String>,
-    /// A single item that names no member, so that the call takes all of them.
-    ignored_member: Option<String>,
     /// The backups for each of which the operation runs.
     backups: Vec<Value>,
 }
@@ -76,6 +74,9 @@ enum InputRefused {
     #[error("the input of `{operation}` is null, so it names no member")]
     #[help("after a filter, use `first 1` in place of `first`; to discard the input, put `null |` before the command")]
     NoMember { operation: &'static str },
+    #[error("{item} from the pipeline names no member, so `{operation}` would take all members")]
+    #[help("`member list` shows the names; to take all members, put `null |` before the command")]
+    NotMember { operation: &'static str, item: String },
     #[error("cannot read the pipeline")]
     #[help("check the command before this one")]
     Unreadable(#[source] std::io::Error),
@@ -110,7 +111,6 @@ impl PipedCall {
             bytes: RefCell::default(),
             has_unused_item: false,
             possible_member: None,
-            ignored_member: None,
             backups: Vec::new(),
         };
         call.use_input(input, dirs)?;
@@ -244,7 +244,13 @@ impl PipedCall {
             Some(PipedInput::Members) if field("member_id").is_some() => {
                 return self.set_members(vec![read_member(&item)?]);
             }
-            Some(PipedInput::Members) => self.possible_member = read_member(&item).ok(),
+            Some(PipedInput::Members) => {
+                self.possible_member = read_member(&item).ok();
+                if self.possible_member.is_none() && item != Value::Null && self.takes_members() {
+                    let operation = self.entry.spec.name;
+                    return Err(InputRefused::NotMember { operation, item: "the item".to_owned() }.into());
+                }
+            }
             // The last two fields are those of etcdctl's output.
             Some(PipedInput::Keys | PipedInput::Rows)
                 if ["key", "kvs", "header"].into_iter().any(|name| field(name).is_some()) =>
@@ -381,7 +387,7 @@ impl PipedCall {
     /// operation then refuses.
     ///
     /// # Errors
-    /// The members are not known, so the item may have been meant.
+    /// The members are not known, or the call would take all of them in place of the item.
     pub fn select_member(
         &mut self,
         runner: &OperationRunner,
@@ -413,8 +419,8 @@ impl PipedCall {
         if is_true("found") || is_misspelled {
             return self.set_members(vec![member]);
         }
-        if self.takes_members() {
-            self.ignored_member = Some(member);
+        if self.takes_members() && !is_profile {
+            return Err(InputRefused::NotMember { operation: self.entry.spec.name, item: format!("{member:?}") }.into());
         }
         Ok(())
     }
@@ -429,12 +435,6 @@ impl PipedCall {
         run: impl Fn(Record) -> Result<OperationOutput>,
         warn: impl Fn(String),
     ) -> Result<OperationOutput> {
-        if let Some(item) = &self.ignored_member {
-            warn(format!(
-                "{item:?} from the pipeline names no member, so all members are selected; put `null |` before the command to confirm that"
-            ));
-        }
-
         if !self.backups.is_empty()
             && let Some(param) = self.list_targets().first()
         {

@@ -384,11 +384,17 @@ impl KeyRangeArgs {
             return Err(BadArgument::invalid("range_end", problem, "also pass the key at which the range starts"));
         }
 
-        let or_first = |key: &KeyBytes| if key.0.is_empty() { KeyBytes(ZERO_KEY.into()) } else { key.clone() };
+        // An unset variable must not select all keys.
+        for (argument, given) in [("prefix", &self.prefix), ("from", &self.from)] {
+            if given.as_ref().is_some_and(|key| key.0.is_empty()) {
+                return Err(BadArgument::invalid(argument, "is empty", "to select all keys, pass `--all`"));
+            }
+        }
+
         if let Some(prefix) = &self.prefix {
-            Ok((or_first(prefix), KeyBytes(prefix_end(&prefix.0))))
+            Ok((prefix.clone(), KeyBytes(prefix_end(&prefix.0))))
         } else if let Some(from) = &self.from {
-            Ok((or_first(from), KeyBytes(ZERO_KEY.into())))
+            Ok((from.clone(), KeyBytes(ZERO_KEY.into())))
         } else if self.all {
             Ok((KeyBytes(ZERO_KEY.into()), KeyBytes(ZERO_KEY.into())))
         } else {
@@ -499,7 +505,6 @@ mod tests {
     #[case([Some("/a"), Some("/c"), None, None], false, "the keys from /a up to /c")]
     #[case([None, None, Some("/a/"), None], false, "all keys with the prefix /a/")]
     #[case([None, None, None, Some("/a")], false, "all keys from /a onward")]
-    #[case([None, None, Some(""), None], false, "all keys")]
     #[case([None, None, None, None], true, "all keys")]
     fn one_argument_selects_the_keys(#[case] given: [Option<&str>; 4], #[case] all: bool, #[case] expected: &str) {
         assert_eq!(range(given, all).unwrap(), expected);
@@ -508,6 +513,8 @@ mod tests {
     #[rstest]
     #[case([None, None, None, None], false)]
     #[case([Some(""), None, None, None], false)]
+    #[case([None, None, Some(""), None], false)]
+    #[case([None, None, None, Some("")], false)]
     #[case([Some("/a"), None, None, None], true)]
     #[case([Some("/c"), Some("/a"), None, None], false)]
     #[case([None, Some("/a"), None, None], false)]

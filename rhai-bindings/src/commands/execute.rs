@@ -29,7 +29,6 @@ use etcdsh_core::units::printable_text;
 use etcdsh_core::value::Value;
 
 use super::call::{CliCall, FailLevel};
-use super::template::CommandTemplate;
 use crate::commands::output::OutputStreams;
 use crate::render::cli_syntax::translate_text;
 use crate::render::language::CommandLanguage;
@@ -170,10 +169,6 @@ impl CliRunner<'_> {
         }
 
         let show_event = self.output.event_handler(CommandLanguage::Cli);
-        for message in call.templates.iter().filter_map(CommandTemplate::warn_of_operator) {
-            show_event(&OperationEvent::Warning { message });
-        }
-
         let input = ProcessInput(&self.session.interrupt);
         let editor = |path: &std::path::Path| open_editor(&self.session.setup.dirs, path);
         let operation = OperationCall {

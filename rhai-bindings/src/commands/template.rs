@@ -34,9 +34,15 @@ impl CommandTemplate {
     /// Parses a command line. Unknown fields are refused here, before anything is changed.
     ///
     /// # Errors
-    /// Quotation marks do not match, there is no command, or a field is unknown.
+    /// Quotation marks do not match, there is no command, a field is unknown, or the line needs a shell.
     pub fn parse(text: &str) -> Result<Self, BadArgument> {
         let line = CommandLine::parse("command", text, &known_fields(), "ssh {name} systemctl restart etcd")?;
+        if let Some(operator) = find_shell_operator(text) {
+            let problem = format!("contains {operator}, but is not run by a shell");
+            let help =
+                format!("write it as sh -c \"…\"; to pass {operator} to {}, quote it", escape_word(line.program()));
+            return Err(BadArgument::invalid("command", problem, help));
+        }
         Ok(CommandTemplate { text: text.to_owned(), line })
     }
 
@@ -58,16 +64,6 @@ impl CommandTemplate {
         let help =
             "pass a command line such as 'ssh {name} systemctl restart etcd'; to select members, use `--members`";
         Err(BadArgument::invalid("command", format!("runs the program {program}, which was not found"), help))
-    }
-
-    /// Returns a warning if the line seems to be written for a shell.
-    pub fn warn_of_operator(&self) -> Option<String> {
-        let operator = find_shell_operator(&self.text)?;
-        let program = escape_word(self.line.program());
-        Some(format!(
-            "no shell runs the hook, so {program} gets {operator} and what follows as arguments; to use a shell, write \
-             the hook as sh -c \"…\""
-        ))
     }
 
     /// Runs the command for a record of core. Start settings become environment variables. A quiet call shows the
@@ -165,6 +161,7 @@ mod tests {
     #[case("", "is empty")]
     #[case("ssh 'x", "quotation mark")]
     #[case("ssh {nam}", "{nam}")]
+    #[case("drain {name} && backup", "&&")]
     fn mistakes_are_found_before_anything_runs(#[case] text: &str, #[case] expected: &str) {
         assert!(CommandTemplate::parse(text).unwrap_err().to_string().contains(expected));
     }

@@ -92,12 +92,13 @@ fn guards_run_again_after_a_hook() {
 fn hook_shows_its_mistakes_but_no_password() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.write_file("drain", "echo the cause >&2; echo \"$@\" >&2; exit 1");
-    let line = "$E rolling-restart --allow quorum_at_risk --before 'sh drain --user root:hunter2 && backup'";
+    let line = "$E rolling-restart --allow quorum_at_risk --before 'sh drain --user root:hunter2'";
 
-    assert!(run_shell(&cluster, &format!("{line} --dry-run")).stderr.contains("sh -c"));
+    let chained = run_shell(&cluster, &line.replace("hunter2", "hunter2 && backup"));
+    assert!(chained.status.code() == Some(2) && chained.stderr.contains("sh -c"), "{chained:?}");
+    assert!(!chained.stderr.contains("hunter2") && !chained.stderr.contains("the cause"), "{chained:?}");
     for option in ["", "--quiet"] {
         let shown = run_shell(&cluster, &format!("{line} {option}")).stderr;
-        assert!(shown.lines().next().unwrap().contains("sh -c"), "{shown}");
         assert!(shown.matches("the cause").count() == 1 && !shown.contains("hunter2"), "{shown}");
     }
 

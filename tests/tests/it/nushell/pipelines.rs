@@ -91,8 +91,9 @@ fn piped_members_and_backups_are_the_target() {
             (&restarted("null"), all()),
             (&restarted("'infra2'"), json!(["infra2"])),
             (&restarted("{name: infra2}"), json!(["infra2"])),
-            (&restarted("'prod'"), all()),
-            (&restarted("{name: prod, range: 1..2}"), all()),
+            (&restarted("'prod'"), refused()),
+            (&restarted("{name: prod, range: 1..2}"), refused()),
+            (&restarted("{host: infra2}"), refused()),
             (&restarted("'infra9'"), json!("etcd::member_not_found")),
             ("[infra9] | each { try { etcd defrag -n } catch { 'refused' } }", json!(["refused"])),
             (&restarted("[infra9]"), json!("etcd::member_not_found")),
@@ -126,10 +127,9 @@ fn piped_members_and_backups_are_the_target() {
             ),
         ],
     );
-    assert!(cluster.run_nu("'prod' | etcd defrag -n -P sandbox").stderr.contains("all members are selected"));
     // The hosts name the members of a cluster that is down.
     cluster.kill(&["infra1", "infra2", "infra3"]);
-    check_pipelines(&cluster, &[("'prod' | etcd rolling-restart -n | get plan | length", json!(3))]);
+    check_pipelines(&cluster, &[("'sandbox' | etcd rolling-restart -n | get plan | length", json!(3))]);
 }
 
 #[test]
