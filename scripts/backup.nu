@@ -8,6 +8,7 @@
 # by its owner.
 # The last backup in each period is kept; periods without a backup are not counted. The newest verified backup is never
 # deleted. If all --keep options are 0, no backup is deleted.
+# Exits with code 3 if the cluster seems to have lost data, or if its members differ.
 
 def main [
     folder: path # Backup location: a directory, which is created if necessary, or s3://BUCKET/PREFIX.
@@ -36,4 +37,5 @@ def main [
     for row in ($report.kept | where error != null) { print --stderr $"warning: ($row.path) is not counted as a backup: ($row.error)" }
     print $"backups of this cluster in the backup location: ($report.kept | where error == null | length)"
     if $dry_run { print "dry run: nothing was saved" }
+    if $report.verdict != "done" { exit 3 }
 }

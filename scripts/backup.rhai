@@ -9,6 +9,7 @@
 //! only by its owner.
 //! The last backup in each period is kept; periods without a backup are not counted. The newest verified backup is
 //! never deleted. If all --keep options are 0, no backup is deleted.
+//! Exits with code 3 if the cluster seems to have lost data, or if its members differ.
 
 let rules = #{ keep_last: 3, keep_hourly: 24, keep_daily: 7, keep_weekly: 5, keep_monthly: 12, dry_run: false };
 let params = options(["folder"], rules);
@@ -28,4 +29,7 @@ for row in report.kept.filter(|row| row.error != ()) {
 print(`backups of this cluster in the backup location: ${report.kept.filter(|row| row.error == ()).len}`);
 if params.dry_run {
     print("dry run: nothing was saved");
+}
+if report.verdict != "done" {
+    exit(3);
 }

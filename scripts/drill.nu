@@ -42,7 +42,12 @@ def main [
         }
     }
     let all_ok = $results | all {|ok| $ok }
-    if $dry_run {
+    let unusable = $backups | get error? | compact
+    if ($unusable | is-not-empty) {
+        for problem in $unusable { print --stderr $"error: ($problem)" }
+        print "the restore test FAILED: the newest backup cannot be read"
+        exit 4
+    } else if $dry_run {
         print "dry run: nothing was started"
     } else if $all_ok {
         print "the restore test passed"

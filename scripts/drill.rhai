@@ -21,14 +21,19 @@ let dry_run = params.remove("dry_run");
 params.revision = params.revision?.parse_int();
 
 let is_newest = params.at == () && params.revision == ();
-let backups = if is_newest { etcd.backup_list(location, #{ newest: true }) } else { [#{ path: location, time: () }] };
+let backups = if is_newest { etcd.backup_list(location, #{ newest: true }) } else { [#{ path: location, time: (), error: () }] };
 if backups.is_empty() {
     throw `there is no verified backup in ${location}`;
 }
 
+let newest_ok = true;
 let all_ok = true;
 for backup in backups {
     print(if backup.time != () { `${backup.path}, saved at ${backup.time}, revision ${backup.revision}` } else { backup.path });
+    if backup.error != () {
+        debug(`error: ${backup.error}`);
+        newest_ok = false;
+    }
     if dry_run {
         continue;
     }
@@ -49,7 +54,10 @@ for backup in backups {
         all_ok = false;
     }
 }
-if dry_run {
+if !newest_ok {
+    print("the restore test FAILED: the newest backup cannot be read");
+    exit(4);
+} else if dry_run {
     print("dry run: nothing was started");
 } else if all_ok {
     print("the restore test passed");

@@ -395,7 +395,7 @@ impl BackupCatalog {
     }
 
     /// Describes what is newer than a state and cannot be used.
-    pub(crate) fn list_omissions(&self, route: &RecoveryRoute) -> Vec<String> {
+    pub fn list_omissions(&self, route: &RecoveryRoute) -> Vec<String> {
         let mut omissions = self.logs.problems.clone();
         if let Some(log) = self.find_log(route.history_id) {
             omissions.extend(log.list_unused());

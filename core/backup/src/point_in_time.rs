@@ -48,9 +48,14 @@ pub async fn run_at_point_in_time(
     ctx: &CallContext<'_>,
     mut args: Record,
 ) -> Result<OperationOutput> {
+    let omissions = ctx.run_cancellable(Box::pin(list_unchecked(entry, ctx, &args))).await?;
     let opening = Box::pin(open_points_in_time(entry, ctx, &mut args));
     if let Some(file) = ctx.run_cancellable(opening).await.map_err(Error::mark_not_sent)? {
         return entry.run(&ctx.with_file(file), args).await;
+    }
+
+    if !omissions.is_empty() {
+        return Err(fail_check(entry.run(ctx, args).await?, &omissions));
     }
 
     let retry_args = if args.get(REVISION).is_some() { Some(args.clone()) } else { None };
@@ -71,6 +76,39 @@ pub async fn run_at_point_in_time(
         Some(file) => entry.run(&ctx.with_file(file), args).await,
         None => entry.run(ctx, args).await,
     }
+}
+
+/// For a check of the newest state of a location, describes what is newer than the state that can be read.
+async fn list_unchecked(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: &Record) -> Result<Vec<String>> {
+    if !entry.spec.checks_backup || read_limit(args)?.is_some() {
+        return Ok(Vec::new());
+    }
+    let Some((_, path)) = list_path_arguments(entry, ctx, args).into_iter().next() else { return Ok(Vec::new()) };
+    if split_point_in_time(&path).is_some() || !is_backup_location(ctx, &path).await? {
+        return Ok(Vec::new());
+    }
+
+    // Opening the state sends the same warnings.
+    let quiet = &ctx.for_part().with_events(&|_| {});
+    quiet.bypass_cache();
+    let (catalog, _) = repeat_if_moved(async || read_catalog_of(quiet, &path).await).await?;
+    Ok(catalog.find_newest(quiet)?.map(|route| catalog.list_omissions(&route)).unwrap_or_default())
+}
+
+/// Fails a check that has read an older state. The command line shows its report in spite of the error.
+fn fail_check(output: OperationOutput, omissions: &[String]) -> Error {
+    let error = Error::from(NewestUnchecked { omissions: omissions.join("; ") });
+    let OperationOutput::Value(Value::Record(mut report)) = output else { return error };
+    report.insert("ok", false);
+    error.with_refused_plan(Some(Value::Record(report)))
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("only an older state could be checked: {omissions}")]
+#[info(code = "not_restorable")]
+#[help("save a new backup with `backup run`; `backup list --check` shows what is corrupt or missing")]
+struct NewestUnchecked {
+    omissions: String,
 }
 
 /// Puts the name of a state into an argument, or returns it as the file that takes the place of the source.

@@ -5,6 +5,7 @@ use etcdsh_base::units::KeyBytes;
 use etcdsh_client::rpc::{AlarmKind, ReadConsistency, covers_range, find_reader};
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::diagnosis::facts::list_full_members;
 use etcdsh_observe::keys::KeySelection;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_storage::format::schema::{KeyAccess, PermissionRecord};
@@ -117,6 +118,13 @@ pub(crate) async fn predict_rejections(
 
     if writes.needs_space && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
         let message = "etcd would reject the request: the cluster has a NOSPACE alarm";
+        refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, "run `space recover` first"));
+    } else if writes.needs_space
+        // An earlier step of the script may have freed the space.
+        && !ctx.follows_dry_run
+        && let Some(member) = list_full_members(ctx, view).await.first()
+    {
+        let message = format!("etcd would reject the request: the database of {member} has reached its quota");
         refusals.push(refusal(RefusalCode::ServerWouldRefuse, message, "run `space recover` first"));
     }
     Ok(refusals)

@@ -17,6 +17,8 @@ mod tests;
 
 pub use finding::{DoctorRow, FindingCode};
 
+use etcdsh_base::value::Value;
+
 use crate::state::{MemberState, RECOVER_ADVICE};
 use crate::view::{ClusterView, MemberVerdict, MemberView, PeerEvidence};
 use finding::ClusterFinding;
@@ -36,15 +38,23 @@ fn assess_in_cluster(view: &ClusterView, member: &MemberView) -> MemberVerdict {
     }
 }
 
-/// Returns the verdict of a member, also taking its host into account: a member whose manifest is parked may be stopped
-/// at any time.
+/// Returns true for a finding about a database that has reached its quota. The next write fails, also without an alarm.
+pub fn is_over_quota(found: &ClusterFinding) -> bool {
+    let figures = (found.evidence.get("db_size"), found.evidence.get("quota"));
+    found.code == FindingCode::DB_NEAR_QUOTA
+        && matches!(figures, (Some(Value::Size(size)), Some(Value::Size(quota))) if size >= quota)
+}
+
+/// Returns the verdict of a member, also taking its quota and its host into account: a member whose manifest is parked
+/// may be stopped at any time.
 pub fn assess_with_findings(view: &ClusterView, member: &MemberView, findings: &[ClusterFinding]) -> MemberVerdict {
-    let is_parked = |found: &ClusterFinding| {
-        found.code == FindingCode::MANIFEST_PARKED && found.member_id == Some(member.member.id)
+    let degrades = |found: &ClusterFinding| {
+        (found.code == FindingCode::MANIFEST_PARKED || is_over_quota(found))
+            && found.member_id == Some(member.member.id)
     };
 
     match assess_in_cluster(view, member) {
-        MemberVerdict::Healthy if findings.iter().any(is_parked) || describe_wrong_cluster(view, member).is_some() => {
+        MemberVerdict::Healthy if findings.iter().any(degrades) || describe_wrong_cluster(view, member).is_some() => {
             MemberVerdict::Degraded
         }
         verdict => verdict,
@@ -106,8 +116,12 @@ pub fn list_causes<'f>(member: &MemberView, findings: &'f [ClusterFinding]) -> V
         FindingCode::MEMBER_WAITING,
     ];
 
+    // An alarm names the quota itself.
+    let has_alarm = findings
+        .iter()
+        .any(|found| found.code == FindingCode::ALARM_RAISED && found.member_id == Some(member.member.id));
     let is_cause = |found: &&ClusterFinding| {
-        let explains = found.refusal.is_some() || CAUSES.contains(&found.code);
+        let explains = found.refusal.is_some() || CAUSES.contains(&found.code) || (is_over_quota(found) && !has_alarm);
         let affects_all = [FindingCode::ORPHAN_ALARM, FindingCode::SECOND_CLUSTER].contains(&found.code);
         (affects_all && member.is_serving()) || (explains && found.member_id == Some(member.member.id))
     };

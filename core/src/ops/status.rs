@@ -1,6 +1,7 @@
 //! The operations that show the state of the members: `status`, `health` and `quorum`.
 
 use etcdsh_base::endpoint::Endpoint;
+use etcdsh_base::severity::Severity;
 use etcdsh_base::units::ShareOfWhole;
 use etcdsh_base::value::to_value;
 use etcdsh_base::wait::{WaitStatus, poll_until};
@@ -11,7 +12,7 @@ use etcdsh_client::rpc::AlarmKind;
 use etcdsh_observe::diagnosis::checks::run_checks;
 use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
 use etcdsh_observe::diagnosis::facts::{
-    ClusterFacts, MemberFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports,
+    ClusterFacts, MemberFacts, add_process_facts, add_quotas, ask_hosts_of_unreached, gather_ports, list_full_members,
 };
 use etcdsh_observe::diagnosis::finding::ClusterFinding;
 use etcdsh_observe::diagnosis::{assess_with_findings, describe_failure, describe_problem, has_known_remedy};
@@ -210,9 +211,9 @@ impl Operation for HealthOperation {
     const SPEC: OperationSpec = OperationSpec {
         name: "health",
         summary: "Check whether each member responds and serves reads.",
-        details: "A voter is healthy if it serves linearizable reads, has a leader and has no alarm. A learner is \
-                  healthy if it serves serializable reads. While an alarm of a removed member is active, no member is \
-                  healthy.\n\n\
+        details: "A voter is healthy if it serves linearizable reads, has a leader, has no alarm and is below its \
+                  quota. A learner is healthy if it serves serializable reads. While an alarm of a removed member is \
+                  active, no member is healthy.\n\n\
                   Members that are not healthy are listed first. Such a member is degraded if it still responds, \
                   unresponsive if it does not respond in time, and down if no process is listening. It is unstarted if \
                   it was added but has never run, and not_reached if it is unreachable only from this host, for \
@@ -319,9 +320,7 @@ async fn gather_causes(ctx: &CallContext<'_>, view: &ClusterView) -> Result<Clus
     } else {
         ClusterFacts::from_view(view)
     };
-    if !view.alarms.is_empty() {
-        add_quotas(ctx, &mut facts).await;
-    }
+    add_quotas(ctx, &mut facts).await;
 
     let hosts = view.members.iter().zip(&mut facts.members);
     join_all(hosts.map(|(member, known)| add_process_facts(ctx, view, member, known))).await;
@@ -545,6 +544,15 @@ impl Operation for QuorumOperation {
         if view.has_second_cluster() {
             report.healthy = false;
             report.verdict = QuorumVerdict::Degraded;
+        }
+        if report.healthy {
+            let full = list_full_members(ctx, &view).await;
+            if !full.is_empty() {
+                report.healthy = false;
+                report.verdict = QuorumVerdict::Degraded;
+                report.severity = Some(Severity::Error);
+                report.reason = Some(format!("over the quota: {}", full.join(", ")));
+            }
         }
         report.tolerance = BrokenLinks::read(ctx, &view).await?.limit_tolerance(&view, report.tolerance);
 

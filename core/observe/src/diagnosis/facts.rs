@@ -32,7 +32,9 @@ use etcdsh_host::{MachineFacts, OutageKind, SettingProblem, StartSetting, Superv
 use etcdsh_storage::format::prefix::KeyGrouping;
 
 pub use self::backups::{BackupFacts, BackupStatus, ForeignBackup, RecoveryWindow, ValidBackup};
-pub use self::gather::{add_quotas, gather_flags, gather_for_setting_remedies, gather_ports, gather_ports_and_hosts};
+pub use self::gather::{
+    add_quotas, gather_flags, gather_for_setting_remedies, gather_ports, gather_ports_and_hosts, list_full_members,
+};
 use self::host_load::HostLoad;
 pub use self::hosts::{add_process_facts, ask_hosts_of_unreached};
 pub use self::ports::{PeerPort, client_port, parse_peer_urls, probe_peer_url, read_endpoints};

@@ -14,6 +14,7 @@ use etcdsh_backup::retention::describe_future_times;
 use etcdsh_backup::{BackupLocation, BackupRepository, recorded};
 use etcdsh_base::codes;
 use etcdsh_base::units::escape_text;
+use etcdsh_base::value::to_value;
 use etcdsh_observe::call::context::NotRecorded;
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_storage::format::changes::PastLimit;
@@ -66,7 +67,7 @@ record! {
         /// True if it was valid when it was saved. For snapshots of other tools, true if `--check` found no corruption.
         verified: bool,
         /// The reason why it does not count as a backup: its metadata file is missing, the file has changed, or its
-        /// time is in the future.
+        /// time is in the future. With `--newest`, what is newer and cannot be used.
         #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
         error: Option<String>,
         /// The file.
@@ -125,7 +126,8 @@ impl Operation for BackupList {
                   follow` writes to the location, a line shows the recovery window and its gaps. To restore the newest \
                   state, pass the location itself to a command, not a snapshot from this list.\n\n\
                   With `--check`, all snapshots and segments are read from the location, and the exit code is 4 if one \
-                  is corrupt or missing. Without its key, an encrypted backup is checked by its SHA-256.\n\n\
+                  is corrupt or missing, or if there is none. Without its key, an encrypted backup is checked by its \
+                  SHA-256.\n\n\
                   If a backup is dated more than a minute in the future, a clock was wrong. Such a backup is listed \
                   after the valid ones, with an error, and is ignored by `--at`. Corrupt or incomplete backups are \
                   listed last, with an error, and are never deleted automatically. With `--others`, snapshots of other \
@@ -205,11 +207,28 @@ impl Operation for BackupList {
 
         let checks_all = check && !is_limited;
         add_change_logs(ctx, &mut catalog, &mut rows, checks_all).await?;
-        if checks_all && rows.is_empty() {
-            ctx.warn(format!("{} has no backup, so nothing was checked", catalog.location));
+        if check && rows.is_empty() {
+            return Err(refuse_empty_check(catalog.location));
         }
         Ok(rows)
     }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{location} has no backup to check")]
+#[info(code = "no_backup")]
+#[help("check that `backup run` writes to this location, and that its disk is mounted")]
+struct NothingToCheck {
+    location: BackupLocation,
+}
+
+/// Returns an error with a row, from which the command line takes its exit code and monitoring its state.
+fn refuse_empty_check(location: BackupLocation) -> Error {
+    let path = location.to_string();
+    let error = Error::from(NothingToCheck { location });
+    let verdict = Some(BackupCheckVerdict::Corrupt);
+    let row = BackupRow { path, error: Some(error.to_string()), verdict, ..BackupRow::default() };
+    error.with_refused_plan(to_value(&[row]).ok())
 }
 
 /// Lists the newest state of each history, in the row of its base snapshot.
@@ -235,7 +254,9 @@ async fn list_newest_states(ctx: &CallContext<'_>, location: &BackupLocation) ->
     let mut rows = Vec::new();
     for state in catalog.list_newest_states() {
         let base = catalog.snapshots.backups.iter().find(|backup| backup.path == state.base_path);
+        let omissions = catalog.list_omissions(&state);
         rows.push(BackupRow {
+            error: if omissions.is_empty() { None } else { Some(escape_text(&omissions.join("; "))) },
             path: state.to_name().to_string_lossy().into_owned(),
             time: Some(state.dated),
             revision: Some(state.revision),

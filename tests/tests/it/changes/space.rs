@@ -48,6 +48,18 @@ fn list_outcomes(report: &Json) -> Vec<(&str, &str)> {
 }
 
 #[rstest]
+fn full_database_is_degraded_without_an_alarm(#[values("3.5", "3.6")] version: &str) {
+    // Only a write raises the alarm.
+    let flags = vec!["--quota-backend-bytes=1000".to_owned()];
+    let cluster = TestCluster::start(version, SandboxOptions { flags, ..without_tls(1) });
+
+    assert_eq!(call(&cluster, "health", json!({}))[0]["verdict"], "degraded");
+    assert_eq!(call(&cluster, "quorum", json!({}))["verdict"], "degraded");
+    let dry = call(&cluster, "put", json!({ "key": "/a", "value": "1", "dry_run": true }));
+    assert_eq!(dry["refusals"][0]["code"], "server_would_refuse", "{dry}");
+}
+
+#[rstest]
 fn space_recover_enables_writes_again(#[values("3.4", "3.5", "3.6", "3.7")] version: &str) {
     let cluster = start_with_quota(version, 3);
     fill_database(&cluster, |_| "load/one/key".to_owned());

@@ -108,6 +108,20 @@ pub async fn add_quotas(ctx: &CallContext<'_>, facts: &mut ClusterFacts) {
     join_all(reads).await;
 }
 
+/// Lists the members whose database has reached its quota, by name.
+pub async fn list_full_members(ctx: &CallContext<'_>, view: &ClusterView) -> Vec<String> {
+    let mut facts = ClusterFacts::from_view(view);
+    add_quotas(ctx, &mut facts).await;
+
+    let mut names = Vec::new();
+    for (member, known) in facts.each_member() {
+        if facts.size_and_quota(member, known).is_some_and(|(size, quota)| size >= quota) {
+            names.push(member.member.display_name());
+        }
+    }
+    names
+}
+
 /// Reads the flags of a member's process. etcd does not document this page, so it may be missing.
 pub(super) async fn read_flags(cluster: &Arc<Cluster>, member: &MemberView) -> Fact<Vec<StartSetting>> {
     #[derive(serde::Deserialize)]

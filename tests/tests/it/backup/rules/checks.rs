@@ -32,7 +32,7 @@ fn checks_find_corruption_in_the_bucket_although_the_cache_is_intact() {
     let member = SingleMember::start();
     let server = S3Server::start();
     let host = BackupHost::for_bucket(&member, &server);
-    assert!(host.run("backup list --check").stderr.contains("has no backup"));
+    check_exit_codes(&host, "backup list --check", 4, 2);
     let process = host.start_follow("");
     member.put("/k", "v");
     process.stop();
@@ -49,6 +49,19 @@ fn checks_find_corruption_in_the_bucket_although_the_cache_is_intact() {
         }
         corrupt_file(&file);
     }
+}
+
+#[test]
+fn check_of_a_location_fails_if_its_newest_backup_is_truncated() {
+    let member = SingleMember::start();
+    let host = BackupHost::for_dir(&member);
+    let older = host.save_backup("");
+    member.put("/k", "v");
+    std::fs::write(host.save_backup(""), "").unwrap();
+
+    check_exit_codes(&host, &format!("snapshot verify {}", host.location), 4, 2);
+    assert_eq!(host.run(&format!("snapshot drill {}", host.location)).status.code(), Some(4));
+    check_exit_codes(&host, &format!("snapshot verify {older}"), 0, 0);
 }
 
 #[test]

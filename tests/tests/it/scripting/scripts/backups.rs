@@ -32,6 +32,31 @@ fn write_failing_etcd(cluster: &TestCluster) -> PathBuf {
 }
 
 #[rstest]
+fn scripts_fail_after_a_loss_of_data(#[values("nu", "rhai")] language: &str) {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    let directory = cluster.home().join("backups");
+    let check = |script: &str, code: i32| {
+        let output = run_script(&cluster, &format!("{script}.{language}"), false, &[directory.to_str().unwrap()]);
+        assert_eq!(output.status.code(), Some(code), "{}", output_text(&output));
+    };
+
+    check("backup", 0);
+    cluster.run_etcdctl(&["put", "a", "1"]);
+    check("backup", 0);
+    let newest = cluster.call("backup list", json!({ "folder": directory })).unwrap()[0]["path"].clone();
+    let newest = Path::new(newest.as_str().unwrap());
+    let content = std::fs::read(newest).unwrap();
+    std::fs::write(newest, "").unwrap();
+    check("drill", 4);
+
+    std::fs::write(newest, content).unwrap();
+    cluster.kill(&["infra1"]);
+    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
+    check("backup", 3);
+}
+
+#[rstest]
 fn backup_and_drill_scripts_save_and_test_a_snapshot(#[values("nu", "rhai")] language: &str) {
     run_on_versions(select_versions("3.7", ETCD_VERSIONS), |setup| {
         check_backup_and_drill_scripts(setup.version, language)
