@@ -9,6 +9,7 @@ use etcdsh_core::units::printable_text;
 use rhai::{Array, Blob, Dynamic, Map, Scope};
 
 use crate::commands::{OPTIONS_COMMAND, PROGRAM};
+use crate::script::predefined::CutResult;
 
 /// Commands of the binary that work at the prompt, besides the operations.
 pub(super) const SCRIPT_COMMANDS: &[&str] = &["run", "check", "test"];
@@ -288,6 +289,9 @@ impl WordScanner<'_, '_> {
         };
 
         let value = scope.get(name).ok_or_else(|| WordsEnd::Invalid(describe_unknown(name, scope)))?;
+        if value.is::<CutResult>() {
+            return Err(WordsEnd::Invalid(CutResult.to_string()));
+        }
         let (value, rest) = follow_path(value.flatten_clone(), path).map_err(WordsEnd::Invalid)?;
         self.rest = match inner {
             Some(_) => rest.strip_prefix('}').ok_or_else(|| {

@@ -29,6 +29,7 @@ use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
 use crate::script::cluster::{Cluster, selects_source};
 use crate::script::engine::ScriptFailure;
+use crate::script::predefined::CutResult;
 use crate::script::stop_reason::StopReason;
 use crate::script::stream::Rows;
 use crate::script::tokens::{ScannedToken, TokenKind, tokenize};
@@ -36,7 +37,7 @@ use crate::script::value::{from_dynamic_with_units, to_dynamic};
 
 /// Source name of all input. Its lines are numbered across inputs.
 const SHELL_SOURCE: &str = "repl";
-/// Limit for the rows of a stream on the screen and in `ans`.
+/// Limit for the rows of a stream on the screen. `ans` keeps no longer one.
 const MAX_STREAM_ROWS: usize = 1_000;
 /// Rhai stores line numbers in 16 bits.
 const MAX_LINE_NUMBER: usize = 60_000;
@@ -218,24 +219,27 @@ impl InteractiveShell<'_> {
             return Ok(PreparedValue { data: ResultData::LiveRows(Box::new(rows.into_values())), kept: None });
         }
 
-        let first = match rows.take(MAX_STREAM_ROWS) {
+        // One row above the limit shows whether there are more.
+        let first = match rows.take(MAX_STREAM_ROWS + 1) {
             Ok(first) => first,
             Err(error) => return self.report_failure(ScriptFailure::from_engine_error(SHELL_SOURCE, error)),
         };
-        let values: Vec<_> = first.iter().map(from_dynamic_with_units).collect();
-        let may_have_more = first.len() == MAX_STREAM_ROWS;
+        let mut values: Vec<_> = first.iter().map(from_dynamic_with_units).collect();
+        if first.len() <= MAX_STREAM_ROWS {
+            let kept = Some(Dynamic::from_array(first));
+            return Ok(PreparedValue { data: ResultData::Value(Value::List(values)), kept });
+        }
 
-        if may_have_more && destination != Destination::Screen {
+        if destination != Destination::Screen {
             let all_rows = values.into_iter().map(Ok).chain(rows.into_values());
             return Ok(PreparedValue { data: ResultData::Rows(Box::new(all_rows)), kept: None });
         }
 
-        if may_have_more {
-            target.set_footer(format!(
-                "showing the first {MAX_STREAM_ROWS} rows; use a loop or .to_array() to read all rows"
-            ));
-        }
-        Ok(PreparedValue { data: ResultData::Value(Value::List(values)), kept: Some(Dynamic::from_array(first)) })
+        values.truncate(MAX_STREAM_ROWS);
+        target.set_footer(format!(
+            "showing the first {MAX_STREAM_ROWS} rows; use a loop or .to_array() to read all rows"
+        ));
+        Ok(PreparedValue { data: ResultData::Value(Value::List(values)), kept: Some(Dynamic::from(CutResult)) })
     }
 
     /// Prints the failure of a script, and returns the error that ends the input.
@@ -496,12 +500,13 @@ impl InteractiveShell<'_> {
         }
 
         let may_truncate = destination == Destination::Screen && !call.has_output;
-        let data = match call.sort_result(result)? {
+        let (data, is_cut) = match call.sort_result(result)? {
             ResultData::Rows(rows) => collect_first_rows(rows, may_truncate, target),
-            data => data,
+            data => (data, false),
         };
 
         match &data {
+            ResultData::Value(_) if is_cut => self.keep_result(Dynamic::from(CutResult)),
             ResultData::Value(value) => self.keep_result(to_dynamic(call.select_columns(value.clone()))),
             _ => target.skip_pager(),
         }
@@ -514,15 +519,17 @@ impl InteractiveShell<'_> {
     }
 }
 
-/// Turns a short or truncated stream into a list, which `ans` can keep. A longer or failing one stays a stream.
+/// Turns a short or truncated stream into a list, and says whether it is truncated. A longer or failing one stays a
+/// stream.
 fn collect_first_rows(
     mut rows: Box<dyn Iterator<Item = Result<Value, Error>>>,
     may_truncate: bool,
     target: &mut ResultTarget,
-) -> ResultData<Error> {
+) -> (ResultData<Error>, bool) {
     // One row above the limit shows whether there are more.
     let mut first: Vec<_> = rows.by_ref().take(MAX_STREAM_ROWS + 1).collect();
-    if first.len() > MAX_STREAM_ROWS && may_truncate {
+    let is_cut = first.len() > MAX_STREAM_ROWS && may_truncate;
+    if is_cut {
         first.truncate(MAX_STREAM_ROWS);
         target.set_footer(format!(
             "showing the first {MAX_STREAM_ROWS} rows; use -o jsonl, a pipe or a file to get all rows"
@@ -530,7 +537,7 @@ fn collect_first_rows(
     }
 
     if first.len() > MAX_STREAM_ROWS || first.iter().any(Result::is_err) {
-        return ResultData::Rows(Box::new(first.into_iter().chain(rows)));
+        return (ResultData::Rows(Box::new(first.into_iter().chain(rows))), false);
     }
-    ResultData::Value(Value::List(first.into_iter().flatten().collect()))
+    (ResultData::Value(Value::List(first.into_iter().flatten().collect())), is_cut)
 }

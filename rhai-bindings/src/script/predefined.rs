@@ -24,6 +24,13 @@ pub const PREDEFINED_VARIABLES: &[(&str, &str)] = &[
     ("script_path", "the path of the script file, or ()"),
 ];
 
+/// What the interactive shell keeps as `ans` if the screen has shown only the first rows of a stream.
+#[derive(Debug, Clone, thiserror::Error, ErrorInfo)]
+#[error("that result was not kept, because only its first rows were read")]
+#[info(code = "stream_taken")]
+#[help("to get all rows, repeat the command after `let rows =`, or send it to a pipe or a file")]
+pub(crate) struct CutResult;
+
 /// Values of the predefined variables.
 pub(crate) struct PredefinedVariables {
     session: Arc<ScriptSession>,
@@ -116,6 +123,10 @@ pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<Predefined
     let values = Arc::clone(predefined);
     engine.on_var(move |name, index, mut context| {
         let own = strip_suffix(name);
+        if own.starts_with("ans") && context.scope().get(own).is_some_and(Dynamic::is::<CutResult>) {
+            return Err(to_engine_error(CutResult.into(), &values.session, None));
+        }
+
         if name.ends_with(CAUGHT_SUFFIX)
             && let Some(value) = context.scope_mut().get_mut(name)
         {

@@ -93,13 +93,20 @@ fn list_fields(path: &str, value: &Value) -> Vec<String> {
 
 /// Puts an apostrophe before text that a spreadsheet would interpret as a formula. With a separator other than the
 /// comma, a formula can also begin after a semicolon, a tab or a newline.
+///
+/// An apostrophe in such a place is doubled, so that a program gets the text back by removing one from each place.
 fn protect_text(text: &str) -> String {
+    if is_plain_number(text) {
+        return text.to_owned();
+    }
+
     let mut safe = String::with_capacity(text.len());
     let mut begins_cell = true;
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         let is_list_item = character == '-' && !safe.is_empty() && characters.peek() == Some(&' ');
-        if begins_cell && !is_list_item && matches!(character, '=' | '+' | '-' | '@' | '＝' | '＋' | '－' | '＠') {
+        if begins_cell && !is_list_item && matches!(character, '\'' | '=' | '+' | '-' | '@' | '＝' | '＋' | '－' | '＠')
+        {
             safe.push('\'');
         }
 
@@ -114,6 +121,12 @@ fn protect_text(text: &str) -> String {
     if safe.starts_with(['\t', '\r', '\n']) { format!("'{safe}") } else { safe }
 }
 
+/// Returns true for a decimal number with an optional sign and exponent.
+fn is_plain_number(text: &str) -> bool {
+    // Rust also parses words, such as -inf.
+    text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte)) && text.parse::<f64>().is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,8 +134,14 @@ mod tests {
 
     #[rstest]
     #[case("=1+1", "'=1+1")]
-    #[case("+1", "'+1")]
-    #[case("-1", "'-1")]
+    #[case("+1", "+1")]
+    #[case("-1.5e3", "-1.5e3")]
+    #[case("-1+1", "'-1+1")]
+    #[case("-inf", "'-inf")]
+    #[case("-e1", "'-e1")]
+    #[case("'-1", "''-1")]
+    #[case("a;'=1", "a;''=1")]
+    #[case("it's", "it's")]
     #[case("- item", "'- item")]
     #[case("@SUM(A1)", "'@SUM(A1)")]
     #[case("  =1", "  '=1")]

@@ -87,6 +87,24 @@ fn results_go_on() {
 }
 
 #[test]
+fn cut_result_cannot_be_used() {
+    let shell = ClusterShell::start(1);
+    crate::data::edits::put_many(&shell.cluster, "/app/", 1001);
+    shell.run(".format json");
+
+    for line in ["etcd.keys().map(|row| 0)", "keys --columns version"] {
+        shell.run(line);
+        for usage in ["ans.len()", "ans > saved.json", "get $ans[0].key"] {
+            assert!(shell.run(usage).contains("not kept"), "{line}; {usage}");
+        }
+    }
+    assert!(!shell.cluster.home().join("saved.json").exists());
+
+    shell.run("etcd.keys(#{ limit: 1000 }).map(|row| 0)");
+    assert_eq!(shell.run("ans.len()"), "1000");
+}
+
+#[test]
 fn tab_completes_keys_users_roles_and_fields() {
     let shell = ClusterShell::start(1);
     for key in ["/app/one/x", "/app/two", "/odd/a b;\x1b[2J"] {
