@@ -38,7 +38,7 @@ use crate::display::ResultDisplay;
 use crate::error::qualify_code;
 use crate::error::{to_labeled_error, to_prompt_error};
 use crate::examples::list_pipelines;
-use crate::piped_input::{convert_input, mark_closure_input};
+use crate::piped_input::{convert_input, drop_loop_item, mark_closure_input};
 use crate::progress_output::ProgressOutput;
 use crate::prompt::CallPlace;
 use crate::secret_input::read_secret;
@@ -106,6 +106,7 @@ impl OperationCommand {
 
         let is_multi_cluster = selects_multiple_clusters(&flags);
         let demand = VerdictDemand::take_from(&mut args, self.entry, is_multi_cluster)?;
+        let input = drop_loop_item(engine, self.entry, &args, call.head, input);
         let mut piped = PipedCall::new(self.entry, (args, flags), convert_input(engine, input)?, &shell.dirs)?;
         // Ctrl-C ends a stream as if it were complete.
         if cancel.is_cancelled() {

@@ -2,7 +2,9 @@
 
 use etcdsh_core::error::Result;
 use etcdsh_core::frontend::piped_input::PipedData;
-use etcdsh_core::value::Value;
+use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::spec::PipedInput;
+use etcdsh_core::value::{Record, Value};
 use nu_plugin::EngineInterface;
 use nu_protocol::{PipelineData, Span, Value as NuValue};
 
@@ -33,6 +35,33 @@ fn is_computed(engine: &EngineInterface, null: Span) -> bool {
         Ok(source) => !source.is_empty() && !source.starts_with(b"job spawn"),
         Err(_) => true,
     }
+}
+
+/// Drops the item that a loop passes to the first command of its closure, unless the call asks for a program's input.
+/// Only the source shows whether the user has piped the item.
+pub fn drop_loop_item(
+    engine: &EngineInterface,
+    entry: &CatalogueEntry,
+    args: &Record,
+    head: Span,
+    input: PipelineData,
+) -> PipelineData {
+    let is_item = matches!(input, PipelineData::Value(NuValue::String { .. } | NuValue::Binary { .. }, _));
+    let is_unasked = entry.spec.input == Some(PipedInput::Stream) && !entry.is_switched_on(args, "stdin");
+    if is_item && is_unasked && !follows_pipe(engine, head) { PipelineData::Empty } else { input }
+}
+
+fn follows_pipe(engine: &EngineInterface, head: Span) -> bool {
+    const LONGEST_PARAMETERS: usize = 200;
+
+    let read_byte = |at| engine.get_span_contents(Span::new(at, at + 1)).ok()?.first().copied();
+    let mut before = (0..head.start).rev().map_while(read_byte).filter(|byte| !byte.is_ascii_whitespace());
+    if before.next() != Some(b'|') {
+        return false;
+    }
+
+    // That may also be the end of the parameters of a closure, as in `{|item| …`.
+    before.take(LONGEST_PARAMETERS).skip_while(|byte| *byte != b'|').nth(1) != Some(b'{')
 }
 
 /// Converts the input without reading a stream, which may never end.

@@ -121,7 +121,7 @@ pub(crate) struct HostMachine {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CommandOutput {
     pub code: i32,
-    pub(crate) stdout: Vec<u8>,
+    pub stdout: Vec<u8>,
     pub stderr: String,
 }
 

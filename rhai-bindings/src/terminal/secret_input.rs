@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
+use std::pin::Pin;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -13,11 +15,15 @@ use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result, SendState};
 use etcdsh_core::profile::SecretText;
 use etcdsh_core::text_file::decode_secret;
 use etcdsh_core::units::escape_text;
+use rustix::fs::FileType;
+use tokio::net::unix::pipe;
 
 use crate::terminal::interrupt::InterruptState;
 
 /// Interval for checking whether Ctrl-C was pressed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The time for a caller without input to close its end of the pipe.
+const CLOSING_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(sent = SendState::Never)]
@@ -101,9 +107,30 @@ impl CallerInput for ProcessInput<'_> {
         Ok(Box::new(io::stdin()))
     }
 
-    /// An empty pipe does not count, because ssh and CI systems give one to every command.
     fn is_waiting(&self) -> bool {
-        !io::stdin().is_terminal() && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|bytes| bytes > 0)
+        let input = io::stdin();
+        match rustix::fs::fstat(&input) {
+            // The rest of a file may be too large for FIONREAD.
+            Ok(file) if FileType::from_raw_mode(file.st_mode).is_file() => {
+                rustix::fs::tell(&input).is_ok_and(|at| at.cast_signed() < file.st_size)
+            }
+            _ => !input.is_terminal() && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0),
+        }
+    }
+
+    fn may_arrive(&self) -> Pin<Box<dyn Future<Output = bool> + '_>> {
+        Box::pin(async {
+            let input = io::stdin();
+            let kind = rustix::fs::fstat(&input).map(|file| FileType::from_raw_mode(file.st_mode));
+            if !matches!(kind, Ok(FileType::Fifo | FileType::Socket)) {
+                return false;
+            }
+
+            // A pipe becomes readable when it gets input or is closed.
+            let pipe = input.as_fd().try_clone_to_owned().and_then(pipe::Receiver::from_owned_fd_unchecked);
+            let Ok(pipe) = pipe else { return true };
+            tokio::time::timeout(CLOSING_TIME, pipe.readable()).await.is_err()
+        })
     }
 }
 

@@ -142,6 +142,11 @@ pub trait CallerInput {
 
     /// Returns whether input has arrived, without reading it.
     fn is_waiting(&self) -> bool;
+
+    /// Returns whether input may still arrive, as from `curl`.
+    fn may_arrive(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 /// Asks the user for a secret. The argument describes the secret.

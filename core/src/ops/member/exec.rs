@@ -7,7 +7,7 @@ use etcdsh_base::args::{Kind, Typed};
 use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_base::masking::{mask_command, mask_value};
 use etcdsh_base::message::to_prose;
-use etcdsh_base::program::quote_output_end;
+use etcdsh_base::program::{OutputBytes, quote_output_end};
 use etcdsh_base::units::escape_text;
 use etcdsh_base::value::to_value;
 use etcdsh_change::ChangeOptions;
@@ -80,8 +80,8 @@ record! {
         status: i64,
         /// True if the exit code is 0.
         success: bool,
-        /// The standard output.
-        stdout: String,
+        /// The standard output; bytes if it is not UTF-8.
+        stdout: OutputBytes,
         /// The error output.
         stderr: String,
         /// Summary of the result.
@@ -103,13 +103,13 @@ record! {
 }
 
 impl ExecReport {
-    fn new(member: String, status: i64, stdout: String, stderr: String) -> Self {
+    fn new(member: String, status: i64, stdout: Vec<u8>, stderr: String) -> Self {
         let success = status == 0;
         ExecReport {
             member,
             status,
             success,
-            stdout,
+            stdout: OutputBytes(stdout),
             stderr,
             summary: String::new(),
             changed: true,
@@ -128,8 +128,8 @@ impl Operation for MemberExec {
         summary: "Run a program on the host of a member.",
         details: "The program runs with the ssh, sudo or kubectl of the profile, without a terminal. No shell \
                   interprets its words. The member may be stopped, and the cluster needs no quorum. The command fails \
-                  if the program does. The output is read as text; on the command line, -o raw prints only the output, \
-                  for a pipe or a variable.\n\n\
+                  if the program does. On the command line, -o raw prints exactly the bytes of the output. Piped input \
+                  needs `--stdin`; to give the program none, add < /dev/null.\n\n\
                   No safety check applies to the program, so to stop a member, use `member stop`. The journal has the \
                   words and the exit code, but neither the input nor the output.",
         search: &["ssh", "shell", "execute", "command", "node"],
@@ -159,11 +159,12 @@ impl Operation for MemberExec {
             return Err(BadArgument::invalid("words", "names no program", help).into());
         }
 
+        check_no_unread_input(ctx, &args).await?;
+
         let command = escape_word(&mask_command(&words));
         let (name, view) = find_target(ctx, &args.member).await?;
         let place = format!("{} of {}", escape_word(&name), ctx.name_source());
 
-        let has_warned = warn_of_unread_input(ctx, &args);
         let mut report = match ctx.simulated_runs {
             Some(programs) if !args.dry_run => {
                 let mut call = Record::new();
@@ -171,7 +172,7 @@ impl Operation for MemberExec {
                 call.insert("words", Value::List(words.into_iter().map(Value::Text).collect()));
 
                 let AssumedOutput { status, stdout, stderr } = programs.simulate_program(&Self::SPEC, &call);
-                ExecReport::new(name, status, stdout, stderr)
+                ExecReport::new(name, status, stdout.into_bytes(), stderr)
             }
             _ => {
                 let input = open_input(ctx, &args)?;
@@ -179,10 +180,6 @@ impl Operation for MemberExec {
                 run_program(ctx, &view, action, &command, args.dry_run).await?
             }
         };
-        // The command before this one may have been slow to print.
-        if !has_warned {
-            warn_of_unread_input(ctx, &args);
-        }
 
         report.summary = if args.dry_run {
             format!("Dry run: {place} would run: {command}")
@@ -191,13 +188,17 @@ impl Operation for MemberExec {
         };
 
         if !report.success && !args.no_check {
+            // Only text can be masked.
+            report.stdout = OutputBytes(report.stdout.to_text().as_bytes().to_vec());
             return Err(HostProgramFailed { command, member: escape_word(&report.member), report }.into());
         }
         Ok(report)
     }
 
     fn build_screen(report: &ExecReport, _cluster: &str) -> Option<ResultScreen> {
-        let output = report.stdout.lines().chain(report.stderr.lines()).join("\n");
+        let bytes = &report.stdout.0;
+        let notice = format!("({} bytes that are not text; -o raw prints them)", bytes.len());
+        let output = str::from_utf8(bytes).unwrap_or(&notice).lines().chain(report.stderr.lines()).join("\n");
         Some(ResultScreen::new(&report.summary).with_part(ScreenPart::Verbatim(output)))
     }
 }
@@ -242,16 +243,26 @@ fn open_file(path: &Path) -> std::io::Result<ProgramInput> {
     Ok(ProgramInput::new(file))
 }
 
-/// Returns whether it has warned. The input stays unread, because it may belong to a loop around the command.
-fn warn_of_unread_input(ctx: &CallContext<'_>, args: &Args) -> bool {
+/// Without its input, a program may empty a file. But the input may also belong to a loop around the command.
+async fn check_no_unread_input(ctx: &CallContext<'_>, args: &Args) -> Result<()> {
     let has_input = args.stdin || args.value.is_some() || args.file.is_some();
-    if has_input || !ctx.standard_input().is_some_and(|input| input.is_waiting()) {
-        return false;
+    if !has_input
+        && let Some(input) = ctx.standard_input()
+        && (input.may_arrive().await || input.is_waiting())
+    {
+        return Err(InputNotPassed.into());
     }
-
-    ctx.warn("the program does not get the piped input; to pass it on, add `--stdin`".to_owned());
-    true
+    Ok(())
 }
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("the command has piped or redirected input, which the program would not get")]
+#[info(code = "invalid_input", sent = SendState::Never)]
+#[help(
+    "to pass the input on, add `--stdin`; to run the program without it, add < /dev/null, or in Nushell put `null |` \
+     before the command"
+)]
+struct InputNotPassed;
 
 async fn run_program(
     ctx: &CallContext<'_>,
@@ -271,14 +282,7 @@ async fn run_program(
     let run = run_on_hosts(ctx, plan, view, &options, None).await?;
 
     let output = output.get().cloned().unwrap_or_default();
-    let stdout = output.stdout_text();
-    if stdout.contains(char::REPLACEMENT_CHARACTER) {
-        ctx.warn(
-            "the output is not text, so some bytes were replaced; to copy such data, encode it with base64".to_owned(),
-        );
-    }
-
-    let report = ExecReport::new(member, output.code.into(), stdout, output.stderr);
+    let report = ExecReport::new(member, output.code.into(), output.stdout, output.stderr);
     Ok(ExecReport { changed: run.changed, would_change: run.would_change, change_id: run.change_id, ..report })
 }
 
@@ -315,7 +319,8 @@ struct HostProgramFailed {
 
 impl HostProgramFailed {
     fn quote_output(&self) -> String {
-        let outputs = [self.report.stderr.trim(), self.report.stdout.trim()];
+        let stdout = self.report.stdout.to_text();
+        let outputs = [self.report.stderr.trim(), stdout.trim()];
         let Some(output) = outputs.into_iter().find(|output| !output.is_empty()) else { return String::new() };
 
         format!(": {}", to_prose(&escape_text(quote_output_end(output))))

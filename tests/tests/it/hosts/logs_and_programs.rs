@@ -78,10 +78,6 @@ fn stopped_member_is_reached_over_ssh(#[case] kind: HostKind) {
     command.args(["member", "exec", "infra2", "--profile", "prod", "-o", "raw", "--"]).args(WORDS);
     assert_eq!(ProgramOutput::run(&mut command).stdout, PRINTED);
 
-    let mut command = fleet.cluster.etcdsh_command();
-    let binary = ProgramOutput::run(command.args(["member", "exec", "infra2", "-P", "prod", "--", "printf", r"\377"]));
-    assert!(binary.stderr.contains("base64"), "{binary:?}");
-
     let words = json!(WORDS);
     assert_eq!(fleet.run_rhai(&format!("etcd.member_exec(\"infra2\", {words})"))["stdout"], PRINTED);
     assert_eq!(fleet.run_nu(&format!("etcd member exec -P prod infra2 {words}"))["stdout"], PRINTED);
@@ -100,8 +96,16 @@ fn check_input(fleet: &HostedCluster) {
 
     // This input never ends.
     assert_eq!(run("yes | on --stdin -- head -n 2").stdout, "y\ny\n");
-    let unread = run("{ on -- cat; echo rest; cat; } < lines");
-    assert!(unread.stdout.trim() == "rest\na\nb" && unread.stderr.matches("--stdin").count() == 1, "{unread:?}");
+    let unread = run("{ on -- cat || cat; } < lines");
+    assert!(unread.stdout == "a\nb\n" && unread.stderr.contains("/dev/null"), "{unread:?}");
+    // The last pipe stays open and empty.
+    for line in ["echo a | on -- touch started", "mkfifo late; on -- touch started <> late"] {
+        let refused = run(line);
+        assert!(!refused.status.success() && refused.stderr.contains("--stdin"), "{refused:?}");
+    }
+    let ended = "true | on -- echo a; on -- echo b < /dev/null; { cat > /dev/null; on -- echo c; } < lines";
+    assert_eq!(run(ended).stdout, "a\nb\nc\n");
+    assert!(run(r"printf '\377\0\r' > bytes; on --stdin -- cat < bytes | cmp - bytes").status.success());
     assert!(run("on --file . -- cat").stderr.contains("file_unreadable"));
 
     let script =
@@ -109,8 +113,11 @@ fn check_input(fleet: &HostedCluster) {
     assert_eq!(fleet.run_rhai(script), json!(["v", "a\nb\n"]));
     assert_eq!(fleet.run_nu("open --raw lines | etcd member exec -P prod infra2 [cat] --stdin")["stdout"], "a\nb\n");
 
-    let unused = fleet.cluster.run_nu("[infra2 text] | each { etcd member exec -P prod infra2 [cat] } | ignore");
-    assert_eq!(unused.stderr.matches("--stdin").count(), 1, "{unused:?}");
+    let exec = "etcd member exec -P prod infra2 [cat]";
+    let loops = format!("([a] | each {{ {exec} }}) ++ ([b] | each {{|item| {exec} }}) | get stdout");
+    assert_eq!(fleet.run_nu(&loops), json!(["", ""]));
+    let piped = fleet.cluster.run_nu(&format!("[a] | each {{|item| 'text' | {exec} }}"));
+    assert!(!piped.status.success() && piped.stderr.contains("--stdin"), "{piped:?}");
 }
 
 #[test]
