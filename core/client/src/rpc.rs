@@ -58,7 +58,7 @@ use dial::EndpointDialer;
 use error::RpcError;
 use member_cache::{build_path, read_cache, update_cache};
 pub(crate) use tls::HttpsSetup;
-use tls::{TlsSetup, check_endpoint};
+use tls::{TlsSetup, check_endpoint, check_secret};
 
 pub use crate::format::schema::{Alarm, AlarmKind};
 pub use certificates::{CertificateFacts, PresentedCertificates, TlsFileError};
@@ -254,6 +254,15 @@ impl Cluster {
     /// The profile's settings do not allow this endpoint.
     pub fn node(&self, endpoint: &Endpoint) -> Result<Arc<Node>> {
         self.context.node(endpoint)
+    }
+
+    /// Checks that the new password of a user may be sent to an endpoint, by the rule for a login.
+    ///
+    /// # Errors
+    /// Others on the network could read it.
+    pub fn check_new_password(&self, endpoint: &Endpoint) -> Result<()> {
+        let checked = check_secret(endpoint, self.profile(), "the new password".to_owned());
+        checked.map_err(|refused| Error::from(refused).mark_not_sent())
     }
 
     /// Returns a client for the HTTP pages of an endpoint. They need no credentials, so an endpoint without TLS is

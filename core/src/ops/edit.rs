@@ -41,7 +41,8 @@ impl Operation for EditOperation {
                   lease. If the write fails, the error names a file with the edited text.\n\n\
                   VISUAL or EDITOR names the editor; the default is vi. A script needs the capability exec to open an \
                   editor.\n\n\
-                  `--merge` leaves all other fields exactly as they are written.",
+                  `--merge` leaves all other fields exactly as they are written. The result has a diff only in a dry \
+                  run or on a terminal.",
         search: &["patch", "modify", "json", "key", "vi"],
         examples: &[
             example!("Edit a value", key = "/config/app"),
@@ -201,11 +202,14 @@ async fn write_value(
         snapshot_first: false,
     };
 
+    // The diff has the whole value, which may have secrets that do not belong in the log of a job.
+    let shows_diff = is_changed && (options.dry_run || ctx.ask.is_some());
+
     // The journal must not get the patch.
     let given = Record::from_iter([("key", etcdsh_base::value::to_value(&args.key).map_err(Error::internal)?)]);
     let report = Box::pin(ChangeOperation::<EditedWrite>::run(ctx, ChangeArgs { args, given, options })).await?;
 
-    let diff = is_changed.then(|| diff::format_diff(&old.key, Some(&old.value), Some(new), usize::MAX));
+    let diff = shows_diff.then(|| diff::format_diff(&old.key, Some(&old.value), Some(new), usize::MAX));
     Ok(ChangeReport { diff, ..report })
 }
 

@@ -23,7 +23,7 @@ use crate::script::error::{ETCD_ERROR, describe_error};
 use crate::script::field_help::{MapFields, suggest_field};
 use crate::script::parsing::parse_script;
 use crate::script::predefined::PREDEFINED_VARIABLES;
-use crate::script::source::SourceTexts;
+use crate::script::source::{SourceTexts, mask_script_line};
 use crate::script::stop_reason::StopReason;
 use crate::script::value::from_dynamic;
 
@@ -222,11 +222,18 @@ pub fn format_report(report: &FailureReport, sources: &SourceTexts, colour: bool
 
     if let Some(place) = &report.place {
         let _ = write!(text, "\n{margin}{} {}", paint(dim, "-->"), escape_text(&place.to_string()));
-        if let Some(line) = sources.find_line(&place.source, place.line).map(crate::script::webhook::hide_secrets) {
+        if let Some(written) = sources.find_line(&place.source, place.line) {
+            let line = crate::script::webhook::hide_secrets(mask_script_line(&written));
+            // A mask has another length than its secret.
+            let shift = |column: usize| {
+                let before: String = written.chars().take(column.saturating_sub(1)).collect();
+                mask_script_line(&before).chars().count() + 1
+            };
+
             let bar = paint(dim, "|");
             let _ =
                 write!(text, "\n{margin} {bar}\n{} {bar} {}", paint(dim, &place.line.to_string()), escape_text(&line));
-            if let Some(marks) = place.column.map(|column| underline_word(&line, column)) {
+            if let Some(marks) = place.column.map(|column| underline_word(&line, shift(column))) {
                 let _ = write!(text, "\n{margin} {bar} {}", paint(accent, &marks));
             }
         }

@@ -53,7 +53,14 @@ impl Action for AccessChange {
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
         let password = step.ctx.new_password.get();
-        step.send(async |writer, deadline| writer.change_access(self, password, deadline).await).await?;
+        step.send(async |writer, deadline| {
+            // A member may advertise another endpoint than those of the profile.
+            if password.is_some() {
+                step.cluster.check_new_password(writer.endpoint())?;
+            }
+            writer.change_access(self, password, deadline).await
+        })
+        .await?;
 
         // Whether the next request needs a token may have changed.
         step.cluster.drop_token();
@@ -128,6 +135,10 @@ impl PasswordRequest {
     }
 
     pub(crate) fn read(&self, ctx: &CallContext<'_>) -> Result<SecretText> {
+        if let Some(cluster) = &ctx.cluster {
+            cluster.profile().endpoints.iter().try_for_each(|endpoint| cluster.check_new_password(endpoint))?;
+        }
+
         let secret = match &self.file {
             Some(file) => read_password_file(file)?,
             None => ctx.read_secret(&format!("New password for user {}", escape_word(&self.user)))?,

@@ -251,6 +251,15 @@ pub(super) fn check_endpoint(endpoint: &Endpoint, profile: &crate::profile::Prof
         (Some(user), _) => format!("the password of {:?}", user.name),
         (None, Some(_)) => "the token".to_owned(),
     };
+    check_secret(endpoint, profile, secret)
+}
+
+/// Checks that a secret may be sent to an endpoint. `secret` describes it.
+pub(super) fn check_secret(
+    endpoint: &Endpoint,
+    profile: &crate::profile::Profile,
+    secret: String,
+) -> Result<(), TlsSettingError> {
     if profile.is_private(endpoint) || profile.allow_plaintext_credentials {
         return Ok(());
     }

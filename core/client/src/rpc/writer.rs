@@ -30,6 +30,10 @@ pub struct ClusterWriter<'a> {
 }
 
 impl ClusterWriter<'_> {
+    pub fn endpoint(&self) -> &etcdsh_base::endpoint::Endpoint {
+        self.node.endpoint()
+    }
+
     /// Adds a member, and returns it with the new member list.
     pub async fn add_member(
         &self,

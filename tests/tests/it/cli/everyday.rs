@@ -41,11 +41,12 @@ fn edit_keeps_the_lease_and_after_a_conflict_the_text() {
     };
     let put = run(&cluster, 0, "etcdsh put /k old --ttl 600 -o json").parse_json();
     let report = edit(0, "test $(stat -c %a $1) = 600 && echo hidden > $1", "edit /k -o json").parse_json();
-    assert_eq!(report["diff"], "--- /k\n+++ /k\n@@ -1 +1 @@\n-old\n+hidden\n");
+    assert!(report["changed"] == true && !report.to_string().contains("hidden"), "{report}");
     let lease = cluster.run_etcdctl(&["lease", "timetolive", "--keys", put["lease_id"].as_str().unwrap()]);
     assert!(lease.contains("TTL(600s)") && lease.contains("[/k]"), "{lease}");
     assert_eq!(edit(0, "true", "edit /k -o json").parse_json()["plan"], json!([]));
-    edit(0, "echo x > $1", "edit /k --dry-run");
+    let preview = edit(0, "echo x > $1", "edit /k --dry-run -o json").parse_json();
+    assert_eq!(preview["diff"], "--- /k\n+++ /k\n@@ -1 +1 @@\n-hidden\n+x\n");
     edit(1, "echo x > $1; false", "edit /k");
     edit(1, "true > $1", "edit /k");
     cluster.write_file("edit.rhai", "etcd.edit(\"/k\");");
