@@ -12,11 +12,12 @@ use etcdsh_base::file::{NewFile, SavedFileInfo, io_error_code};
 use etcdsh_base::units::escape_word;
 use etcdsh_observe::file_source;
 use etcdsh_observe::file_source::fetch::strip_snapshot_end;
+use etcdsh_observe::snapshot::form::parse_recipients;
 use etcdsh_observe::snapshot::save_from_member;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::bolt::BoltFile;
 use etcdsh_storage::format::check::{check_file, check_saved_file};
-use etcdsh_storage::format::encryption::{Recipients, is_key};
+use etcdsh_storage::format::encryption::Recipients;
 use etcdsh_storage::format::history_digest::HistoryDigest;
 use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
 use futures_util::future::{join3, try_join};
@@ -39,13 +40,6 @@ use crate::work_file::{create_work_file, explain_work_file, fits_in_memory};
 /// A key is invalid, or its file cannot be read.
 pub fn choose_recipients(ctx: &CallContext<'_>, given: &[String]) -> Result<Recipients> {
     parse_recipients(ctx, if given.is_empty() { &ctx.require_settings()?.encrypt_to } else { given })
-}
-
-pub(crate) fn parse_recipients(ctx: &CallContext<'_>, keys: &[String]) -> Result<Recipients> {
-    let resolve = |key: &String| {
-        if is_key(key) { key.clone() } else { ctx.caller_dirs().cwd.join(key).to_string_lossy().into_owned() }
-    };
-    Recipients::parse(&keys.iter().map(resolve).collect::<Vec<_>>()).map_err(|error| error.for_argument("encrypt_to"))
 }
 
 /// A local file with the metadata that describes it.

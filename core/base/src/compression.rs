@@ -22,8 +22,29 @@ pub fn start_compression<W: Write>(output: W) -> io::Result<Compressor<W>> {
     Ok(compressor)
 }
 
+/// A stage on the way of bytes into a file, such as compression or encryption.
+pub trait FileEncoder: Write + Send {
+    /// Writes the end of this stage and of the later ones.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    fn finish_file(self: Box<Self>) -> io::Result<HashedFile>;
+}
+
+impl FileEncoder for Compressor<Box<dyn FileEncoder>> {
+    fn finish_file(self: Box<Self>) -> io::Result<HashedFile> {
+        self.finish()?.finish_file()
+    }
+}
+
+impl FileEncoder for HashedFile {
+    fn finish_file(self: Box<Self>) -> io::Result<HashedFile> {
+        Ok(*self)
+    }
+}
+
 /// A file with the size and the hash of what was written to it.
-pub(crate) struct HashedFile {
+pub struct HashedFile {
     file: File,
     pub(crate) size: u64,
     pub(crate) sum: Digest,

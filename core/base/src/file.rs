@@ -15,7 +15,7 @@ use rustix::fs::{AtFlags, CWD, RenameFlags};
 
 use crate::caller_dirs::is_bucket_url;
 use crate::codes;
-use crate::compression::{Compressor, HashedFile, start_compression};
+use crate::compression::{FileEncoder, HashedFile, start_compression};
 use crate::error::{Error, ErrorInfo, Result};
 
 /// Length of the SHA-256 that etcd sends after the data.
@@ -44,7 +44,8 @@ pub struct NewFile {
     tail: Vec<u8>,
     /// For a stream, the last bytes: they are written once all is checked.
     held: Option<Vec<u8>>,
-    compressor: Option<Compressor<HashedFile>>,
+    encoder: Option<Box<dyn FileEncoder>>,
+    is_compressed: bool,
 }
 
 /// Size and checksums of a finished file.
@@ -111,9 +112,20 @@ impl NewFile {
 
     /// Compresses the snapshot that is written. [`NewFile::finish_snapshot`] ends it.
     pub fn with_compression(mut self) -> Result<Self> {
-        let file = self.file.try_clone().map_err(|source| self.explain_write(source))?;
-        let compressor = start_compression(HashedFile::new(file)).map_err(|source| self.explain_write(source))?;
-        self.compressor = Some(compressor);
+        self.is_compressed = true;
+        self.with_encoder(|output| Ok(Box::new(start_compression(output)?)))
+    }
+
+    /// Puts a stage before those that the snapshot passes already. [`NewFile::finish_snapshot`] ends them all.
+    pub fn with_encoder(
+        mut self,
+        start: impl FnOnce(Box<dyn FileEncoder>) -> io::Result<Box<dyn FileEncoder>>,
+    ) -> Result<Self> {
+        let output = match self.encoder.take() {
+            Some(encoder) => encoder,
+            None => Box::new(HashedFile::new(self.file.try_clone().map_err(|source| self.explain_write(source))?)),
+        };
+        self.encoder = Some(start(output).map_err(|source| self.explain_write(source))?);
         Ok(self)
     }
 
@@ -148,7 +160,8 @@ impl NewFile {
             data: Digest::new(&SHA256),
             tail: Vec::with_capacity(TRAILER_LEN),
             held: None,
-            compressor: None,
+            encoder: None,
+            is_compressed: false,
         }
     }
 
@@ -178,7 +191,7 @@ impl NewFile {
     pub fn check_free_space(&self, size: u64) -> Result<()> {
         // A device reports the space of /dev.
         let is_on_disk = self.file.metadata().is_ok_and(|meta| meta.is_file());
-        if is_on_disk && self.compressor.is_none() { check_free_space(&self.file, &self.path, size) } else { Ok(()) }
+        if is_on_disk && !self.is_compressed { check_free_space(&self.file, &self.path, size) } else { Ok(()) }
     }
 
     /// Writes the next bytes.
@@ -187,8 +200,8 @@ impl NewFile {
     /// The disk is full or failed.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.size = self.size.saturating_add(bytes.len() as u64);
-        if let Some(compressor) = &mut self.compressor {
-            compressor.write_all(bytes).map_err(|source| self.explain_write(source))?;
+        if let Some(encoder) = &mut self.encoder {
+            encoder.write_all(bytes).map_err(|source| self.explain_write(source))?;
         } else if let Some(held) = &mut self.held {
             // Whole pages without a checksum would pass for a member's database. So the length stays odd until the end.
             held.extend_from_slice(bytes);
@@ -225,8 +238,8 @@ impl NewFile {
             return Err(FileWriteError::Checksum { announced: to_hex(&self.tail), found: to_hex(data.as_ref()) }.into());
         }
 
-        let compressed = match self.compressor.take() {
-            Some(compressor) => Some(compressor.finish().map_err(|source| self.explain_write(source))?),
+        let encoded = match self.encoder.take() {
+            Some(encoder) => Some(encoder.finish_file().map_err(|source| self.explain_write(source))?),
             None => None,
         };
         if let Some(held) = &self.held {
@@ -236,7 +249,7 @@ impl NewFile {
         }
 
         self.data.update(&self.tail);
-        let (size, whole) = match compressed {
+        let (size, whole) = match encoded {
             Some(file) => (file.size, file.sum.finish()),
             None => (self.size, self.data.clone().finish()),
         };

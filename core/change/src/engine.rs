@@ -9,7 +9,7 @@ pub mod left_stopped;
 pub mod lock;
 pub mod named_lock;
 mod recheck;
-mod safety_snapshots;
+pub mod safety_snapshots;
 pub mod shared_lock;
 pub mod shutdowns;
 mod situation;
@@ -133,6 +133,7 @@ pub(crate) async fn execute_plan(
     let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
     let resumes = ctx.resume_state().map(|state| state.run.as_str());
     journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
+    safety_snapshots::record_recipients(ctx, plan, &journal)?;
     let mut report = ChangeReport::new(plan, before, Some(journal.path()));
 
     let end_before_steps = |error: &Error| {
@@ -173,6 +174,7 @@ pub(crate) async fn execute_plan(
 
         restore.delete_copies().await;
         if run.gate.has_turned_back() {
+            run.encrypt_snapshots(journal, &mut report).await;
             return Err(error);
         }
         return Err(restore.explain_failure(error, |error| run.explain_stop(report, &after, error)));
@@ -181,7 +183,7 @@ pub(crate) async fn execute_plan(
     if restore.is_some() || plan.has_step(|traits| traits.starts_process) {
         Box::pin(report_unready_pods(ctx, &after)).await;
     }
-    run.encrypt_snapshots(&journal, &mut report).await;
+    run.encrypt_snapshots(journal, &mut report).await;
     Ok(run.summarize_success(report))
 }
 

@@ -1,5 +1,7 @@
 //! Saves a snapshot of a member to a file, and verifies its checksum.
 
+pub mod form;
+
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -16,6 +18,7 @@ use etcdsh_base::{codes, record};
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_client::rpc::{AlarmKind, Node};
 
+use self::form::{SnapshotForm, list_profile_keys};
 use crate::call::context::CallContext;
 use crate::deleted_database::{check_can_send, choose_sender};
 use crate::members::{compare_statuses, find_lasting_difference};
@@ -48,7 +51,7 @@ record! {
     }
 }
 
-/// Saves a snapshot before a change, to a new file. The member `except` is not used.
+/// Saves a snapshot before a change, to a new file in the form of its name. The member `except` is not used.
 ///
 /// # Errors
 /// No member can send a snapshot, or the snapshot is incomplete. No file is left then.
@@ -65,7 +68,7 @@ pub async fn save_snapshot(
         made.map_err(|source| FileWriteError::from_io("create", directory, source))?;
     }
 
-    let file = NewFile::create(path, false)?;
+    let file = SnapshotForm::from_name(path).apply(ctx, NewFile::create(path, false)?, list_profile_keys(ctx))?;
     let idle = ctx.limits().at_least(DEFAULT_IDLE);
     let (saved, _) = save_to_file(ctx, file, path, chosen, idle.into(), start).await?;
     Ok(saved)

@@ -200,7 +200,15 @@ fn count_tolerance(view: &ClusterView, links: &BrokenLinks) -> i64 {
 }
 
 fn to_replace_args(member: &MemberRef) -> replace::Args {
-    replace::Args { member: member.clone(), name: None, peer_urls: vec![], snapshot: None, host: None, retire: false }
+    replace::Args {
+        member: member.clone(),
+        name: None,
+        peer_urls: vec![],
+        snapshot: None,
+        allow_plaintext: false,
+        host: None,
+        retire: false,
+    }
 }
 
 /// Plans the change with its own code, so that `can` and the change agree.

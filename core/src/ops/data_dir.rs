@@ -7,6 +7,7 @@ use etcdsh_change::repair::{APPLY_TIMEOUT, LaterEntries, SnapshotParts, save_wit
 use etcdsh_host::EtcdProgram;
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::revision_samples::record_restore;
+use etcdsh_observe::snapshot::form::SnapshotForm;
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::repair::{
     ClusterIdentity, DiskSurvey, NewMemberFiles, RepairBase, RepairLosses, RepairMethod, SavedDatabase, StoppedDataDir,
@@ -243,6 +244,10 @@ fn warn_of_links(ctx: &CallContext<'_>, stopped: &StoppedDataDir) {
 fn choose_path(ctx: &CallContext<'_>, args: &Args, stopped: &StoppedDataDir) -> Result<PathBuf> {
     let name = format!("repaired-{}.db", chrono::Utc::now().format("%Y%m%dT%H%M%S%.3fZ"));
     let path = args.file.clone().unwrap_or_else(|| ctx.caller_dirs().cwd.join(name));
+    if SnapshotForm::from_name(&path) != SnapshotForm::default() {
+        let help = "a repair writes a plain snapshot, so end the name in .db";
+        return Err(BadArgument::invalid("file", "has the name of a compressed or encrypted file", help).into());
+    }
 
     let directory = path.parent().and_then(|parent| parent.canonicalize().ok()).unwrap_or_default();
     if !args.dry_run && (directory.starts_with(&stopped.member) || Some(directory) == stopped.find_wal()) {

@@ -10,7 +10,10 @@ use etcdsh_host::platform::Platform;
 use etcdsh_observe::deleted_database::choose_sender;
 use etcdsh_observe::observe_servers;
 use etcdsh_observe::replaced_cluster::check_not_replaced;
-use etcdsh_observe::snapshot::{SavedSnapshot, choose_compression, describe_differing, save_to_file};
+use etcdsh_observe::snapshot::form::{SnapshotForm, list_profile_keys};
+use etcdsh_observe::snapshot::{
+    SavedSnapshot, choose_compression, describe_differing, read_compress_flag, save_to_file,
+};
 use etcdsh_storage::format::snapshot_stats::read_snapshot_stats;
 
 use crate::ops::prelude::*;
@@ -18,18 +21,47 @@ use crate::ops::prelude::*;
 args! {
     /// Parameters of `snapshot save`.
     pub struct SaveArgs(
-        /// The file to write. A relative path is resolved against the current directory. On the command line, - means
-        /// standard output.
+        /// The file to write; .zst in its name compresses it, and .age encrypts it. On the command line, - means standard
+        /// output.
         path: PathBuf,
     ) {
         /// The member to read from; by default a healthy follower that agrees with the majority.
         member: Option<MemberRef>,
         /// Replace an existing file.
         force: bool,
-        /// Compress the snapshot with zstd; by default `compress` of the profile.
+        /// Compress standard output with zstd; by default `compress` of the profile.
         compress: bool,
+        /// Encrypt to these age public keys, or files of them; by default `encrypt_to` of the profile.
+        encrypt_to: Vec<String>,
+        /// Save an unencrypted snapshot, although the profile has `encrypt_to`.
+        allow_plaintext: bool,
         /// Abort if the member sends no data for this long.
         idle: ElapsedTime = "30s",
+    }
+}
+
+impl SaveArgs {
+    /// Options decide the form of standard output. For a file, they can only agree with its name.
+    fn choose_form(&self, ctx: &CallContext<'_>, keys: &[String]) -> Result<SnapshotForm> {
+        let has_own_keys = !self.encrypt_to.is_empty();
+        if ctx.output.is_some() {
+            SnapshotForm::choose(ctx, "path", &self.path, keys, self.allow_plaintext || has_own_keys)?;
+            return Ok(SnapshotForm {
+                is_compressed: choose_compression(ctx, self.compress),
+                is_encrypted: has_own_keys,
+            });
+        }
+
+        let named = SnapshotForm::from_name(&self.path);
+        if read_compress_flag(ctx, self.compress).is_some_and(|compress| compress != named.is_compressed) {
+            let help = "the name decides: end it in .zst, or in .zst.age, only if the file is to be compressed";
+            return Err(BadArgument::invalid("compress", "contradicts the name of the file", help).into());
+        }
+        if has_own_keys && !named.is_encrypted {
+            let help = "the name decides: end it in .age to encrypt the file";
+            return Err(BadArgument::invalid("encrypt_to", "contradicts the name of the file", help).into());
+        }
+        SnapshotForm::choose(ctx, "path", &self.path, keys, self.allow_plaintext)
     }
 }
 
@@ -42,12 +74,14 @@ impl Operation for SnapshotSave {
         details: "The snapshot is written to a temporary file, and renamed only after its SHA-256 is verified and it \
                   is flushed to disk, so the target file is always complete. An existing file is replaced only with \
                   `--force`.\n\n\
-                  The file is readable only by its owner, because it contains all data of the cluster.",
+                  The name decides the form: FILE.zst is compressed, FILE.age is encrypted, and FILE.zst.age is both. \
+                  If the profile has `encrypt_to`, a name without .age needs `--allow-plaintext`. The file is readable \
+                  only by its owner, because it contains all data of the cluster.",
         search: &["etcdctl", "backup", "dump", "export", "take", "create"],
         capability: Capability::Snapshot,
         examples: &[
             example!("Save a snapshot", path = "backup.db"),
-            example!("Save a compressed snapshot", path = "backup.db.zst", compress = true),
+            example!("Save a compressed snapshot", path = "backup.db.zst"),
             example!("Save a snapshot from a specific member", path = "backup.db", member = "infra2"),
         ],
         ..READS
@@ -55,27 +89,17 @@ impl Operation for SnapshotSave {
     type Args = SaveArgs;
     type Report = SavedSnapshot;
 
-    async fn run(
-        ctx: &CallContext<'_>,
-        SaveArgs { path, member, force, compress, idle }: SaveArgs,
-    ) -> Result<SavedSnapshot> {
+    async fn run(ctx: &CallContext<'_>, args: SaveArgs) -> Result<SavedSnapshot> {
         let start = Instant::now();
+        let keys = if args.encrypt_to.is_empty() { list_profile_keys(ctx) } else { &args.encrypt_to };
+        let form = args.choose_form(ctx, keys)?;
 
         // The file is created first, so that missing space or permissions are reported before a member has to work.
         let (file, path) = match ctx.output {
-            Some(stream) => (NewFile::for_stream(stream)?, PathBuf::from("-")),
-            None => (NewFile::create(&path, force)?, path),
+            Some(stream) => (NewFile::for_stream(stream)?, Path::new("-")),
+            None => (NewFile::create(&args.path, args.force)?, args.path.as_path()),
         };
-        let compress = choose_compression(ctx, compress);
-        let file = if compress { file.with_compression()? } else { file };
-
-        let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
-        if !compress && ["gz", "tgz", "zst", "zip", "xz", "bz2"].contains(&extension) {
-            let remedy = "`snapshot save FILE --compress` writes it with zstd";
-            ctx.warn(format!("the file is not compressed, despite its extension; {remedy}"));
-        } else if compress && extension != "zst" && ctx.output.is_none() {
-            ctx.warn("the file is compressed with zstd, despite its extension; unpack it for etcdutl".to_owned());
-        }
+        let file = form.apply(ctx, file, keys)?;
 
         let view = observe_servers(ctx, ObserveDepth::Reads).await?.require_access()?;
         check_not_replaced(ctx.require_cluster()?, &view)?;
@@ -86,8 +110,8 @@ impl Operation for SnapshotSave {
             ctx.notify(product.describe_token());
         }
 
-        let source = choose_sender(ctx, &view, member.as_ref(), None).await?;
-        let (saved, _) = save_to_file(ctx, file, &path, source, idle, start).await?;
+        let source = choose_sender(ctx, &view, args.member.as_ref(), None).await?;
+        let (saved, _) = save_to_file(ctx, file, path, source, args.idle, start).await?;
         Ok(saved)
     }
 

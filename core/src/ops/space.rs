@@ -10,6 +10,7 @@ use etcdsh_observe::diagnosis::facts::{ClusterFacts, add_quotas, gather_for_sett
 use etcdsh_observe::diagnosis::finding::is_nearly_full;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::revision_samples::resolve_time;
+use etcdsh_observe::snapshot::form::check_snapshot_argument;
 use etcdsh_storage::format::prefix::KeyGrouping;
 
 use super::alarm::check_quota;
@@ -26,6 +27,8 @@ args! {
         /// File for the snapshot that is saved first; by default in the state directory, which keeps the five newest
         /// snapshots per cluster.
         snapshot: Option<PathBuf>,
+        /// Let the file of `--snapshot` be unencrypted, although the profile has `encrypt_to`.
+        allow_plaintext: bool,
         /// Revision to compact to, instead of `--keep`.
         revision: Option<i64>,
         /// Point in time to compact to, instead of `--keep`. The revision is looked up in the revisions recorded on
@@ -58,6 +61,8 @@ impl ClusterChange for SpaceRecover {
     type Args = Args;
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+        check_snapshot_argument(ctx, args.snapshot.as_deref(), args.allow_plaintext)?;
+
         if let (Some(at), None) = (args.at, args.revision) {
             args.revision = Some(resolve_time(ctx, view, "at", at)?.revision.0);
             args.at = None;
@@ -386,8 +391,11 @@ mod tests {
     fn plan(alarmed: &[u64], quota: Option<ByteSize>) -> (ChangePlan, ClusterView) {
         let alarm = |id: &u64| Alarm { member_id: MemberId(*id), kind: AlarmKind::NoSpace };
         let view = ClusterView { alarms: alarmed.iter().map(alarm).collect(), ..build_view(build_voters(3)) };
-        let plan =
-            SpaceRecover::plan(&view, Args { keep: 0, quota, snapshot: None, revision: None, at: None }).unwrap();
+        let plan = SpaceRecover::plan(
+            &view,
+            Args { keep: 0, quota, snapshot: None, allow_plaintext: false, revision: None, at: None },
+        )
+        .unwrap();
         (plan, view)
     }
 

@@ -247,7 +247,14 @@ fn interrupted_restart_is_finished_first() {
 fn invalid_numbers_are_refused() {
     let view = three_members();
     let recover = |keep, revision, quota: i64| {
-        let args = space::Args { keep, quota: Some(ByteSize(quota)), snapshot: None, revision, at: None };
+        let args = space::Args {
+            keep,
+            quota: Some(ByteSize(quota)),
+            snapshot: None,
+            allow_plaintext: false,
+            revision,
+            at: None,
+        };
         SpaceRecover::plan(&view, args).map(drop).unwrap_err()
     };
     let compact = |revision| {

@@ -56,6 +56,7 @@ fn remaining_steps_follow_from_member_list_and_data() {
         name: Some("infra2".to_owned()),
         peer_urls: vec![url(2)],
         snapshot: None,
+        allow_plaintext: false,
         host: None,
         retire: false,
     };

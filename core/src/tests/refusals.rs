@@ -320,7 +320,14 @@ fn space_that_cannot_be_freed_is_refused() {
     let planned = |view: &ClusterView| {
         let plan = SpaceRecover::plan(
             view,
-            Space { keep: 0, quota: None::<ByteSize>, snapshot: None, revision: None, at: None },
+            Space {
+                keep: 0,
+                quota: None::<ByteSize>,
+                snapshot: None,
+                allow_plaintext: false,
+                revision: None,
+                at: None,
+            },
         )
         .unwrap();
         approve_plan(plan, view, &[]).err().map(|refused| format_refusals(&refused.refusals)).unwrap_or_default()

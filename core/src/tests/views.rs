@@ -64,6 +64,7 @@ pub(super) fn args(member: &str) -> Args {
         name: None,
         peer_urls: vec![],
         snapshot: None,
+        allow_plaintext: false,
         host: None,
         retire: false,
     }

@@ -4,6 +4,7 @@
 use etcdsh_base::args::from_value;
 use etcdsh_base::value::{Record, Value};
 use etcdsh_client::profile::{Profile, SettingLayers, resolve_profile};
+use etcdsh_observe::snapshot::form::parse_recipients;
 use etcdsh_storage::format::encryption::Recipients;
 
 use crate::catalog::BackupCatalog;
@@ -11,7 +12,6 @@ use crate::identity::compute_short_hash;
 use crate::log::manifest::LogManifest;
 use crate::prelude::*;
 use crate::retention::RetentionRules;
-use crate::target::parse_recipients;
 
 const DEFAULT_BASE_EVERY: ElapsedTime = ElapsedTime(24 * HOUR);
 const DEFAULT_MERGE_EVERY: ElapsedTime = ElapsedTime(HOUR);

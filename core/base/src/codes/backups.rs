@@ -73,9 +73,10 @@ declare_codes! {
         remedy: "Use another backup, or another copy of this one.",
     }
     ENCRYPTION_REQUIRED = "encryption_required" {
-        meaning: "The newest backups in the location are encrypted, but this one would not be.",
-        remedy: "Pass the public key with `--encrypt-to`. To store unencrypted data there on purpose, pass \
-            `--allow-plaintext`.",
+        meaning: "A snapshot would not be encrypted, although the profile, the file's name or the newest backups in \
+            the location call for that.",
+        remedy: "Pass the public key with `--encrypt-to`, and end the name of a single file in .age. To store \
+            unencrypted data on purpose, pass `--allow-plaintext`.",
     }
     FOLLOWER_STOPPED = "follower_stopped" {
         meaning: "The continuous backup has stopped, or does not keep up with the cluster.",

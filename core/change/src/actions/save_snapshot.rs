@@ -6,9 +6,11 @@ use async_trait::async_trait;
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::MemberId;
-use etcdsh_base::value::to_value;
+use etcdsh_base::value::{Value, to_value};
 use etcdsh_observe::call::context::ResumeState;
-use etcdsh_observe::local_history::snapshots::{delete_old_snapshots, new_snapshot_path};
+use etcdsh_observe::local_history::snapshots::{
+    delete_old_snapshots, encrypted_path, find_final_path, new_snapshot_path,
+};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::snapshot::save_snapshot;
 use etcdsh_observe::view::ClusterView;
@@ -36,7 +38,7 @@ impl Action for SaveSnapshot {
     /// A file under the final name is always complete, even if the journal has no outcome for it. A file that no
     /// earlier run began was written by something else.
     fn was_done_by(&self, resumed: &ResumeState) -> Option<bool> {
-        self.path.as_ref().map(|path| path.exists() && may_have_saved(resumed, path))
+        self.path.as_ref().map(|path| find_final_path(path).exists() && may_have_saved(resumed, path))
     }
 
     fn saved_snapshot(&self) -> Option<&Path> {
@@ -48,8 +50,14 @@ impl Action for SaveSnapshot {
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {
-        let path = self.path.as_ref().ok_or_else(|| Error::internal("the snapshot has no path"))?;
-        let saved = step.ctx.run_cancellable(save_snapshot(step.ctx, step.view, path, self.except)).await;
+        let mut path = self.path.clone().ok_or_else(|| Error::internal("the snapshot has no path"))?;
+        // Only an undo after a compaction reads the snapshot before a write, so no repair depends on the private key.
+        let is_before_write = step.plan().resume_args.get("snapshot_first") == Some(&Value::Bool(true));
+        if is_before_write && !step.cluster.profile().encrypt_to.is_empty() {
+            path = encrypted_path(&path);
+        }
+
+        let saved = step.ctx.run_cancellable(save_snapshot(step.ctx, step.view, &path, self.except)).await;
         let saved = saved.map_err(|source| SnapshotFailed { source })?;
 
         let detail = format!("{} from {}, revision {}: {}", saved.size, saved.member, saved.revision, saved.path);

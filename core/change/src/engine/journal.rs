@@ -65,6 +65,8 @@ pub enum JournalEntry<'a> {
         /// The error code, if the run failed.
         code: Option<&'a str>,
     },
+    /// The public keys, or their files, to which the run's snapshots are encrypted once it is closed.
+    Recipients { keys: &'a [String] },
     /// After the end, an encrypted file has replaced a snapshot.
     Encrypted {
         from: &'a str,
@@ -117,7 +119,7 @@ impl RunJournal {
         Ok(RunJournal { id, path, file: LockedFile(file) })
     }
 
-    /// Closes a run that has stopped or was interrupted, with the entry that says why.
+    /// Adds an entry to a run that has ended, such as the one that closes it.
     ///
     /// # Errors
     /// Its journal cannot be written.

@@ -1,5 +1,5 @@
-//! Encrypts the snapshots that a change has saved without being asked. That waits for the end of the change, so that
-//! resuming it needs no private key.
+//! Encrypts the snapshots that a change has saved without being asked. That waits until the run is closed, so that a
+//! repair needs no private key.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,53 +9,105 @@ use etcdsh_base::error::{Error, Result};
 use etcdsh_base::file::{FileWriteError, NewFile};
 use etcdsh_base::units::ByteSize;
 use etcdsh_base::value::{Record, Value};
+use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::file_source::fetch::hash_file;
+use etcdsh_observe::local_history::runs::{RunRecord, RunState, list_runs};
 use etcdsh_observe::local_history::snapshots::{encrypted_path, is_generated_path};
+use etcdsh_observe::snapshot::form::list_profile_keys;
 use etcdsh_storage::format::encryption::Recipients;
 
 use super::Executor;
 use super::journal::{JournalEntry, RunJournal};
+use crate::ChangePlan;
 use crate::report::ChangeReport;
-use crate::resume::list_begun;
+use crate::unfinished::parse_actions;
+
+/// Stores the public keys of a run, because `change abandon` has no profile.
+pub(super) fn record_recipients(ctx: &CallContext<'_>, plan: &ChangePlan, journal: &RunJournal) -> Result<()> {
+    let keys = list_profile_keys(ctx);
+    if keys.is_empty() || plan.actions().all(|action| action.saved_snapshot().is_none()) {
+        return Ok(());
+    }
+    journal.write_entry(JournalEntry::Recipients { keys })
+}
 
 impl Executor<'_> {
-    /// The change is done, so a failure is only a warning.
-    pub(super) async fn encrypt_snapshots(&self, journal: &RunJournal, report: &mut ChangeReport) {
-        let keys = &self.cluster.profile().encrypt_to;
-        if keys.is_empty() || self.plan().resume_args.get("snapshot_first") == Some(&Value::Bool(true)) {
+    pub(super) async fn encrypt_snapshots(&self, journal: RunJournal, report: &mut ChangeReport) {
+        // Writes are frequent, and need not read all journals.
+        let is_write = self.plan().actions().all(|action| action.traits().writes_keys);
+        if list_profile_keys(self.ctx).is_empty() || (is_write && self.ctx.resume_state().is_none()) {
             return;
         }
 
-        for path in self.list_own_snapshots() {
-            let from = path.to_string_lossy();
-            let replace = async {
-                let file = encrypt_file(&path, Recipients::parse(keys)?).await?;
-                journal.write_entry(JournalEntry::Encrypted { from: &from, file: &file })?;
-                std::fs::remove_file(&path).map_err(|source| FileWriteError::from_io("remove", &path, source))?;
-                Ok::<_, Error>(file)
-            };
+        // This releases its lock, so that entries can be added as for any other run.
+        let id = journal.run_id().to_owned();
+        drop(journal);
 
-            match replace.await {
-                Ok(file) => {
-                    let to = encrypted_path(&path).to_string_lossy().into_owned();
-                    rename_snapshot(report, &from, &to, &file);
-                }
-                Err(error) => self.ctx.warn(format!("{from} stays unencrypted: {}", error.to_single_line())),
-            }
+        for (from, file) in Box::pin(encrypt_closed_snapshots(self.ctx, &id)).await {
+            rename_snapshot(report, &from.to_string_lossy(), &encrypted_path(&from).to_string_lossy(), &file);
         }
     }
+}
 
-    /// Lists the snapshots of this run and of those that it resumes, except files that the user has named.
-    fn list_own_snapshots(&self) -> BTreeSet<PathBuf> {
-        let earlier = self.ctx.resume_state().into_iter().flat_map(list_begun).map(|(action, _)| action);
-        let actions = self.plan().actions().cloned().chain(earlier);
+/// Encrypts the snapshots of a closed run, and of those that it has resumed or superseded. Returns each old path with
+/// the fields of its new file. The run is over, so a failure is only a warning.
+pub async fn encrypt_closed_snapshots(ctx: &CallContext<'_>, id: &str) -> Vec<(PathBuf, Record)> {
+    let state = &ctx.caller_dirs().state;
+    let runs = list_runs(state);
+    let (open, closed): (Vec<_>, Vec<_>) =
+        runs.iter().partition(|run| run.state.is_resumable() || run.state == RunState::Running);
+    let closed = select_related(&closed, id);
 
-        let named = self.plan().resume_args.get("backup").and_then(Value::as_text).map(Path::new);
-        let is_own = |path: &PathBuf| {
-            is_generated_path(&self.ctx.caller_dirs().state, path) && named != Some(path) && path.exists()
+    let saved: BTreeSet<_> = closed.iter().flat_map(|run| list_snapshots(run)).collect();
+    let mut encrypted = Vec::new();
+    for path in saved {
+        let is_plain = is_generated_path(state, &path) && path.extension() == Some("db".as_ref()) && path.exists();
+        let is_needed = open.iter().any(|run| run.resume_args.values().any(|value| value.as_str() == path.to_str()));
+        if !is_plain || is_needed {
+            continue;
+        }
+
+        let owners: Vec<_> = closed.iter().copied().filter(|run| list_snapshots(run).contains(&path)).collect();
+        let recorded = owners.iter().map(|run| run.encrypt_to.as_slice());
+        let Some(keys) = [list_profile_keys(ctx)].into_iter().chain(recorded).find(|keys| !keys.is_empty()) else {
+            continue;
         };
-        actions.filter_map(|action| action.saved_snapshot().map(Path::to_owned)).filter(is_own).collect()
+
+        match replace_snapshot(&path, keys, &owners).await {
+            Ok(file) => encrypted.push((path, file)),
+            Err(error) => ctx.warn(format!("{} stays unencrypted: {}", path.display(), error.to_single_line())),
+        }
     }
+    encrypted
+}
+
+/// Selects a run, and those that it has resumed or superseded, directly or not. The newest run is first.
+fn select_related<'r>(runs: &[&'r RunRecord], id: &str) -> Vec<&'r RunRecord> {
+    let mut related: Vec<&RunRecord> = Vec::new();
+    for &run in runs {
+        let is_closed_by = |later: &&RunRecord| {
+            later.resumes.as_ref() == Some(&run.id) || run.superseded_by.as_ref() == Some(&later.id)
+        };
+        if run.id == id || related.iter().any(is_closed_by) {
+            related.push(run);
+        }
+    }
+    related
+}
+
+fn list_snapshots(run: &RunRecord) -> Vec<PathBuf> {
+    parse_actions(&run.planned).iter().filter_map(|action| action.saved_snapshot().map(Path::to_owned)).collect()
+}
+
+/// Replaces a snapshot with an encrypted file, and notes that in the journals of its runs.
+async fn replace_snapshot(path: &Path, keys: &[String], runs: &[&RunRecord]) -> Result<Record> {
+    let file = encrypt_file(path, Recipients::parse(keys)?).await?;
+    for run in runs {
+        RunJournal::close(run, JournalEntry::Encrypted { from: &path.to_string_lossy(), file: &file })?;
+    }
+
+    std::fs::remove_file(path).map_err(|source| FileWriteError::from_io("remove", path, source))?;
+    Ok(file)
 }
 
 /// Writes an encrypted copy, and returns the fields of a saved snapshot that differ for it.

@@ -45,8 +45,8 @@ pub enum SetObstacle {
     DirUnknown { pod: String },
     #[error("each pod keeps {path} {place}, and on no persistent volume claim, so its data may end with the pod")]
     #[help(
-        "run `snapshot save etcd.db`, install etcd again with volumeClaimTemplates (in Bitnami's chart, \
-         persistence.enabled=true), and run `restore cluster etcd.db`"
+        "run `snapshot save etcd.db --allow-plaintext`, install etcd again with volumeClaimTemplates (in Bitnami's \
+         chart, persistence.enabled=true), and run `restore cluster etcd.db`"
     )]
     NoClaim { path: String, place: &'static str },
     #[error("the claims of the StatefulSet {set} are ReadWriteOncePod, so no second pod can reach the data")]

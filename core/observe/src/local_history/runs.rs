@@ -89,6 +89,8 @@ pub struct RunRecord {
     /// The error code, if it stopped.
     pub stopped_by: Option<String>,
     pub superseded_by: Option<String>,
+    /// `encrypt_to` of its profile, if it saves a snapshot.
+    pub encrypt_to: Vec<String>,
 }
 
 /// The highest term and index in the logs of a cluster's members.
@@ -166,6 +168,7 @@ impl RunRecord {
             state: if is_locked(path) { RunState::Running } else { RunState::Interrupted },
             stopped_by: None,
             superseded_by: None,
+            encrypt_to: Vec::new(),
         };
 
         for line in lines.get(1..).unwrap_or_default() {
@@ -221,6 +224,9 @@ impl RunRecord {
                         });
                     }
                 }
+            }
+            "recipients" => {
+                self.encrypt_to = line.get("keys").and_then(|keys| Vec::deserialize(keys).ok()).unwrap_or_default();
             }
             "encrypted" => self.rename_snapshot(&text_field(line, "from"), line.get("file").unwrap_or(&Json::Null)),
             "end" => {

@@ -10,6 +10,7 @@ use etcdsh_backup::selection::StateQuery;
 use etcdsh_base::file::{FileWriteError, NewFile};
 use etcdsh_base::units::format_with_local_time;
 use etcdsh_observe::call::data_source::split_point_in_time;
+use etcdsh_observe::snapshot::form::{SnapshotForm, list_profile_keys};
 use etcdsh_storage::format::archive::DatabaseFile;
 use etcdsh_storage::format::changes::{PastCompaction, PastLimit};
 
@@ -21,7 +22,7 @@ args! {
     pub struct Args(
         /// Backup location: a directory or s3://BUCKET/PREFIX. Omit it to use `backups` of the profile.
         folder: Option<PathBuf>,
-        /// File to write. On the command line, - is standard output.
+        /// File to write; .zst in its name compresses it, and .age encrypts it. On the command line, - is standard output.
         file: Option<PathBuf>,
     ) {
         /// Point in time: a date and time, a time of day in UTC such as 14:05, or a duration before now; by default the
@@ -33,6 +34,8 @@ args! {
         compact: bool,
         /// Replace an existing file.
         force: bool,
+        /// Write an unencrypted snapshot, although the profile has `encrypt_to`.
+        allow_plaintext: bool,
     }
 }
 
@@ -77,9 +80,9 @@ impl Operation for BackupExtract {
                   the last base snapshot before the chosen time. Without `--at` or `--revision`, it writes the newest \
                   state of the location, which may be a snapshot from `backup run`. No etcd is started, and the \
                   cluster is not contacted.\n\n\
-                  The file is an ordinary snapshot with its SHA-256, so etcdutl and other tools accept it. It is not \
-                  encrypted, and only its owner can read it. Users, roles, members and alarms are those of the base \
-                  snapshot. A time outside the recovery window is refused; `backup list` shows that window.",
+                  Unless its name ends in .zst or .age, the file is an ordinary snapshot with its SHA-256, so etcdutl \
+                  and other tools accept it. Only its owner can read it. Users, roles, members and alarms are those of \
+                  the base snapshot. A time outside the recovery window is refused; `backup list` shows that window.",
         search: &["pitr", "restore", "snapshot", "past", "segments", "decrypt"],
         capability: Capability::Snapshot,
         target: OperationTarget::Settings(&["file"]),
@@ -104,20 +107,24 @@ impl Operation for BackupExtract {
     async fn run(ctx: &CallContext<'_>, args: Args) -> Result<ExtractedSnapshot> {
         let start = Instant::now();
         let (location, path, limit) = args.resolve(ctx)?;
+        let keys = list_profile_keys(ctx);
+        let form = SnapshotForm::choose(ctx, "file", &path, keys, args.allow_plaintext)?;
 
         // The file is created first, so that an existing one is reported before any download.
-        let mut file = match ctx.output {
+        let file = match ctx.output {
             Some(stream) => NewFile::for_stream(stream)?,
             None => NewFile::create(&path, args.force).map_err(|error| error.with_renamed_argument("path", "file"))?,
         };
+        let mut file = form.apply(ctx, file, keys)?;
         let _part_file = file.part_file_guard();
 
         let compaction = if args.compact { PastCompaction::All } else { PastCompaction::Keep };
         let write_from = async |_: &BackupCatalog, route: RecoveryRoute| {
             let directory = ctx.caller_dirs().state.join("unpacked");
-            let whole = match ctx.output {
-                Some(_) => Some(DatabaseFile::create_temporary(&path, &directory, route.is_encrypted())?),
-                None => None,
+            let whole = if ctx.output.is_some() || form != SnapshotForm::default() {
+                Some(DatabaseFile::create_temporary(&path, &directory, route.is_encrypted() || form.is_encrypted)?)
+            } else {
+                None
             };
             let to = whole.clone().unwrap_or_else(|| DatabaseFile::from(&file.part_path()));
             let written = write_route(ctx, &route, &to, compaction, !route.is_snapshot()).await?;
@@ -137,9 +144,9 @@ impl Operation for BackupExtract {
         let size = snapshot.size;
         let finish = move || match whole {
             Some(whole) => send_file(&whole, file, size),
-            None => file.finish(),
+            None => file.finish().map(|()| size),
         };
-        tokio::task::spawn_blocking(finish).await.map_err(Error::internal)??;
+        let file_size = tokio::task::spawn_blocking(finish).await.map_err(Error::internal)??;
 
         let time = match limit {
             PastLimit::Revision(_) => snapshot.time.unwrap_or(route.dated),
@@ -153,7 +160,7 @@ impl Operation for BackupExtract {
             cluster_id: route.cluster_id,
             base: route.base_path.to_string_lossy().into_owned(),
             changes: snapshot.changes.try_into().unwrap_or(i64::MAX),
-            size: ByteSize::new(snapshot.size),
+            size: ByteSize::new(file_size),
             data_sha256: snapshot.sha256,
             advice,
             took: start.elapsed().into(),
@@ -189,13 +196,14 @@ impl Args {
     }
 }
 
-/// Copies a snapshot to a stream. Its first pages are written last, so it cannot go there directly.
-fn send_file(whole: &DatabaseFile, mut stream: NewFile, size: u64) -> Result<()> {
+/// Copies a snapshot to a stream or an encoded file, and returns the size there. Its first pages are written last, so it
+/// cannot go there directly.
+fn send_file(whole: &DatabaseFile, mut stream: NewFile, size: u64) -> Result<u64> {
     let failed = |source| FileWriteError::from_io("read", whole.storage_path(), source);
     let mut file = whole.open_data()?;
     let mut buffer = vec![0; 1 << 20];
     while let read @ 1.. = file.read(&mut buffer).map_err(failed)? {
         stream.write(buffer.get(..read).unwrap_or_default())?;
     }
-    stream.finish_snapshot(size).map(drop)
+    Ok(stream.finish_snapshot(size)?.size)
 }

@@ -3,10 +3,12 @@
 use etcdsh_change::actions::ArchiveData;
 use etcdsh_change::actions::restore_cluster::{NEWEST_ARCHIVE, RestoreStep, suggest_way_back};
 use etcdsh_change::engine::journal::{JournalEntry, RunJournal};
+use etcdsh_change::engine::safety_snapshots::encrypt_closed_snapshots;
 use etcdsh_change::resume::list_begun;
 use etcdsh_change::unfinished::{RunProgress, describe_members, list_joining, parse_actions};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::{RunName, RunRecord, find_last_resume, find_run};
+use etcdsh_observe::local_history::snapshots::find_final_path;
 use itertools::Itertools;
 
 use super::RunNotOpen;
@@ -49,8 +51,8 @@ impl Operation for ChangeAbandon {
     const SPEC: OperationSpec = OperationSpec {
         name: "change abandon",
         summary: "Close an interrupted change without finishing it.",
-        details: "Only the journal is changed: nothing is undone. The result names what the run leaves behind, such as \
-                  a stopped member or a learner.\n\n\
+        details: "Nothing is undone. The result names what the run leaves behind, such as a stopped member or a \
+                  learner. If its profile had `encrypt_to`, its snapshot in the state directory is encrypted.\n\n\
                   Afterwards the run cannot be resumed, and `health` and `doctor` no longer mention it. If a restore \
                   has already installed its data, the members keep them; the result says how to go back.",
         search: &["cancel", "abort", "discard", "interrupted", "unfinished"],
@@ -74,6 +76,7 @@ impl Operation for ChangeAbandon {
 
         if !dry_run {
             RunJournal::close(&run, JournalEntry::Abandoned)?;
+            Box::pin(encrypt_closed_snapshots(ctx, &run.id)).await;
         }
 
         let leaves = list_left(state, &run);
@@ -152,7 +155,7 @@ fn describe_files(run: &RunRecord, action: &ChangeAction, outcome: Option<&str>)
             })
         }
         _ => {
-            let file = action.saved_snapshot().filter(|file| file.exists())?;
+            let file = action.saved_snapshot().map(find_final_path).filter(|file| file.exists())?;
             Some(format!("a snapshot is in {}", file.display()))
         }
     }

@@ -23,6 +23,7 @@ use etcdsh_observe::HostAccess;
 use etcdsh_observe::hash::{MemberHasher, NeededMember, compare_for_plan, hide_members, list_required_voters};
 use etcdsh_observe::hosts::{find_join_urls, find_successor_urls};
 use etcdsh_observe::refusal::{CORRUPT_ADVICE, RefusalCode, StepRefusal};
+use etcdsh_observe::snapshot::form::check_snapshot_argument;
 use etcdsh_observe::view::{MemberVerdict, same_urls};
 
 use super::retire::{compare_retiring, find_retiring, observe_retiring, plan_retirement};
@@ -40,6 +41,8 @@ args! {
         /// File for the snapshot that is saved first; by default in the state directory, which keeps the five newest
         /// snapshots per cluster.
         snapshot: Option<PathBuf>,
+        /// Let the file of `--snapshot` be unencrypted, although the profile has `encrypt_to`.
+        allow_plaintext: bool,
         /// Closure that stops and starts members and archives their data directories, instead of the profile's `hosts`.
         host: Option<ClosureId>,
         /// After a move, archive the old member's data, disable its unit, enable the new one, and update the profile.
@@ -100,6 +103,8 @@ impl ClusterChange for MemberReplace {
     }
 
     async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+        check_snapshot_argument(ctx, args.snapshot.as_deref(), args.allow_plaintext)?;
+
         if args.name.is_none()
             && args.host.is_none()
             && let Some(name) = find_host_of_unstarted(ctx, view, &args.member).await?

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use age::armor::ArmoredReader;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, Decryptor, Encryptor};
+use etcdsh_base::compression::{FileEncoder, HashedFile};
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
@@ -138,6 +139,12 @@ impl<W: Write> EncryptingWriter<W> {
     /// The output failed.
     pub fn finish(self) -> io::Result<W> {
         self.0.finish()
+    }
+}
+
+impl FileEncoder for EncryptingWriter<Box<dyn FileEncoder>> {
+    fn finish_file(self: Box<Self>) -> io::Result<HashedFile> {
+        self.finish()?.finish_file()
     }
 }
 

@@ -56,7 +56,8 @@ fn dash_is_standard_input_or_output() {
     run(&cluster, 1, "etcdsh snapshot save - > /dev/full");
     run(&cluster, 141, "exec 3> >(true); wait $!; etcdsh snapshot save - >&3");
     let zstd = etcdsh_tests::find_tool("zstd");
-    read(&format!("{} && {zstd:?} -t FILE", find_command(&run(&cluster, 0, "etcdsh snapshot save x.db.gz"))));
+    assert!(run(&cluster, 2, "etcdsh snapshot save x.db.gz").stderr.contains(".db.zst"));
+    read(&format!("etcdsh snapshot save x.db.zst && {zstd:?} -t x.db.zst"));
     read("echo pw | etcdsh user add ann --new-password-file - && etcdsh user grant ann root");
     read("echo pw | etcdsh get a --user ann --password-file -");
     run(&cluster, 1, "echo other | etcdsh get a --user ann --password-file -");
@@ -263,4 +264,18 @@ fn plugin_logs_to_a_file_without_a_level() {
     let mut nu = home.nu_command("nu_plugin_etcd", &format!("etcd member list --endpoints {}", server_url(&server)));
     ProgramOutput::run(nu.env("ETCDSH_LOG_FILE", home.path().join("log")));
     assert!(std::fs::read_to_string(home.path().join("log")).unwrap().contains("MemberList"));
+}
+
+#[test]
+fn new_password_is_not_sent_to_another_host_without_tls() {
+    let cluster = TestCluster::start("3.6", without_tls(1));
+    // 0.0.0.0 leads to the test's own server, but is no loopback address.
+    let url = cluster.member("infra1").client_url().replace("127.0.0.1", "0.0.0.0");
+
+    for command in ["user add ann", "user password ann"] {
+        let line = format!("echo pw | etcdsh {command} -e {url}");
+        assert!(run(&cluster, 1, &line).stderr.contains("plaintext_credentials"));
+        run(&cluster, 0, &format!("{line} --allow-plaintext-credentials"));
+    }
+    run(&cluster, 0, &format!("etcdsh user add bob --no-password -e {url}"));
 }

@@ -70,7 +70,7 @@ pub(super) fn list_quorum_steps(diagnosis: &ClusterDiagnosis<'_>, request: &Reco
         } else if member.view.as_ref().is_some_and(|own| own.known_status().is_some()) {
             let file = quote_argument(&format!("{name}.db"));
             steps.push(format!(
-                "here, run `snapshot save {file} --member {}`, and leave {name} running",
+                "here, run `snapshot save {file} --member {} --allow-plaintext`, and leave {name} running",
                 quote_argument(name)
             ));
         } else {
@@ -90,7 +90,7 @@ fn list_source_steps(platform: Platform, source: &str) -> Vec<String> {
          source: that disk has writes that these steps lose. To keep them, pass that member as `--source`"
         .to_owned(),
         "stop the clients, because later writes are lost".to_owned(),
-        format!("here, run `snapshot save {file} --member {}`", quote_argument(source)),
+        format!("here, run `snapshot save {file} --member {} --allow-plaintext`", quote_argument(source)),
         format!(
             "{} on every host, follow `snapshot restore plan {file}`, and keep all old directories",
             platform.describe_stop()

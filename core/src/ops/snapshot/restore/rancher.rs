@@ -57,7 +57,7 @@ impl PlannedRestore {
     fn describe_copy(&self, ctx: &CallContext<'_>) -> String {
         let path = &self.args.file;
         let file = self.quote_file(ctx);
-        let extract = format!("run `backup extract {file} snapshot.db`");
+        let extract = format!("run `backup extract {file} snapshot.db --allow-plaintext`");
 
         if ctx.find_point_in_time(path).is_some() {
             format!("{extract}, and copy the result")

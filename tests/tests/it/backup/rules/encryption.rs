@@ -80,6 +80,44 @@ fn running_process_takes_new_recipients_from_the_profile_and_never_drops_them() 
     readers[0].expect_error(&format!("keys --db {} --revision {}", host.location, last.revision), "identity_wrong");
 }
 
+#[test]
+fn name_of_a_snapshot_file_decides_its_form() {
+    let member = SingleMember::start();
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
+    let host = BackupHost::for_dir(&member).with_identity(&key.file);
+    member.put("/k", "secret");
+    host.expect_error("snapshot save a.db.age", "encryption_required");
+    host.write_profile(&format!("compress = true\nencrypt_to = [{:?}]", key.recipient));
+    host.save_backup("");
+
+    for line in ["snapshot save a.db", "snapshot save a.db.zst", "backup extract a.db", "space recover --snapshot a.db"]
+    {
+        host.expect_error(line, "encryption_required");
+    }
+    for line in ["snapshot save a.db.gz", "snapshot save a.db.age --compress"] {
+        host.expect_error(line, "invalid_argument");
+    }
+    let stream = host.run("snapshot save -");
+    assert!(stream.stdout.is_empty() && stream.stderr.contains("--allow-plaintext"), "{stream:?}");
+
+    let to_stream = format!("snapshot save - --encrypt-to {} >", key.recipient);
+    for (command, file, is_encrypted) in [
+        ("snapshot save --allow-plaintext", "a.db", false),
+        ("snapshot save", "b.db.age", true),
+        ("snapshot save", "c.db.zst.age", true),
+        (&to_stream, "d", true),
+        ("backup extract --allow-plaintext", "e.db", false),
+        ("backup extract", "f.db.zst.age", true),
+        ("space recover --snapshot", "g.db.age", true),
+    ] {
+        host.paste(&format!("etcdsh {command} {file}"));
+        let bytes = std::fs::read(host.home.path().join(file)).unwrap();
+        let has_secret = bytes.windows(6).any(|part| part == b"secret");
+        assert_eq!((bytes.starts_with(b"age-"), has_secret), (is_encrypted, !is_encrypted), "{file}");
+        assert_eq!(host.run_json(&format!("get /k --db {file}"))["value"], "secret");
+    }
+}
+
 /// Memory would not be enough for a large one.
 #[cfg(target_os = "linux")]
 #[test]

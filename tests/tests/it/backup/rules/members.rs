@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use etcdsh_core::context::CancelToken;
+use etcdsh_core::event::OperationEvent;
 use etcdsh_core::profile::Profile;
-use etcdsh_tests::{TestCluster, get_column, shared_runner, without_tls};
+use etcdsh_tests::{TestCluster, get_column, json_to_record, shared_runner, without_tls};
 use serde_json::{Value as Json, json};
 
 use super::fixtures::*;
@@ -39,24 +41,64 @@ fn backup_has_the_data_of_the_majority_and_deletes_nothing_while_members_differ(
 }
 
 #[test]
-fn automatic_snapshot_is_encrypted_after_its_change_and_a_requested_one_is_not() {
+fn snapshot_of_a_change_is_encrypted_once_no_open_run_needs_it() {
     let cluster = TestCluster::start("3.6", without_tls(3));
     let key = AgeKeyPair::generate(&cluster, "key.txt");
     let profile = Profile { encrypt_to: vec![key.recipient], ..cluster.profile() };
     let call = |name, args| cluster.call_with_profile(&profile, name, args).unwrap();
-    let list_saved = || list_files(cluster.dirs.state.join("snapshots"));
+    let list_saved = |extension: &str| -> Vec<String> {
+        let files = list_files(cluster.dirs.state.join("snapshots")).into_iter();
+        files.filter(|path| path.extension().unwrap() == extension).map(|path| path.display().to_string()).collect()
+    };
+    let stop_after_snapshot = |name, args| {
+        let cancel = CancelToken::new();
+        let events = |event: &OperationEvent| {
+            if matches!(event, OperationEvent::Intent { step, .. } if step != "save_snapshot") {
+                cancel.cancel();
+            }
+        };
+        let args = json_to_record(args);
+        cluster.caller.call_for_value_with_closures(&profile, name, args, &events, &[], cancel.clone()).unwrap_err();
+        assert_eq!(list_saved("db").len(), 1, "a repair needs no private key");
+    };
     cluster.run_etcdctl(&["put", "/k", "secret"]);
 
-    let name = cluster.list_followers().remove(0);
-    let report = call("member replace", json!({ "member": name, "allow": ["member_healthy"] }));
-    let [file] = <[_; 1]>::try_from(list_saved()).unwrap().map(|path| path.display().to_string());
-    assert!(file.ends_with(".db.age") && report.to_string().contains(&file), "{file}: {report}");
-    let shown = call("change show", json!({ "id": call("change list", json!({}))[0]["id"] }));
-    assert!(shown.to_string().contains(&file), "{shown}");
+    // The command has no profile.
+    stop_after_snapshot("space recover", json!({}));
+    let abandoned = cluster.call("change abandon", json!({ "id": call("change list", json!({}))[0]["id"] })).unwrap();
+    let [file] = <[_; 1]>::try_from(list_saved("age")).unwrap();
+    assert!(list_saved("db").is_empty() && abandoned.to_string().contains(&file), "{abandoned}");
     assert_eq!(BackupHost::without_profile(&file).with_identity(&key.file).read_keys("")["/k"].0, "secret");
 
-    call("delete", json!({ "key": "/k", "snapshot_first": true }));
-    assert_eq!(list_saved().iter().filter(|path| path.extension().unwrap() == "db").count(), 1);
+    // The second run supersedes the first.
+    let replace = json!({ "member": cluster.list_followers().remove(0), "allow": ["member_healthy"] });
+    stop_after_snapshot("member replace", replace.clone());
+    let report = call("member replace", replace).to_string();
+    assert_eq!((list_saved("db").len(), list_saved("age").len()), (0, 3));
+    let file = list_saved("age").into_iter().find(|file| report.contains(file)).unwrap();
+    let shown = call("change show", json!({ "id": call("change list", json!({}))[0]["id"] }));
+    assert!(shown.to_string().contains(&file), "{shown}");
+}
+
+#[test]
+fn undo_needs_the_private_key_only_after_a_compaction() {
+    let member = SingleMember::start();
+    let key = AgeKeyPair::generate(&member.home, "key.txt");
+    let host = BackupHost::for_dir(&member);
+    host.write_profile(&format!("encrypt_to = [{:?}]", key.recipient));
+    let state = member.put("/k", "secret");
+    let delete =
+        || format!("change undo {}", host.run_json("delete /k --snapshot-first")["change_id"].as_str().unwrap());
+
+    host.run_json(&delete());
+    let undo = delete();
+    member.compact();
+    host.expect_error(&undo, "identity_missing");
+    host.run_json(&format!("{undo} --identity {}", key.file.display()));
+
+    assert_eq!(member.read_state().keys["/k"].0, state.keys["/k"].0);
+    let files = list_files(host.home.caller_dirs().state.join("snapshots"));
+    assert!(files.len() == 2 && files.iter().all(|path| path.extension().unwrap() == "age"), "{files:?}");
 }
 
 /// Some releases of etcd 3.5 do not store the name of a member that joined later.
