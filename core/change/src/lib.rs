@@ -508,6 +508,10 @@ pub async fn carry_out(
     closures: HostClosures,
     password: Option<PasswordRequest>,
 ) -> Result<ChangeReport> {
+    if password.is_some() && plan.actions().any(|action| find_reason_to_skip(&view, action).is_none()) {
+        PasswordRequest::check_endpoints(ctx)?;
+    }
+
     let diagnosed = refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
     if !options.dry_run {

@@ -274,7 +274,7 @@ record! {
         /// For `lease grant` and `put --ttl`, the ID of the lease.
         #[role(Detail)]
         lease_id: Option<etcdsh_base::id::LeaseId>,
-        /// For `edit` and the dry runs of `import` and `setting set`, the old and new values as a unified diff.
+        /// A unified diff of the values, for `edit` on a terminal and the dry runs of `edit`, `import` and `setting set`.
         diff: Option<String>,
         /// True if a step has changed the cluster, or may have. False for a dry run, and if there was nothing to do.
         #[role(Detail)]

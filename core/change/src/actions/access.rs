@@ -134,11 +134,13 @@ impl PasswordRequest {
         PasswordRequest { user: user.to_owned(), file: file.map(|file| file.0.clone()) }
     }
 
-    pub(crate) fn read(&self, ctx: &CallContext<'_>) -> Result<SecretText> {
-        if let Some(cluster) = &ctx.cluster {
-            cluster.profile().endpoints.iter().try_for_each(|endpoint| cluster.check_new_password(endpoint))?;
-        }
+    /// Checks that the endpoints of the profile may get the password, before the user is asked for it.
+    pub(crate) fn check_endpoints(ctx: &CallContext<'_>) -> Result<()> {
+        let Some(cluster) = &ctx.cluster else { return Ok(()) };
+        cluster.profile().endpoints.iter().try_for_each(|endpoint| cluster.check_new_password(endpoint))
+    }
 
+    pub(crate) fn read(&self, ctx: &CallContext<'_>) -> Result<SecretText> {
         let secret = match &self.file {
             Some(file) => read_password_file(file)?,
             None => ctx.read_secret(&format!("New password for user {}", escape_word(&self.user)))?,

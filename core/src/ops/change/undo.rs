@@ -6,6 +6,7 @@ use etcdsh_change::actions::write_keys::{KeysChanged, read_revision};
 use etcdsh_change::actions::{ApplyTransaction, DeleteKeys, EditKeys, PutKey, RestoreKeys};
 use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::engine::journal::{JournalEntry, RunJournal};
+use etcdsh_change::engine::safety_snapshots::encrypt_closed_snapshots;
 use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeReport};
 use etcdsh_client::rpc::KeyEdit;
@@ -54,9 +55,11 @@ impl Operation for ChangeUndo {
                   the run wrote it, the undo is refused. A run that is still in progress cannot be undone, and an \
                   unfinished one cannot be resumed after its undo.\n\n\
                   The old values are read from etcd's history, which keeps them until the next compaction. If the run \
-                  had `--snapshot-first`, it can be reverted as long as that snapshot exists.",
+                  had `--snapshot-first`, it can be reverted as long as that snapshot exists; only after a \
+                  compaction does an encrypted one need the private key.",
         search: &["revert", "restore", "undelete", "rollback", "mistake", "accident", "overwritten", "wrong"],
         runs_after_expiry: true,
+        reads_backup: true,
         examples: &[
             example!("Show what would be restored", id = "20261126T031500Z-delete", dry_run = true),
             example!("Restore the deleted keys", id = "20261126T031500Z-delete"),
@@ -88,6 +91,7 @@ impl Operation for ChangeUndo {
         // A resume would make the change again.
         if run.state.is_resumable() && report.ok && !is_dry_run {
             RunJournal::close(&run, JournalEntry::Undone)?;
+            Box::pin(encrypt_closed_snapshots(ctx, &run.id)).await;
         }
         Ok(report)
     }
