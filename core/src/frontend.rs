@@ -1,7 +1,7 @@
 //! What all front ends share on the way into an operation. [`blocking`] is their entry point.
 
 pub mod blocking;
-pub mod cluster_options;
+pub mod closure_scope;
 pub mod cluster_state;
 pub mod editor;
 pub mod fail_on;

@@ -2,7 +2,6 @@
 
 use etcdsh_core::args::Kind;
 use etcdsh_core::error::{Error, Result};
-use etcdsh_core::frontend::cluster_options::ClusterOptions;
 use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::frontend::text_commands::parse_value;
 use etcdsh_core::operation::CatalogueEntry;
@@ -19,14 +18,12 @@ pub struct ArgumentSpans {
     head: Span,
     positional: Vec<(String, Span)>,
     named: Vec<(String, Span)>,
-    /// The arguments that the commands in the help of an error repeat.
-    pub cluster_options: ClusterOptions,
 }
 
 impl ArgumentSpans {
     /// Creates spans for a call without arguments.
     pub fn new(head: Span) -> Self {
-        ArgumentSpans { head, positional: Vec::new(), named: Vec::new(), cluster_options: ClusterOptions::default() }
+        ArgumentSpans { head, positional: Vec::new(), named: Vec::new() }
     }
 
     /// Removes the positional arguments before a connection error is labelled. `get KEY` and the connection both have

@@ -8,14 +8,13 @@ use std::time::Instant;
 use etcdsh_core::args::{DRY_RUN, Kind};
 use etcdsh_core::caller_dirs::TerminalGroup;
 use etcdsh_core::catalogue::COMMAND_PARAM;
-use etcdsh_core::change::engine::shared_lock::list_closure_variables;
 use etcdsh_core::codes;
 use etcdsh_core::context::{CancelToken, ClosureFn, ClosureStop, StopFn};
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::{CallInterrupted, Error, Result, SendState};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
-use etcdsh_core::frontend::cluster_options::ClusterOptions;
+use etcdsh_core::frontend::closure_scope::list_closure_variables;
 use etcdsh_core::frontend::editor::run_editor;
 use etcdsh_core::frontend::fail_on::VerdictDemand;
 use etcdsh_core::frontend::piped_input::PipedCall;
@@ -96,8 +95,6 @@ impl OperationCommand {
         let interrupts = cancel_on_interrupt(engine, &cancel)?;
 
         let ParsedCall { mut args, flags, closures } = parse_call(self.entry, call, spans)?;
-        let options = ClusterOptions::from_settings(&flags);
-        spans.cluster_options = options.clone();
 
         let mut shell = CallerShell::new(engine)?;
         if std::io::stderr().is_terminal() {
@@ -149,9 +146,8 @@ impl OperationCommand {
                     stop_closure: if has_command { prepare_stop(cancel.clone()) } else { None },
                     events: &|event| {
                         let event = event.map_messages(|text| piped.streams.hide_copy(text));
-                        display.show_event(&notices, &options.add_to_event(event));
+                        display.show_event(&notices, &event);
                     },
-                    cluster_options: options.clone(),
                     input: Some(&piped),
                     secrets: &|what| {
                         notices.clear_line();
@@ -172,7 +168,7 @@ impl OperationCommand {
 
         let screen = display.take_screen(&answer);
         demand.check_output(&answer, screen.as_ref())?;
-        let log = display.log_change(&notices, &answer, screen.as_ref(), &options);
+        let log = display.log_change(&notices, &answer, screen.as_ref());
 
         let text = display.format_output(&answer, screen.as_ref(), &log, &piped.streams);
         let shape = choose_shape(self.entry, is_multi_cluster);
@@ -282,7 +278,7 @@ fn is_ended_by_signal(error: &ShellError) -> bool {
     }
 }
 
-/// Calls a closure with the variables through which its commands and programs share the lock and the profile.
+/// Calls a closure with the variables through which its commands and programs share the lock and the cluster.
 #[expect(clippy::result_large_err, reason = "Nushell's engine returns this error type")]
 fn call_sharing_lock(
     engine: &EngineInterface,
@@ -290,9 +286,9 @@ fn call_sharing_lock(
     value: NuValue,
 ) -> Result<NuValue, ShellError> {
     let mut outer = Vec::new();
-    for (name, text) in list_closure_variables() {
+    for (name, text) in list_closure_variables().unwrap_or_default() {
         // A plugin cannot remove a variable, and null counts as unset.
-        outer.push((name, engine.get_env_var(name)?.unwrap_or_else(|| NuValue::nothing(closure.span))));
+        outer.push((name.clone(), engine.get_env_var(&name)?.unwrap_or_else(|| NuValue::nothing(closure.span))));
         engine.add_env_var(name, NuValue::string(text, closure.span))?;
     }
 

@@ -10,7 +10,6 @@ use std::io::{IsTerminal, Write};
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::codes;
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::frontend::cluster_options::ClusterOptions;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::ScreenEvents;
@@ -95,13 +94,12 @@ impl ResultDisplay {
         output: &ProgressOutput,
         result: &OperationOutput,
         screen: Option<&ResultScreen>,
-        options: &ClusterOptions,
     ) -> Vec<String> {
         let (OperationOutput::Value(value), true) = (result, self.is_logged) else { return Vec::new() };
 
         let lines = list_log_lines(&self.entry.spec, value, screen);
         for line in &lines {
-            output.log_event(&OperationEvent::Summary { message: options.add_to_text(line) });
+            output.log_event(&OperationEvent::Summary { message: line.clone() });
         }
         lines
     }

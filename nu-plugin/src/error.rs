@@ -117,7 +117,7 @@ fn label_core_error(error: &Error, spans: &ArgumentSpans) -> LabeledError {
     let mut labeled = LabeledError::new(&message).with_code(qualify_code(error.code())).with_label(label, span);
 
     let help = error.help().into_iter().chain(error_details(error, &message)).join("\n");
-    let help = translate_text(&spans.cluster_options.add_to_text(&help));
+    let help = translate_text(&help);
 
     // Transport errors often repeat their cause, and so do the steps of a change.
     let is_repeated = |cause: &String| message.contains(cause) || help.contains(cause);

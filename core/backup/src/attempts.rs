@@ -12,7 +12,7 @@ use super::prelude::*;
 
 fn failure_file(dirs: &CallerDirs, location: &Path) -> LineFile {
     let hash = digest(&SHA256, location.to_string_lossy().trim_end_matches('/').as_bytes());
-    LineFile::new(dirs, &format!("{}.failure.txt", to_hex(hash.as_ref())))
+    LineFile::for_host(&dirs.state, &format!("{}.failure.txt", to_hex(hash.as_ref())))
 }
 
 /// Records the outcome of a run. One that had invalid arguments, was interrupted or gave way to another run is no

@@ -94,7 +94,7 @@ pub async fn find_earlier_backups(
         catalog.add_unsent(ctx, UnsentEvents::Overdue).await;
     }
 
-    let mut states = list_saved_snapshots(&ctx.caller_dirs().state, cluster);
+    let mut states = list_saved_snapshots(ctx.caller_dirs(), cluster);
     // Only the names of these are read, and those have no revision.
     let limit = find_time_of(ctx.caller_dirs(), cluster, Revision(last.0.saturating_add(1)));
     states.retain(|(time, _)| limit.is_none_or(|limit| *time <= limit.0));

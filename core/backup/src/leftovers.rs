@@ -25,7 +25,7 @@ pub(crate) struct UploadRecord<'r> {
 
 impl<'r> UploadRecord<'r> {
     pub(crate) fn open(ctx: &CallContext<'_>, files: &'r Location) -> Self {
-        UploadRecord { file: LineFile::new(ctx.caller_dirs(), "uploads.txt"), files }
+        UploadRecord { file: LineFile::for_host(&ctx.caller_dirs().state, "uploads.txt"), files }
     }
 
     pub(crate) fn begin(&self, name: &str) {

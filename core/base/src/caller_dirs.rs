@@ -31,6 +31,20 @@ pub struct CallerDirs {
     pub variables: CallerVariables,
     /// Present if the programs that log in may prompt.
     pub terminal_group: Option<TerminalGroup>,
+    /// The origin of the call's cluster, with which its records in the state directory are tagged.
+    pub origin: Option<String>,
+    /// The variables that pass the call's cluster on to its programs.
+    pub selection: SelectionVariables,
+}
+
+/// Variables that select a cluster. They may hold a password.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SelectionVariables(pub VariableMap);
+
+impl std::fmt::Debug for SelectionVariables {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SelectionVariables")
+    }
 }
 
 /// The process group in which a program can read from the caller's terminal.
@@ -162,6 +176,8 @@ impl CallerDirs {
             system_config: cwd.join(var("ETCDSH_SYSTEM_CONFIG").as_deref().unwrap_or("/etc/etcdsh/config.toml")),
             variables: CallerVariables::default(),
             terminal_group: None,
+            origin: None,
+            selection: SelectionVariables::default(),
             etcd,
             home,
             cwd,
@@ -181,10 +197,9 @@ impl CallerDirs {
 
     /// Returns the environment in which the caller would start a program.
     pub fn environment(&self) -> ProgramEnvironment {
-        match self.variables.read_all() {
-            Some(variables) => ProgramEnvironment { variables: Some(variables), directory: Some(self.cwd.clone()) },
-            None => ProgramEnvironment::default(),
-        }
+        let variables = self.variables.read_all();
+        let directory = variables.is_some().then(|| self.cwd.clone());
+        ProgramEnvironment { variables, directory, selection: self.selection.clone() }
     }
 
     /// Returns a copy that has the [`Self::environment`] even after the call, when Nushell no longer answers.

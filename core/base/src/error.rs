@@ -4,6 +4,7 @@
 
 use std::any::Any;
 use std::fmt;
+use std::sync::Arc;
 
 pub use etcdsh_derive::ErrorInfo;
 
@@ -107,7 +108,11 @@ struct ErrorDetails {
     native: Option<NativeError>,
     report: Option<crate::value::Value>,
     refused_plan: Option<crate::value::Value>,
+    rewrite: Option<RewriteFn>,
 }
+
+/// Changes a message, such as the commands in it.
+pub type RewriteFn = Arc<dyn Fn(&str) -> String + Send + Sync>;
 
 /// An error of a front end's own language.
 type NativeError = Box<dyn Any + Send + Sync>;
@@ -126,6 +131,7 @@ impl<F: ErrorInfo> From<F> for Error {
             native: None,
             report: None,
             refused_plan: None,
+            rewrite: None,
         }))
     }
 }
@@ -182,6 +188,22 @@ impl Error {
         self
     }
 
+    /// Changes all texts of the error, and the messages in its reports.
+    #[must_use]
+    pub fn map_messages(mut self, change: RewriteFn) -> Self {
+        self.0.report = self.partial_report().map(|report| report.map_messages(&*change));
+        self.0.refused_plan = self.0.refused_plan.take().map(|plan| plan.map_messages(&*change));
+        self.0.rewrite = Some(change);
+        self
+    }
+
+    fn rewrite_text(&self, text: String) -> String {
+        match &self.0.rewrite {
+            Some(change) => change(&text),
+            None => text,
+        }
+    }
+
     /// Returns the stable word that scripts branch on.
     pub fn code(&self) -> &'static str {
         self.0.info.code()
@@ -220,8 +242,8 @@ impl Error {
 
     /// Puts the situation before a message, once. That of a closure may come from an inner change, and have it already.
     pub fn prefix_situation(&self, message: &str) -> String {
-        match &self.0.situation {
-            Some(situation) if !message.starts_with(situation) => format!("{situation}; {message}"),
+        match self.0.situation.clone().map(|situation| self.rewrite_text(situation)) {
+            Some(situation) if !message.starts_with(&situation) => format!("{situation}; {message}"),
             _ => message.to_owned(),
         }
     }
@@ -235,7 +257,7 @@ impl Error {
         let advice = self.0.advice.iter().cloned();
         let own = if self.0.has_own_help { self.0.info.help() } else { None };
         let help: Vec<String> = own.into_iter().chain(advice).collect();
-        if help.is_empty() { None } else { Some(help.join("; ")) }
+        if help.is_empty() { None } else { Some(self.rewrite_text(help.join("; "))) }
     }
 
     /// Returns the advice and a separator, to stand before more advice. Without advice, the string is empty.
@@ -266,7 +288,7 @@ impl Error {
     /// Returns the outcome of a change, if the error does not make it clear. Reading operations have none: they can be
     /// repeated.
     pub fn outcome_text(&self) -> Option<String> {
-        let outcome = self.0.info.outcome_text();
+        let outcome = self.0.info.outcome_text().map(|text| self.rewrite_text(text));
         if !self.0.changes {
             return outcome;
         }
@@ -317,7 +339,7 @@ impl Error {
         let mut causes = Vec::new();
         let mut next = self.0.info.source();
         while let Some(cause) = next {
-            causes.push(crate::units::escape_text(&mask_secrets(&cause.to_string())));
+            causes.push(crate::units::escape_text(&mask_secrets(&self.rewrite_text(cause.to_string()))));
             next = cause.source();
         }
         causes
@@ -366,8 +388,9 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let message = self.prefix_situation(&self.rewrite_text(self.0.info.to_string()));
         // The text may come from a server, and must not send control characters to the terminal.
-        f.write_str(&crate::units::escape_text(&mask_secrets(&self.prefix_situation(&self.0.info.to_string()))))
+        f.write_str(&crate::units::escape_text(&mask_secrets(&message)))
     }
 }
 

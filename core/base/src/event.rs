@@ -144,6 +144,21 @@ impl OperationEvent {
         event
     }
 
+    /// Like [`Self::map_messages`], also for a screen and for findings, which are translated when they are rendered.
+    #[must_use]
+    pub fn map_all_messages(&self, change: &dyn Fn(&str) -> String) -> OperationEvent {
+        let mut event = self.map_messages(change);
+        if let OperationEvent::Screen(screen) = &mut event {
+            screen.change_messages(change);
+        }
+        if let OperationEvent::Reading(reading) = &mut event {
+            for finding in &mut reading.findings {
+                finding.message = change(&finding.message);
+            }
+        }
+        event
+    }
+
     /// Returns true if its line stays on the screen when later events follow.
     pub fn is_permanent(&self) -> bool {
         match self {

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use crate::caller_dirs::SelectionVariables;
+
 use crate::args::{Kind, Typed};
 
 /// Environment variables by name.
@@ -18,12 +20,13 @@ pub type VariableMap = BTreeMap<String, String>;
 pub struct ProgramEnvironment {
     pub(crate) variables: Option<Arc<VariableMap>>,
     pub(crate) directory: Option<PathBuf>,
+    pub(crate) selection: SelectionVariables,
 }
 
 impl ProgramEnvironment {
     /// Returns an environment without variables, for a program that must not depend on the caller's.
     pub fn empty() -> Self {
-        ProgramEnvironment { variables: Some(Arc::default()), directory: None }
+        ProgramEnvironment { variables: Some(Arc::default()), ..ProgramEnvironment::default() }
     }
 
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
@@ -31,6 +34,7 @@ impl ProgramEnvironment {
         if let Some(variables) = &self.variables {
             command.env_clear().envs(variables.iter());
         }
+        command.envs(&self.selection.0);
 
         // A long call may outlast its directory.
         if let Some(directory) = &self.directory

@@ -114,6 +114,21 @@ impl ResultScreen {
     pub fn with_next(self, next: Option<String>) -> Self {
         ResultScreen { next, ..self }
     }
+
+    pub(crate) fn change_messages(&mut self, change: &dyn Fn(&str) -> String) {
+        let mut messages: Vec<&mut String> = [&mut self.answer].into_iter().chain(&mut self.next).collect();
+        for part in &mut self.parts {
+            match part {
+                ScreenPart::Line(text) | ScreenPart::Abridged(text) => messages.push(text),
+                ScreenPart::Items(items) => messages.extend(items.iter_mut().map(|item| &mut item.text)),
+                ScreenPart::Verbatim(_) | ScreenPart::Columns(_) | ScreenPart::Table(_) => {}
+            }
+        }
+
+        for message in messages {
+            *message = change(message);
+        }
+    }
 }
 
 /// Formats a number with a noun that has a regular plural.

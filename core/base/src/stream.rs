@@ -156,6 +156,12 @@ impl ValueStream {
     pub fn ready_rows(&self) -> usize {
         self.ready.len()
     }
+
+    /// Changes the error that ends the stream.
+    #[must_use]
+    pub fn map_error(self, change: impl Fn(Error) -> Error + Send + 'static) -> Self {
+        ValueStream { pages: Box::new(self.pages.map(move |page| page.map_err(&change))), ..self }
+    }
 }
 
 impl Iterator for ValueStream {

@@ -9,7 +9,7 @@ use etcdsh_host::statefulset::check_readiness;
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, SampleFocus, sample_cluster};
-use etcdsh_observe::local_history::runs::{StepRecord, list_runs};
+use etcdsh_observe::local_history::runs::{StepRecord, list_runs_without_twins};
 
 use crate::ChangeAction;
 use crate::recovery::add_diagnosis;
@@ -34,17 +34,17 @@ pub async fn gather_facts(
             facts.leftovers.push(HostLeftover { message: change.describe(), remedy });
         }
     }
-    Ok(ClusterFacts { own_elections: list_own_elections(&ctx.caller_dirs().state, &facts.view), ..facts })
+    Ok(ClusterFacts { own_elections: list_own_elections(ctx.caller_dirs(), &facts.view), ..facts })
 }
 
 /// Lists the times at which changes from this host stopped a member or moved the leadership.
-fn list_own_elections(state: &std::path::Path, view: &ClusterView) -> Vec<i64> {
+fn list_own_elections(dirs: &etcdsh_base::caller_dirs::CallerDirs, view: &ClusterView) -> Vec<i64> {
     let is_disturbing = |step: &StepRecord| {
         serde_json::from_value::<ChangeAction>(step.action.clone())
             .is_ok_and(|action| action.traits().may_change_leader())
     };
 
-    let runs = list_runs(state).into_iter().filter(|run| run.cluster_id == view.cluster_id);
+    let runs = list_runs_without_twins(dirs).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     let steps = runs.flat_map(|run| run.steps).filter(is_disturbing);
     steps.filter_map(|step| parse_time(&Value::Text(step.time))).collect()
 }

@@ -3,7 +3,6 @@
 //!
 //! [`Action`]: crate::actions::Action
 
-mod hook_cluster;
 pub mod journal;
 pub mod left_stopped;
 pub mod lock;
@@ -132,7 +131,9 @@ pub(crate) async fn execute_plan(
     confirm_plan(ctx, plan, before)?;
     let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
     let resumes = ctx.resume_state().map(|state| state.run.as_str());
-    journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes })?;
+    // The client of a restore or a recovery has other endpoints than the call.
+    let selection = (ctx.current_profile)().as_ref().map(etcdsh_client::profile::StoredSelection::new);
+    journal.write_entry(JournalEntry::Plan { plan, allow: approved.allowed_codes(), resumes, selection })?;
     safety_snapshots::record_recipients(ctx, plan, &journal)?;
     let mut report = ChangeReport::new(plan, before, Some(journal.path()));
 

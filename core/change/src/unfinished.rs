@@ -5,6 +5,7 @@ pub mod later_writes;
 
 use std::path::Path;
 
+use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::screen::join_with_and;
 use etcdsh_base::units::escape_word;
 use etcdsh_host::MemberDriver;
@@ -48,14 +49,15 @@ pub fn read_unfinished(ctx: &CallContext<'_>, view: &ClusterView) -> Vec<Unfinis
 
     let hosts = MemberDriver::list_in_profile(cluster.profile(), ctx.caller_dirs()).unwrap_or_default();
     let hosts: Vec<_> = hosts.iter().map(MemberDriver::member_name).collect();
-    list_unfinished(&ctx.caller_dirs().state, view, &hosts)
+    list_unfinished(ctx.caller_dirs(), view, &hosts)
 }
 
 /// Like [`read_unfinished`], for a state directory and the names of a profile's hosts.
-pub fn list_unfinished(state: &Path, view: &ClusterView, hosts: &[&str]) -> Vec<UnfinishedChange> {
+pub fn list_unfinished(dirs: &CallerDirs, view: &ClusterView, hosts: &[&str]) -> Vec<UnfinishedChange> {
+    let state = &dirs.state;
     let may_be_shown = |run: &RunRecord| RunProgress::load(state, run).find_in(view, hosts, &[]).is_some();
     let find_shown = |OpenRun { run, later }: &OpenRun| RunProgress::load(state, run).find_in(view, hosts, later);
-    list_open_runs(state, view.cluster_id, &may_be_shown).iter().filter_map(find_shown).collect()
+    list_open_runs(dirs, view.cluster_id, &may_be_shown).iter().filter_map(find_shown).collect()
 }
 
 impl UnfinishedChange {

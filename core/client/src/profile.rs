@@ -7,11 +7,13 @@ mod containers;
 mod discovery;
 mod edit;
 mod hosts;
+mod inheritance;
 mod init_command;
 mod layers;
 mod limits;
 mod member_endpoints;
 mod read_only_hosts;
+mod selection;
 mod set_layout;
 mod shell_text;
 mod statefulset;
@@ -35,12 +37,14 @@ pub use hosts::{
     CommandLine, DriverKind, HostSettings, HostsConfig, JoinMethod, MemberCommands, MemberHost, ProcessManager,
     check_ssh_destination,
 };
+pub use inheritance::withhold_default_cluster;
 pub use layers::{
     KnownProfiles, PASSWORD, ProfileError, SANDBOX_PROFILE, SettingLayers, is_valid_sandbox_name, normalize_name,
     profile_names, read_config_files, resolve_profile,
 };
 pub use limits::{DefaultLimit, TimeLimits};
 pub use read_only_hosts::{HostOrigin, ReadOnlyHosts};
+pub use selection::{SettingTexts, ShellConfig, StoredSelection};
 pub use set_layout::{DataClaim, SetLayout};
 pub use shell_text::find_shell_operator;
 pub use statefulset::{DEFAULT_ACCESS_IMAGE, MemberPod, StatefulSetHosts, split_object_path};
@@ -222,6 +226,8 @@ pub struct Profile {
     pub settings: Vec<EffectiveSetting>,
     /// Profiles in the shell's configuration.
     pub shell_profiles: Vec<ProfileSummary>,
+    /// That configuration, in which a stored selection is looked up.
+    pub shell_config: ShellConfig,
 }
 
 impl Profile {
@@ -326,7 +332,7 @@ impl Profile {
             .map(|secret| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, secret.expose_secret().as_bytes()))
             .collect();
 
-        // Hooks inherit only a profile that their call has named.
+        // Some operations treat a profile differently if their call has named it.
         let named_profile = self.find_flag("profile");
         format!("{settings:?} {files:?} {secrets:?} {named_profile:?}")
     }

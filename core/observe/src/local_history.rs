@@ -1,14 +1,13 @@
 //! What earlier calls have left in the state directory.
 
 pub mod line_file;
+pub mod origins;
 pub mod runs;
 pub mod snapshots;
 
-/// Records are stored by cluster ID. Nothing tells a second cluster with that ID from the first one after a loss of its
-/// data, not even another endpoint or container: Compose gives a renamed project new containers with empty volumes. So
-/// such a record always counts, and each message that rests on it alone has this advice.
+/// The advice of each message that rests only on a record, which may be from a cluster that is not known to differ.
 pub const SHARED_ID_ADVICE: &str = "if this host also manages another cluster with the same ID, it may have recorded \
-                                    that one, so give each cluster its own XDG_STATE_HOME";
+                                    that one; etcdsh tells the two apart as soon as both respond";
 
 /// The format of times in file names, which sorts by time.
 pub const FILE_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";

@@ -109,8 +109,11 @@ pub fn record_revision(dirs: &CallerDirs, view: &ClusterView) {
     }
 
     let file = samples_file(dirs, view.cluster_id);
-    if written.len() > MAX_SAMPLES || current_samples.len() < written.len() {
+    // A break between the samples of two origins may come from a second cluster, and not from a recreated one.
+    if current_samples.len() < written.len() && !file.is_in_doubt() {
         file.keep_last(current_samples.len().min(MAX_SAMPLES / 2));
+    } else if written.len() > MAX_SAMPLES {
+        file.keep_last(MAX_SAMPLES / 2);
     }
     file.append_line(&now.format_line());
 }
@@ -163,9 +166,12 @@ pub fn find_revision_older_than(dirs: &CallerDirs, view: &ClusterView, age: Dura
     known.into_iter().rev().find(|sample| sample.time <= until).map(|sample| Revision(sample.revision))
 }
 
-/// Returns the last recorded revision of a cluster, with its time.
+/// Returns the last recorded revision of a cluster, with its time. The lower one of another origin does not hide that
+/// of this origin, because it may be from a second cluster.
 pub fn find_last_sample(dirs: &CallerDirs, cluster: ClusterId) -> Option<(UtcTimestamp, Revision)> {
-    read_samples(dirs, cluster).last().map(|last| (UtcTimestamp(last.time), Revision(last.revision)))
+    let own = samples_file(dirs, cluster).read_last_own().and_then(|line| RevisionSample::parse_line(&line));
+    let last = own.into_iter().chain(read_samples(dirs, cluster).pop()).max_by_key(|sample| sample.revision)?;
+    Some((UtcTimestamp(last.time), Revision(last.revision)))
 }
 
 /// Returns the raft terms of the recorded samples with their times, the oldest first.

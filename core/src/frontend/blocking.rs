@@ -3,6 +3,7 @@
 
 mod local_etcd;
 mod multi_cluster;
+mod selection;
 mod watching;
 
 pub use watching::WATCH;
@@ -21,9 +22,9 @@ use etcdsh_base::report::OperationOutput;
 use etcdsh_base::stream::panic_error;
 use etcdsh_base::units::UtcTimestamp;
 use etcdsh_base::value::{Record, Value, parse_elapsed};
-use etcdsh_change::engine::shared_lock::{check_default_cluster, take_turn};
+use etcdsh_change::engine::shared_lock::take_turn;
 use etcdsh_change::report::interrupted_after_end;
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::{Profile, StoredSelection};
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::discovery::NAME_A_CLUSTER;
 use etcdsh_observe::call::confirmation::{AskFn, PendingConfirmation, YES};
@@ -43,7 +44,10 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use super::cluster_options::ClusterOptions;
+use self::selection::{
+    CommandCompleter, complete_error, find_cluster_of_run, remember_origin, separate_twins, uses_history,
+};
+use super::closure_scope::{check_default_cluster, run_inside};
 use super::terminal::UserTerminal;
 use crate::catalogue::CATALOGUE;
 
@@ -139,7 +143,17 @@ async fn run_entry(entry: &CatalogueEntry, ctx: &CallContext<'_>, args: Record) 
     // After Ctrl-C the operation reports how far it got.
     ctx.cancel.run_until_cancelled(Box::pin(find_other_members(ctx))).await.transpose()?;
 
-    let output = etcdsh_backup::point_in_time::run_at_point_in_time(entry, ctx, args).await?;
+    let uses_history = uses_history(entry, &args);
+    if uses_history {
+        ctx.cancel.run_until_cancelled(Box::pin(separate_twins(entry, ctx, &args))).await.transpose()?;
+    }
+
+    let output = etcdsh_backup::point_in_time::run_at_point_in_time(entry, ctx, args).await;
+    if uses_history {
+        remember_origin(ctx);
+    }
+
+    let output = output?;
     if entry.spec.effect == OperationEffect::Reads {
         warn_if_replaced(ctx);
     }
@@ -203,7 +217,7 @@ fn require_confirmation<'a>(
     })
 }
 
-/// Returns the caller's directories, with the state directory of a call.
+/// Returns the caller's directories, with the state directory and the selection of a call.
 fn choose_dirs(dirs: &CallerDirs, source: Option<&DataSource>, is_replay: bool) -> CallerDirs {
     let state = if is_replay {
         // Below this path nothing can be read or written.
@@ -215,7 +229,11 @@ fn choose_dirs(dirs: &CallerDirs, source: Option<&DataSource>, is_replay: bool) 
     } else {
         dirs.state.clone()
     };
-    CallerDirs { state, ..dirs.clone() }
+
+    let profile = source.and_then(DataSource::profile);
+    let origin = profile.map(|profile| StoredSelection::new(profile).origin());
+    let selection = profile.map(|profile| profile.pass_on(dirs)).unwrap_or_default();
+    CallerDirs { state, origin, selection, ..dirs.clone() }
 }
 
 /// Gives the read-only hosts to the operations that may use them.
@@ -267,8 +285,6 @@ pub struct OperationCall<'a> {
     /// Asks the user for a secret, such as a new password; `refuse_secret` if there is no user.
     pub secrets: SecretFn<'a>,
     pub terminal: Option<UserTerminal<'a>>,
-    /// What `--watch` adds to the commands that it suggests. The caller completes all other screens.
-    pub cluster_options: ClusterOptions,
     /// Opens a file in the user's editor, if the caller can do that.
     pub editor: Option<EditorFn<'a>>,
     /// Cancelled by Ctrl-C.
@@ -300,7 +316,6 @@ impl<'a> OperationCall<'a> {
             output: None,
             secrets: &refuse_secret,
             terminal: None,
-            cluster_options: ClusterOptions::default(),
             editor: None,
             cancel: CancellationToken::new(),
             predicts_result: false,
@@ -369,10 +384,13 @@ impl OperationRunner {
         if call.simulated_runs.is_some() {
             check_simulated(call.entry, call.dirs, &call.args)?;
         }
+        if let Some(profile) = find_cluster_of_run(&call)? {
+            call.source = Some(DataSource::Cluster(profile));
+        }
         if let Some(DataSource::Cluster(profile)) = &call.source
             && call.entry.spec.target.needs_source(&call.args)
         {
-            check_default_cluster(profile, call.dirs)?;
+            check_default_cluster(profile)?;
         }
         if let Some(DataSource::Cluster(profile)) = &mut call.source
             && let Some(prediction) = call.prediction
@@ -399,8 +417,16 @@ impl OperationRunner {
         }
     }
 
-    /// Runs a call on one cluster, file or recording, or without any source.
+    /// Runs a call on one cluster, file or recording, or without any source. The commands that it prints get its
+    /// selection.
     fn run_on_one(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
+        let completer = CommandCompleter::new(&call);
+        let send = call.events;
+        let events = |event: &OperationEvent| send(&event.map_all_messages(&|text| completer.complete_text(text)));
+        completer.complete_result(self.run_operation(OperationCall { events: &events, ..call }, usage))
+    }
+
+    fn run_operation(&self, call: OperationCall<'_>, usage: ConnectionUse) -> Result<OperationOutput> {
         let OperationCall { entry, mut args, source, dirs, events, cancel, .. } = call;
         let replay = self.find_replay(&entry.spec, source.as_ref())?;
         let dirs = &choose_dirs(dirs, source.as_ref(), replay.is_some());
@@ -410,6 +436,12 @@ impl OperationRunner {
 
         let given_profile = source.as_ref().and_then(DataSource::profile).cloned();
         let current_profile = || given_profile.clone().or_else(call.current_profile);
+        let scope = given_profile.as_ref().map(|profile| (profile, &dirs.selection));
+        let mut closures: Vec<ClosureFn<'_>> = Vec::new();
+        for closure in call.closures {
+            closures.push(Box::new(move |record| run_inside(scope, || closure(record))));
+        }
+        let editor = call.editor.map(|edit| move |path: &std::path::Path| run_inside(scope, || edit(path)));
 
         let needs_source = source.is_some() && replay.is_none() && entry.spec.target.needs_source(&args);
         let source = if needs_source { source } else { None };
@@ -446,13 +478,13 @@ impl OperationRunner {
                 file,
                 current_profile: &current_profile,
                 replay: replay.as_ref(),
-                closures: call.closures,
+                closures: &closures,
                 input: call.input,
                 output: call.output,
                 secrets: call.secrets,
                 confirmation: confirmation.as_ref(),
                 ask,
-                editor: call.editor,
+                editor: editor.as_ref().map(|edit| edit as EditorFn<'_>),
                 predicts_result: call.predicts_result,
                 follows_dry_run: call.follows_dry_run,
                 prediction: call.prediction,
@@ -488,7 +520,8 @@ impl OperationRunner {
     /// # Errors
     /// The profile has an invalid endpoint or certificate.
     pub fn get_or_connect(&self, profile: Profile) -> Result<Arc<Cluster>> {
-        self.connect(profile, ConnectionUse::Shared, false)
+        let options = profile.list_options();
+        self.connect(profile, ConnectionUse::Shared, false).map_err(|error| complete_error(error, options))
     }
 
     fn connect_for(&self, spec: &OperationSpec, profile: Profile, usage: ConnectionUse) -> Result<Arc<Cluster>> {

@@ -42,6 +42,7 @@ fn run_in_shell(
 ) -> io::Result<ExitStatus> {
     let mut command = dirs.environment().command("/bin/sh");
     command.args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(path).current_dir(&dirs.cwd);
+    command.envs(super::closure_scope::list_closure_variables().unwrap_or_default());
     command.env("PATH", std::env::join_paths(&dirs.programs).map_err(io::Error::other)?);
     if let Some(group) = process_group {
         command.process_group(group.as_raw_nonzero().get());

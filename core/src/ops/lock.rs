@@ -66,7 +66,8 @@ impl Operation for LockOperation {
                   lock's key is deleted, or its lease cannot be renewed for three quarters of the TTL, the closure is \
                   stopped as by Ctrl-C, and the call fails with lock_lost.\n\n\
                   On the command line, your command gets ETCD_LOCK_KEY and ETCD_LOCK_REV and keeps its own output, and \
-                  etcdsh exits with its exit code. Put -- before a command with options.",
+                  etcdsh exits with its exit code. Put -- before a command with options. It inherits the selected cluster \
+                  and the login.",
         search: &["etcdctl", "mutex", "exclusive", "flock", "distributed"],
         examples: &[example!(
             "Wait at most a minute for a lock",

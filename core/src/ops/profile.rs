@@ -1,10 +1,8 @@
 //! The operations `profile list`, `profile use`, `profile show` and `profile env`.
 
 use etcdsh_client::profile::{
-    EditedConfig, Profile, ProfileName, SettingLayers, describe_profiles, normalize_name, read_config_files,
-    resolve_profile,
+    EditedConfig, ProfileName, SettingLayers, describe_profiles, normalize_name, read_config_files, resolve_profile,
 };
-use itertools::Itertools;
 
 use super::prelude::*;
 
@@ -249,7 +247,7 @@ impl Operation for ProfileEnv {
             ctx.warn("etcdctl starts no port forwards and reads no Secrets, so run it inside Kubernetes".to_owned());
         }
 
-        let variables = list_variables(settings, secrets);
+        let variables = settings.list_etcdctl_variables(secrets);
         let value = variables.iter().map(|(name, value)| format_assignment(name, value)).collect();
         let variables: Record = variables.into_iter().map(|(name, value)| (name, Value::Text(value))).collect();
         Ok(EtcdctlEnvironment { value, variables: Value::Record(variables) })
@@ -264,32 +262,4 @@ fn warn_of_no_equivalent(ctx: &CallContext<'_>, name: &str) {
 fn format_assignment(name: &str, value: &str) -> String {
     // etcdctl warns of empty variables at each call.
     if value.is_empty() { format!("unset {name}\n") } else { format!("export {name}={}\n", shell_words::quote(value)) }
-}
-
-/// Returns the variables of etcdctl. It ignores empty ones.
-fn list_variables(profile: &Profile, with_secrets: bool) -> Vec<(&'static str, String)> {
-    let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
-    let discovery = profile.discovery.as_ref();
-
-    let mut variables = vec![
-        ("ETCDCTL_ENDPOINTS", Some(profile.endpoints.iter().join(","))),
-        ("ETCDCTL_DISCOVERY_SRV", discovery.map(|dns| dns.domain.clone())),
-        ("ETCDCTL_DISCOVERY_SRV_NAME", discovery.and_then(|dns| dns.service_name.clone())),
-        ("ETCDCTL_CACERT", path(&profile.tls.cacert)),
-        ("ETCDCTL_CERT", path(&profile.tls.cert)),
-        ("ETCDCTL_KEY", path(&profile.tls.key)),
-        ("ETCDCTL_USER", profile.user.as_ref().map(|user| user.name.clone())),
-        ("ETCDCTL_COMMAND_TIMEOUT", Some(ElapsedTime::from(profile.limits.for_request()).to_string())),
-        ("ETCDCTL_DIAL_TIMEOUT", Some(ElapsedTime::from(profile.limits.for_connecting()).to_string())),
-    ];
-
-    // An exported password is left alone, unless it is asked for.
-    if with_secrets {
-        let password = profile.user.as_ref().map(|user| user.password.expose_secret().to_owned());
-        let token = profile.token.as_ref().map(|token| token.expose_secret().to_owned());
-        variables.push(("ETCDCTL_PASSWORD", password));
-        variables.push(("ETCDCTL_AUTH_JWT_TOKEN", token));
-    }
-
-    variables.into_iter().map(|(name, value)| (name, value.unwrap_or_default())).collect()
 }

@@ -175,7 +175,6 @@ async fn draft_for_nodes(ctx: &CallContext<'_>, args: &Args, target: &ProfileTar
     let mut nodes = examine_nodes(ctx, args).await?;
     let first = &choose_first_etcd(args, &mut nodes)?;
     if let Some(node) = nodes.first_mut() {
-        Box::pin(warn_of_shared_id(ctx, node, first)).await;
         node.keep_cluster_of(first);
     }
 
@@ -243,17 +242,6 @@ fn choose_first_etcd(args: &Args, nodes: &mut [NodeEtcds]) -> Result<FoundEtcd> 
         None => node.choose(args.member.as_deref())?.clone(),
     };
     Ok(first)
-}
-
-async fn warn_of_shared_id(ctx: &CallContext<'_>, node: &NodeEtcds, first: &FoundEtcd) {
-    let names = node.list_containers_with_same_id(ctx, first).await;
-    if !names.is_empty() {
-        ctx.warn(format!(
-            "the etcd in {} has the same cluster ID as this one. etcdsh stores its local history by that ID, so give each \
-             cluster its own XDG_STATE_HOME before you use both",
-            names.join(" and ")
-        ));
-    }
 }
 
 /// Adds a password from `--user`, for the test of the profile.

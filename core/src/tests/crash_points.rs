@@ -112,7 +112,7 @@ impl ModelRun {
         let plan = approved.plan();
         let allow = approved.allowed_codes();
         let resumes = resumed.map(|state| state.run.as_str());
-        run.write_entry(JournalEntry::Plan { plan, allow, resumes });
+        run.write_entry(JournalEntry::Plan { plan, allow, resumes, selection: None });
         for (number, step) in (1..).zip(&plan.steps) {
             let outcome = run.execute_step(&approved, number, step, resumed)?;
             let word = outcome.word();

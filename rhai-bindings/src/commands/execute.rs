@@ -13,7 +13,6 @@ use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::{OperationCall, WATCH};
-use etcdsh_core::frontend::cluster_options::ClusterOptions;
 use etcdsh_core::frontend::standard_streams::StandardStreams;
 use etcdsh_core::masking::mask_secrets;
 use etcdsh_core::message::split_at_code;
@@ -115,10 +114,8 @@ impl CliRunner<'_> {
     /// Writes the error of a call. A suggested resume command includes the command line of this call, so that it can be
     /// pasted.
     pub fn report_error(&self, call: &CliCall, error: &Error) {
-        let options = ClusterOptions::from_settings(&call.connection);
-
         self.output.write_core_error(error, &|text| {
-            let text = call.streams.hide_copy(&options.add_to_text(text));
+            let text = call.streams.hide_copy(text);
             // A masked or escaped hook could not be pasted, so none is shown.
             let is_hidden = |text: &str| mask_secrets(text) != text || printable_text(text.as_bytes()).is_none();
             if call.templates.iter().any(|template| is_hidden(&template.text)) {
@@ -190,7 +187,6 @@ impl CliRunner<'_> {
             input: self.has_input.then_some(&input),
             secrets: &|what| read_secret(&self.session.interrupt, what),
             editor: Some(&editor),
-            cluster_options: ClusterOptions::from_settings(&call.connection),
             cancel: self.session.interrupt.stop_token(),
             ..OperationCall::new(call.entry, call.args.clone(), &self.session.setup.dirs)
         };
@@ -423,10 +419,7 @@ impl CliCall {
         }
     }
 
-    fn format_screen(&self, mut screen: ResultScreen, value: Value, layout: TextLayout) -> String {
-        let options = ClusterOptions::from_settings(&self.connection);
-        screen.next = screen.next.map(|next| options.add_to_text(&next));
-
+    fn format_screen(&self, screen: ResultScreen, value: Value, layout: TextLayout) -> String {
         let style = ScreenStyle { layout, translate: &|text| translate_text(&self.streams.hide_copy(text)) };
         self.streams.hide_copy(&style.format_screen(
             &screen,

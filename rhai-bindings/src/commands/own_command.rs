@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use etcdsh_core::args::BadArgument;
 use etcdsh_core::catalogue::{COMMAND_PARAM, COMMAND_VARIABLES};
-use etcdsh_core::change::engine::shared_lock::list_closure_variables;
 use etcdsh_core::error::{CallInterrupted, Error, Result};
+use etcdsh_core::frontend::closure_scope::list_closure_variables;
 use etcdsh_core::process_tree::{ProcessTree, TERMINATION_GRACE};
 use etcdsh_core::value::Value;
 use rustix::process::{Pid, Signal, getpgid, getpgrp, getpid, kill_process};
@@ -57,7 +57,7 @@ impl OwnCommand {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).current_dir(&session.setup.dirs.cwd).kill_on_drop(true);
         command.envs(COMMAND_VARIABLES.iter().filter_map(|(name, column)| Some((name, field(column)?))));
-        command.envs(list_closure_variables());
+        command.envs(list_closure_variables().unwrap_or_default());
 
         let stop = session.interrupt.stop_token();
         let kill = session.interrupt.kill_token();

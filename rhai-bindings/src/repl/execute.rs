@@ -27,7 +27,7 @@ use crate::commands::grammar::is_command;
 use crate::commands::parse::parse_words;
 use crate::render::language::CommandLanguage;
 use crate::render::result_output::{OutputFormat, ResultData, ResultWriter, WriteResultError};
-use crate::script::cluster::{Cluster, selects_source};
+use crate::script::cluster::Cluster;
 use crate::script::engine::ScriptFailure;
 use crate::script::predefined::CutResult;
 use crate::script::stop_reason::StopReason;
@@ -343,13 +343,7 @@ impl InteractiveShell<'_> {
         let running = session.interrupt.begin_evaluation();
         // Forget the summary of an earlier command.
         output.take_summary();
-        let source = || {
-            let cluster = self.find_cluster()?;
-            if !selects_source(&call.connection) && call.connection.get("endpoints").is_none() {
-                cluster.check_intended(call.entry.spec.effect)?;
-            }
-            cluster.resolve_with_options(call.connection.clone())
-        };
+        let source = || self.find_cluster()?.resolve_with_options(call.connection.clone());
         let result = output.show_late_members(&session, || runner.run(&call, source));
         // Input typed meanwhile is shown again at the next prompt.
         output.mark_echoed_keys();

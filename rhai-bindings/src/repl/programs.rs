@@ -255,7 +255,7 @@ impl InteractiveShell<'_> {
         }
 
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", line]);
+        command.args(["-c", line]).envs(self.interpreter.session.list_program_variables());
 
         for (at, _) in line.match_indices('$') {
             let (before, rest) = line.split_at(at);

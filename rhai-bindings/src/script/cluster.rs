@@ -7,7 +7,7 @@ pub(crate) use selection::SelectedCluster;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use etcdsh_core::Result;
 use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
@@ -15,7 +15,7 @@ use etcdsh_core::frontend::named_programs::find_program_setting;
 use etcdsh_core::profile::{Profile, StoredProfile};
 use etcdsh_core::spec::Capability;
 use etcdsh_core::units::escape_text;
-use etcdsh_core::value::{Record, Value};
+use etcdsh_core::value::Record;
 use parking_lot::Mutex;
 
 use crate::render::rhai_syntax::translate_text;
@@ -32,9 +32,6 @@ struct ClusterHandleState {
     settings: Record,
     /// True for `etcd` and the handles derived from it, to which environment variables apply.
     uses_environment: bool,
-    /// The other cluster that was selected when `connect` fell back to the default one.
-    ignored_selection: Option<String>,
-    has_warned: AtomicBool,
     /// The resolved cluster or file. It is resolved once, so that a script does not switch clusters while it runs.
     source: Mutex<Option<DataSource>>,
     /// The number of saved profiles when its members were last read.
@@ -47,8 +44,6 @@ impl ClusterHandleState {
             session: Arc::clone(session),
             settings,
             uses_environment,
-            ignored_selection: None,
-            has_warned: AtomicBool::new(false),
             source: Mutex::new(None),
             seen_saves: StoredProfile::save_count().into(),
         }
@@ -72,7 +67,7 @@ impl Cluster {
         Cluster(Arc::new(ClusterHandleState::new(session, session.setup.flags.clone(), true)))
     }
 
-    /// Creates the handle of the cluster or file that a script names.
+    /// Creates the handle of the cluster or file that a script names. Settings that name none apply to the selected one.
     ///
     /// # Errors
     /// A setting is unknown or invalid. The error names its source.
@@ -81,10 +76,12 @@ impl Cluster {
             check_allowed(session, Capability::Exec, &format!("the setting {name}"))?;
         }
 
+        if !selection::names_source(&settings) {
+            return session.selected_cluster().with_settings(settings);
+        }
+
         let mut state = ClusterHandleState::new(session, settings, false);
-        let source = state.resolve(Record::new())?;
-        state.ignored_selection = state.find_other_selection(&source);
-        state.source = Mutex::new(Some(source));
+        state.source = Mutex::new(Some(state.resolve(Record::new())?));
         Ok(Cluster(Arc::new(state)))
     }
 
@@ -100,8 +97,7 @@ impl Cluster {
         }
 
         let settings = replace_settings(self.to_settings(), changes);
-        let mut state = ClusterHandleState::new(&self.0.session, settings, self.0.uses_environment);
-        state.ignored_selection.clone_from(&self.0.ignored_selection);
+        let state = ClusterHandleState::new(&self.0.session, settings, self.0.uses_environment);
 
         let derived = Cluster(Arc::new(state));
         selection::check_unchanged(&before, &derived.resolve_source()?)?;
@@ -226,7 +222,7 @@ impl fmt::Display for Cluster {
 fn replace_settings(mut settings: Record, changes: Record) -> Record {
     const LOGIN: [&str; 4] = ["user", "password", "password_file", "auth_jwt_token"];
 
-    let changes: Record = changes.into_iter().filter(|(_, value)| *value != Value::Null).collect();
+    let changes: Record = changes.into_iter().filter(|(_, value)| selection::is_set(value)).collect();
     if LOGIN.iter().any(|name| changes.get(name).is_some()) {
         let [user, ..] = LOGIN.map(|name| settings.remove(name));
         // A new password alone belongs to the same user.

@@ -79,8 +79,8 @@ fn register_connect(engine: &mut Engine, session: &Arc<ScriptSession>) {
         .with_comments(["/// Returns a handle for another cluster. Pass the name of a profile, or a map of connection settings\n\
                          /// (`endpoints`, `cacert`, `user`, `password`, …). Flags and environment variables are ignored, except\n\
                          /// `ETCDCTL_PASSWORD` for a profile without a password. The first operation opens the connection.\n///\n\
-                         /// Settings that name no cluster lead to the default one. If the run has selected another, reads warn and changes\n\
-                         /// are refused; use `etcd.with_settings` to stay on it. Settings that name a program need `--allow exec`.\n///\n\
+                         /// Settings that name no cluster apply to the selected one, as with `etcd.with_settings`.\n\
+                         /// Settings that name a program need `--allow exec`.\n///\n\
                          /// With `profiles` or `label`, the handle refers to multiple clusters, and results have a `cluster` column:\n\
                          /// `connect(#{ profiles: \"prod-*\" }).health()`.\n///\n\
                          /// # Example\n/// ```rhai\n/// let backup = connect(#{ endpoints: [\"https://10.0.0.7:2379\"], cacert: \"ca.pem\" });\n/// ```"])

@@ -132,9 +132,6 @@ fn run_operation(
         closures.iter().map(|callback| closure_callback(ctx, session, entry, callback)).collect();
 
     let needs_source = entry.spec.needs_source(&args, cluster.is_multi_cluster(&Record::new()));
-    if needs_source {
-        cluster.check_intended(entry.spec.effect)?;
-    }
     let source = if needs_source { Some(cluster.resolve_source()?) } else { None };
     let simulation = session.simulation();
     if let Some(simulation) = simulation

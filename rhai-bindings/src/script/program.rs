@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use etcdsh_core::args;
 use etcdsh_core::args::BadArgument;
-use etcdsh_core::change::engine::shared_lock::list_closure_variables;
 use etcdsh_core::error::{CallInterrupted, Error, ErrorInfo, Result};
 use etcdsh_core::masking::{mask_command, mask_secrets};
 use etcdsh_core::process_tree::TERMINATION_GRACE;
@@ -178,7 +177,7 @@ pub(crate) async fn run_program(
     let mut command = Command::new(program);
     command
         .args(arguments)
-        .envs(list_closure_variables())
+        .envs(session.list_program_variables())
         .envs(env)
         .current_dir(options.cwd.as_ref().unwrap_or(&session.setup.dirs.cwd))
         .stdin(if options.stdin.is_some() { Stdio::piped() } else { Stdio::null() })

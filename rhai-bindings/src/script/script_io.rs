@@ -333,10 +333,6 @@ fn run(call: &IoCall<'_>, args: Record) -> Result<Value> {
     }
 
     let result = call.execute(&args, || {
-        if let Some(warning) = call.session.selected.describe_other_default(&program.words, &env) {
-            call.session.debug(&format!("warning: {warning}"));
-        }
-
         let result = call.session.driver()?.block_on(run_program(call.session, program.clone(), env, program.live))?;
         to_value(&result).map_err(Error::internal)
     })?;

@@ -111,7 +111,7 @@ declare_codes! {
     }
     PROFILE_REQUIRED = "profile_required" {
         meaning: "A command that can change a cluster does not use a discovered etcd without a profile. Inside a \
-                  hook or `change lock`, no command uses a default cluster that differs from that of the run.",
+                  call or a script, no command falls back to a default cluster that was not selected.",
         remedy: "Write a profile with `profile init`, or name the cluster with `--profile` or `--endpoints`.",
     }
     PROGRAM_NOT_FOUND = "program_not_found" {

@@ -6,10 +6,9 @@ declare_codes! {
     "Scripts";
 
     AMBIGUOUS_CLUSTER = "ambiguous_cluster" {
-        meaning: "It is unclear which cluster the call should use: the variable `etcd` was redefined, or the settings \
-                  of `connect` name no cluster while the run has selected one that is not the default.",
-        remedy: "Pass the cluster to the function as a parameter; in the interactive shell, choose one with `.use`. \
-                 Replace `connect` with `etcd.with_settings`, or add a profile or endpoints to its settings.",
+        meaning: "It is unclear which cluster the call should use: the variable `etcd` was redefined, or the \
+                  configuration has changed while the script was running.",
+        remedy: "Pass the cluster to the function as a parameter; in the interactive shell, choose one with `.use`.",
     }
     ASSERTION_FAILED = "assertion_failed" {
         meaning: "An assertion in a script or a test does not hold.",

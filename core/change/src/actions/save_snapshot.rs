@@ -66,7 +66,7 @@ impl Action for SaveSnapshot {
 
     fn finish(&self, run: &Executor<'_>, _after: &ClusterView, report: &mut ChangeReport) {
         if report.ok {
-            delete_old_snapshots(&run.ctx.caller_dirs().state, report.cluster_id);
+            delete_old_snapshots(run.ctx.caller_dirs(), report.cluster_id);
         }
     }
 }

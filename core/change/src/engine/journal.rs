@@ -11,6 +11,7 @@ use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::{LockedFile, sync_dir};
 use etcdsh_base::units::{UtcTimestamp, format_rfc3339};
 use etcdsh_base::value::{Record, Value};
+use etcdsh_client::profile::StoredSelection;
 use etcdsh_observe::local_history::format_file_time;
 use etcdsh_observe::local_history::runs::{RunRecord, journal_dir};
 use etcdsh_observe::refusal::RefusalCode;
@@ -42,6 +43,8 @@ pub enum JournalEntry<'a> {
         allow: &'a [RefusalCode],
         /// The interrupted run that this one resumes.
         resumes: Option<&'a str>,
+        /// How the call has selected its cluster.
+        selection: Option<StoredSelection>,
     },
     /// A step is about to be executed. This is written before anything is sent.
     Intent {

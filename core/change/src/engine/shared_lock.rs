@@ -16,7 +16,6 @@ use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::file::{FileWriteError, LockedFile};
 use etcdsh_base::id::ClusterId;
 use etcdsh_base::wait::{WaitStatus, poll_until};
-use etcdsh_client::profile::Profile;
 use etcdsh_host::HostLocks;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::view::ClusterView;
@@ -24,7 +23,6 @@ use etcdsh_observe::{ObserveDepth, observe_members};
 use serde::{Deserialize, Serialize};
 
 use super::find_lock_obstacle;
-use super::hook_cluster::HookCluster;
 use super::lock::hosts::{find_own_run, lock_hosts, try_lock_hosts, warn_of_unlocked_hosts};
 use super::lock::{ChangeLock, LocalLock, LockRequest, is_lock_lost};
 
@@ -36,8 +34,6 @@ const SCOPE_DIR: &str = "locks";
 thread_local! {
     /// The scopes around the closure that is running on this thread, outermost first.
     static THREAD_SCOPES: RefCell<Vec<LockScope>> = const { RefCell::new(Vec::new()) };
-    /// The profile that the closure inherits.
-    static THREAD_PROFILE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -48,24 +44,15 @@ struct LockScope {
     /// The run that the hosts name.
     host_holder: Option<String>,
     file: PathBuf,
-    /// Present around a hook, and around the command of `change lock`.
-    cluster: Option<HookCluster>,
 }
 
-/// Lists the environment variables for the commands and programs of the running closure.
-pub fn list_closure_variables() -> Vec<(&'static str, String)> {
-    let mut variables = Vec::new();
-
+/// Returns the environment variable through which the commands and programs of the running closure share the lock.
+pub fn find_lock_variable() -> Option<(String, String)> {
     let scopes = THREAD_SCOPES.with_borrow(Vec::clone);
-    if !scopes.is_empty()
-        && let Ok(text) = serde_json::to_string(&scopes)
-    {
-        variables.push((LOCK_VARIABLE, text));
+    if scopes.is_empty() {
+        return None;
     }
-    if let Some(profile) = THREAD_PROFILE.with_borrow(Option::clone) {
-        variables.push(("ETCDSH_PROFILE", profile));
-    }
-    variables
+    Some((LOCK_VARIABLE.to_owned(), serde_json::to_string(&scopes).ok()?))
 }
 
 fn run_in_scopes<T>(scopes: Vec<LockScope>, closure: impl FnOnce() -> T) -> T {
@@ -87,18 +74,6 @@ fn list_scopes(dirs: &CallerDirs) -> Vec<LockScope> {
     // A program may outlive the closure that started it, and is then on its own.
     scopes.retain(|scope| scope.file.exists());
     scopes
-}
-
-/// Checks that a call inside a hook or `change lock` either names its cluster, or gets that of the run by default.
-pub fn check_default_cluster(profile: &Profile, dirs: &CallerDirs) -> Result<()> {
-    if ["profile", "endpoints", "discovery_srv"].iter().any(|flag| profile.find_flag(flag).is_some()) {
-        return Ok(());
-    }
-
-    match list_scopes(dirs).into_iter().rev().find_map(|scope| scope.cluster) {
-        Some(outer) => outer.check_same(profile),
-        None => Ok(()),
-    }
 }
 
 /// Returns whether a call is inside the run with this ID.
@@ -271,29 +246,13 @@ impl RunLock {
         self.own_file = Some(file.clone());
         let holder = self.holder.clone();
         let host_holder = find_own_run(ctx);
-        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder, host_holder, file, cluster: None });
+        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder, host_holder, file });
         Ok(())
     }
 
     /// Runs a closure of the caller inside the scope.
     pub fn share<T>(&self, closure: impl FnOnce() -> T) -> T {
         run_in_scopes(self.scopes.clone(), closure)
-    }
-
-    /// Also passes on the cluster and the `--profile` of the call, so that the closure's commands go to no other one.
-    pub fn share_with_profile<T>(&self, ctx: &CallContext<'_>, closure: impl FnOnce() -> T) -> T {
-        let settings = ctx.require_settings().ok();
-        let profile = settings.and_then(|settings| settings.find_flag("profile"));
-
-        let mut scopes = self.scopes.clone();
-        if let Some(own) = scopes.last_mut() {
-            own.cluster = settings.map(HookCluster::new);
-        }
-
-        let outer = THREAD_PROFILE.replace(profile.map(str::to_owned));
-        let result = run_in_scopes(scopes, closure);
-        THREAD_PROFILE.set(outer);
-        result
     }
 
     /// Returns whether it may have waited for another change, which may have changed the membership.

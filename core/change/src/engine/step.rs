@@ -324,7 +324,7 @@ impl RunningStep<'_> {
         self.has_applied_step.set(true);
         self.needs_recheck.set(true);
 
-        self.lock.share_with_profile(self.ctx, || self.closures.hooks.call(self.ctx, self.action, self.view))
+        self.lock.share(|| self.closures.hooks.call(self.ctx, self.action, self.view))
     }
 
     /// Sends a request to a serving voter. It does not go to the member that it affects, unless that is the last one.

@@ -1,5 +1,5 @@
-//! Reads the layers of settings, and merges them into one profile: flags, environment variables, the shell, and the
-//! `config.toml` of the user and of the system.
+//! Reads the layers of settings, and merges them into one profile: flags, the call around this one, environment
+//! variables, the shell, and the `config.toml` of the user and of the system.
 
 #[cfg(test)]
 mod tests;
@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use unicode_normalization::UnicodeNormalization;
 
 use super::backups::{self, CLUSTER_SETTINGS, INHERITED_SETTINGS, STORES};
+use super::inheritance::{Inheritance, PROFILE_VARIABLE};
 use super::summary::{SettingOrigin, SettingSource, SettingSources, complete_settings, summarize_layer};
 use super::{
-    ConnectionSettings, DefaultLimit, DnsDiscovery, EffectiveSetting, Profile, SecretText, TimeLimits, TlsSettings,
-    UserCredentials, hosts,
+    ConnectionSettings, DefaultLimit, DnsDiscovery, EffectiveSetting, Profile, SecretText, ShellConfig, TimeLimits,
+    TlsSettings, UserCredentials, hosts,
 };
 use crate::args::{Args, BadArgument, complete_args};
 use crate::caller_dirs::{CallerDirs, is_bucket_url};
@@ -36,9 +37,10 @@ pub struct SettingLayers<'a> {
 
 /// Merges all layers into the effective profile.
 ///
-/// The order is: flags of the call, environment, the shell's configuration, the files. The first layer that selects a
-/// profile is the last one read, so `--profile sandbox` never reaches a production cluster named in an exported
-/// variable. `hosts` applies only to endpoints of the same layer or of a less local one.
+/// The order is: flags of the call, those of the call that has started it, environment, the shell's configuration, the
+/// files. The first layer that selects a profile is the last one read, so `--profile sandbox` never reaches a
+/// production cluster named in an exported variable. `hosts` applies only to endpoints of the same layer or of a less
+/// local one.
 ///
 /// # Errors
 /// A setting is unknown or invalid, or the profile does not exist. The error names the layer.
@@ -104,16 +106,23 @@ pub(super) fn resolve_with_files(
     let mut switches = TransportSwitches::default();
     let mut sources = SettingSources::default();
 
+    let shell_config = ShellConfig(layers.shell.clone());
     let shell = layers.shell.unwrap_or_default();
+    let mut inheritance = Inheritance::default();
     let stored = std::iter::once((SettingLayer::Shell, &shell));
     let stored = stored.chain(files.iter().map(|(path, file)| (SettingLayer::File(path), file)));
-    // The environment has no record yet: it is read in the loop, and only if the flags select no profile.
-    let given = [(SettingLayer::Flags, &layers.flags), (SettingLayer::Environment, &layers.flags)];
+    // Variables have no record yet: they are read in the loop, and only if the flags select no profile.
+    let given = [SettingLayer::Flags, SettingLayer::Inherited, SettingLayer::Environment];
+    let given = given.map(|layer| (layer, &layers.flags));
     for (layer, settings) in given.into_iter().chain(stored.clone()) {
         let settings = match layer {
             SettingLayer::Flags => settings.clone(),
+            SettingLayer::Inherited => {
+                inheritance = Inheritance::read(layers.env)?;
+                inheritance.take_settings(shell_config.0.is_some(), has_endpoints(&merged))?
+            }
             SettingLayer::Environment => {
-                let (settings, found) = read_environment(layers.env)?;
+                let (settings, found) = read_environment(&|name| inheritance.read_variable(layers.env, name))?;
                 switches = found;
                 settings
             }
@@ -167,17 +176,18 @@ pub(super) fn resolve_with_files(
     }
     profile.allows_discovery = !profile.tls.is_set() && are_all_general(&settings);
     profile.settings = complete_settings(settings, &profile);
-    if profile.find_flag("cluster_id").is_some() {
+    if profile.was_given("cluster_id") {
         profile.chosen_cluster = profile.cluster_id;
     }
     profile.shell_profiles = summarize_layer(&shell, &SettingLayer::Shell.name_source("profiles").0, dirs);
+    profile.shell_config = shell_config;
     Ok(profile)
 }
 
 /// Returns true if no setting describes a particular cluster.
 fn are_all_general(settings: &[EffectiveSetting]) -> bool {
     // A cluster with authentication needs `--user`. Credentials from elsewhere are meant for the default endpoint.
-    let has_user_flag = settings.iter().any(|setting| setting.name == "user" && setting.is_flag());
+    let has_user_flag = settings.iter().any(|setting| setting.name == "user" && setting.is_given());
     settings.iter().all(|setting| match setting.name.as_str() {
         "timeout" | "connect_timeout" | "allow_plaintext_credentials" => true,
         "user" | "password" | "password_file" => has_user_flag,
@@ -234,6 +244,7 @@ pub const SANDBOX_PROFILE: &str = "profile.toml";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SettingLayer<'a> {
     Flags,
+    Inherited,
     Environment,
     Shell,
     File(&'a Path),
@@ -244,7 +255,9 @@ impl SettingLayer<'_> {
     fn name_source(self, setting: &str) -> SettingSource {
         let origin = match self {
             SettingLayer::Flags => SettingOrigin::Flag,
-            SettingLayer::Environment | SettingLayer::Shell => SettingOrigin::Environment,
+            SettingLayer::Inherited => SettingOrigin::Inherited,
+            SettingLayer::Environment => SettingOrigin::Environment,
+            SettingLayer::Shell => SettingOrigin::Shell,
             SettingLayer::File(_) | SettingLayer::Profile(_) => SettingOrigin::Stored,
         };
         (self.describe_source(Some(setting)).unwrap_or_else(|| "a flag".to_owned()), origin)
@@ -254,6 +267,7 @@ impl SettingLayer<'_> {
     fn describe_source(self, setting: Option<&str>) -> Option<String> {
         Some(match self {
             SettingLayer::Flags => return None,
+            SettingLayer::Inherited => "the call that has started this one".to_owned(),
             SettingLayer::Environment => format!("the variable {}", find_variable(setting).unwrap_or("ETCDCTL_*")),
             SettingLayer::Shell => "$env.config.plugins.etcd".to_owned(),
             SettingLayer::File(path) => path.display().to_string(),
@@ -607,7 +621,7 @@ impl Default for TransportSwitches {
 pub(super) fn read_environment(env: &dyn Fn(&str) -> Option<String>) -> Result<(Record, TransportSwitches)> {
     let read_variable = |variable: &str| env(variable).filter(|value| !value.is_empty());
     // Endpoints are often exported for etcdctl. If a profile is set too, only the profile counts.
-    if let Some(profile) = read_variable("ETCDSH_PROFILE") {
+    if let Some(profile) = read_variable(PROFILE_VARIABLE) {
         return Ok(([("profile", Value::Text(profile))].into_iter().collect(), TransportSwitches::default()));
     }
 
@@ -643,7 +657,7 @@ fn parse_bool(variable: &str, text: &str) -> Result<bool> {
 
 /// Returns the variable that sets a setting.
 pub(super) fn find_variable(setting: Option<&str>) -> Option<&'static str> {
-    let mut variables = VARIABLES.iter().chain([&("ETCDSH_PROFILE", "profile")]);
+    let mut variables = VARIABLES.iter().chain([&(PROFILE_VARIABLE, "profile")]);
     variables.find(|(_, known)| Some(*known) == setting).map(|(variable, _)| *variable)
 }
 

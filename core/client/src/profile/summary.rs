@@ -96,9 +96,14 @@ impl EffectiveSetting {
         self.origin == SettingOrigin::Flag
     }
 
+    /// Returns true for a flag of this call, or of the call that has started it.
+    pub fn is_given(&self) -> bool {
+        matches!(self.origin, SettingOrigin::Flag | SettingOrigin::Inherited)
+    }
+
     /// Returns true if no other process sees this setting.
     pub fn is_transient(&self) -> bool {
-        matches!(self.origin, SettingOrigin::Flag | SettingOrigin::Environment)
+        !matches!(self.origin, SettingOrigin::Stored | SettingOrigin::Default)
     }
 }
 
@@ -106,8 +111,11 @@ impl EffectiveSetting {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SettingOrigin {
     Flag,
-    /// A variable, or the configuration of Nushell.
+    /// The call that has started this one.
+    Inherited,
     Environment,
+    /// The configuration of Nushell.
+    Shell,
     /// A configuration file or a profile.
     Stored,
     #[default]

@@ -7,7 +7,6 @@ mod tests;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
-use etcdsh_base::id::ClusterId;
 use etcdsh_base::member::Member;
 use etcdsh_base::units::{escape_word, quote_argument};
 use etcdsh_client::profile::TimeLimits;
@@ -16,7 +15,6 @@ use itertools::Itertools;
 use super::files::NodeAccess;
 use super::processes::PROXY_COMMANDS;
 use super::{DiscoveryError, EtcdStarter, FoundEtcd, NodeEtcds};
-use crate::DataOwner;
 use crate::docker::{Container, list_containers};
 use crate::settings::{DISCOVERY_FLAGS, EtcdSettings, file_name};
 
@@ -93,21 +91,6 @@ impl NodeEtcds {
         let own = group_by_cluster(&self.etcds).into_iter().find(|cluster| cluster.iter().any(is_itself));
         let others = own.into_iter().flatten().filter(|other| !is_itself(other));
         [etcd].into_iter().chain(others).collect()
-    }
-
-    /// Lists the containers of other clusters whose data have the same cluster ID as those of an etcd.
-    pub async fn list_containers_with_same_id(&self, ctx: &CallerContext<'_>, etcd: &FoundEtcd) -> Vec<String> {
-        let own = self.list_cluster_of(etcd);
-        let mut names = Vec::new();
-        for other in self.etcds.iter().filter(|other| own.iter().all(|member| member.starter != other.starter)) {
-            if let Some(name) = other.container_name()
-                && let Some(id) = other.read_cluster_id(ctx).await
-                && etcd.read_cluster_id(ctx).await == Some(id)
-            {
-                names.push(escape_word(name));
-            }
-        }
-        names
     }
 
     /// Forgets the containers of other clusters, which may have the same names and peer URLs in their own networks.
@@ -279,13 +262,6 @@ impl FoundEtcd {
     /// Returns the name of its container, if that was examined. A unit may start it.
     pub fn container_name(&self) -> Option<&str> {
         self.container.as_ref().map(Container::name)
-    }
-
-    async fn read_cluster_id(&self, ctx: &CallerContext<'_>) -> Option<ClusterId> {
-        match self.member_dirs()?.read_owner(ctx).await.ok()? {
-            DataOwner::Member { cluster, .. } => Some(cluster),
-            DataOwner::None | DataOwner::Unknown(_) => None,
-        }
     }
 
     fn project(&self) -> Option<&str> {

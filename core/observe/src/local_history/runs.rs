@@ -8,13 +8,16 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use etcdsh_base::args::{Kind, Typed};
+use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::{ErrorInfo, Result, find_similar_name};
 use etcdsh_base::id::{ClusterId, MemberId};
+use etcdsh_client::profile::StoredSelection;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 pub use self::open::{OpenRun, list_open_runs};
 pub(crate) use self::stops::is_requested_stop;
+use super::origins::TwinOrigins;
 use crate::call::context::ResumeState;
 
 /// Returns the directory of journals in a state directory.
@@ -69,6 +72,10 @@ pub struct RunRecord {
     pub started: String,
     pub operation: String,
     pub cluster_id: ClusterId,
+    /// How its call selected the cluster. Earlier versions did not record that.
+    pub selection: Option<StoredSelection>,
+    /// The origin of that selection.
+    pub origin: Option<String>,
     /// The members at the time of planning.
     pub members: Vec<MemberId>,
     /// Where the logs ended at that time, if the run may discard data.
@@ -151,12 +158,15 @@ impl RunRecord {
         let plan = PlanLine::deserialize(first.get("plan")?).ok()?;
         let list = |name: &str| first.get(name).and_then(Json::as_array).cloned().unwrap_or_default();
         let planned = plan.steps.into_iter().map(remove_reason).collect::<Vec<_>>();
+        let selection = first.get("selection").and_then(|selection| StoredSelection::deserialize(selection).ok());
         let mut run = RunRecord {
             id,
             journal: path.to_owned(),
             started: text_field(first, "time"),
             operation: plan.operation,
             cluster_id: plan.cluster_id,
+            origin: selection.as_ref().map(StoredSelection::origin),
+            selection,
             members: plan.members,
             log_ends: plan.log_ends,
             resume_args: plan.resume_args,
@@ -304,15 +314,23 @@ pub fn list_runs(state: &Path) -> Vec<RunRecord> {
     let scoped = std::fs::read_dir(state.join(etcdsh_base::caller_dirs::SCOPED_STATES)).into_iter().flatten().flatten();
     let states: Vec<_> = scoped.map(|entry| entry.path()).chain([state.to_owned()]).collect();
     // The clusters of different directories can have the same ID.
-    let mut runs: Vec<_> = states.iter().flat_map(|state| read_runs(list_journals(state))).collect();
+    let mut runs: Vec<_> = states.iter().flat_map(|state| read_runs(state, list_journals(state))).collect();
     sort_newest_first(&mut runs);
     runs
 }
 
-fn read_runs(journals: impl IntoIterator<Item = PathBuf>) -> Vec<RunRecord> {
+/// Returns the runs that may have been on the cluster of a call, newest first: all but those of its twins.
+pub fn list_runs_without_twins(dirs: &CallerDirs) -> Vec<RunRecord> {
+    let twins = TwinOrigins::read(&dirs.state);
+    let mut runs = list_runs(&dirs.state);
+    runs.retain(|run| !twins.differ(run.origin.as_deref(), dirs.origin.as_deref()));
+    runs
+}
+
+fn read_runs(state: &Path, journals: impl IntoIterator<Item = PathBuf>) -> Vec<RunRecord> {
     let mut runs: Vec<_> = journals.into_iter().filter_map(|path| RunRecord::read_journal(&path)).collect();
     sort_newest_first(&mut runs);
-    open::apply_later_runs(&mut runs);
+    open::apply_later_runs(&mut runs, &TwinOrigins::read(state));
     runs
 }
 

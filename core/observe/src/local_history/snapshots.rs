@@ -1,15 +1,17 @@
-//! The snapshots that changes save in the state directory, where the newest ones of each cluster are kept.
+//! The snapshots that changes save in the state directory, where the newest ones of each origin are kept.
 
 use std::path::{Path, PathBuf};
 
 use chrono::NaiveDateTime;
+use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::id::ClusterId;
 use etcdsh_base::random::random_number;
 
-use super::runs::{RunState, list_runs};
+use super::origins::TwinOrigins;
+use super::runs::{RunRecord, RunState, list_runs};
 use super::{FILE_TIME_FORMAT, format_file_time};
 
-/// The number of snapshots that are kept for each cluster.
+/// The number of snapshots that are kept for each cluster ID and origin.
 const KEPT_SNAPSHOTS: usize = 5;
 
 fn snapshot_dir(state: &Path) -> PathBuf {
@@ -37,11 +39,25 @@ pub fn find_final_path(path: &Path) -> PathBuf {
     if !path.exists() && encrypted_path(path).exists() { encrypted_path(path) } else { path.to_owned() }
 }
 
+/// Returns the origin of the first run that names a snapshot, which has saved it.
+fn find_origin<'r>(runs: &'r [RunRecord], name: &str) -> Option<&'r str> {
+    let has_snapshot = |run: &&RunRecord| {
+        let planned = run.planned.iter().filter_map(serde_json::Value::as_object).flat_map(|step| step.values());
+        let mut texts = planned.chain(run.resume_args.values()).filter_map(serde_json::Value::as_str);
+        texts.any(|path| path.trim_end_matches(".age").ends_with(name.trim_end_matches(".age")))
+    };
+    runs.iter().rfind(has_snapshot)?.origin.as_deref()
+}
+
 /// Lists the saved snapshots of a cluster, each with its time in nanoseconds.
-pub fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
-    let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten().map(|file| file.path());
+pub fn list_saved_snapshots(dirs: &CallerDirs, cluster: ClusterId) -> Vec<(i64, PathBuf)> {
+    let twins = TwinOrigins::read(&dirs.state);
+    let runs = std::cell::LazyCell::new(|| list_runs(&dirs.state));
+    let is_of_twin = |name: &str| twins.differ(find_origin(&runs, name), dirs.origin.as_deref());
+
+    let files = std::fs::read_dir(snapshot_dir(&dirs.state)).into_iter().flatten().flatten().map(|file| file.path());
     let parse_time = |path: &Path| {
-        let name = path.file_name()?.to_str().filter(|name| has_generated_name(name, cluster))?;
+        let name = path.file_name()?.to_str().filter(|name| has_generated_name(name, cluster) && !is_of_twin(name))?;
         let time = name.strip_prefix(&format!("{cluster}-"))?.split('-').next()?;
         NaiveDateTime::parse_from_str(time, FILE_TIME_FORMAT).ok()?.and_utc().timestamp_nanos_opt()
     };
@@ -49,19 +65,24 @@ pub fn list_saved_snapshots(state: &Path, cluster: ClusterId) -> Vec<(i64, PathB
 }
 
 /// Deletes old snapshots of a cluster. Those of unfinished runs are kept, but only the newest of them: a user who
-/// repeats a change instead of resuming it leaves one for each attempt.
-pub fn delete_old_snapshots(state: &Path, cluster: ClusterId) {
+/// repeats a change instead of resuming it leaves one for each attempt. Those of other origins may be from another
+/// cluster, so they stay.
+pub fn delete_old_snapshots(dirs: &CallerDirs, cluster: ClusterId) {
+    let state = &dirs.state;
     let files = std::fs::read_dir(snapshot_dir(state)).into_iter().flatten().flatten();
     let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
     // The names contain the time after the cluster ID, so they sort by age.
     let mut ours: Vec<String> = names.filter(|name| has_generated_name(name, cluster)).collect();
-    ours.sort();
-    ours.truncate(ours.len().saturating_sub(KEPT_SNAPSHOTS));
-    if ours.is_empty() {
+    if ours.len() <= KEPT_SNAPSHOTS {
         return;
     }
 
-    let runs = list_runs(state).into_iter().filter(|run| run.cluster_id == cluster);
+    let runs = list_runs(state);
+    ours.retain(|name| find_origin(&runs, name) == dirs.origin.as_deref());
+    ours.sort();
+    ours.truncate(ours.len().saturating_sub(KEPT_SNAPSHOTS));
+
+    let runs = runs.iter().filter(|run| run.cluster_id == cluster && run.origin == dirs.origin);
     let unfinished = runs.filter(|run| run.state.is_resumable() || run.state == RunState::Running);
     let needed: Vec<String> = unfinished
         .filter_map(|run| {
@@ -95,7 +116,8 @@ mod tests {
     #[test]
     fn newest_and_needed_snapshots_are_kept() {
         let home = tempfile::tempdir().unwrap();
-        let state = home.path();
+        let dirs = CallerDirs::from_env(home.path().to_owned(), |_| None);
+        let state = dirs.state.as_path();
         let cluster = ClusterId(0xa);
         std::fs::create_dir_all(snapshot_dir(state)).unwrap();
         let name = |day: u32| format!("a-202611{day:02}T031500Z-00ff.db");
@@ -112,7 +134,9 @@ mod tests {
             let text = format!("{{\"time\":\"t\",\"entry\":\"plan\",\"plan\":{plan}}}\n{end}\n");
             std::fs::write(journal_dir(state).join(format!("{day}.jsonl")), text).unwrap();
         }
-        delete_old_snapshots(state, cluster);
+        delete_old_snapshots(&CallerDirs { origin: Some("other".to_owned()), ..dirs.clone() }, cluster);
+        assert_eq!(list_saved_snapshots(&dirs, cluster).len(), 9);
+        delete_old_snapshots(&dirs, cluster);
         let left = std::fs::read_dir(snapshot_dir(state)).unwrap().map(|file| file.unwrap().file_name());
         let mut left: Vec<_> = left.map(|name| name.into_string().unwrap()).collect();
         let mut expected: Vec<_> = [1, 5, 6, 7, 8, 9].map(name).into_iter().chain(others.map(str::to_owned)).collect();

@@ -25,14 +25,16 @@ fn record_file(dirs: &CallerDirs, cluster: ClusterId) -> LineFile {
 
 /// Reads all versions of a record, the current one last.
 fn read_versions(dirs: &CallerDirs, cluster: ClusterId) -> io::Result<Vec<RebuildRecord>> {
-    let text = match read_text_up_to(&record_file(dirs, cluster).path, MAX_FILE_MEBIBYTES) {
+    let file = record_file(dirs, cluster);
+    let text = match read_text_up_to(&file.path, MAX_FILE_MEBIBYTES) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         text => text?,
     };
 
     let mut versions = Vec::new();
     let mut last = Ok(());
-    for line in text.split_inclusive('\n').filter(|line| !line.trim().is_empty()) {
+    let is_relevant = file.build_filter();
+    for line in text.split_inclusive('\n').filter(|line| !line.trim().is_empty() && is_relevant(line)) {
         match serde_json::from_str::<RebuildRecord>(line) {
             Ok(record) if record.form > RECORD_FORMAT => last = Err(io::Error::other("a newer etcdsh has written it")),
             Ok(record) => {

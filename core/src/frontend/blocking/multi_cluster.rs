@@ -27,7 +27,6 @@ use rustix::process::{Resource, getrlimit};
 use tokio_util::sync::CancellationToken;
 
 use super::{ConnectionUse, OperationCall, OperationRunner};
-use crate::frontend::cluster_options::ClusterOptions;
 use crate::output::multi_cluster::{ClusterResult, ClusterState, has_verdict, join_clusters, summarize_clusters};
 
 /// The number of clusters that are queried concurrently.
@@ -282,7 +281,6 @@ impl SharedCall<'_> {
             Ok(OperationOutput::Stream(rows)) => Value::List(rows.collect::<Result<_>>()?),
             Err(error) => error.refused_plan().cloned().ok_or(error)?,
         };
-        let value = value.map_messages(&|text| add_profile(text, name));
         Ok(ClusterResult::from_value(name, self.entry.shape.columns(), value, is_unreachable.get()))
     }
 
@@ -293,11 +291,10 @@ impl SharedCall<'_> {
             Err(error) => error,
         };
 
-        let mut failure = match &target.profile {
+        let failure = match &target.profile {
             Ok(_) => ClusterFailure::from_error(&error),
             Err(invalid) => invalid.clone(),
         };
-        failure.message = add_profile(&failure.message, &name);
 
         let state = if is_no_response(&error) { ClusterState::Unreachable } else { ClusterState::Failed };
         // The report of a change shows how far it got.
@@ -383,7 +380,7 @@ fn append_name(argument: &str, directory: &mut Value, name: &str) -> Result<(), 
 /// Returns an event of one cluster with its name. The summary of a verdict is omitted, because there is one for all
 /// clusters.
 fn name_event(entry: &CatalogueEntry, name: &str, event: &OperationEvent) -> Option<OperationEvent> {
-    let mut event = event.map_messages(|text| add_profile(text, name));
+    let mut event = event.clone();
     match &mut event {
         OperationEvent::Summary { .. } if has_verdict(entry.shape.columns()) => return None,
         OperationEvent::Screen(_) => return None,
@@ -404,11 +401,7 @@ fn name_event(entry: &CatalogueEntry, name: &str, event: &OperationEvent) -> Opt
     Some(event)
 }
 
-fn add_profile(text: &str, name: &str) -> String {
-    ClusterOptions::for_profile(name).add_to_text(text)
-}
-
-/// Warns of profiles with the same cluster ID. The local history and the names of backups are keyed by that ID.
+/// Warns of profiles with the same cluster ID. The names of backups are keyed by that ID.
 fn warn_of_shared_ids(selected: &[SelectedProfile], dirs: &CallerDirs, events: &dyn Fn(&OperationEvent)) {
     let mut names: BTreeMap<ClusterId, Vec<String>> = BTreeMap::new();
     for target in selected {
@@ -422,8 +415,7 @@ fn warn_of_shared_ids(selected: &[SelectedProfile], dirs: &CallerDirs, events: &
     for (id, names) in names.iter().filter(|(_, names)| names.len() > 1) {
         let message = format!(
             "the profiles {} have the same cluster ID, {id}. If they refer to one cluster, it is counted more than \
-             once. Otherwise, give each its own backup location; the local history of their revisions and growth is \
-             also mixed up",
+             once. Otherwise, give each its own backup location",
             names.join(", ")
         );
         events(&OperationEvent::Warning { message });
@@ -441,7 +433,7 @@ struct InvalidProfile(String);
     code = source.code(), argument = source.argument_name(), member = source.member(), endpoint = source.endpoint(),
     sent = source.send_state(), outcome = source.outcome_text()
 )]
-#[help(source.help().map(|help| add_profile(&help, cluster)))]
+#[help(source.help())]
 struct ClustersStopped {
     operation: &'static str,
     cluster: String,

@@ -66,11 +66,11 @@ pub(super) fn watch_call(runner: &OperationRunner, mut call: OperationCall<'_>) 
             }
             Ok(OperationOutput::Value(value)) => {
                 let screen = screen.clone().unwrap_or_default().with_lines(warnings.take());
-                style.format_screen(&call.cluster_options.add_to_screen(screen), value, call.entry.shape.columns())
+                style.format_screen(&screen, value, call.entry.shape.columns())
             }
             Err(error) if error.code() != codes::INVALID_ARGUMENT => {
                 let failure = ResultScreen::new(format!("error: {}", error.to_single_line())).with_next(error.help());
-                style.format_screen(&call.cluster_options.add_to_screen(failure), &Value::Null, &[])
+                style.format_screen(&failure, &Value::Null, &[])
             }
             // Another attempt would not mend an invalid argument.
             _ => {

@@ -57,7 +57,7 @@ impl Operation for ChangeLockOperation {
                   If the lock is lost, further changes fail with lock_lost, except the start of a member that the \
                   closure has stopped. The closure is not interrupted, so that it can still start that member.\n\n\
                   On the command line, put -- before your command. Your command keeps its own output, and etcdsh exits \
-                  with its exit code. It inherits `--profile`, but no other connection option.",
+                  with its exit code. It inherits the selected cluster and the login.",
         search: &["procedure", "runbook"],
         examples: &[example!("Keep other changes out during a procedure", name = "new disk", command = CLOSURE)],
         // The parameter `label` selects clusters.
@@ -113,7 +113,7 @@ async fn run_locked(ctx: &CallContext<'_>, view: &ClusterView, lock: &mut RunLoc
     lock.acquire(ctx, view, &request).await?;
     lock.open_scope(ctx, request.run)?;
 
-    let mut done = lock.share_with_profile(ctx, || ctx.call_closure(args.command, &Record::new()));
+    let mut done = lock.share(|| ctx.call_closure(args.command, &Record::new()));
     if let Err(interrupted) = ctx.check_cancelled() {
         // A program of the closure may have outlived it.
         if let Some(stop) = &ctx.stop_closure {

@@ -8,7 +8,7 @@ use etcdsh_change::recovery::planner::{RecoveryRequest, ReplacedData};
 use etcdsh_change::recovery::warnings::warn_of_unstarted_restore;
 use etcdsh_change::unfinished::{self, UnfinishedChange, parse_actions};
 use etcdsh_observe::call::context::ResumeState;
-use etcdsh_observe::local_history::runs::{OpenRun, RunRecord, StepRecord, list_open_runs, list_runs};
+use etcdsh_observe::local_history::runs::{OpenRun, RunRecord, StepRecord, list_open_runs, list_runs_without_twins};
 use etcdsh_observe::revision_samples::descends_from;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::evidence::ClusterEvidence;
@@ -31,7 +31,7 @@ pub(super) fn find_run(
     resets_root_password: bool,
 ) -> Result<Option<RunRecord>> {
     // A look at a host, to find out why a recovery has stopped, does not end it.
-    let mut runs = list_runs(&ctx.caller_dirs().state);
+    let mut runs = list_runs_without_twins(ctx.caller_dirs());
     runs.retain(|run| run.operation != MemberExec::SPEC.name);
 
     let found = evidence.view.cluster_id;
@@ -106,7 +106,7 @@ fn describe_open_restores(round: &PlannedRound<'_>) -> Vec<String> {
             )
         }
     };
-    list_open_runs(&round.input.ctx.caller_dirs().state, cluster, &has_begun).iter().map(describe).collect()
+    list_open_runs(round.input.ctx.caller_dirs(), cluster, &has_begun).iter().map(describe).collect()
 }
 
 /// Names the step of an open replacement that a recovery does not take.

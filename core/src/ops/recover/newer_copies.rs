@@ -58,7 +58,7 @@ fn read_file_time(path: &Path) -> Option<UtcTimestamp> {
 fn list_newer_snapshots(ctx: &CallContext<'_>, clusters: Vec<String>, limit: Option<UtcTimestamp>) -> Vec<String> {
     let dirs = ctx.caller_dirs();
     let related = descendants(dirs, clusters).into_iter().filter_map(|cluster| cluster.parse().ok());
-    let mut saved: Vec<_> = related.flat_map(|cluster| list_saved_snapshots(&dirs.state, cluster)).collect();
+    let mut saved: Vec<_> = related.flat_map(|cluster| list_saved_snapshots(dirs, cluster)).collect();
 
     // A name has only whole seconds.
     saved.retain(|(_, path)| read_file_time(path) > limit);

@@ -1,34 +1,22 @@
 //! Completes the commands in messages, so that the reader of a report can paste them into a shell.
 
-use etcdsh_base::value::Record;
-use etcdsh_client::profile::Profile;
+use etcdsh_client::profile::{Profile, SettingTexts};
 use etcdsh_observe::call::operation::CatalogueEntry;
 
-use crate::printed_command::completion::{add_options, format_options};
+use crate::printed_command::completion::add_options;
 
 pub(super) struct ReportCommands {
     catalogue: &'static [CatalogueEntry],
     /// The options that select the cluster.
-    options: String,
+    options: SettingTexts,
 }
 
 impl ReportCommands {
     /// The reader has neither the default profile nor the variables of the author, so both become options.
     pub(super) fn new(catalogue: &'static [CatalogueEntry], profile: &Profile) -> Self {
-        let mut settings = Record::new();
-        for setting in profile.settings.iter().filter(|setting| setting.is_transient()) {
-            let name = setting.name.clone();
-            match name.as_str() {
-                "endpoints" => settings.insert(name, setting.value.replace(", ", ",")),
-                "allow_plaintext_credentials" => settings.insert(name, profile.allow_plaintext_credentials),
-                _ => settings.insert(name, setting.value.as_str()),
-            }
-        }
-        if let Some(name) = &profile.name {
-            settings.insert("profile", name.as_str());
-        }
-
-        ReportCommands { catalogue, options: format_options(&settings) }
+        let mut options = profile.list_options();
+        options.extend(profile.name.clone().map(|name| ("profile".to_owned(), name)));
+        ReportCommands { catalogue, options }
     }
 
     /// Adds the binary and the options of the cluster to a command. Any other text is returned unchanged.
@@ -43,7 +31,7 @@ impl ReportCommands {
 #[cfg(test)]
 mod tests {
     use etcdsh_base::caller_dirs::CallerDirs;
-    use etcdsh_base::value::Value;
+    use etcdsh_base::value::{Record, Value};
     use etcdsh_client::profile::{SettingLayers, resolve_profile};
     use rstest::rstest;
 
@@ -51,8 +39,8 @@ mod tests {
     use crate::catalogue::CATALOGUE;
 
     #[rstest]
-    #[case("user list", "etcdsh user list --endpoints a:1 --user root")]
-    #[case("member exec m -- df", "etcdsh member exec m --endpoints a:1 --user root -- df")]
+    #[case("user list", "etcdsh user list --endpoints http://a:1 --user root")]
+    #[case("member exec m -- df", "etcdsh member exec m --endpoints http://a:1 --user root -- df")]
     #[case("health --endpoints b", "etcdsh health --endpoints b")]
     #[case("change list", "etcdsh change list")]
     #[case("--allow newer_data", "--allow newer_data")]

@@ -37,7 +37,7 @@ fn plan_round(
     dirs: &CallerDirs,
 ) -> Result<(ChangePlan, Vec<RefusalCode>)> {
     let evidence = build_evidence(view);
-    let joining = list_joining(resumed, &list_unfinished(&dirs.state, view, &[]));
+    let joining = list_joining(resumed, &list_unfinished(&dirs, view, &[]));
     let request = RecoveryRequest { joining, ..RecoveryRequest::default() };
     let diagnosis = ClusterDiagnosis::new(&evidence, request.data_choice());
     let recovery = plan_recovery(&diagnosis, &request);
@@ -112,7 +112,7 @@ fn build_restore_journal(view: &ClusterView, old: ClusterId, new: ClusterId) -> 
     let steps = actions.map(|action| PlanStep { action: action.into(), reason: String::new() }).into();
     let plan = ChangePlan { cluster_id: new, steps, ..ChangePlan::new("restore cluster", view) };
 
-    let mut entries = vec![JournalEntry::Plan { plan: &plan, allow: &[], resumes: None }];
+    let mut entries = vec![JournalEntry::Plan { plan: &plan, allow: &[], resumes: None, selection: None }];
     for (number, step) in (1..).zip(&plan.steps) {
         entries.push(JournalEntry::Intent { number, step });
         entries.push(JournalEntry::Outcome { number, step, outcome: "done", detail: "", result: &None });
@@ -127,7 +127,7 @@ fn crashed_restore_is_shown_until_its_members_start_and_is_open_until_another_on
     let sound = ModelCluster::new(SHAPES[0], ModelHostAccess::Drivers);
     let mut stopped = sound.clone();
     (1..=3).for_each(|id| stopped.kill_member(MemberId(id), &format!("infra{id}")));
-    let is_shown = |cluster: &ModelCluster| !list_unfinished(&dirs.state, &cluster.observe(), &[]).is_empty();
+    let is_shown = |cluster: &ModelCluster| !list_unfinished(&dirs, &cluster.observe(), &[]).is_empty();
 
     let lines = build_restore_journal(&sound.observe(), CLUSTER_ID, ClusterId(2));
     for count in 1..lines.len() {

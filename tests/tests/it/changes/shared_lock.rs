@@ -80,23 +80,30 @@ fn commands_inside_never_fall_back_to_another_cluster() {
     let url = locked.profile().endpoints[0].to_string();
     let etcdsh = find_program("etcdsh").display().to_string();
 
-    for inner in ["put /a 1", "member exec infra1 -- true"] {
-        let output = run_shell(&default, &format!("$E change lock --endpoints {url} a -- $E {inner}"));
-        assert!(!output.status.success() && output.stderr.contains("profile_required"), "{output:?}");
+    let output = run_shell(&default, &format!("$E change lock --endpoints {url} a -- $E put /cli 1"));
+    assert!(output.status.success(), "{output:?}");
+    // Endpoints have no hosts, and those of the default cluster must not take their place.
+    let output =
+        run_shell(&default, &format!("$E change lock --endpoints {url} a -- $E member exec infra1 -- touch ran"));
+    assert!(!output.status.success() && !default.home().join("ran").exists(), "{output:?}");
+
+    for function in ["change_lock", "lock"] {
+        let script = format!(
+            r#"connect(#{{ endpoints: ["{url}"] }}).{function}("a", || {{
+                assert_throws("profile_required", || etcd.put("/a", "1"));
+                run(["{etcdsh}", "put", "/rhai", "1"]).success
+            }}).result"#
+        );
+        assert_eq!(run_shell(&default, &format!("$E eval '{script}'")).parse_json(), true);
     }
 
-    let script = format!(
-        r#"connect(#{{ endpoints: ["{url}"] }}).change_lock("a", || {{
-            assert_throws("profile_required", || etcd.put("/a", "1"));
-            run(["{etcdsh}", "put", "/a", "1"], #{{ check: false }}).success
-        }}).result"#
-    );
-    assert_eq!(run_shell(&default, &format!("$E eval '{script}'")).parse_json(), false);
-
-    let closure = "{ try { etcd put /a 1 } catch {|error| $error.debug =~ profile_required } }";
-    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; (etcd change lock --endpoints {url} a {closure}).result");
+    let script =
+        format!("$env.ETCDSH_PROFILE = 'sandbox'; (etcd change lock --endpoints {url} a {{ etcd put /nu 1 }}).ok");
     assert_eq!(default.run_nu(&script).parse_json(), true);
-    assert_eq!(default.run_etcdctl(&["get", "/a"]), "");
+
+    let list_keys = |cluster: &TestCluster| cluster.run_etcdctl(&["get", "/", "--prefix", "--keys-only"]);
+    assert_eq!(Vec::from_iter(list_keys(&locked).split_whitespace()), ["/cli", "/nu", "/rhai"]);
+    assert_eq!(list_keys(&default), "");
 
     // A command may name any cluster, and its default may be that of the run.
     let own_url = default.profile().endpoints[0].to_string();

@@ -1,13 +1,15 @@
-//! A call or a script with `--profile` leaves the default cluster alone.
+//! A call or a script with `--profile` leaves the default cluster alone, and so does all that it starts or prints.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
+use etcdsh_core::args::Kind;
 use etcdsh_core::catalogue::CATALOGUE;
+use etcdsh_core::message::{MessagePart, split_message};
 use etcdsh_core::operation::CatalogueEntry;
-use etcdsh_core::spec::{OperationEffect, OperationExample, OperationTarget};
+use etcdsh_core::spec::{Capability, OperationEffect, OperationExample, OperationTarget};
 use etcdsh_storage::fixtures::write_program;
 use etcdsh_tests::{ProgramOutput, TestCluster, find_program, with_tls, without_tls};
 use rstest::rstest;
@@ -23,7 +25,10 @@ struct TwoClusters {
 
 impl TwoClusters {
     fn start(members: usize) -> Self {
-        let sandbox = TestCluster::start("3.6", with_tls(members));
+        TwoClusters::beside(TestCluster::start("3.6", with_tls(members)))
+    }
+
+    fn beside(sandbox: TestCluster) -> Self {
         let prod = TestCluster::start("3.6", without_tls(1));
         for cluster in [&sandbox, &prod] {
             cluster.run_etcdctl(&["user", "add", "root:secret"]);
@@ -35,7 +40,18 @@ impl TwoClusters {
             "profile = \"prod\"\n[profiles.prod]\n{endpoints}\n[profiles.alias]\n{endpoints}\n"
         ));
         sandbox.write_file("root.password", "secret");
+
+        std::fs::create_dir_all(sandbox.bin()).unwrap();
+        std::os::unix::fs::symlink(find_program("etcdsh"), sandbox.bin().join("etcdsh")).unwrap();
+        for (cluster, name) in [(&sandbox, "sandbox"), (&prod, "prod")] {
+            cluster.run_etcdctl(&["put", "/who", name]);
+        }
         TwoClusters { sandbox, prod }
+    }
+
+    /// Runs a line in a new shell, which has none of the variables of earlier ones.
+    fn paste(&self, line: &str) -> ProgramOutput {
+        ProgramOutput::run(self.sandbox.command("sh".into()).args(["-c", line]))
     }
 
     fn build_script(&self, options: &[&str], script: &str) -> Command {
@@ -61,55 +77,288 @@ impl TwoClusters {
     }
 }
 
-const UNNAMED_PUT: &str = r#"connect(#{ timeout: "1min" }).put("/a", "1");"#;
-
 #[test]
-fn connect_without_a_cluster_changes_only_the_selected_one() {
+fn connect_without_a_cluster_uses_the_selected_one() {
     let clusters = TwoClusters::start(1);
     let run = |options: &[&str], script| ProgramOutput::run(&mut clusters.build_script(options, script));
+    let read = r#"print(connect(#{ timeout: "1min", profile: () }).get("/who").value);"#;
     let before = clusters.count_default_requests();
 
     for output in [
-        run(&["--profile", "sandbox"], UNNAMED_PUT),
-        run(&["--profile", "misspelled"], UNNAMED_PUT),
-        run(&["--profile", "sandbox"], r#"connect(#{ profile: () }).with_settings(#{}).defrag(#{ dry_run: true });"#),
-        ProgramOutput::run(clusters.build_script(&[], UNNAMED_PUT).env("ETCDSH_PROFILE", "sandbox")),
+        run(&["--profile", "sandbox"], read),
+        ProgramOutput::run(clusters.build_script(&[], read).env("ETCDSH_PROFILE", "sandbox")),
     ] {
-        let parts = ["ambiguous_cluster", "etcd.with_settings", "profile: \"prod\""];
-        assert!(!output.status.success() && parts.iter().all(|part| output.stderr.contains(part)), "{output:?}");
+        assert_eq!(output.stdout, "sandbox\n", "{output:?}");
     }
+    assert!(run(&["--profile", "misspelled"], read).stderr.contains("invalid_config"));
+
+    let shell = TestTerminal::start(clusters.sandbox.etcdsh_command().args(["--profile", "sandbox"]), 40, 200);
+    shell.wait_for_text("sandbox>");
+    shell.type_in("!echo by-$(etcdsh get /who -o raw)\r");
+    shell.wait_for_text("by-sandbox");
     assert_eq!(clusters.count_default_requests(), before);
 
-    let read =
-        run(&["--profile", "sandbox"], "let other = connect(#{}); other.quorum(); other.quorum(); print(other);");
-    assert_eq!((&*read.stdout, read.stderr.matches("warning:").count()), ("cluster prod\n", 1), "{read:?}");
-
-    for output in [
-        run(&[], UNNAMED_PUT),
-        run(&["--profile", "alias"], UNNAMED_PUT),
-        run(&["--profile", "sandbox"], r#"connect(#{ profile: "prod" }).put("/a", "1");"#),
-    ] {
-        assert!(output.status.success() && output.stderr.contains("/a on prod"), "{output:?}");
-    }
-
-    for (profile, flag, warns) in [("sandbox", "-q", true), ("sandbox", "-Pprod", false), ("alias", "-q", false)] {
-        let script = format!(r#"run(["{}", "get", "/a", "{flag}"]);"#, find_program("etcdsh").display());
-        let output = ProgramOutput::run(&mut clusters.build_script(&["--profile", profile], &script));
-        assert!(output.status.success() && output.stderr.contains("names no cluster") == warns, "{output:?}");
-    }
-
-    let shell = TestTerminal::start(&clusters.sandbox.etcdsh_command(), 40, 200);
+    shell.type_in(".use prod\r");
     shell.wait_for_text("prod>");
-    shell.type_in("let early = connect(#{});\r.use sandbox\r");
-    shell.wait_for_text("sandbox>");
-    shell.type_in("early.delete(\"/a\")\r");
+    shell.type_in("\"of-\" + connect(#{}).get(\"/who\").value\r");
+    shell.wait_for_text("of-prod");
 
-    // The shell does not run a change that is typed between a failure and the next prompt.
-    shell.wait_until_screen("the prompt follows the refusal", |screen| {
-        screen.split_once("ambiguous_cluster").is_some_and(|(_, rest)| rest.trim_end().ends_with("sandbox>"))
-    });
-    shell.type_in("[\"/c\", \"/d\"].map(|key| etcd.put(key, \"1\"))\r");
-    shell.wait_for_text("done");
+    assert_eq!(run(&[], read).stdout, "prod\n");
+    let named = run(&["--profile", "sandbox"], r#"print(connect(#{ profile: "prod" }).get("/who").value);"#);
+    assert_eq!(named.stdout, "prod\n");
+}
+
+#[test]
+fn program_inherits_the_selection_unless_it_names_another_cluster() {
+    let clusters = TwoClusters::beside(TestCluster::start("3.6", without_tls(1)));
+    let [sandbox, prod] =
+        [&clusters.sandbox, &clusters.prod].map(|cluster| cluster.member("infra1").client_url().to_owned());
+    let etcdctl = clusters.sandbox.tools.program("etcdctl");
+    let get = "etcdsh get /who -o raw";
+    clusters.sandbox.call("snapshot save", serde_json::json!({"path": "backup.db"})).unwrap();
+    clusters.sandbox.write_file("job.rhai", &format!(r#"print(run(["sh", "-c", "{get}"]).stdout);"#));
+
+    for (line, expected) in [
+        (format!("etcdsh lock --endpoints {sandbox} l -- {get}"), "sandbox"),
+        (format!("ETCDSH_PROFILE=prod etcdsh lock --endpoints {sandbox} l -- {get}"), "sandbox"),
+        ("etcdsh lock --profile sandbox l -- etcdsh lock m -- etcdsh run --allow exec job.rhai".to_owned(), "sandbox"),
+        ("etcdsh run --profile sandbox --allow exec job.rhai".to_owned(), "sandbox"),
+        (format!("ETCDCTL_ENDPOINTS={prod} etcdsh lock --profile sandbox l -- {get}"), "sandbox"),
+        (
+            format!(
+                "ETCDCTL_ENDPOINTS={prod} etcdsh lock --profile sandbox l -- {etcdctl:?} get /who --print-value-only"
+            ),
+            "sandbox",
+        ),
+        (
+            format!("etcdsh lock --profile sandbox l -- {etcdctl:?} --endpoints {prod} get /who --print-value-only"),
+            "prod",
+        ),
+        (format!("etcdsh lock --profile sandbox l -- {get} --profile prod"), "prod"),
+        (format!("etcdsh lock --profile sandbox l -- {get} --endpoints {prod}"), "prod"),
+        (format!("etcdsh lock --profile sandbox l -- env ETCDCTL_ENDPOINTS={prod} {get}"), "prod"),
+        (format!("ETCDSH_PROFILE=prod etcdsh lock --endpoints {sandbox} l -- env ETCDSH_PROFILE=prod {get}"), "prod"),
+    ] {
+        let output = clusters.paste(&line);
+        assert_eq!(output.stdout.trim(), expected, "{line}: {output:?}");
+    }
+
+    for selection in ["--db backup.db", "--profiles all", "--profile misspelled"] {
+        let output = clusters.paste(&format!("etcdsh run {selection} --allow exec job.rhai"));
+        assert!(!output.status.success() && output.stderr.contains("profile_required"), "{output:?}");
+    }
+
+    // A program cannot read the configuration of Nushell.
+    let config = format!("$env.config.plugins.etcd = {{profile: own, profiles: {{own: {{endpoints: '{sandbox}'}}}}}}");
+    let output = clusters.sandbox.run_nu(&format!("{config}; (etcd lock l {{ ^{get} }}).result"));
+    assert_eq!(output.stdout.trim(), "sandbox", "{output:?}");
+}
+
+/// A call of each command that starts a program or a closure, with `<NAME>` in its place. Those in `FAILING_JOBS`
+/// stand for the work on a host, and stop their change.
+const STARTING_CALLS: [(&str, &str, &str); 6] = [
+    ("lock", "l <command>", r#""l", <command>"#),
+    ("change lock", "l <command>", r#""l", <command>"#),
+    (
+        "rolling-restart",
+        "--members infra2 --before <before> --while-stopped <while_stopped> --after <after>",
+        r#"#{ members: ["infra2"], before: <before>, while_stopped: <while_stopped>, after: <after> }"#,
+    ),
+    ("rolling-restart", "<restart> --members infra2", r#"<restart>, #{ members: ["infra2"] }"#),
+    ("change resume", "RUN <closure>", r#""RUN", <closure>"#),
+    (
+        "member replace",
+        "infra2 --allow member_healthy --host <host>",
+        r#""infra2", #{ allow: "member_healthy", host: <host> }"#,
+    ),
+];
+const FAILING_JOBS: [&str; 3] = ["restart", "closure", "host"];
+
+#[test]
+fn every_command_with_a_closure_has_a_call() {
+    let has_closure = |entry: &&CatalogueEntry| entry.all_params().any(|param| param.kind == Kind::Closure);
+    let names: BTreeSet<_> = CATALOGUE.iter().filter(has_closure).map(|entry| entry.spec.name).collect();
+    assert_eq!(names, STARTING_CALLS.iter().map(|(name, ..)| *name).collect());
+}
+
+#[rstest]
+#[case::cli(ExampleLanguage::Cli)]
+#[case::rhai(ExampleLanguage::Rhai)]
+#[case::nushell(ExampleLanguage::Nushell)]
+fn programs_and_closures_reach_the_selected_cluster_with_its_login(#[case] language: ExampleLanguage) {
+    let clusters = TwoClusters::beside(TestCluster::start("3.6", without_tls(3)));
+    let sandbox = &clusters.sandbox;
+    sandbox.wait_until_healthy(3);
+    sandbox.run_etcdctl(&["auth", "enable"]);
+
+    let job = format!("#!/bin/sh\necho $1 $(etcdsh get /who -o raw) >> {:?}\nexit $2\n", sandbox.home().join("seen"));
+    write_program(&sandbox.bin().join("job"), &job);
+    let before = clusters.count_default_requests();
+
+    let login = ["--profile", "sandbox", "--user", "root:secret"];
+    let run = |name: &str, words: &str, rhai: &str| {
+        let mut command = match language {
+            ExampleLanguage::Cli => {
+                let mut shell = sandbox.command("sh".into());
+                shell.args(["-c", &format!("etcdsh {name} {} {words}", login.join(" "))]);
+                shell
+            }
+            ExampleLanguage::Rhai => {
+                clusters.build_script(&login, &format!("etcd.{}({rhai});", name.replace([' ', '-'], "_")))
+            }
+            ExampleLanguage::Nushell => {
+                sandbox.nu_command("nu_plugin_etcd", &format!("etcd {name} {} {words} | ignore", login.join(" ")))
+            }
+        };
+        let output = ProgramOutput::run(command.env("VISUAL", "job editor 0"));
+        assert!(!list_quoted(&output.stderr).concat().contains("secret"), "{output:?}");
+        println!("{name}: {output:?}");
+    };
+
+    let mut expected = Vec::new();
+    for (name, words, rhai) in STARTING_CALLS {
+        let runs = sandbox.call("change list", serde_json::json!({})).unwrap();
+        let mut texts = [words, rhai].map(|text| text.replace("RUN", runs[0]["id"].as_str().unwrap_or_default()));
+
+        for job in words.split(' ').filter_map(|word| word.strip_prefix('<')?.strip_suffix('>')) {
+            let code = i32::from(FAILING_JOBS.contains(&job));
+            let closure = match language {
+                ExampleLanguage::Cli if job == "command" => format!("-- job {job} {code}"),
+                ExampleLanguage::Cli => format!("'job {job} {code}'"),
+                ExampleLanguage::Rhai => format!(r#"|it| {{ run(["job", "{job}", "{code}"]); }}"#),
+                ExampleLanguage::Nushell => format!("{{ etcd get /who | ignore; ^job {job} {code} }}"),
+            };
+            texts = texts.map(|text| text.replace(&format!("<{job}>"), &closure));
+            expected.push(format!("{job} sandbox"));
+        }
+        run(name, &texts[0], &texts[1]);
+    }
+
+    let program = if matches!(language, ExampleLanguage::Nushell) { "[job exec '0']" } else { "-- job exec 0" };
+    run("member exec", &format!("infra1 {program}"), r#""infra1", ["job", "exec", "0"]"#);
+    run("edit", "/who", r#""/who""#);
+    expected.extend(["exec sandbox".to_owned(), "editor sandbox".to_owned()]);
+
+    let seen = std::fs::read_to_string(sandbox.home().join("seen")).unwrap();
+    assert_eq!(Vec::from_iter(seen.lines()), expected);
+    assert_eq!(clusters.count_default_requests(), before);
+}
+
+/// Lists the commands that an output quotes, without the name of the binary. Lines may be wrapped.
+fn list_printed_commands(output: &ProgramOutput) -> Vec<String> {
+    let text = Vec::from_iter(output.stdout.split_whitespace().chain(output.stderr.split_whitespace())).join(" ");
+    list_quoted(&text).into_iter().filter_map(|code| code.strip_prefix("etcdsh ").map(str::to_owned)).collect()
+}
+
+fn list_quoted(text: &str) -> Vec<&str> {
+    let find_code = |part| if let MessagePart::Code(code) = part { Some(code) } else { None };
+    split_message(text).into_iter().filter_map(find_code).collect()
+}
+
+fn find_entry_of(command: &str) -> Option<&'static CatalogueEntry> {
+    let is_named = |entry: &&CatalogueEntry| format!("{command} ").starts_with(&format!("{} ", entry.spec.name));
+    CATALOGUE.iter().filter(is_named).max_by_key(|entry| entry.spec.name.len())
+}
+
+/// Returns true for a call that would not end by itself, or that would look beyond the sandbox.
+fn leaves_test(entry: &CatalogueEntry, command: &str) -> bool {
+    let words =
+        ["--watch", "--follow", "--install", "--ssh", "--profiles", "--label", "--endpoints", "://", "/var/", "/etc/"];
+    ["watch", "profile init", "backup follow"].contains(&entry.spec.name)
+        || words.iter().any(|word| command.contains(word))
+}
+
+#[test]
+fn printed_commands_reach_the_selected_cluster_from_a_new_shell() {
+    let clusters = TwoClusters::start(3);
+    clusters.sandbox.wait_until_healthy(3);
+    // A member that is down gives most commands something to advise.
+    clusters.sandbox.kill_and_wait_for_others("infra2");
+    let before = clusters.count_default_requests();
+
+    // Writes are real, for their undo.
+    let paste = |entry: &CatalogueEntry, command: &str, variable: &str| {
+        let is_dry =
+            entry.has_dry_run() && entry.spec.capability != Capability::Write && !command.contains("--dry-run");
+        let name = entry.spec.name;
+        let command = if is_dry { command.replacen(name, &format!("{name} --dry-run"), 1) } else { command.to_owned() };
+        let output = clusters.paste(&format!("VISUAL=true {variable} etcdsh {command}"));
+        assert_eq!(clusters.count_default_requests(), before, "{command}: {output:?}");
+        output
+    };
+
+    let mut printed = BTreeSet::new();
+    for entry in CATALOGUE.iter().filter(|entry| entry.spec.target != OperationTarget::Nothing) {
+        let examples = ExampleLanguage::Cli.list_examples(&clusters, entry);
+        let commands =
+            examples.iter().map(|example| example.replacen("etcdsh ", "", 1).replace("/backup/etcd", "backups"));
+        let mut commands = commands.filter(|command| !leaves_test(entry, command) && !command.contains("--profile"));
+
+        let command =
+            commands.find(|command| !command.contains("--wait")).unwrap_or_else(|| entry.spec.name.to_owned());
+        if !leaves_test(entry, &command) {
+            printed.extend(list_printed_commands(&paste(entry, &command, "ETCDSH_PROFILE=sandbox")));
+        }
+    }
+
+    for name in ["change undo", "member replace", "cluster recover"] {
+        assert!(printed.iter().any(|command| command.starts_with(name)), "{name} is not among {printed:#?}");
+    }
+    for command in &printed {
+        let Some(entry) = find_entry_of(command) else { continue };
+        if entry.spec.target.needs_source(&etcdsh_core::value::Record::new()) && !command.contains("--db") {
+            assert!(command.contains("--profile sandbox"), "{command}");
+        }
+        if entry.spec.target != OperationTarget::Nothing && !leaves_test(entry, command) {
+            paste(entry, command, "");
+        }
+    }
+}
+
+#[test]
+fn undo_gets_the_login_but_no_password_in_each_language() {
+    let clusters = TwoClusters::beside(TestCluster::start("3.6", without_tls(1)));
+    let sandbox = &clusters.sandbox;
+    sandbox.run_etcdctl(&["auth", "enable"]);
+    let before = clusters.count_default_requests();
+    let read = || sandbox.run_etcdctl(&["--user", "root:secret", "get", "/who", "--print-value-only"]);
+    let find_undo = |output: ProgramOutput| {
+        let text = output.stdout + &output.stderr;
+        assert!(!text.contains("secret"), "{text}");
+        text.split('`').find(|code| code.contains("undo")).unwrap_or_else(|| panic!("{text}")).to_owned()
+    };
+
+    let login = "--profile sandbox --user root --password-file root.password";
+    clusters.paste(&find_undo(clusters.paste(&format!("etcdsh put /who cli {login}"))));
+    assert_eq!(read().trim(), "sandbox");
+
+    sandbox.run_nu(&find_undo(sandbox.run_nu(&format!("etcd put /who nu {login} | ignore"))));
+    assert_eq!(read().trim(), "sandbox");
+
+    let options = Vec::from_iter(login.split(' '));
+    let undo = find_undo(ProgramOutput::run(
+        &mut clusters.build_script(&options, r#"print(etcd.put("/who", "rhai").summary);"#),
+    ));
+    ProgramOutput::run(&mut clusters.build_script(&[], &undo));
+    assert_eq!(read().trim(), "sandbox");
+
+    // Beside endpoints, the profile of the variable gives only its login.
+    let url = sandbox.member("infra1").client_url().to_owned();
+    let undo = find_undo(
+        clusters.paste(&format!("ETCDSH_PROFILE=prod etcdsh put /other 1 --endpoints {url} --user root:secret")),
+    );
+    assert!(undo.ends_with(" --user root") && undo.contains(&url) && !undo.contains("prod"), "{undo}");
+
+    // The journal has the selection too.
+    let undo = find_undo(clusters.paste("etcdsh put /who last --profile sandbox --user root:secret"));
+    let (bare, options) = undo.split_once(" --").unwrap();
+    assert_eq!(options, "profile sandbox --user root");
+    assert!(!clusters.paste(bare).status.success());
+    clusters.paste(&format!("ETCDSH_PROFILE=prod ETCDCTL_PASSWORD=secret {bare}"));
+    assert_eq!(read().trim(), "sandbox");
+
+    assert!(!clusters.paste("grep -r secret state/etcdsh/changes state/etcdsh/origins").status.success());
+    assert_eq!(clusters.count_default_requests(), before);
 }
 
 #[test]
@@ -246,7 +495,6 @@ fn examples_of_changes_send_nothing_to_the_default_cluster(#[case] language: Exa
     sandbox.write_file("keys.jsonl", r#"{"key": "/staging/a", "value": "1"}"#);
     sandbox.run_etcdctl(&["put", "/config/app", "{}"]);
     sandbox.call("snapshot save", serde_json::json!({"path": "backup.db"})).unwrap();
-    std::fs::create_dir_all(sandbox.bin()).unwrap();
     for (path, code) in [("job.sh", 0), ("bin/ssh", 1), ("bin/member.sh", 1), ("member.sh", 1)] {
         write_program(&sandbox.home().join(path), &format!("#!/bin/sh\nexit {code}\n"));
     }
@@ -273,7 +521,6 @@ fn examples_of_changes_send_nothing_to_the_default_cluster(#[case] language: Exa
             // Some examples fail, because they name a lease, a run or a fault that the sandbox does not have.
             let output = ProgramOutput::run(language.build_command(&clusters, &text).env("VISUAL", "true"));
             println!("{text}: {}: {}", output.status, output.stderr.lines().next().unwrap_or_default());
-            assert!(!output.stderr.contains("ambiguous_cluster"), "{text}: {output:?}");
             assert_eq!(clusters.count_default_requests(), before, "{text}: {output:?}");
 
             if output.status.success() && example.args.iter().all(|(name, _)| *name != "dry_run") {

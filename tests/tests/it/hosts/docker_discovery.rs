@@ -155,8 +155,6 @@ fn check_several_clusters(hosts: &DockerHosts) {
 
     check_endpoints(&hosts.init_here("search --container search-etcd"), &["http://search-etcd:2379"]);
     check_endpoints(&hosts.init_here("gateway --container gateway-etcd"), &["http://127.0.0.1:2379"]);
-    let warnings = hosts.try_shell("etcdsh profile init twin --container search-etcd --dry-run").stderr;
-    assert!(warnings.contains("gateway-etcd") && warnings.contains("XDG_STATE_HOME"), "{warnings}");
     hosts.run_shell("etcdsh cluster recover; etcdsh put key search");
 
     // The URL that it advertises leads to the other cluster.

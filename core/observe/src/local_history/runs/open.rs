@@ -5,11 +5,13 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::id::{ClusterId, UNKNOWN_CLUSTER};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
 use super::{RunRecord, RunState, list_journals, read_runs};
+use crate::local_history::origins::TwinOrigins;
 
 /// The first words of frequent operations that leave the members alone. Their journals need not be opened.
 const DATA_OPERATIONS: [&str; 8] = ["put", "delete", "txn", "import", "lease", "compact", "user", "role"];
@@ -27,23 +29,27 @@ pub struct OpenRun {
 
 /// Lists the open runs of a cluster, newest first, except those that only change its data. The journals of finished
 /// runs are parsed only if an unfinished one `is_wanted`.
-pub fn list_open_runs(state: &Path, cluster: ClusterId, is_wanted: &dyn Fn(&RunRecord) -> bool) -> Vec<OpenRun> {
-    let journals: Vec<_> = list_journals(state).filter(|path| !only_changes_data(path)).collect();
-    let is_candidate = |run: &RunRecord| run.state.is_resumable() && run.concerns(cluster) && is_wanted(run);
+pub fn list_open_runs(dirs: &CallerDirs, cluster: ClusterId, is_wanted: &dyn Fn(&RunRecord) -> bool) -> Vec<OpenRun> {
+    let twins = TwinOrigins::read(&dirs.state);
+    let is_on_cluster =
+        |run: &RunRecord| run.concerns(cluster) && !twins.differ(run.origin.as_deref(), dirs.origin.as_deref());
+
+    let journals: Vec<_> = list_journals(&dirs.state).filter(|path| !only_changes_data(path)).collect();
+    let is_candidate = |run: &RunRecord| run.state.is_resumable() && is_on_cluster(run) && is_wanted(run);
 
     let unfinished = journals.iter().filter(|path| !ends_in_success(path));
     if !unfinished.filter_map(|path| RunRecord::read_journal(path)).any(|run| is_candidate(&run)) {
         return Vec::new();
     }
 
-    let runs = read_runs(journals);
+    let runs = read_runs(&dirs.state, journals);
     let mut open = Vec::new();
     for (at, run) in runs.iter().enumerate() {
         if !is_candidate(run) || runs.iter().any(|next| next.resumes.as_ref() == Some(&run.id)) {
             continue;
         }
 
-        let later = runs.iter().take(at).filter(|later| later.concerns(cluster));
+        let later = runs.iter().take(at).filter(|later| is_on_cluster(later));
         open.push(OpenRun { run: run.clone(), later: later.cloned().collect() });
     }
     open
@@ -65,7 +71,7 @@ fn ends_in_success(journal: &Path) -> bool {
 }
 
 /// Gives runs the states that follow from later ones. The newest run is first.
-pub(super) fn apply_later_runs(runs: &mut [RunRecord]) {
+pub(super) fn apply_later_runs(runs: &mut [RunRecord], twins: &TwinOrigins) {
     pass_to_resumed(runs, RunState::Running, RunState::Running);
     pass_to_resumed(runs, RunState::Done, RunState::Resumed);
     pass_to_resumed(runs, RunState::Abandoned, RunState::Abandoned);
@@ -74,7 +80,8 @@ pub(super) fn apply_later_runs(runs: &mut [RunRecord]) {
     let mut superseding: Vec<&RunRecord> = Vec::new();
     for run in runs.iter_mut() {
         if run.state.is_resumable() {
-            if let Some(later) = superseding.iter().rfind(|later| later.supersedes(run)) {
+            let is_twin = |later: &RunRecord| twins.differ(later.origin.as_deref(), run.origin.as_deref());
+            if let Some(later) = superseding.iter().rfind(|later| later.supersedes(run) && !is_twin(later)) {
                 run.state = RunState::Superseded;
                 run.superseded_by = Some(later.id.clone());
             }

@@ -31,7 +31,7 @@ use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use etcdsh_observe::call::context::{CallContext, ResumeState};
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
 use etcdsh_observe::diagnosis::facts::inspection::has_v2_data;
-use etcdsh_observe::local_history::runs::{RunRecord, list_runs};
+use etcdsh_observe::local_history::runs::{RunRecord, list_runs_without_twins};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::state::gather::list_other_clusters;
 use etcdsh_observe::view::{MemberView, quorum_of, same_urls};
@@ -151,7 +151,7 @@ impl PlannedRestore {
         }
 
         // The cluster ID follows from the token.
-        let runs = list_runs(&ctx.caller_dirs().state);
+        let runs = list_runs_without_twins(ctx.caller_dirs());
         runs.into_iter().find(|run| run.cluster_id == self.new.cluster_id && run.is_restore())
     }
 

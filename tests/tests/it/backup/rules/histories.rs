@@ -346,6 +346,49 @@ fn start_twins() -> (SingleMember, SingleMember) {
 }
 
 #[test]
+fn local_history_of_one_id_is_split_only_on_proof() {
+    let (prod, mut dev) = start_twins();
+    let home = etcdsh_tests::TestHome::new();
+    let profile =
+        |name: &str, member: &SingleMember| format!("[profiles.{name}]\nendpoints = {:?}\n", member.config.client_url);
+    home.write_config(&format!("profile = 'prod'\n{}{}", profile("prod", &prod), profile("dev", &dev)));
+
+    let change =
+        |line: &str| home.run_etcdsh(&format!("{line} -o json")).parse_json()["change_id"].as_str().unwrap().to_owned();
+    let reports_loss = || home.run_etcdsh("doctor -o json").stdout.contains("revision_lost");
+    let value = |member: &SingleMember| member.read_state().keys.get("/token").map(|(value, ..)| value.clone());
+
+    for number in 0..9 {
+        dev.put("/token", &number.to_string());
+    }
+    prod.put("/token", "prod");
+    let on_dev = change("delete /token --profile dev");
+
+    // While dev is down, prod may be the same cluster at other URLs, without its data.
+    dev.stop();
+    assert!(reports_loss());
+    dev.restart_after(|_| {});
+    assert!(!reports_loss());
+
+    let on_prod = change("delete /token --snapshot-first");
+    assert!(home.run_etcdsh(&format!("change undo {on_dev} --profile prod")).stderr.contains("cluster_mismatch"));
+    change(&format!("change undo {on_dev}"));
+    assert_eq!((value(&prod), value(&dev).as_deref()), (None, Some("8")));
+
+    // Each keeps its own five snapshots.
+    prod.compact();
+    for number in 0..6 {
+        change(&format!("put /other {number} --snapshot-first --profile dev"));
+    }
+    assert_eq!(std::fs::read_dir(home.caller_dirs().state.join("snapshots")).unwrap().count(), 6);
+
+    dev.stop();
+    change(&format!("change undo {on_prod}"));
+    assert_eq!(value(&prod).as_deref(), Some("prod"));
+    assert!(!reports_loss());
+}
+
+#[test]
 fn time_in_a_gap_does_not_return_the_data_of_a_twin() {
     let (first, twin) = start_twins();
     let host = BackupHost::for_dir(&first);
