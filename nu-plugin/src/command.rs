@@ -172,7 +172,7 @@ impl OperationCommand {
 
         let text = display.format_output(&answer, screen.as_ref(), &log, &piped.streams);
         let shape = choose_shape(self.entry, is_multi_cluster);
-        let result = pipeline::to_pipeline(answer, shape, engine, spans, (interrupts, piped.streams))?;
+        let result = pipeline::to_pipeline(answer, shape, engine, &plugin.nushell, spans, (interrupts, piped.streams))?;
         Ok(plugin.recent_results.present(result, shape, text))
     }
 }

@@ -13,8 +13,8 @@ use crate::value::to_nu;
 
 /// Help for commands that stream their rows.
 const STREAM_HELP: &str = "\
-The rows are streamed. Several Nushell commands, such as where, each, get, first and length, ignore an error in the middle \
-of a stream. To make the pipeline fail if rows are missing, end it with `collect`, `to json` or `save`.";
+The rows are streamed. If the stream fails midway, `collect`, `to json` and `save` raise its error. With a command that \
+ignores the error, such as `length` or `where`, the error is printed and the script is interrupted.";
 
 /// Stands for the fields that most changes share.
 const CHANGE_REPORT_HELP: &str = "The result is the report of a change, with `ok`, `changed` and `summary`. `help etcd` describes all of its fields.";

@@ -43,6 +43,11 @@ impl NushellVersion {
         !self.is_before(109)
     }
 
+    /// Returns whether Ctrl-C ends a script, and not only the stream that it reads.
+    pub fn ends_script_on_interrupt(&self) -> bool {
+        !self.is_before(109)
+    }
+
     /// Returns whether a plugin can ask for variables and its configuration while it completes an argument.
     pub fn answers_during_completion(&self) -> bool {
         !self.is_before(115)

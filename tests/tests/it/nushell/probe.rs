@@ -1,7 +1,7 @@
 //! The adapter between core and Nushell: all kinds of values, closures, failing streams and panics. See
 //! `nu_plugin_probe`.
 
-use etcdsh_tests::{NuError, TestHome};
+use etcdsh_tests::{NuError, ProgramOutput, TestHome, list_nu_releases};
 use rstest::rstest;
 use serde_json::json;
 
@@ -148,6 +148,20 @@ fn error_in_a_long_stream_fails_the_pipeline() {
     assert_eq!(details["code"], "etcd::invalid_argument", "{details}");
     let NuError { details, .. } = catch_error(&home, "etcd count 5000 --panic | to json");
     assert_eq!(details["code"], "etcd::internal", "{details}");
+}
+
+#[test]
+fn ignored_error_in_a_long_stream_ends_the_script() {
+    let home = TestHome::new();
+    for consumer in ["length", "where number > 1 | length", "last"] {
+        let script = format!("let rows = etcd count 5000 --fail | {consumer}; print 'went on'");
+        let newest = home.nu_command("nu_plugin_probe", &script);
+        for (version, nu) in list_nu_releases() {
+            let output = ProgramOutput::run(home.command(nu).args(newest.get_args()));
+            assert!(!output.status.success() && output.stdout.is_empty(), "{version}: {consumer}: {output:?}");
+            assert!(output.stderr.contains("too far"), "{version}: {consumer}: {output:?}");
+        }
+    }
 }
 
 #[test]
