@@ -160,6 +160,13 @@ fn check_options(args: &Args) -> Result<Option<KeySelection>> {
     if args.to_prefix.is_some() && args.prefix.is_none() {
         return refuse("to_prefix", "requires `--prefix`", "pass the prefix that it replaces");
     }
+    if args.to_prefix.as_ref().is_some_and(|prefix| prefix.0.is_empty()) {
+        return refuse(
+            "to_prefix",
+            "is empty",
+            "pass the new prefix; to write keys without one, remove it from the rows",
+        );
+    }
     if args.if_unchanged && args.to_prefix.is_some() {
         return refuse(
             "if_unchanged",
