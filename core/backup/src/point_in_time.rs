@@ -100,6 +100,9 @@ fn fail_check(output: OperationOutput, omissions: &[String]) -> Error {
     let error = Error::from(NewestUnchecked { omissions: omissions.join("; ") });
     let OperationOutput::Value(Value::Record(mut report)) = output else { return error };
     report.insert("ok", false);
+    if report.get("verdict").is_some() {
+        report.insert("verdict", "damaged");
+    }
     error.with_refused_plan(Some(Value::Record(report)))
 }
 
