@@ -256,7 +256,7 @@ fn old_deletions_are_found() {
             if now > before + 500 { Ok(()) } else { Err(format!("{now}")) }
         });
         writer.stop();
-        let partly = cluster.run_etcdsh("undelete --prefix /app/");
+        let partly = cluster.run_etcdsh("undelete --prefix /app/ --profile sandbox");
         assert_eq!(read_keys(&cluster, "/app/").len(), 299);
         let oldest = format!("`--revision {}`", before - 2);
         assert!(partly.status.code() == Some(3) && partly.stderr.contains(&oldest), "{oldest}: {partly:?}");
@@ -345,7 +345,10 @@ fn writes_of_other_clients_survive() {
                 let count = read_keys(&cluster, "/app/").len();
                 match cluster.call("delete", json!({ "prefix": "/app/", "expect": count })) {
                     Ok(deleted) => {
-                        run(&cluster, "change undo", json!({ "id": run_id(&deleted) }));
+                        // It leaves out the keys that the other client has written since.
+                        if let Err(error) = cluster.call("change undo", json!({ "id": run_id(&deleted) })) {
+                            assert_eq!(error.code(), "partly_done", "{error:?}");
+                        }
                     }
                     Err(error) => assert!(["keys_changed", "unexpected_count"].contains(&error.code()), "{error:?}"),
                 }

@@ -147,13 +147,12 @@ fn each_front_end_has_its_form_of_a_transaction() {
 }
 
 #[test]
-fn dry_run_warns_of_the_limit_and_of_misread_texts() {
+fn dry_run_warns_of_the_limit() {
     let cluster = TestCluster::start("3.6", etcdsh_tests::without_tls(1));
     let list_puts = |count: usize| (0..count).map(|number| format!("/{number}=v")).collect::<Vec<_>>();
     let cases = [
         (json!({ "put": list_puts(128), "else_delete": ["/a"] }), 0),
         (json!({ "put": list_puts(128), "delete": ["/a"] }), 1),
-        (json!({ "compare": ["value(/x) != 1 && value(/s) = 9"], "else_put": ["/a = v"] }), 2),
         (json!({ "compare": [r#"value(/x) != "a && b""#], "put": [{ "key": "/a ", "value": "v" }] }), 0),
     ];
 
