@@ -399,9 +399,7 @@ fn all_functions_are_listed_and_documented() {
     let mut names: Vec<&str> = Vec::new();
     for function in functions["functions"].as_array().unwrap() {
         let name = function["name"].as_str().unwrap();
-        if !matches!(name, "to_string" | "to_debug")
-            && !name.starts_with("get$")
-            && name.starts_with(char::is_alphabetic)
+        if !matches!(name, "to_string" | "to_debug") && !name.contains("get$") && name.starts_with(char::is_alphabetic)
         {
             assert!(!function["docComments"].as_array().unwrap().is_empty(), "{name} is not documented");
             names.push(name);

@@ -94,10 +94,9 @@ impl SkippedProgram {
             Err(fault_to_engine_error(RunProgramError::Skipped, &session, &ctx))
         };
 
-        // Rhai also calls the indexer for a property that has no getter.
-        engine.register_type_with_name::<Self>("SkippedProgram");
-        engine.register_fn("index$get$", refuse.clone());
-        engine.register_fn("get", refuse);
+        // Rhai also calls the indexer for a property that has no getter. Other uses show the name of the type.
+        engine.register_fn("index$get$", refuse);
+        engine.register_type_with_name::<Self>("skipped program without dry_run: false");
     }
 }
 

@@ -93,6 +93,7 @@ fn script_has_this_value(#[case] script: &str, #[case] expected: &str) {
 #[case("1;\n\"a\".message", "no field named message")]
 #[case("let a = ();\na.keys()", "called on ()")]
 #[case("let a = ();\na.size", "value is missing")]
+#[case("1;\nrun([\"true\"], #{ dry_run: true }).get(\"status\")", "dry_run: false")]
 #[case("1;\nenv(\"HOME\")", "--allow env")]
 #[case("1;\n\"a\".regex_match(\"(\")", "not a regular expression")]
 #[case("1;\n[\"a\"].sum()", "of type string")]
@@ -119,7 +120,6 @@ fn program_gets_variables_and_shows_its_output() {
 #[case(r#"run(["false"], #{ cwd: "/" })"#, "command_failed")]
 #[case(r#"run(["true"], #{ dry_run: true }).success"#, "missing_dry_run")]
 #[case(r#"let done = run(["true"], #{ dry_run: true }); done["stdout"].len()"#, "missing_dry_run")]
-#[case(r#"run(["true"], #{ dry_run: true }).get("status")"#, "missing_dry_run")]
 fn wrong_values_and_checked_programs_throw(#[case] call: &str, #[case] code: &str) {
     assert_eq!(run_to_end(&format!("try {{ {call}; }} catch (error) {{ print(error.code); }}")), format!("{code}: ok"));
 }
