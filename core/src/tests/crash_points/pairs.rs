@@ -76,7 +76,7 @@ impl ModelOperator<'_> {
     }
 
     fn list_warnings(&self) -> Vec<UnfinishedChange> {
-        list_unfinished(&self.dirs, &self.point.cluster.observe(), &[])
+        list_unfinished(self.dirs, &self.point.cluster.observe(), &[])
     }
 
     /// Runs what `health` suggests, until it has nothing to say.

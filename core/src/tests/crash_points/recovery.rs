@@ -37,7 +37,7 @@ fn plan_round(
     dirs: &CallerDirs,
 ) -> Result<(ChangePlan, Vec<RefusalCode>)> {
     let evidence = build_evidence(view);
-    let joining = list_joining(resumed, &list_unfinished(&dirs, view, &[]));
+    let joining = list_joining(resumed, &list_unfinished(dirs, view, &[]));
     let request = RecoveryRequest { joining, ..RecoveryRequest::default() };
     let diagnosis = ClusterDiagnosis::new(&evidence, request.data_choice());
     let recovery = plan_recovery(&diagnosis, &request);
