@@ -116,6 +116,7 @@ fn front_ends_have_no_code_for_single_operations() {
 const FIXED_LIMITS: &[(&str, &[&str])] = &[
     ("another request follows, with the whole timeout", &["FAILOVER_TIME", "USUAL_READ_TIME"]),
     ("typing must not block", &["LOOKUP_TIMEOUT"]),
+    ("the caller closes its own pipe", &["CLOSING_TIME"]),
     ("the call has failed, and only its explanation is awaited", &["EXPLANATION_TIME"]),
     ("a sample counts whatever arrives in this time", &["SLICE", "MAX_WATCH_TIME"]),
     ("the call is being stopped", &["LAST_SEND_TIME", "ABORT_TIMEOUT", "TERMINATION_GRACE"]),
