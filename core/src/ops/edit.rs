@@ -150,16 +150,14 @@ fn find_json_problem(old: &str, new: &[u8]) -> Option<String> {
     }
 }
 
-/// Asks whether to write a text that has a problem. Without a terminal it only warns.
+/// Asks whether to write a text that has a problem. Without a terminal, only `--yes` confirms that.
 fn confirm_write(ctx: &CallContext<'_>, problem: &str, options: &ChangeOptions) -> Result<()> {
     let message = format!("unlike the old value, the edited text {problem}");
-    let ask = match ctx.ask {
-        Some(ask) if !options.dry_run && !options.yes => ask,
-        _ => {
-            ctx.warn(message);
-            return Ok(());
-        }
-    };
+    if options.dry_run || options.yes {
+        ctx.warn(message);
+        return Ok(());
+    }
+    let Some(ask) = ctx.ask else { return Err(EditRefused::Unconfirmed { message }.into()) };
 
     let answer = ask(&ResultScreen::new(message), "Write it anyway? [y/N]")?;
     if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
@@ -257,6 +255,10 @@ enum EditRefused {
     #[info(code = "not_confirmed")]
     #[help("correct the text, and write it with `put KEY --file FILE`")]
     Declined,
+    #[error("{message}")]
+    #[info(code = "not_confirmed")]
+    #[help("correct the text, and write it with `put KEY --file FILE`; `--yes` writes it as it is")]
+    Unconfirmed { message: String },
     #[error("the edit of {} cannot be resumed: the value is not stored in the journal", keys.label())]
     #[info(code = "not_resumable")]
     #[help("run `edit {}` again", keys.to_arguments())]

@@ -74,6 +74,9 @@ pub(super) async fn diagnose_logs(
         }
         logs.push((name, log));
     }
+    if logs.iter().all(|(_, log)| log.is_empty) {
+        return Err(BadArgument::invalid("log", "has no lines to check", "save etcd's log with `2>&1`").into());
+    }
 
     let mut found = diagnose_saved_logs(&logs);
     found.retain(|found| !ignore.contains(&found.finding.code));

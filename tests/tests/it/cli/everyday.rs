@@ -58,6 +58,9 @@ fn edit_keeps_the_lease_and_after_a_conflict_the_text() {
     assert_eq!([std::fs::read_to_string(kept).unwrap(), read_value(&cluster, "/k")], ["mine", "{}\n"]);
     run(&cluster, 0, r#"etcdsh edit /k --merge '{"a":"hidden"}'"#);
     run(&cluster, 1, "grep -r hidden state --exclude-dir sandbox");
+
+    assert!(edit(1, "echo '{' > $1", "edit /k").stderr.contains("not_confirmed"));
+    edit(0, "echo '{' > $1", "edit /k --yes");
 }
 
 #[rstest]

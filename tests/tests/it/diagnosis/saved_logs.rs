@@ -75,6 +75,8 @@ fn gzip_standard_input_and_a_bare_panic_need_no_profile() {
     assert_eq!([&rows[0]["evidence"]["line"], &rows[2]["evidence"]["count"]], [2, 1]);
 
     assert_eq!(run("doctor --log slow.log").status.code(), Some(3));
+    home.write_file("empty.log", "");
+    assert_eq!(run("doctor --log empty.log").status.code(), Some(2));
     assert_eq!(run("doctor --log - -").status.code(), Some(2));
     assert!(run("top requests --log -").stdout.contains("doctor --log"));
 
