@@ -41,7 +41,13 @@ impl TestCaller {
     /// A flag is invalid.
     pub fn profile(&self, flags: &[(&str, &str)]) -> Result<Profile> {
         let flags = flags.iter().map(|(name, value)| ((*name).to_owned(), Value::Text((*value).to_owned()))).collect();
-        resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, &self.dirs)
+        let mut profile = resolve_profile(SettingLayers { flags, env: &|_| None, shell: None }, &self.dirs)?;
+
+        // It counts as the default profile, so that printed commands have no `--profile`.
+        for setting in profile.settings.iter_mut().filter(|setting| setting.name == "profile") {
+            setting.origin = etcdsh_core::profile::SettingOrigin::Stored;
+        }
+        Ok(profile)
     }
 
     /// Runs an operation through core, and returns its result as a value of core, which keeps the order of columns, and

@@ -97,12 +97,7 @@ impl TestCluster {
 
     /// Returns the profile `sandbox`.
     pub fn profile(&self) -> Profile {
-        let mut profile = self.caller.profile(&[("profile", "sandbox")]).expect("the sandbox's profile");
-        // As with a default profile, printed commands then have no options.
-        for setting in profile.settings.iter_mut().filter(|setting| setting.name == "profile") {
-            setting.origin = etcdsh_core::profile::SettingOrigin::Stored;
-        }
-        profile
+        self.caller.profile(&[("profile", "sandbox")]).expect("the sandbox's profile")
     }
 
     /// Runs an operation through core, and returns its result as JSON. A stream is read to its end.

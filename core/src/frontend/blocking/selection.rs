@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use etcdsh_base::args::Kind;
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::codes;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::report::OperationOutput;
 use etcdsh_base::units::escape_word;
@@ -125,6 +126,12 @@ impl<'c> CommandCompleter<'c> {
     }
 }
 
-pub(super) fn complete_error(error: Error, options: SettingTexts) -> Error {
+pub(super) fn complete_error(error: Error, mut options: SettingTexts) -> Error {
+    // The remedy of a denial is for an administrator, who has another login.
+    if error.code() == codes::PERMISSION_DENIED {
+        let login = if options.contains_key("user") { ["user", "password_file"] } else { ["cert", "key"] };
+        options.retain(|name, _| !login.contains(&name.as_str()));
+    }
+
     error.map_messages(Arc::new(move |text| complete_message(CATALOGUE, text, &options)))
 }

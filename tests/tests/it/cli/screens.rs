@@ -18,12 +18,13 @@ impl ScreenRecorder {
     fn start() -> Self {
         let cluster = TestCluster::start("3.6", with_tls(3));
         cluster.wait_for_storage_version();
+        cluster.write_config("profile = \"sandbox\"");
         ScreenRecorder { cluster, page: String::new() }
     }
 
     fn open_terminal(&self, line: &str) -> TestTerminal {
         let mut command = self.cluster.etcdsh_command();
-        command.env("ETCDSH_PROFILE", "sandbox").args(shell_words::split(line).unwrap());
+        command.args(shell_words::split(line).unwrap());
         if line == "doctor" {
             command.args(["--sample", "1s", "--ignore", &format!("leader_unstable,{}", TEST_HOST_CODES.join(","))]);
         }

@@ -75,7 +75,7 @@ fn endpoints_of_two_clusters_are_rejected_before_any_change() {
         table.add_error(case, &error, remedy);
     };
     for (name, args) in [("status", json!({})), ("member list", json!({})), ("member add", add.clone())] {
-        row(name, &mixed, name, &args, "`cluster recover`");
+        row(name, &mixed, name, &args, "`cluster recover --endpoints ");
     }
     row("another cluster_id", &pinned(&second, &ids[0]), "member add", &add, "cluster_id");
     for cluster in [&first, &second] {

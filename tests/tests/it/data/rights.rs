@@ -54,6 +54,8 @@ impl CliUser<'_> {
             error["hint"].as_str().unwrap().split('`').filter_map(|part| part.strip_prefix("etcdsh ")).collect();
         assert!(!commands.is_empty(), "{error}");
         for command in commands {
+            // This user adds the login with its password.
+            let command = command.trim_end_matches(" --user root");
             assert_eq!(self.run(command)["steps"][0]["outcome"], "done", "{command}");
         }
     }

@@ -38,7 +38,7 @@ fn steps_replace_a_corrupt_leader_and_clear_the_alarm() {
         } else if let Some(quoted) = step.strip_prefix("here, run `") {
             let line = quoted.split('`').next().unwrap().trim_start_matches("etcdsh ");
             let output = run_without_hosts(cluster, line);
-            if line == "hash --keys" {
+            if line.starts_with("hash --keys") {
                 assert!(output.stdout.contains("/key"), "{output:?}");
             } else {
                 start = output.parse_json()["start"]["ETCD_INITIAL_CLUSTER"].clone();
