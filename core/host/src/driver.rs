@@ -14,6 +14,7 @@ use crate::etcd_user::choose_data_owner;
 use crate::machine::{CommandOutput, EtcdProcess, UserProgram};
 use crate::setting_files::SettingSources;
 use crate::settings::EtcdSettings;
+use crate::start_files::StartFile;
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
@@ -259,6 +260,11 @@ pub trait EtcdRunner: ProcessControl {
     /// Returns the member's etcd version, if the host can tell without starting the member.
     async fn etcd_version(&self, _: &CallerContext<'_>) -> Result<Option<String>> {
         Ok(None)
+    }
+
+    /// Lists the files on the host that the next start is known to need.
+    async fn list_start_files(&self, _: &CallerContext<'_>) -> Result<Vec<StartFile>> {
+        Ok(Vec::new())
     }
 
     /// Returns the member's etcd if it is no file on its host.

@@ -18,7 +18,7 @@ use crate::{MemberDriver, ProcessControl};
 const ANY_FILE: u64 = 1 << 1;
 
 /// Prints those of the paths `$5` in the directory `$1` that the user `$2`, with the group `$3` and the further groups
-/// `$4`, may not both read and write. It prints nothing if it cannot become that user.
+/// `$4`, may not both read and use as the option `$6` of `test` says. It prints nothing if it cannot become that user.
 ///
 /// A container does not see the directories above `$1`, so they do not count. An ID without known groups may be that
 /// of a container too, and is assumed to have the group of the directory.
@@ -27,7 +27,7 @@ case $2 in *[!0-9]*) groups=${4:-$(id -G "$2" | tr ' ' ,)} ;; *) groups=${4:-$(s
 as="setpriv --reuid $2 --regid ${3:-${groups%%,*}} --groups $groups"
 [ "$(id -u)" != "$2" ] || as=
 $as true || exit
-for path in $5; do $as test -r "$path" -a -w "$path" -a -x . || ! test -e "$path" || echo "$path"; done"#;
+for path in $5; do $as test -r "$path" -a "$6" "$path" -a -x . || ! test -e "$path" || echo "$path"; done"#;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EtcdUser {
@@ -189,43 +189,63 @@ impl FileOwners {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileAccess {
+    Read,
+    Write,
+}
+
 impl MemberDriver {
-    /// Checks, as etcd's user, that it may write to its data directory, and to the data there if it keeps them. That is
-    /// skipped if only the owner of those data shows the user, or if commands do not run as root or as that user.
+    /// Checks, as etcd's user, that it may write to its data directory, and to the data there if it keeps them.
     pub async fn check_data_access(&self, ctx: &CallerContext<'_>, keeps_data: bool) -> Result<()> {
         if !self.has_own_mounts() {
             return Ok(());
         }
-
-        let Some(user) = find_etcd_user(&**self, ctx).await? else { return Ok(()) };
-        let groups = match &user.evidence {
-            UserEvidence::Process { groups, may_use_any_file: false } => groups,
-            UserEvidence::Configuration if !is_root(&user.owner) => "",
-            _ => return Ok(()),
-        };
 
         let dirs = self.resolve_dirs(ctx).await?;
         let mut places = vec![(dirs.data.clone(), ".")];
         if keeps_data {
             places.extend([(dirs.member_dir(), ". snap snap/db"), (dirs.wal_dir(), ". *.wal")]);
         }
+        let Some((user, path)) = self.find_denied(ctx, FileAccess::Write, &places).await? else { return Ok(()) };
 
+        let directories: Vec<_> = [dirs.data.clone()].into_iter().chain(dirs.wal.clone()).collect();
+        Err(Error::from(DataDenied {
+            member: self.member_name().to_owned(),
+            user: escape_word(&user),
+            path: escape_word(&path),
+            place: self.machine_name(),
+            chown: format_chown(&user, &directories),
+        }))
+    }
+
+    /// Returns etcd's user, and the first path to which it lacks the access. Each place is a directory, with patterns of
+    /// names in it. Nothing is found if only the owner of the data shows the user, or if commands do not run as root or
+    /// as that user.
+    pub(crate) async fn find_denied(
+        &self,
+        ctx: &CallerContext<'_>,
+        access: FileAccess,
+        places: &[(String, &str)],
+    ) -> Result<Option<(String, String)>> {
+        let Some(user) = find_etcd_user(&**self, ctx).await? else { return Ok(None) };
+        let groups = match &user.evidence {
+            UserEvidence::Process { groups, may_use_any_file: false } => groups,
+            UserEvidence::Configuration if !is_root(&user.owner) => "",
+            _ => return Ok(None),
+        };
+
+        let machine = &self.resolve_dirs(ctx).await?.machine;
         let (name, group) = split_owner(&user.owner);
-        for (directory, patterns) in &places {
-            let words = ["sh", "-c", ACCESS_SCRIPT, READING, directory, name, group, groups, patterns];
-            let printed = dirs.machine.run_query(ctx, &words).await?.stdout_text();
-            let Some(denied) = printed.lines().next() else { continue };
-
-            let directories: Vec<_> = [dirs.data.clone()].into_iter().chain(dirs.wal.clone()).collect();
-            return Err(Error::from(DataDenied {
-                member: self.member_name().to_owned(),
-                user: escape_word(name),
-                path: escape_word(format!("{directory}/{denied}").trim_end_matches("/.")),
-                place: self.machine_name(),
-                chown: format_chown(name, &directories),
-            }));
+        let option = if access == FileAccess::Write { "-w" } else { "-r" };
+        for (directory, patterns) in places {
+            let words = ["sh", "-c", ACCESS_SCRIPT, READING, directory, name, group, groups, patterns, option];
+            if let Some(denied) = machine.run_query(ctx, &words).await?.stdout_text().lines().next() {
+                let path = format!("{directory}/{denied}");
+                return Ok(Some((name.to_owned(), path.trim_end_matches("/.").to_owned())));
+            }
         }
-        Ok(())
+        Ok(None)
     }
 }
 

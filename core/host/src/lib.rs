@@ -46,6 +46,7 @@ pub mod releases;
 pub mod sandbox;
 mod setting_files;
 mod settings;
+mod start_files;
 pub mod statefulset;
 mod stored_state;
 mod supervisor;

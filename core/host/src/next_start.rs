@@ -141,11 +141,18 @@ impl MemberDriver {
         problems
     }
 
-    /// Checks that etcd would start with the settings of its next start, and warns of those that it would ignore.
-    pub async fn check_setting_values(&self, ctx: &CallerContext<'_>, running: Option<Version>) -> Result<()> {
+    /// Checks that etcd would start with the settings of its next start, and warns of those that it would ignore. The
+    /// remedy is a `setting set` only if the member serves this login.
+    pub async fn check_setting_values(
+        &self,
+        ctx: &CallerContext<'_>,
+        running: Option<Version>,
+        is_serving: bool,
+    ) -> Result<()> {
         let name = self.member_name();
         let next = self.read_next_settings(ctx).await?;
-        for found in self.list_setting_problems(ctx, &next, running).await {
+        for mut found in self.list_setting_problems(ctx, &next, running).await {
+            found.has_command &= is_serving;
             if found.is_fatal {
                 return Err(found.to_error(name));
             }

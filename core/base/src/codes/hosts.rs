@@ -208,8 +208,9 @@ declare_codes! {
         allow: Offered(&[RESTORES, REPLACEMENTS, STARTS, &["member stop", "member archive"]]),
     }
     SETTING_INVALID = "setting_invalid" {
-        meaning: "A setting would be rejected by etcd, so the member would not start again.",
-        remedy: "Correct the setting that the message names before the member is stopped.",
+        meaning: "The member would not start again: etcd would reject a setting, or its binary, its config file or an \
+            environment file of its unit is missing or cannot be used.",
+        remedy: "Correct what the message names before the member is stopped.",
         allow: Offered(&[RESTARTS, RESTORES, &["cluster recover"]]),
     }
     SETTING_NOT_TUNING = "setting_not_tuning" {

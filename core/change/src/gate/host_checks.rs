@@ -71,11 +71,18 @@ pub async fn check_startable(
         host.check_data_access(ctx, keeps_data).await?;
     }
 
+    // A member may serve although it rejects this login, so a restore asks its host.
+    let is_running = is_serving || matches!(start, PlannedStart::Restore { .. }) && host.is_running(ctx).await?;
+    let checks_next_start = is_running && !allow.contains(&RefusalCode::SettingInvalid);
+    if checks_next_start {
+        host.check_start_files(ctx).await?;
+    }
+
     match start {
         PlannedStart::WithData => host.precheck_work(ctx, HostWork::Start).await,
         PlannedStart::Restart { version, defragment_flag, .. } => {
-            if is_serving && !allow.contains(&RefusalCode::SettingInvalid) {
-                host.check_setting_values(ctx, version).await?;
+            if checks_next_start {
+                host.check_setting_values(ctx, version, is_serving).await?;
             }
             if !allow.contains(&RefusalCode::DataMissing) {
                 host.check_database_not_deleted(ctx).await?;
@@ -102,10 +109,9 @@ pub async fn check_startable(
             host.precheck_work(ctx, HostWork::Replace).await
         }
         PlannedStart::Restore { db_size, .. } => {
-            // A member may serve although it rejects this login, so its host is asked.
-            if !allow.contains(&RefusalCode::SettingInvalid) && host.is_running(ctx).await? {
+            if checks_next_start {
                 let version = host.etcd_version(ctx).await?.as_deref().and_then(Version::parse);
-                host.check_setting_values(ctx, version).await?;
+                host.check_setting_values(ctx, version, is_serving).await?;
             }
             host.check_can_receive_data(ctx, db_size).await?;
             host.precheck_work(ctx, HostWork::Restore).await

@@ -31,6 +31,7 @@ use crate::settings::{
     CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, etcd_command, is_container_engine, join_only_variable,
     set_in_config_file, set_in_env_file, variable_for_flag, with_flag_in_config_file,
 };
+use crate::start_files::StartFile;
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
@@ -331,6 +332,18 @@ impl EtcdRunner for SystemdDriver {
 
         let done = self.site.machine.run_query(ctx, &[program, "--version"]).await?;
         Ok(parse_version(&done.stdout_text()))
+    }
+
+    async fn list_start_files(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartFile>> {
+        let (state, settings) = self.read_setup(ctx).await?;
+        let program = state.command_line().first().and_then(|program| state.host_path(program));
+
+        let mut files = Vec::from_iter(program.map(StartFile::Program));
+        files.extend(state.required_env_files().map(|file| StartFile::Environment(file.to_owned())));
+        if !self.is_k3s {
+            files.extend(settings.config_file.map(StartFile::Config));
+        }
+        Ok(files)
     }
 
     async fn list_programs(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
+use etcdsh_tests::machines::RealMachines;
 use etcdsh_tests::{require_success, without_tls};
 use serde_json::json;
 
@@ -71,4 +72,30 @@ fn new_data_get_the_user_of_etcd_and_its_access_is_checked() {
     let args = json!({ "file": file, "data_dir": data.join("new/data"), "allow": ["member_answers"] });
     let advice = fleet.call("snapshot restore", args).unwrap()["advice"].to_string();
     assert!(advice.contains("`chown -R 1001:1001 "), "{advice}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn machine_is_not_stopped_without_the_files_of_its_next_start() {
+    let machines = RealMachines::boot("3.6");
+    machines.run_etcdsh("snapshot save s.db").parse_json();
+    let changes = ["restore cluster s.db --allow cluster_serves", "rolling-restart"];
+
+    for (machine, file, fault) in [
+        (3, "/usr/local/bin/etcd", "true"),
+        (3, "/usr/local/bin/etcd", "install -m 644 $FILE.saved $FILE"),
+        (1, "/etc/etcd/etcd.env", "true"),
+        (2, "/etc/etcd/etcd.yaml", "install -m 600 $FILE.saved $FILE"),
+    ] {
+        machines.run_shell(machine, &format!("FILE={file}; mv $FILE $FILE.saved; {fault}"));
+        for change in changes {
+            let output = machines.run_etcdsh(change);
+            assert!(output.stderr.contains("setting_invalid") && output.stderr.contains(file), "{fault}: {output:?}");
+        }
+        machines.run_shell(machine, &format!("mv {file}.saved {file}"));
+    }
+
+    for change in changes {
+        assert_eq!(machines.run_etcdsh(&format!("{change} --dry-run")).parse_json()["ok"], true);
+    }
 }

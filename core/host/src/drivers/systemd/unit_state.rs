@@ -67,6 +67,13 @@ impl UnitState {
         files
     }
 
+    /// Returns the environment files without which the unit does not start, except for patterns.
+    pub(super) fn required_env_files(&self) -> impl Iterator<Item = &str> {
+        let files =
+            self.property_values("EnvironmentFiles").filter_map(|file| file.strip_suffix(" (ignore_errors=no)"));
+        files.filter(|file| !file.contains(['*', '?', '[']))
+    }
+
     /// Returns the bind mounts of the unit: the host path and the path that the process sees.
     pub(crate) fn bind_paths(&self) -> impl Iterator<Item = (&str, &str)> {
         let lists = self.property_values("BindPaths").chain(self.property_values("BindReadOnlyPaths"));

@@ -1,0 +1,63 @@
+//! Checks the files that a member's next start needs. A running process does not miss them.
+
+use etcdsh_base::caller::CallerContext;
+use etcdsh_base::error::{ErrorInfo, Result, SendState};
+use etcdsh_base::units::escape_word;
+
+use crate::MemberDriver;
+use crate::etcd_user::FileAccess;
+use crate::machine::split_path;
+
+/// A file without which etcd does not start, by its path on the host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StartFile {
+    Program(String),
+    /// The process manager reads it.
+    Environment(String),
+    /// etcd reads it, as its own user.
+    Config(String),
+}
+
+impl MemberDriver {
+    /// Checks that the files of the next start exist, and that etcd's user may read its config file.
+    pub async fn check_start_files(&self, ctx: &CallerContext<'_>) -> Result<()> {
+        for file in self.list_start_files(ctx).await? {
+            if let Some(problem) = self.find_file_problem(ctx, &file).await? {
+                let member = self.member_name().to_owned();
+                return Err(StartFileUnusable { member, problem, place: self.machine_name() }.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn find_file_problem(&self, ctx: &CallerContext<'_>, file: &StartFile) -> Result<Option<String>> {
+        let machine = &self.site().machine;
+        let (StartFile::Program(path) | StartFile::Environment(path) | StartFile::Config(path)) = file;
+        let label = escape_word(path);
+        if !machine.is_true(ctx, &["test", "-e", path]).await? {
+            return Ok(Some(format!("{label} does not exist")));
+        }
+
+        match file {
+            StartFile::Program(_) if !machine.is_true(ctx, &["test", "-x", path]).await? => {
+                Ok(Some(format!("{label} is not executable")))
+            }
+            StartFile::Config(_) => {
+                let (directory, name) = split_path(path);
+                let denied = self.find_denied(ctx, FileAccess::Read, &[(directory.to_owned(), name)]).await?;
+                Ok(denied.map(|(user, _)| format!("etcd's user {} may not read {label}", escape_word(&user))))
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("{member} would not start again, because {problem}")]
+#[info(code = "setting_invalid", member, sent = SendState::Never)]
+#[help("put the file back on {place}, or correct its owner and mode")]
+struct StartFileUnusable {
+    member: String,
+    problem: String,
+    place: String,
+}
