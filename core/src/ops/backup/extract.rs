@@ -85,7 +85,7 @@ impl Operation for BackupExtract {
                   the base snapshot. A time outside the recovery window is refused; `backup list` shows that window.",
         search: &["pitr", "restore", "snapshot", "past", "segments", "decrypt"],
         capability: Capability::Snapshot,
-        target: OperationTarget::Settings(&["file"]),
+        target: OperationTarget::Settings(&[]),
         discovery: DiscoveryUse::Never,
         reads_backup: true,
         examples: &[

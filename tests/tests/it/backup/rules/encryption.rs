@@ -94,6 +94,7 @@ fn name_of_a_snapshot_file_decides_its_form() {
     {
         host.expect_error(line, "encryption_required");
     }
+    host.expect_error(&format!("backup extract {} a.db", host.location), "encryption_required");
     for line in ["snapshot save a.db.gz", "snapshot save a.db.age --compress"] {
         host.expect_error(line, "invalid_argument");
     }
