@@ -18,6 +18,7 @@ use etcdsh_base::id::ClusterId;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_host::HostLocks;
 use etcdsh_observe::call::context::CallContext;
+use etcdsh_observe::local_history::origins::TwinOrigins;
 use etcdsh_observe::view::ClusterView;
 use etcdsh_observe::{ObserveDepth, observe_members};
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,8 @@ thread_local! {
 #[derive(Clone, Serialize, Deserialize)]
 struct LockScope {
     cluster_id: ClusterId,
+    /// Tells clusters with one ID apart.
+    origin: Option<String>,
     /// The run that the key names; none if etcd could not hold the lock.
     holder: Option<String>,
     /// The run that the hosts name.
@@ -144,7 +147,10 @@ impl RunLock {
         take_turn(ctx).await?;
 
         let scopes = list_scopes(ctx.caller_dirs());
-        let outer = scopes.iter().rfind(|scope| scope.cluster_id == cluster_id);
+        let dirs = ctx.caller_dirs();
+        let is_twin =
+            |scope: &LockScope| TwinOrigins::read(&dirs.state).differ(scope.origin.as_deref(), dirs.origin.as_deref());
+        let outer = scopes.iter().rfind(|scope| scope.cluster_id == cluster_id && !is_twin(scope));
         let is_shared = outer.is_some();
         let holder = outer.and_then(|scope| scope.holder.clone());
         Ok(RunLock {
@@ -246,7 +252,8 @@ impl RunLock {
         self.own_file = Some(file.clone());
         let holder = self.holder.clone();
         let host_holder = find_own_run(ctx);
-        self.scopes.push(LockScope { cluster_id: self.cluster_id, holder, host_holder, file });
+        let origin = ctx.caller_dirs().origin.clone();
+        self.scopes.push(LockScope { cluster_id: self.cluster_id, origin, holder, host_holder, file });
         Ok(())
     }
 

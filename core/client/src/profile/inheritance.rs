@@ -46,12 +46,22 @@ enum InheritanceError {
     #[info(code = "invalid_config", sent = SendState::Never)]
     #[help("unset the variable, or name the cluster with `--profile`")]
     Altered,
+    #[error("the variable {PROFILE_VARIABLE} is empty")]
+    #[info(code = "profile_required", sent = SendState::Never)]
+    #[help("set it to the name of a profile, or unset it for the default cluster")]
+    EmptyProfile,
 }
 
 impl Inheritance {
-    pub(super) fn read(env: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
+    pub(super) fn read(env: &dyn Fn(&str) -> Option<String>, has_endpoints: bool) -> Result<Self> {
         let read = |name: &str| env(name).filter(|value| !value.is_empty());
-        let Some(text) = read(SELECTION_VARIABLE) else { return Ok(Inheritance::default()) };
+        let Some(text) = read(SELECTION_VARIABLE) else {
+            // Only an outer call sets an empty profile on purpose.
+            if !has_endpoints && env(PROFILE_VARIABLE).is_some_and(|profile| profile.is_empty()) {
+                return Err(InheritanceError::EmptyProfile.into());
+            }
+            return Ok(Inheritance::default());
+        };
         let inherited: Inheritance = serde_json::from_str(&text).map_err(|_| InheritanceError::Altered)?;
 
         if read(PROFILE_VARIABLE).is_some_and(|profile| profile != inherited.profile) {

@@ -118,7 +118,7 @@ pub(super) fn resolve_with_files(
         let settings = match layer {
             SettingLayer::Flags => settings.clone(),
             SettingLayer::Inherited => {
-                inheritance = Inheritance::read(layers.env)?;
+                inheritance = Inheritance::read(layers.env, has_endpoints(&merged))?;
                 inheritance.take_settings(shell_config.0.is_some(), has_endpoints(&merged))?
             }
             SettingLayer::Environment => {

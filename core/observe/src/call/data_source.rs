@@ -159,6 +159,7 @@ impl DataSource {
     /// # Errors
     /// A setting is invalid, or the call has both a file and a cluster.
     pub fn from_layers(mut layers: SettingLayers<'_>, dirs: &CallerDirs) -> Result<Self> {
+        check_named_cluster(&layers.flags)?;
         if selects_multiple_clusters(&layers.flags) {
             return select_profiles(layers, dirs).map(DataSource::Clusters);
         }
@@ -223,6 +224,20 @@ impl DataSource {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Refuses a cluster that is named by nothing, as by an unset variable. The call would go to the default cluster.
+fn check_named_cluster(flags: &Record) -> Result<(), BadArgument> {
+    let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
+    let names = ["profile", "endpoints", "discovery_srv", "db", "replay", "profiles", "label"];
+    let given: Vec<_> = names.into_iter().filter_map(|name| Some((name, flags.get(name)?))).collect();
+
+    match given.first() {
+        Some((name, _)) if given.iter().all(|(_, value)| is_empty(value)) => {
+            Err(BadArgument::invalid(name, "has no value", "name the cluster, or omit the option for the default one"))
+        }
+        _ => Ok(()),
     }
 }
 

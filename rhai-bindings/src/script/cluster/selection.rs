@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
+use etcdsh_core::data_source::DataSource;
 use etcdsh_core::error::{ErrorInfo, Result, SendState};
 use etcdsh_core::frontend::closure_scope::list_closure_variables;
 use etcdsh_core::profile::withhold_default_cluster;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::{Cluster, ClusterHandleState};
 use crate::script::session::ScriptSession;
 
-const NAMING_SETTINGS: [&str; 5] = ["profile", "endpoints", "discovery_srv", "db", "replay"];
+const NAMING_SETTINGS: [&str; 7] = ["profile", "profiles", "label", "endpoints", "discovery_srv", "db", "replay"];
 
 /// The handle in `etcd`. The reference is weak, because a handle holds its session.
 #[derive(Default)]
@@ -68,8 +68,8 @@ pub(super) fn check_unchanged(before: &DataSource, after: &DataSource) -> Result
 }
 
 pub(super) fn names_source(settings: &Record) -> bool {
-    // An empty list of profiles is an error, which the caller must get.
-    selects_multiple_clusters(settings) || NAMING_SETTINGS.iter().filter_map(|name| settings.get(name)).any(is_set)
+    // A setting without a value is an error, which the caller must get.
+    NAMING_SETTINGS.iter().any(|name| settings.get(name).is_some())
 }
 
 pub(super) fn is_set(value: &Value) -> bool {

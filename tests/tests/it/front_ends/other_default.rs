@@ -81,7 +81,7 @@ impl TwoClusters {
 fn connect_without_a_cluster_uses_the_selected_one() {
     let clusters = TwoClusters::start(1);
     let run = |options: &[&str], script| ProgramOutput::run(&mut clusters.build_script(options, script));
-    let read = r#"print(connect(#{ timeout: "1min", profile: () }).get("/who").value);"#;
+    let read = r#"print(connect(#{ timeout: "1min" }).get("/who").value);"#;
     let before = clusters.count_default_requests();
 
     for output in [
@@ -106,6 +106,23 @@ fn connect_without_a_cluster_uses_the_selected_one() {
     assert_eq!(run(&[], read).stdout, "prod\n");
     let named = run(&["--profile", "sandbox"], r#"print(connect(#{ profile: "prod" }).get("/who").value);"#);
     assert_eq!(named.stdout, "prod\n");
+}
+
+#[test]
+fn unset_variable_does_not_select_the_default_cluster() {
+    let clusters = TwoClusters::start(1);
+    let before = clusters.count_default_requests();
+
+    for script in [
+        r#"connect(#{ profile: env("UNSET") }).put("/a", "1");"#,
+        r#"connect(#{ endpoints: [] }).put("/a", "1");"#,
+        r#"etcd.put("/a", "1", #{ profile: env("UNSET") });"#,
+    ] {
+        let output = ProgramOutput::run(&mut clusters.build_script(&[], script));
+        assert!(output.stderr.contains("has no value"), "{script}: {output:?}");
+    }
+    assert!(clusters.paste("ETCDSH_PROFILE=$UNSET etcdsh put /a 1").stderr.contains("profile_required"));
+    assert_eq!(clusters.count_default_requests(), before);
 }
 
 #[test]
