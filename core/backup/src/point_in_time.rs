@@ -33,7 +33,7 @@ use crate::log::RecoveryRoute;
 use crate::log::segment::FetchedSegments;
 use crate::metadata::file_name;
 use crate::narrowing::choose_narrowed;
-use crate::selection::{AT, REVISION, RestoreLimitError, StateQuery};
+use crate::selection::{AT, REVISION, StateQuery};
 
 const MAX_ATTEMPTS: usize = 3;
 /// The time for listing the profile's backups, if the cluster can respond too.
@@ -643,7 +643,7 @@ pub async fn write_route(
     is_marked: bool,
 ) -> Result<(PastSnapshot, Vec<String>)> {
     let segments = route.fetch_segments(ctx).await?;
-    check_not_in_pause(route.limit, &segments)?;
+    warn_of_pause(ctx, route.limit, &segments);
 
     let file = to.open_for_writing()?;
     let path = to.storage_path().to_owned();
@@ -672,18 +672,17 @@ pub async fn write_route(
     file_source::create_from_file(&strict, AT, &route.base_path, write).await
 }
 
-/// Checks that a version without proofs was connected at the time.
-fn check_not_in_pause(limit: PastLimit, segments: &FetchedSegments) -> Result<(), RestoreLimitError> {
-    let PastLimit::Time(time) = limit else { return Ok(()) };
-    let Some(pause) = segments.pauses.iter().find(|pause| pause.from < time && time < pause.to) else { return Ok(()) };
-
-    Err(RestoreLimitError::NotRestorable {
-        argument: AT,
-        asked: format_seconds(time.0),
-        reason: "the continuous backup was not connected then",
-        restorable: format!("it was connected until {}", format_seconds(pause.from.0)),
-        advice: "pass that time, or choose among the later events with `--revision`".to_owned(),
-    })
+/// Warns if a version without proofs was not connected at the time.
+fn warn_of_pause(ctx: &CallContext<'_>, limit: PastLimit, segments: &FetchedSegments) {
+    let PastLimit::Time(time) = limit else { return };
+    if let Some(pause) = segments.pauses.iter().find(|pause| pause.from < time && time < pause.to) {
+        let from = format_seconds(pause.from.0);
+        let to = format_seconds(pause.to.0);
+        ctx.warn(format!(
+            "the continuous backup was not connected from {from} to {to}, so this is the state of {from}. The events in between have \
+             the time {to}; `--revision` separates them"
+        ));
+    }
 }
 
 /// Lists what a snapshot may not have as it was. No watch reports these things.
