@@ -100,6 +100,8 @@ fn a_killed_run_leaves_no_corrupt_backup_and_no_lock() {
     let directory = cluster.home().join("backups");
     let log = cluster.home().join("strace.log");
     let args = json!({ "folder": directory, "keep_last": 2 });
+    // A check of an empty location would fail.
+    run_backup(&cluster, &directory, json!({}));
     let mut killed = 0;
     for calls in ["fsync", "?rename,?renameat", "renameat2", "?unlink,?unlinkat"] {
         // strace counts the calls of each thread.

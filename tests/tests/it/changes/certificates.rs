@@ -149,9 +149,8 @@ impl CertCluster {
     fn check_advice(&self, command: &str) {
         let rows = self.examine();
         let remedies = rows.iter().map(|row| row["remedy"].as_str().unwrap());
-        let named =
-            remedies.flat_map(|text| text.split('`').skip(1).step_by(2)).map(|it| it.trim_start_matches("etcdsh "));
-        assert_eq!(named.collect::<BTreeSet<_>>(), [command].into(), "{rows:#?}");
+        let named: BTreeSet<_> = remedies.flat_map(|text| text.split('`').skip(1).step_by(2)).collect();
+        assert_eq!(named, [&*format!("etcdsh {command} --profile sandbox")].into(), "{rows:#?}");
     }
 
     /// Runs a check after a script has changed the files, and puts them back. The CA file is written only if it

@@ -58,9 +58,6 @@ fn edit_keeps_the_lease_and_after_a_conflict_the_text() {
     assert_eq!([std::fs::read_to_string(kept).unwrap(), read_value(&cluster, "/k")], ["mine", "{}\n"]);
     run(&cluster, 0, r#"etcdsh edit /k --merge '{"a":"hidden"}'"#);
     run(&cluster, 1, "grep -r hidden state --exclude-dir sandbox");
-
-    assert!(edit(1, "echo '{' > $1", "edit /k").stderr.contains("not_confirmed"));
-    edit(0, "echo '{' > $1", "edit /k --yes");
 }
 
 #[rstest]
@@ -88,7 +85,7 @@ fn editor_gets_the_terminal(#[values("cli", "repl", "nu -e", "nu -c")] front_end
 }
 
 #[test]
-fn broken_json_is_written_after_a_question_or_with_a_warning() {
+fn broken_json_is_written_only_after_a_confirmation() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     cluster.run_etcdctl(&["put", "/k", "\u{feff}{\"a\":\"\u{200f}\",\"b\":1}"]);
     run(&cluster, 0, r#"etcdsh edit /k --merge '{"b":2}'"#);
@@ -106,7 +103,8 @@ fn broken_json_is_written_after_a_question_or_with_a_warning() {
     }
 
     cluster.run_etcdctl(&["put", "/k", valid]);
-    let output = run(&cluster, 0, "VISUAL='sh editor' etcdsh edit /k");
+    assert!(run(&cluster, 1, "VISUAL='sh editor' etcdsh edit /k").stderr.contains("not_confirmed"));
+    let output = run(&cluster, 0, "VISUAL='sh editor' etcdsh edit /k --yes");
     assert!(output.stderr.contains("JSON") && !output.stdout.contains('\u{200f}'), "{output:?}");
     assert_eq!(read_value(&cluster, "/k"), format!("{valid},\n"));
 }

@@ -254,9 +254,7 @@ fn check_nospace_script(version: &str, name: &str) {
     let output = run_script(&cluster, name, false, &[]);
     let printed = output_text(&output);
     assert!(output.status.success(), "{printed}");
-    if name.ends_with(".rhai") {
-        assert!(printed.lines().any(|line| line.starts_with("warning") && line.contains("NOSPACE")), "{printed}");
-    }
+    assert!(!printed.contains("conflicting change"), "the hosts hold the lock during the alarm: {printed}");
     assert_eq!(alarms(), json!([]));
     // The newest value is kept, and there is room for more.
     assert!(before.len() > 1 << 20 && newest() == before, "{} bytes were {}", newest().len(), before.len());
