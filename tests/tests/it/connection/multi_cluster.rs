@@ -197,7 +197,7 @@ fn wrong_selections_are_refused_before_any_connection() {
     for (flags, script, expected) in [
         (&[][..], "connect(#{ profiles: \"all\" }).compact(#{ keep: 1 })", "works on one cluster at a time"),
         (&[], "etcd.health(#{ profiles: \"all\" })", "connect(#{ profiles:"),
-        (&[], "connect(#{ profiles: [] }).defrag()", "is empty"),
+        (&[], "connect(#{ profiles: [] }).defrag()", "has no value"),
         (&["--replay", "three.json"], "connect(#{ label: \"env=prod\" }).health()", "not_recorded"),
     ] {
         let (code, output) = run_words(&home, &[&["eval", script], flags].concat());

@@ -34,7 +34,7 @@ fn usage_names_the_command_for_the_largest_part() {
     cluster.put_each(vec![("/app/route".to_owned(), "x".repeat(50_000)); 100]);
     wait_for_size_in_use(&cluster, 5_000_000..i64::MAX);
     cluster.call("snapshot save", json!({ "path": "history.db" })).unwrap();
-    check(&["--profile", "sandbox"], "top keys`");
+    check(&["--profile", "sandbox"], "top keys --profile sandbox`");
     check(&["--profile", "sandbox", "--prefix", "/app/"], "`--prefix`");
     check(&["--db", "history.db"], "compact`");
 
@@ -42,9 +42,12 @@ fn usage_names_the_command_for_the_largest_part() {
     cluster.run_etcdctl(&["compact", "--physical", &revision]);
     wait_for_size_in_use(&cluster, 0..1_000_000);
     cluster.call("snapshot save", json!({ "path": "compacted.db" })).unwrap();
-    for args in [["--profile", "sandbox"], ["--db", "compacted.db"]] {
+    for (args, advice) in [
+        (["--profile", "sandbox"], "defrag --profile sandbox` releases"),
+        (["--db", "compacted.db"], "defrag` releases"),
+    ] {
         check(&args, "MB in free pages");
-        check(&args, "defrag` releases");
+        check(&args, advice);
     }
 }
 

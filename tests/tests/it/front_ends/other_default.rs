@@ -116,7 +116,6 @@ fn unset_variable_does_not_select_the_default_cluster() {
     for script in [
         r#"connect(#{ profile: env("UNSET") }).put("/a", "1");"#,
         r#"connect(#{ endpoints: [] }).put("/a", "1");"#,
-        r#"etcd.put("/a", "1", #{ profile: env("UNSET") });"#,
     ] {
         let output = ProgramOutput::run(&mut clusters.build_script(&[], script));
         assert!(output.stderr.contains("has no value"), "{script}: {output:?}");

@@ -177,6 +177,7 @@ fn check_workstation(machines: &RealMachines) {
 
 fn check_limits(nodes: &EtcdNodes) {
     nodes.wait_for(1, "etcdsh eval 'etcd.health()'");
+    nodes.wait_for(1, "etcdsh eval 'connect(#{timeout: \"5s\"}).health()'");
     for check in ["doctor", "top"] {
         assert!(nodes.0.try_shell(1, &format!("etcdsh {check} --sample 500ms")).stderr.contains("local etcd"));
     }
@@ -188,7 +189,7 @@ fn check_limits(nodes: &EtcdNodes) {
         "etcdsh health --endpoints 127.0.0.1:2379",
         "etcdsh health --cacert /etc/ssl/etcd/ssl/ca.pem",
         "ETCDSH_DISCOVERY=off etcdsh health",
-        "etcdsh eval 'connect(#{timeout: \"5s\"}).health()'",
+        "etcdsh eval 'connect(#{endpoints: [\"127.0.0.1:2379\"]}).health()'",
     ] {
         nodes.expect_failure(1, line, &["127.0.0.1:2379"]);
     }
