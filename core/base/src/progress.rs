@@ -23,6 +23,8 @@ const MIN_RATE_TIME: Duration = Duration::from_millis(500);
 pub struct ProgressDisplay {
     /// True if the terminal can erase a line.
     erasable: bool,
+    /// True if a login program has the terminal.
+    is_lent: bool,
     /// True if the current line must be erased before other output.
     has_temporary_line: bool,
     /// Rate of the current transfer.
@@ -125,6 +127,7 @@ impl ProgressDisplay {
     pub fn new(erasable: bool) -> Self {
         ProgressDisplay {
             erasable,
+            is_lent: false,
             has_temporary_line: false,
             meter: None,
             steps: StepTimer::default(),
@@ -135,6 +138,7 @@ impl ProgressDisplay {
     /// Returns the text to write for an event. The temporary line is cut to the terminal's width, because a wrapped
     /// line cannot be erased.
     pub fn render_event(&mut self, event: &OperationEvent, width: usize) -> String {
+        self.is_lent = crate::login_program::is_terminal_lent();
         self.render_event_at(event, width, Instant::now())
     }
 
@@ -159,7 +163,7 @@ impl ProgressDisplay {
             return format!("{}{}\n", self.erase_line(), event.to_line());
         }
         // The line would overwrite the prompt of a login.
-        if !self.erasable || crate::login_program::is_terminal_lent() {
+        if !self.erasable || self.is_lent {
             return String::new();
         }
 
@@ -297,7 +301,7 @@ mod tests {
         let warning = OperationEvent::Warning { message: "y".repeat(50) };
         let mut progress = ProgressDisplay::new(true);
         let mut written: Vec<String> = [&sent, &step, &waiting("500 behind"), &waiting("5 behind"), &warning, &sent]
-            .map(|e| progress.render_event(e, 40))
+            .map(|e| progress.render_event_at(e, 40, Instant::now()))
             .into();
         written.extend([progress.erase_line(), progress.erase_line()].map(str::to_owned));
         progress.mark_line_written();
@@ -394,7 +398,7 @@ mod tests {
         let mut progress = ProgressDisplay::new(false);
         let step = OperationEvent::Step { number: 1, of: 2, step: String::new(), title: "add infra4".to_owned() };
         assert_eq!(
-            [&waiting("x"), &step, &waiting("x")].map(|e| progress.render_event(e, 80)),
+            [&waiting("x"), &step, &waiting("x")].map(|e| progress.render_event_at(e, 80, Instant::now())),
             ["", "step 1 of 2: add infra4\n", ""]
         );
         progress.mark_line_written();
