@@ -164,7 +164,7 @@ impl FieldRank {
     fn of(column: &Column, is_empty: bool, is_detail: bool) -> Self {
         let is_table = matches!(column.kind, Kind::Record(_) | Kind::List(Kind::Record(_)));
 
-        if column.role == ColumnRole::Verdict && !is_table {
+        if column.role == ColumnRole::Verdict && !is_table && !is_empty {
             FieldRank::Verdict
         } else if is_answer(column) {
             FieldRank::Answer

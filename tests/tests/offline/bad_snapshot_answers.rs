@@ -109,7 +109,7 @@ fn invalid_snapshots_are_rejected_and_leave_no_file() {
     it is not a database: snapshot_corrupt
     it is empty: protocol, sent maybe
     it ends early: protocol, sent maybe
-    endless empty pieces: protocol, sent maybe
+    endless empty pieces: protocol
     the server fails: server, sent answered
     the stream is reset: connection_lost, sent maybe
     the stream stalls: snapshot_stalled, sent maybe

@@ -113,10 +113,9 @@ fn unset_variable_does_not_select_the_default_cluster() {
     let clusters = TwoClusters::start(1);
     let before = clusters.count_default_requests();
 
-    for script in [
-        r#"connect(#{ profile: env("UNSET") }).put("/a", "1");"#,
-        r#"connect(#{ endpoints: [] }).put("/a", "1");"#,
-    ] {
+    for script in
+        [r#"connect(#{ profile: env("UNSET") }).put("/a", "1");"#, r#"connect(#{ endpoints: [] }).put("/a", "1");"#]
+    {
         let output = ProgramOutput::run(&mut clusters.build_script(&[], script));
         assert!(output.stderr.contains("has no value"), "{script}: {output:?}");
     }
