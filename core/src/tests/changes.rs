@@ -134,7 +134,7 @@ fn guards_refuse_dangerous_actions() {
         remedy: check `health` and `member list`
     add_member infra7
       peer_scheme_differs: all other peer URLs use http, but https://10.0.0.7:2380 does not
-        remedy: use an http URL; to change the scheme of all members, see 'From http to https' in docs/guides/changes.md
+        remedy: use an http URL; to change the scheme of all members, see 'From http to https' in docs/guides/https.md
     remove_member infra3 (3)
       corrupt_alarm: infra2 (2) has a CORRUPT alarm, and the cluster would need that member for its quorum
         remedy: run `cluster recover`, which finds the member that differs from the majority by its hash; the alarm may name another one

@@ -231,7 +231,7 @@ pub(super) fn check_peer_url_scheme<'a>(
             RefusalCode::PeerSchemeDiffers,
             message,
             format!(
-                "use an {only} URL; to change the scheme of all members, see 'From http to https' in docs/guides/changes.md"
+                "use an {only} URL; to change the scheme of all members, see 'From http to https' in docs/guides/https.md"
             ),
         ));
     }

@@ -155,7 +155,7 @@ enum SettingRefused {
     #[error("{name} cannot be changed, because the peer URLs of each member are also in the member list")]
     #[help(
         "for one member at a time, edit its files, and run `member update MEMBER --peer-urls URL` and \
-         `member restart MEMBER`; see docs/guides/changes.md"
+         `member restart MEMBER`; see docs/guides/https.md"
     )]
     PeerUrls { name: String },
     #[error("{name} cannot be changed, because etcd reads it only while a member has no data")]

@@ -33,6 +33,7 @@ pub(super) const PAGES: &[ManualPage] = include_pages![
     "guides/docker",
     "guides/histories",
     "guides/hosts",
+    "guides/https",
     "guides/k3s",
     "guides/kubernetes",
     "guides/members",
