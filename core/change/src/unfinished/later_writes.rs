@@ -1,5 +1,31 @@
 //! Keeps a resumed restore or recovery from discarding writes that were made after its interruption. The plan stores
 //! where the Raft logs ended, and the WALs show what has followed.
+//!
+//! With a restore, the operator gives up all writes until the members stop. If the run is interrupted, the old cluster
+//! may go on serving, or be started again. Nobody has given up the writes of that time, so the run must not resume.
+//! The task is to find the border between the two in the WAL of each member:
+//!
+//! ```text
+//! index    1      2      3      4         5        6
+//! term     2      2      2      3         3        3
+//! entry    write  write  write  election  publish  write
+//!                      │      │
+//!               the plan      the stop, and later a restart
+//! ```
+//!
+//! The plan has stored index 2 and term 2. Write 3 came while the run was preparing. The stop leaves no entry, but a
+//! restart does: the member publishes its URLs, in a later term. An election alone proves nothing, because a leader
+//! also hands over while it stops. What the log means depends on what the journal says about the stop:
+//!
+//! | [`StopProgress`] | the log has a restart, as above | it has none |
+//! | --- | --- | --- |
+//! | `Done` | writes after the restart are later: 6 | no write is later |
+//! | `Begun` | writes after the plan are later: 3 and 6 | no write is later |
+//! | `Outlasted` | writes after the plan are later: 3 and 6 | writes after the plan are later |
+//!
+//! One later write on one member refuses the resumption, unless it is only to [`OWN_KEYS`], or the `--source` of a
+//! recovery has later writes of that cluster too. A WAL that no longer reaches back to the plan counts as having one.
+//! If a WAL cannot be read, it counts whether the cluster serves, or was seen serving after the run.
 
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::ClusterId;
@@ -150,9 +176,12 @@ fn was_seen_serving_after(ctx: &CallContext<'_>, run: &RunRecord, cluster: Clust
 /// How far a run has come with the stop of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopProgress {
-    /// The member has served beyond the end of the run.
+    /// The run has not begun the stop, or the member has gone on after it began.
     Outlasted,
+    /// The journal has only its beginning, but it seems to have worked: the WAL ends within [`STOP_SECONDS`] of it, and
+    /// the cluster was not seen serving since.
     Begun,
+    /// The journal has its end.
     Done,
 }
 
@@ -190,10 +219,11 @@ async fn read_later_writes(
 /// Returns the last index that the operator has given up with the run; none if that is true of the whole log. Clients
 /// write until the members stop, so the end of the log at the time of the plan is only a lower bound.
 fn find_last_given_up(log: &RaftLog, end: &RaftLogEnd, stop: StopProgress) -> Option<u64> {
+    // Each entry is paired with the index before it.
     let mut later_terms = (log.start..).zip(&log.entries).filter(|(_, entry)| entry.term > end.term);
-    // An election can replace entries that were not committed.
+    // An election can replace entries that were not committed, so an entry of a later term is new at any index.
     let planned = later_terms.clone().next().map_or(end.index, |(before, _)| before.min(end.index));
-    // A member publishes its URLs after each start. A leader that hands over while it stops causes only an empty entry.
+    // A member publishes its URLs after each start. An election causes only an empty entry, whose checksum is 0.
     let restart = later_terms.find(|(_, entry)| !entry.is_write && entry.checksum != 0).map(|(before, _)| before);
 
     match stop {

@@ -1,6 +1,35 @@
 //! The member lists on the disks. Raft counts votes by a member's own list, so a disk from before the cluster grew, or
 //! one that ran with `--force-new-cluster`, can elect a second leader under the same cluster ID. Everything here is
 //! pure.
+//!
+//! # Two quorums
+//!
+//! Disks are *apart* from a list of voters if both sides can elect a leader without the other: the disks with one list
+//! are a majority of that list, and the remaining voters are a majority of theirs. With the voters `a b c d e`:
+//!
+//! | disks | their own list | majority of it | remaining voters | apart |
+//! | --- | --- | --- | --- | --- |
+//! | `a` | `a`, after `--force-new-cluster` | yes, 1 of 1 | 4 of 5 | yes |
+//! | `a b` | `a b c`, from before the cluster grew | yes, 2 of 3 | 3 of 5 | yes |
+//! | `a` | `a b c`, from before the cluster grew | no, 1 of 3 | 4 of 5 | no, it is only behind |
+//! | `a b c` | `a b c d`, from before `e` joined | yes, 3 of 4 | 2 of 5 | no, the others need them |
+//!
+//! Members that are apart get `has_own_quorum`, and are not started with their data beside the others.
+//!
+//! # Which list counts
+//!
+//! If no quorum confirms a list, it is that of the disk with the highest index, unless other disks are apart from it.
+//! Then the indexes of the two sides say nothing about each other, and these questions decide, in this order:
+//!
+//! 1. Does the list have the member that the operator has chosen with `--source`?
+//! 2. Does its disk hold any data?
+//! 3. Does it have more voters?
+//! 4. Is it the source's own list?
+//! 5. Does its disk have the higher index?
+//!
+//! For example, `a` ran with `--force-new-cluster`, and has the list `a` at index 900. `b` and `c` have `a b c` at
+//! index 500, and are apart from it. `a b c` counts because it has more voters, and `a` gets `has_own_quorum`. With
+//! `--source a`, the list is the same, because both have `a`: the source chooses the data, and removes no member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +70,9 @@ fn list_voters<'m>(members: impl IntoIterator<Item = &'m Member>) -> Voters {
 
 /// Gives an owner to each database that is shown to be of another cluster than the observed one. Only the start of a
 /// WAL has the cluster ID, but a rebuild or a restore changes all member IDs too.
+///
+/// So a database without a WAL is of another cluster if it lists members, and none of them is known as a member of this
+/// one. Without any known member of this cluster, nothing is concluded.
 pub(super) fn infer_other_owners(members: &mut [MemberEvidence], view: &ClusterView) {
     let list = |member: &MemberEvidence| member.copy().map(list_members_of).unwrap_or_default();
 
@@ -111,8 +143,7 @@ fn select_apart<'l, 'e>(lists: &'l [StoredList<'e>], voters: &Voters) -> Vec<&'l
     lists.iter().filter(is_apart).collect()
 }
 
-/// Returns the newest member list on a disk. Among lists that allow two quorums, it is one with `name`, the member that
-/// the operator has chosen as the source, and then the longest.
+/// Returns the member list that counts, by the questions at the top of this file. `name` is the source.
 pub(super) fn choose_member_list(
     members: &[MemberEvidence],
     cluster: ClusterId,
@@ -130,8 +161,8 @@ pub(super) fn choose_member_list(
     };
     let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
 
-    // Unless it was removed, a source without a WAL may be of another cluster, whose indexes cannot be compared with
-    // these.
+    // One exception: a source without a WAL keeps its own list if the chosen one lacks its ID, and has never lost a
+    // member. The source was then not removed, but may be of another cluster, whose indexes cannot be compared.
     let is_left_out = |source: &&StoredList<'_>| {
         let own = source.members.iter().find(|listed| Some(&*listed.name) == name);
         source.owner.is_none()

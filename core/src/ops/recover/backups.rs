@@ -1,4 +1,29 @@
 //! The backup that a recovery could restore, and whether it continues the best copy on a disk.
+//!
+//! A backup replaces the disks by itself only if nothing is lost with them. A higher revision does not show that: after
+//! an earlier restore, a disk at revision 80 and a backup at revision 100 may share only the revisions up to 50. So the
+//! two are compared at a revision that both have, which shows the same history, another history, or nothing.
+//!
+//! A backup is *named* if it was passed with `--backup`, and *preferred* if `--allow writes_missing` was passed too. It
+//! is *foreign* if it has none of this cluster's members. The first row that applies decides:
+//!
+//! | the backup | its history | recorded in [`BackupCopy`] | the planner |
+//! | --- | --- | --- | --- |
+//! | is foreign, and not named | | nothing; [`ForeignBackup`] | goes on with the disks, if one has a copy |
+//! | is the only valid database with data | not compared | the later writes in any WAL | restores it |
+//! | is preferred, and has writes that the disks lack | any | `is_chosen`, unless there is a `--source` | restores it |
+//! | has no higher revision than the best disk | any | nothing | does not use it |
+//! | has a higher one | another | nothing | refuses until the operator chooses a side |
+//! | has a higher one, and is preferred | the same, or unknown | `continues_best` | restores it |
+//! | has a higher one | unknown | `doubt` | refuses, unless there is a `--source` |
+//! | has a higher one, but the disk has other writes, or was restored | the same | `doubt`, from [`find_doubt`] | the same |
+//! | has a higher one | the same | `continues_best` | restores it |
+//!
+//! The last three rows matter only if the backup is also ahead of the WALs. Otherwise the disks have its writes.
+//!
+//! The backups with writes that the disks lack are listed in `request.history.missing`, which causes the refusal in the
+//! fifth row. Those of a backup location are already there, from their metadata. A named snapshot may have no metadata,
+//! so it is added here once the comparison shows another history, unless it is foreign.
 
 use etcdsh_backup::hints::warn_of_losses;
 use etcdsh_backup::point_in_time::open_newest;
@@ -77,7 +102,9 @@ impl RoundInput<'_> {
         let is_serving = self.gathered.evidence.view.accepts_writes();
         let has_disk_copy = self.diagnosis.best.is_some() || self.diagnosis.conflict.is_some();
 
-        // The revision that a backup must exceed, if any. An empty cluster has revision 1.
+        // Opening a backup may mean a long download, so its metadata must first show a revision above this one. With
+        // none, any backup is of interest: no disk has data, or a WAL has writes that only a backup could take.
+        // A cluster that serves without data has revision 1.
         let revision_to_exceed = match self.best_database() {
             Some(_) if is_serving => return Ok(()),
             None if self.diagnosis.best.is_some() && request.source.is_some() => return Ok(()),
@@ -152,7 +179,8 @@ impl RoundInput<'_> {
             backup.doubt = doubt.map(str::to_owned);
             backup.continues_best = facts.revision > own.revision && has_same_history != Some(false) && doubt.is_none();
 
-            // A plain snapshot has no metadata that would have shown it.
+            // Without this entry, the recovery would go on with the disks, and not mention the writes that only this
+            // snapshot has.
             if has_same_history == Some(false) && is_named && !is_foreign && !is_missing_state {
                 request.history.missing.push(KnownState {
                     file: Some(file),
@@ -168,6 +196,7 @@ impl RoundInput<'_> {
             self.adopt_members(&facts, request);
         }
 
+        // A member whose database is lost may still have later writes in its WAL, which can be applied to the backup.
         let may_take_orphaned_log = backup.continues_best && diagnosis.find_orphaned_log().is_some();
         if own.is_none() || may_take_orphaned_log {
             add_later_writes(self, path, &mut backup, facts).await?;

@@ -1,4 +1,40 @@
 //! Plans the starts and the replacements, which keep the cluster and its ID.
+//!
+//! A repair needs a quorum, or stopped members whose start gives one. It first stops what would do harm, then starts
+//! the members with intact data, and then replaces the others one at a time:
+//!
+//! | a member of the list that | is |
+//! | --- | --- |
+//! | serves, or waits for a quorum | left running |
+//! | is stopped or frozen, with intact data | started; a frozen one is stopped first |
+//! | needs new data | stopped, removed, archived, added as a learner, started and promoted |
+//! | is *failing*: it serves from a corrupt database | replaced too, but stopped only after its removal, which needs its vote |
+//! | was added as a voter, but has never run | started in its place in the list |
+//! | was declared lost | removed |
+//! | cannot start, has no host, or awaits its disk | left alone |
+//!
+//! Three rules protect the data:
+//!
+//! - **No quorum forms without the newest writes.** The member that has them starts in the first group. If it cannot
+//!   start, the plan is refused.
+//! - **No new member copies doubtful data.** The hashes are compared before a member joins. Nobody is removed or
+//!   replaced while the serving members may differ.
+//! - **Nobody is removed who could not join again.** etcd adds no member while a voter is down or beside another
+//!   learner, so the replacements wait until such a member is repaired.
+//!
+//! For example, five voters are down, and a quorum is three. `a` has the Raft log up to index 120, `b`, `c` and `d` up
+//! to 100, and `e` has a corrupt WAL:
+//!
+//! ```text
+//! start a, b, c      b, c and d could elect one of them, and lose entries 101 to 120. A quorum of these three
+//!                    includes a, which votes for no shorter log.
+//! start d            It catches up from a.
+//! compare hashes     e will copy the leader's data.
+//! save a snapshot, remove e, archive its data, add it as a learner, start it, promote it
+//! ```
+//!
+//! The cluster is *cut off* if enough members run for a quorum and still have none, as in a network partition. A repair
+//! then only starts the stopped members, which may reach enough of the others, and replaces nobody.
 
 use etcdsh_base::id::MemberId;
 use etcdsh_client::rpc::AlarmKind;
@@ -368,6 +404,9 @@ impl<'d> Planner<'d> {
             };
         }
 
+        // A host outside the list joins only on request, with one exception. Clusters have an odd number of voters, so
+        // an even number suggests that one is missing. If just one outsider runs, and has the data of a removed member,
+        // it is taken for that voter.
         let running_outsiders = self.select(|host| host.view.is_none() && host.process == ProcessFact::Running);
         let is_voter_missing =
             self.diagnosis.evidence.view.voters().count().is_multiple_of(2) && running_outsiders.len() == 1;
@@ -390,6 +429,8 @@ impl<'d> Planner<'d> {
             |member: &&DiagnosedMember<'_>| if member.is_voter() { member.copy.map(DataCopy::position) } else { None };
         let best = running.iter().chain(&stopped).map(position).max().flatten();
 
+        // If those that are behind are a quorum, the first group has the best copies, and only as many others as a
+        // quorum needs.
         let missing = self.quorum.saturating_sub(running.iter().filter(|member| member.is_voter()).count());
         let behind =
             running.iter().chain(&stopped).filter(|member| member.is_voter() && position(member) < best).count();
