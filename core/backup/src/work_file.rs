@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::DirBuilderExt;
 
 use etcdsh_base::caller_dirs::CallerDirs;
-use etcdsh_base::file::{FileWriteError, open_unnamed_file};
+use etcdsh_base::file::FileWriteError;
 use etcdsh_base::memory::read_free_memory;
 use etcdsh_storage::format::archive::DatabaseFile;
 
@@ -15,7 +15,7 @@ use super::prelude::*;
 /// Creates a file that has no name. It is removed with its last handle.
 pub(crate) fn create_unnamed_file_in(directory: &Path) -> io::Result<File> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    open_unnamed_file(directory)
+    tempfile::tempfile_in(directory)
 }
 
 /// Creates a file without a name in the state directory.

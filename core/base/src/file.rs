@@ -326,28 +326,6 @@ pub fn start_writeback(file: &File, written: Range<u64>) {
     }
 }
 
-/// Creates a file that has no name. It is removed with its last handle, however the process ends.
-///
-/// # Errors
-/// The directory is missing or not writable.
-pub fn open_unnamed_file(directory: &Path) -> io::Result<File> {
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::fs::{Mode, OFlags};
-
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        if let Ok(file) = rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR) {
-            return Ok(file.into());
-        }
-    }
-
-    // Other systems and network file systems need a name for a moment.
-    let path = directory.join(format!(".etcdsh.tmp-{}", random_suffix()));
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    std::fs::remove_file(&path)?;
-    Ok(file)
-}
-
 /// Checks before a write that the disk of an open file has room for `needed` bytes.
 ///
 /// # Errors
@@ -441,13 +419,7 @@ fn delete_part_file(part: &Path) {
 
 /// Formats bytes as lower-case hex.
 pub fn to_hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    hex::encode(bytes)
 }
 
 // Temporary directories, in which other directories are created.

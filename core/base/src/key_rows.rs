@@ -1,8 +1,7 @@
 //! The rows that `keys` returns, as the input of a change: from a value, or from a file in JSON or JSON Lines.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufReader};
+use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +12,7 @@ use serde_json::Value as Json;
 
 use crate::args::{Kind, Typed};
 use crate::error::{Error, ErrorInfo, Result, SendState};
-use crate::text_file::read_text;
+use crate::text_file::open_text;
 use crate::units::KeyBytes;
 
 /// A key of the input.
@@ -131,7 +130,7 @@ impl<'de> Deserialize<'de> for RowInput {
 }
 
 impl RowInput {
-    /// Passes on each row. A file in UTF-8 is not held in memory, unless it is etcdctl's.
+    /// Passes on each row. A file is not held in memory, unless it is etcdctl's or has a byte order mark.
     ///
     /// # Errors
     /// The file cannot be read or has something else than rows, or `accept` failed.
@@ -142,7 +141,7 @@ impl RowInput {
         };
 
         let text = open_text(&path).map_err(|source| RowsUnreadable::File { path: path.clone(), source })?;
-        let mut json = serde_json::Deserializer::from_reader(text);
+        let mut json = serde_json::Deserializer::from_reader(BufReader::new(text));
         while json.end().is_err() {
             let mut failure = None;
             let mut accept_group = |group: RowGroup| {
@@ -168,22 +167,8 @@ fn describe_json_error(error: &serde_json::Error) -> &'static str {
         serde_json::error::Category::Data => {
             "each row needs a key, and keys and values must be strings or arrays of bytes, or base64 in kvs"
         }
-        _ => "it is not JSON",
+        _ => "it is not JSON; if it is in another encoding, save it as UTF-8",
     }
-}
-
-fn open_text(path: &Path) -> io::Result<BufReader<Box<dyn io::Read>>> {
-    let mut file = BufReader::new(File::open(path)?);
-    let text: Box<dyn io::Read> = match file.fill_buf()? {
-        // UTF-16, with or without a byte order mark.
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] => Box::new(Cursor::new(read_text(path)?)),
-        start => {
-            let mark = if start.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
-            file.consume(mark);
-            Box::new(file)
-        }
-    };
-    Ok(BufReader::new(text))
 }
 
 /// Reads one row, or an array of rows, until the function returns false.
@@ -249,7 +234,8 @@ mod tests {
     #[case("[\n {\"key\":\"a\"},\n {\"key\":\"b\"}\n]\n")]
     #[case(r#"{"header":{},"kvs":[{"key":"YQ==","value":"YQ=="},{"key":"Yg=="}],"count":2} {"header":{}}"#)]
     fn rows_are_read_however_they_were_saved(#[case] text: &str) {
-        let utf16: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let marked = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
+        let utf16: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!([read(text.as_bytes()), read(&utf16)], [(); 2].map(|()| Ok(vec![b"a".to_vec(), b"b".to_vec()])));
     }
 
@@ -270,6 +256,7 @@ mod tests {
     #[case("{\"key\":\"a\"}\n{\"key\":", "line 2: it ends")]
     #[case("{\"key\":\"a\",\"value\":7}", "must be strings")]
     #[case("key,value\n", "not JSON")]
+    #[case("{\0\"\0k\0", "save it as UTF-8")]
     fn other_content_is_refused(#[case] text: &str, #[case] words: &str) {
         assert!(read(text.as_bytes()).unwrap_err().contains(words));
     }

@@ -1,25 +1,36 @@
-//! Text files in UTF-8 or UTF-16, with or without a byte order mark, and with the line ends of any system. All files
-//! that users write for etcdsh are read here.
+//! Text files. A file is UTF-8, unless its byte order mark says that it is UTF-16, and has the line ends of any system.
+//! All files that users write for etcdsh are read here. Values of keys are bytes, and are never decoded.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
+use encoding_rs::{DecoderResult, Encoding, UTF_8};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use zeroize::Zeroizing;
 
-/// An error for a file that is neither UTF-8 nor UTF-16.
 #[derive(Debug, thiserror::Error)]
 enum EncodingError {
-    #[error("the content is not valid UTF-8 (byte {byte:#04x} in line {line}); save it as UTF-8")]
-    Byte { byte: u8, line: usize },
-    /// The same without the byte, which is part of a secret.
+    #[error("the content is not valid {encoding} (byte {byte:#04x} in line {line}); save it as UTF-8")]
+    Byte { encoding: &'static str, byte: u8, line: usize },
+    /// As in UTF-16 without a byte order mark, or in a file that is no text at all.
+    #[error("the content has a NUL byte in line {line}; save it as UTF-8")]
+    Nul { line: usize },
+    /// Either of them without the details, which are part of a secret.
     #[error("the content is not valid UTF-8; save it as UTF-8")]
     Hidden,
+}
+
+impl From<EncodingError> for io::Error {
+    fn from(error: EncodingError) -> Self {
+        io::Error::new(io::ErrorKind::InvalidData, error)
+    }
 }
 
 /// Reads a text file, and converts its line ends to line feeds.
 ///
 /// # Errors
-/// The file cannot be read, or is neither UTF-8 nor UTF-16.
+/// The file cannot be read or decoded.
 pub fn read_text(path: &Path) -> io::Result<String> {
     decode_text(&std::fs::read(path)?)
 }
@@ -27,40 +38,62 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// Reads a text file like [`read_text`], unless it has more than a number of MiB.
 ///
 /// # Errors
-/// The file is too large, cannot be read, or is neither UTF-8 nor UTF-16.
+/// The file is too large, or cannot be read or decoded.
 pub fn read_text_up_to(path: &Path, mebibytes: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take((mebibytes << 20) + 1).read_to_end(&mut bytes)?;
+    File::open(path)?.take((mebibytes << 20) + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > mebibytes << 20 {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("the file is larger than {mebibytes} MiB")));
     }
     decode_text(&bytes)
 }
 
-/// Decodes the bytes of a text file.
+/// Opens a file that may be too large for memory. Without a byte order mark there is nothing to decode, so it is
+/// streamed, and the caller's parser has to refuse what is not UTF-8.
 ///
 /// # Errors
-/// The bytes are neither UTF-8 nor UTF-16.
-pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
-    let utf8 = to_utf8(bytes);
-    let valid_length = match std::str::from_utf8(&utf8) {
-        // A zero byte means UTF-16 of unknown byte order, or no text at all.
-        Ok(text) if !text.contains('\0') => return Ok(text.to_owned()),
-        Ok(_) => utf8.len(),
-        Err(error) => error.valid_up_to(),
-    };
+/// The file cannot be read or decoded.
+pub fn open_text(path: &Path) -> io::Result<Box<dyn Read>> {
+    let mut file = BufReader::new(File::open(path)?);
+    if Encoding::for_bom(file.fill_buf()?).is_none() {
+        return Ok(Box::new(file));
+    }
 
-    let invalid_at = utf8.iter().take(valid_length).position(|byte| *byte == 0).unwrap_or(valid_length);
-    let line = utf8.iter().take(invalid_at).filter(|byte| **byte == b'\n').count() + 1;
-    let byte = utf8.get(invalid_at).copied().unwrap_or_default();
-    Err(io::Error::new(io::ErrorKind::InvalidData, EncodingError::Byte { byte, line }))
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(Box::new(Cursor::new(decode_text(&bytes)?)))
+}
+
+/// Decodes the bytes of a text file by their byte order mark, which it removes, and converts the line ends to line
+/// feeds. No character is ever replaced.
+///
+/// # Errors
+/// The bytes are not valid in their encoding, or the text has a NUL.
+pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
+    // This decoder follows the byte order mark. The buffer never grows, so no copy of a secret stays in memory.
+    let mut decoder = UTF_8.new_decoder();
+    let size = decoder.max_utf8_buffer_length_without_replacement(bytes.len()).ok_or(io::ErrorKind::FileTooLarge)?;
+    let mut utf8 = Zeroizing::new(vec![0; size]);
+    let (result, read, written) = decoder.decode_to_utf8_without_replacement(bytes, &mut utf8, true);
+    utf8.truncate(written);
+    unify_line_ends(&mut utf8);
+
+    let find_line = |offset: usize| utf8.iter().take(offset).filter(|byte| **byte == b'\n').count() + 1;
+    if let Some(offset) = utf8.iter().position(|byte| *byte == 0) {
+        return Err(EncodingError::Nul { line: find_line(offset) }.into());
+    }
+    if let DecoderResult::Malformed(length, read_after) = result {
+        let byte = bytes.get(read.saturating_sub(usize::from(length + read_after))).copied().unwrap_or_default();
+        return Err(EncodingError::Byte { encoding: decoder.encoding().name(), byte, line: find_line(written) }.into());
+    }
+    String::from_utf8(std::mem::take(&mut *utf8)).map_err(io::Error::other)
 }
 
 /// Reads a secret from a file. A byte order mark, and line ends and blank lines after the secret, are removed. Spaces
 /// in its line are kept.
 ///
 /// # Errors
-/// The file cannot be read, or is neither UTF-8 nor UTF-16.
+/// The file cannot be read or decoded.
 pub fn read_secret(path: &Path) -> io::Result<String> {
     decode_secret(&Zeroizing::new(std::fs::read(path)?))
 }
@@ -68,10 +101,9 @@ pub fn read_secret(path: &Path) -> io::Result<String> {
 /// Decodes a secret like [`read_secret`], for a front end that gets its bytes in another way.
 ///
 /// # Errors
-/// The bytes are neither UTF-8 nor UTF-16.
+/// As for [`decode_text`].
 pub fn decode_secret(bytes: &[u8]) -> io::Result<String> {
-    let hidden = |_| io::Error::new(io::ErrorKind::InvalidData, EncodingError::Hidden);
-    let mut text = decode_text(bytes).map_err(hidden)?;
+    let mut text = decode_text(bytes).map_err(|_| EncodingError::Hidden)?;
     while let Some((secret, last)) = text.rsplit_once('\n')
         && last.trim().is_empty()
     {
@@ -80,37 +112,21 @@ pub fn decode_secret(bytes: &[u8]) -> io::Result<String> {
     Ok(text)
 }
 
-/// Converts a text file to UTF-8, without a byte order mark and with line feeds as line ends. Bytes in another encoding
-/// stay unchanged.
-pub fn to_utf8(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
-    // A unit of UTF-16 has at most three bytes in UTF-8. The buffer never grows, so no copy of a key stays in memory.
-    let mut utf8 = Zeroizing::new(Vec::with_capacity(bytes.len() * 3 / 2 + 1));
-    if read_utf16(bytes, &mut utf8).is_none() {
-        utf8.clear();
-        utf8.extend_from_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes));
-    }
-    unify_line_ends(&mut utf8);
-    utf8
+/// Converts a log to UTF-8 by its byte order mark while it is read. Invalid bytes and NULs are passed on, because a
+/// crash leaves them in a log whose other lines are needed.
+pub fn stream_utf8(input: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
 }
 
-/// Appends decoded UTF-16. Without a byte order mark, the first character must be ASCII, and all zero bytes must be
-/// upper halves.
-fn read_utf16(bytes: &[u8], text: &mut Vec<u8>) -> Option<()> {
-    let has_zeros_at = |parity: usize| bytes.iter().enumerate().all(|(at, byte)| *byte != 0 || at % 2 == parity);
-    let (units, is_little_endian) = match bytes {
-        [0xff, 0xfe, units @ ..] => (units, true),
-        [0xfe, 0xff, units @ ..] => (units, false),
-        [1..=0x7f, 0, ..] if has_zeros_at(1) => (bytes, true),
-        [0, 1..=0x7f, ..] if has_zeros_at(0) => (bytes, false),
-        _ => return None,
-    };
-
-    let read = if is_little_endian { u16::from_le_bytes } else { u16::from_be_bytes };
-    let (pairs, []) = units.as_chunks::<2>() else { return None };
-    for character in char::decode_utf16(pairs.iter().map(|pair| read(*pair))) {
-        text.extend_from_slice(character.ok()?.encode_utf8(&mut [0; 4]).as_bytes());
-    }
-    Some(())
+/// Does the same for a file of another program, such as a start script or a PEM file, and converts its line ends to
+/// line feeds. That program accepts comments in any encoding, so they must not keep etcdsh from reading the rest.
+pub fn to_utf8(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
+    // A unit of UTF-16 has at most three bytes in UTF-8, so the buffer never grows.
+    let mut utf8 = Zeroizing::new(Vec::with_capacity(bytes.len() * 3 / 2 + 3));
+    // Reading from memory cannot fail.
+    let _ = stream_utf8(bytes).read_to_end(&mut utf8);
+    unify_line_ends(&mut utf8);
+    utf8
 }
 
 fn unify_line_ends(text: &mut Vec<u8>) {
@@ -144,23 +160,31 @@ mod tests {
             vec![text.as_bytes().to_vec(), windows.clone().into_bytes(), text.replace('\n', "\r").into_bytes()];
         forms.push([b"\xef\xbb\xbf", windows.as_bytes()].concat());
         for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-            forms.push(utf16(&windows, to_bytes));
             forms.push(utf16(&format!("\u{feff}{windows}"), to_bytes));
         }
         for form in forms {
             assert_eq!(decode_text(&form).unwrap(), text, "{form:x?}");
+            assert_eq!(*to_utf8(&form), text.as_bytes(), "{form:x?}");
         }
     }
 
     #[rstest]
     #[case(b"# k\xfcche\n", "byte 0xfc in line 1")]
     #[case(b"\xef\xbb\xbfa\r\nb\r\n\xe4", "byte 0xe4 in line 3")]
-    #[case(b"a\rb\0c", "byte 0x00 in line 2")]
-    // Truncated UTF-16.
-    #[case(b"\xff\xfea\0b", "byte 0xff in line 1")]
+    #[case(b"\xef\xbb", "byte 0xef in line 1")]
+    #[case(b"a\rb\0c", "NUL byte in line 2")]
+    #[case::utf16_without_a_mark(b"a\0\xe4\0", "NUL byte in line 1")]
+    #[case::utf32(b"\xff\xfe\0\0a\0\0\0", "NUL byte in line 1")]
+    #[case::truncated_utf16(b"\xff\xfea\0b", "UTF-16LE (byte 0x62 in line 1")]
+    #[case::half_a_pair(b"\xfe\xff\0\n\xd8\x3d\0a", "UTF-16BE (byte 0xd8 in line 2")]
     fn invalid_byte_is_reported_with_its_line(#[case] bytes: &[u8], #[case] expected: &str) {
         let error = decode_text(bytes).unwrap_err();
-        assert!(error.to_string().contains(expected), "{error}");
+        assert!(error.to_string().contains(expected) && error.to_string().ends_with("save it as UTF-8"), "{error}");
+    }
+
+    #[test]
+    fn file_of_another_program_may_have_any_comment() {
+        assert_eq!(*to_utf8(b"\xef\xbb\xbf# k\xfcche\r\na"), b"# k\xfcche\na");
     }
 
     #[test]

@@ -5,6 +5,9 @@ mod faults;
 #[cfg(test)]
 mod tests;
 
+use std::sync::LazyLock;
+
+use aho_corasick::AhoCorasick;
 use etcdsh_base::codes;
 
 /// The messages that etcd's two loggers write at its start.
@@ -83,42 +86,26 @@ pub fn list_signatures() -> impl Iterator<Item = &'static LogSignature> {
 
 /// Finds the row for the message of a line and its error. `is_exit` is true if etcd has ended with that line.
 pub fn find_signature(message: &str, is_exit: bool) -> Option<&'static LogSignature> {
-    let filter = TrigramFilter::new(message);
+    let candidates = list_candidates(message);
     let has_any = |patterns: &[&str]| {
-        patterns.iter().any(|pattern| filter.may_contain(pattern) && matches_pattern(message, pattern))
+        patterns.iter().any(|pattern| candidates.contains(pattern) && matches_pattern(message, pattern))
     };
 
     list_signatures().find(|row| {
         let has_pattern = has_any(row.patterns) || (is_exit && has_any(row.exit_patterns));
-        has_pattern && (row.context.is_empty() || has_any(row.context))
+        has_pattern && (row.context.is_empty() || matches_any(message, row.context))
     })
 }
 
-/// The hashes of all three consecutive bytes of a message. They rule out most patterns without a search, which would
-/// take minutes for a large log.
-struct TrigramFilter([bool; 2048]);
+/// Lists the patterns whose beginning is in a message. One search for each pattern would take minutes for a large log.
+fn list_candidates(message: &str) -> Vec<&'static str> {
+    static PATTERNS: LazyLock<Vec<&str>> =
+        LazyLock::new(|| list_signatures().flat_map(|row| [row.patterns, row.exit_patterns].concat()).collect());
+    static BEGINNINGS: LazyLock<Option<AhoCorasick>> =
+        LazyLock::new(|| AhoCorasick::new(PATTERNS.iter().filter_map(|pattern| pattern.split('…').next())).ok());
 
-impl TrigramFilter {
-    fn new(message: &str) -> Self {
-        let mut slots = [false; 2048];
-        for trigram in message.as_bytes().array_windows() {
-            if let Some(slot) = slots.get_mut(hash_trigram(*trigram)) {
-                *slot = true;
-            }
-        }
-        TrigramFilter(slots)
-    }
-
-    fn may_contain(&self, pattern: &str) -> bool {
-        match pattern.as_bytes().first_chunk::<3>() {
-            Some(start) if start.is_ascii() => self.0.get(hash_trigram(*start)) == Some(&true),
-            _ => true,
-        }
-    }
-}
-
-fn hash_trigram([first, second, third]: [u8; 3]) -> usize {
-    (usize::from(first) * 961 + usize::from(second) * 31 + usize::from(third)) % 2048
+    let found = BEGINNINGS.iter().flat_map(|beginnings| beginnings.find_overlapping_iter(message));
+    found.filter_map(|beginning| PATTERNS.get(beginning.pattern().as_usize()).copied()).collect()
 }
 
 /// Finds what plans may conclude from the message with which etcd has ended. Rows that only explain have no say in it.

@@ -44,8 +44,8 @@ pub(super) async fn read_log_file<T: Send + 'static>(
 
     let Some(log) = result.map_err(|source| SavedLogUnreadable { path: path.to_owned(), source })? else {
         let problem = format!("names {}, which has no line of an etcd log", escape_word(&path.to_string_lossy()));
-        let help =
-            "pass the lines as etcd wrote them; pipe any compression but gzip through its program into `--log -`";
+        let help = "pass the lines as etcd wrote them; if the file is in another encoding, save it as UTF-8; pipe any \
+                    compression but gzip through its program into `--log -`";
         return Err(BadArgument::invalid("log", problem, help).into());
     };
     Ok(log)

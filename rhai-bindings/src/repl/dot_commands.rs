@@ -191,8 +191,7 @@ impl InteractiveShell<'_> {
             ));
         }
 
-        let text =
-            read_text(path).or_else(|error| self.fail(&format!("cannot read {name}: {error}")))?.replace("\r\n", "\n");
+        let text = read_text(path).or_else(|error| self.fail(&format!("cannot read {name}: {error}")))?;
         let text = strip_shebang(&text);
 
         self.file_depth += 1;

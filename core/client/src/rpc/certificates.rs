@@ -131,8 +131,8 @@ enum TlsFileProblem {
     #[help("pass a PEM file with the certificate")]
     TooLarge { is_key: bool },
     #[error("is not in PEM format")]
-    #[help(if *is_key, "pass a PEM file with the private key")]
-    #[help("pass a PEM file with the certificate")]
+    #[help(if *is_key, "pass a PEM file with the private key; if it is in another encoding, save it as UTF-8")]
+    #[help("pass a PEM file with the certificate; if it is in another encoding, save it as UTF-8")]
     NotPem { is_key: bool },
     #[error("is in DER format, not PEM")]
     #[help(if *is_key, "convert the key with `openssl pkey -inform der -in {path}`")]

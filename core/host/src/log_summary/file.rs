@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use chrono::{Offset, Utc};
+use etcdsh_base::text_file::stream_utf8;
 use etcdsh_base::units::UtcTimestamp;
 use flate2::read::MultiGzDecoder;
 
@@ -15,9 +16,6 @@ const GZIP_START: [u8; 2] = [0x1f, 0x8b];
 /// The number of containers that are told apart in one file.
 const MAX_CONTAINERS: usize = 16;
 const PIECE_BYTES: u64 = 128 << 10;
-
-/// Builds a unit of UTF-16 in the byte order of a file.
-type UnitReader = fn([u8; 2]) -> u16;
 
 /// All that a file shows.
 #[derive(Debug, Clone, PartialEq)]
@@ -34,7 +32,7 @@ struct FileContent {
     is_log: bool,
 }
 
-/// Summarizes a log in UTF-8 or UTF-16, which may be compressed with gzip. Times without a zone are taken as UTC.
+/// Summarizes a log, which may be compressed with gzip. Times without a zone are taken as UTC.
 /// Returns none if the content is no log.
 ///
 /// # Errors
@@ -86,15 +84,14 @@ fn read_content(
     let mut is_blank = true;
     let mut has_prefixes = false;
 
-    read_whole_lines(&mut decompress(input)?, proceed, &mut |bytes| {
+    read_whole_lines(&mut stream_utf8(decompress(input)?), proceed, &mut |bytes| {
         // Text that was copied from a browser can have no-break spaces.
         let text = String::from_utf8_lossy(bytes).replace('\u{a0}', " ");
-        let text = text.trim_start_matches('\u{feff}');
         if is_blank {
             is_blank = text.trim().is_empty();
             has_prefixes = text.lines().take(EDGE_LINES).any(|line| split_log_prefix(line).1 != line);
         }
-        summarizer.add_text_and_pass_on(text, take_line);
+        summarizer.add_text_and_pass_on(&text, take_line);
     })?;
 
     // In the default output of journalctl, the lines of etcd 3.4 have a prefix, but no full time.
@@ -114,30 +111,25 @@ fn decompress<'i>(input: &'i mut dyn Read) -> io::Result<Box<dyn Read + 'i>> {
     Ok(if is_gzip { Box::new(MultiGzDecoder::new(whole)) } else { Box::new(whole) })
 }
 
-/// Passes the input on as UTF-8, many lines at a time.
+/// Passes the input on, many lines at a time.
 fn read_whole_lines(
     input: &mut dyn Read,
     proceed: &dyn Fn(u64) -> bool,
     take: &mut dyn FnMut(&[u8]),
 ) -> io::Result<()> {
-    let mut piece = Vec::new();
     let mut text = Vec::new();
-    let mut utf16 = None;
     let mut bytes_read = 0;
 
-    while Read::take(&mut *input, PIECE_BYTES).read_to_end(&mut piece)? > 0 {
-        if bytes_read == 0 {
-            utf16 = detect_utf16(&piece);
-        }
-        bytes_read += piece.len() as u64;
-        if !proceed(bytes_read) {
-            return Err(io::ErrorKind::Interrupted.into());
+    loop {
+        let searched = text.len();
+        let length = Read::take(&mut *input, PIECE_BYTES).read_to_end(&mut text)?;
+        if length == 0 {
+            break;
         }
 
-        let searched = text.len();
-        match utf16 {
-            Some(read_unit) => text.extend_from_slice(drain_utf16(&mut piece, read_unit).as_bytes()),
-            None => text.append(&mut piece),
+        bytes_read += length as u64;
+        if !proceed(bytes_read) {
+            return Err(io::ErrorKind::Interrupted.into());
         }
 
         if let Some(last) = text.split_at(searched).1.iter().rposition(|byte| *byte == b'\n') {
@@ -148,24 +140,4 @@ fn read_whole_lines(
 
     take(&text);
     Ok(())
-}
-
-fn detect_utf16(start: &[u8]) -> Option<UnitReader> {
-    match start {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    }
-}
-
-/// Decodes and removes all complete characters.
-fn drain_utf16(bytes: &mut Vec<u8>, read_unit: UnitReader) -> String {
-    let mut units: Vec<u16> = bytes.as_chunks::<2>().0.iter().map(|pair| read_unit(*pair)).collect();
-    let ends_in_first_half = matches!(units.last(), Some(0xd800..=0xdbff));
-    if ends_in_first_half {
-        units.pop();
-    }
-
-    bytes.drain(..units.len() * 2);
-    String::from_utf16_lossy(&units)
 }

@@ -99,6 +99,18 @@ fn encodings_and_prefixes_change_nothing(#[case] log: &str) {
 }
 
 #[test]
+fn bytes_that_a_crash_has_left_hide_no_other_line() {
+    let damaged = [b"\0\0\0\0\n", JSON_3_6.as_bytes(), b"\xe4\0\0"].concat();
+    assert_eq!(summarize(damaged).slow_count, summarize(JSON_3_6).slow_count);
+}
+
+#[test]
+fn utf16_without_a_byte_order_mark_is_no_log() {
+    let bytes = JSON_3_6.encode_utf16().flat_map(u16::to_le_bytes).collect_vec();
+    assert_eq!(summarize_log_file(&mut bytes.as_slice(), None, &|_| true).unwrap(), None);
+}
+
+#[test]
 fn earlier_lines_are_ignored() {
     let since = Some(summarize(JSON_3_7).stalls[0].time);
     let summary = summarize_log_file(&mut JSON_3_7.as_bytes(), since, &|_| true).unwrap().unwrap();

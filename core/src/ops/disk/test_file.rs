@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 
-use etcdsh_base::file::{check_free_space, io_error_code, open_unnamed_file};
+use etcdsh_base::file::{check_free_space, io_error_code};
 use rustix::fs::FallocateFlags;
 
 use crate::ops::prelude::*;
@@ -31,7 +31,7 @@ pub(super) struct DiskTestFile {
 
 impl DiskTestFile {
     pub(super) fn create(directory: &Path) -> Result<Self> {
-        let file = open_unnamed_file(directory).map_err(|source| explain_write(directory, source))?;
+        let file = tempfile::tempfile_in(directory).map_err(|source| explain_write(directory, source))?;
         let is_beside_member = detect_member(&file).unwrap_or(true);
         let is_in_memory =
             rustix::fs::fstatfs(&file).is_ok_and(|system| MEMORY_FILE_SYSTEMS.contains(&i128::from(system.f_type)));

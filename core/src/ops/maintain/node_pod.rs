@@ -7,6 +7,7 @@ use etcdsh_base::caller_dirs::is_bucket_url;
 use etcdsh_base::event::StepOutcome::Skipped;
 use etcdsh_base::file::{FileWriteError, StagingDir};
 use etcdsh_base::program::ProgramEnvironment;
+use etcdsh_base::text_file::read_text;
 use etcdsh_client::profile::Profile;
 use serde_json::{Value as Json, json};
 use tokio::process::Command;
@@ -73,7 +74,7 @@ pub(super) async fn plan_pods(ctx: &CallContext<'_>, request: &CronjobRequest<'_
 fn build_profile(profile: &Profile) -> Result<PodProfile> {
     let mut pod = PodProfile::from_profile(profile)?;
     if profile.assumed {
-        let manifest = std::fs::read_to_string(KUBEADM_MANIFEST).unwrap_or_default();
+        let manifest = read_text(KUBEADM_MANIFEST.as_ref()).unwrap_or_default();
         pod.add_setting("endpoints", vec![find_kubeadm_endpoint(&manifest)]);
         for (name, path) in KUBEADM_FILES {
             if !pod.files.contains_key(name) {

@@ -2,6 +2,7 @@
 //! contain everything except the access keys.
 
 use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::text_file::read_text;
 use etcdsh_client::profile::{CredentialSource, ObjectStorageSettings, Profile, find_object_storage_settings};
 
 use super::install::refuse_install;
@@ -75,7 +76,7 @@ fn check_aws_profile(aws_profile: &str, settings: &ObjectStorageSettings, dirs: 
     ];
 
     for path in [CONFIG_FILE, CREDENTIALS_FILE].map(|file| locate_aws_file(file, dirs)) {
-        let names = list_setting_names(aws_profile, &std::fs::read_to_string(&path).unwrap_or_default());
+        let names = list_setting_names(aws_profile, &read_text(&path).unwrap_or_default());
         for (aws_name, own_name, is_missing) in candidates {
             if is_missing && names.iter().any(|name| name == aws_name) {
                 return Err(refuse_install(

@@ -176,14 +176,9 @@ fn list_etcdsh_switches(spec: &RestoreSpec) -> Vec<&'static str> {
     switches
 }
 
-/// Quotes a word for a shell.
+/// Quotes a word for a shell. The library would also quote each `NAME=URL`, which is harmless in an argument.
 fn quote_for_shell(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
+    word.split('=').map(shell_words::quote).join("=")
 }
 
 #[cfg(test)]
