@@ -3,6 +3,7 @@
 
 mod access_patch;
 mod backups;
+mod config_document;
 mod containers;
 mod discovery;
 mod edit;
@@ -19,7 +20,6 @@ mod shell_text;
 mod statefulset;
 mod stored_profile;
 mod summary;
-mod toml_text;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,9 +30,10 @@ pub use backups::{
     AddressingStyle, CredentialSource, ObjectStorageSettings, belongs_to_other_profile, find_identity_files,
     find_object_storage_settings,
 };
+pub use config_document::{SettingList, create_private_file};
 pub use containers::{ContainerAddress, ContainerLookup};
 pub use discovery::discover_endpoints;
-pub use edit::{EditedConfig, HostDraft, ProfileDraft, SettingList, create_private_file};
+pub use edit::{EditedConfig, HostDraft, ProfileDraft};
 pub use hosts::{
     CommandLine, DriverKind, HostSettings, HostsConfig, JoinMethod, MemberCommands, MemberHost, ProcessManager,
     check_ssh_destination,

@@ -24,19 +24,23 @@ fn build_draft() -> ProfileDraft {
 #[case::windows("\u{feff}# ours\r\n", format!("# ours\n\n{NEW}{HOSTS}").replace('\n', "\r\n"))]
 #[case::replaced(
     "[profiles.a]\nendpoints = [\n'old:1',\n]\nbackups = 'b' # kept\n[profiles.a.hosts]\nunit = 'x'\n# next\n[profiles.b]\nendpoints = 'b:1'\n",
-    format!("{NEW}backups = 'b' # kept\n# next\n[profiles.b]\nendpoints = 'b:1'\n{HOSTS}")
+    format!("{NEW}backups = 'b' # kept\n{HOSTS}# next\n[profiles.b]\nendpoints = 'b:1'\n")
 )]
 #[case::inline(
-    "[profiles]\na = { endpoints = 'old:1', backups = 'b' }\nb.user = 'u'\n",
-    format!("[profiles]\nb.user = 'u'\n\n{NEW}backups = \"b\"\n{HOSTS}")
+    "[profiles]\na = { endpoints = 'old:1', hosts = {} } # kept\nb.user = 'u'\n",
+    "[profiles]\na = { endpoints = \"new:1\", hosts.members.\"m.1\" = { unit = \"etcd\" } } # kept\nb.user = 'u'\n"
 )]
 #[case::comments_of_replaced_lines(
-    "[profiles.a]\n# above\nendpoints = 'old:1' # beside\nhosts.unit = 'x'\nuser = 'u'\nhosts.sudo = true\n",
-    format!("{NEW}# above\nuser = 'u'\n{HOSTS}")
+    "[profiles.a]\n# above\nendpoints = 'old:1' # beside\n# key = 'k'\nhosts.unit = 'x'\nuser = 'u'\nhosts.sudo = true\n",
+    format!("[profiles.a]\n# above\nendpoints = \"new:1\" # beside\n# key = 'k'\nuser = 'u'\n{HOSTS}")
 )]
 #[case::dotted(
     "profiles.a.user = 'u'\nprofiles.b.user = 'v'\nprofiles.a.endpoints = 'old:1'\n",
-    format!("profiles.b.user = 'v'\n\n{NEW}user = \"u\"\n{HOSTS}")
+    format!("profiles.a.user = 'u'\nprofiles.a.endpoints = \"new:1\"\nprofiles.b.user = 'v'\n{HOSTS}")
+)]
+#[case::last_comment(
+    "[profiles.b]\n[store]\n# region = 'r'\n",
+    format!("[profiles.b]\n[store]\n# region = 'r'\n\n{NEW}{HOSTS}")
 )]
 #[case::heading_in_string("password = '''\n[profiles.a]\n'''\n", format!("password = '''\n[profiles.a]\n'''\n\n{NEW}{HOSTS}"))]
 fn rest_of_the_file_stays(#[case] old: &str, #[case] expected: String) {
@@ -54,7 +58,7 @@ fn rest_of_the_file_stays(#[case] old: &str, #[case] expected: String) {
 }
 
 #[rstest]
-fn file_that_cannot_be_extended_is_refused(#[values("profiles = { a = {}, b = {} }", "timeout =")] old: &str) {
+fn file_that_cannot_be_extended_is_refused(#[values("profiles = 1", "timeout =")] old: &str) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, old).unwrap();
     assert_eq!(build_draft().edit_file(file.path()).map(drop).unwrap_err().code(), "invalid_config");

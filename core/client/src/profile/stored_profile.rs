@@ -3,21 +3,20 @@
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use itertools::Itertools;
 
-use super::edit::{SettingList, prepare_replacement};
+use super::config_document::{ConfigDocument, SettingList};
 use super::hosts::read_hosts;
-use super::layers::{parse_file, read_config_files};
-use super::{HostsConfig, MemberHost, ProcessManager, Profile, ProfileError, SettingOrigin, normalize_name, toml_text};
+use super::layers::read_config_files;
+use super::{HostsConfig, MemberHost, ProcessManager, Profile, SettingOrigin, normalize_name};
 use crate::caller_dirs::CallerDirs;
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, Result, SendState};
 use crate::file::NewFile;
-use crate::text_file::decode_text;
 use crate::value::Value;
 
 const WITHOUT_PROFILE_UPDATE: &str =
@@ -39,15 +38,14 @@ enum ProfileNotEditable {
 
 static SAVE_COUNT: AtomicU64 = AtomicU64::new(0);
 
-/// A profile as the text of its file. Edits stay in memory until they are saved.
+/// A profile in its file. Edits stay in memory until they are saved.
 pub struct StoredProfile {
-    path: PathBuf,
+    document: ConfigDocument,
     /// The keys of the profile's table; none for settings at the top of the file.
     table: Vec<String>,
     /// True if an endpoint without a scheme uses TLS.
     uses_tls: bool,
-    original: Vec<u8>,
-    text: String,
+    original_text: String,
 }
 
 impl StoredProfile {
@@ -68,22 +66,19 @@ impl StoredProfile {
             let profiles = file.get("profiles").and_then(Value::as_record);
             let mut keys = profiles.into_iter().flat_map(|profiles| profiles.iter()).map(|(key, _)| key);
             if let Some(key) = keys.find(|key| Some(normalize_name(key)) == profile.name) {
-                return Self::read(path, &["profiles", key], profile.tls.is_set()).map(Some);
+                return Self::read(&path, &["profiles", key], profile.tls.is_set()).map(Some);
             }
             if profile.name.is_none() && has_stored_endpoints && file.get("endpoints").is_some() {
-                return Self::read(path, &[], profile.tls.is_set()).map(Some);
+                return Self::read(&path, &[], profile.tls.is_set()).map(Some);
             }
         }
         Ok(None)
     }
 
-    fn read(path: PathBuf, table: &[&str], uses_tls: bool) -> Result<Self> {
-        let unreadable = |source| ProfileError::Unreadable { path: path.clone(), source };
-        let original = fs::read(&path).map_err(unreadable)?;
-        let text = decode_text(&original).map_err(unreadable)?;
-
+    fn read(path: &Path, table: &[&str], uses_tls: bool) -> Result<Self> {
+        let document = ConfigDocument::read(path)?;
         let table = table.iter().map(|key| (*key).to_owned()).collect();
-        Ok(StoredProfile { path, table, uses_tls, original, text })
+        Ok(StoredProfile { original_text: document.to_text(), document, table, uses_tls })
     }
 
     /// Returns how often this process has saved one. A caller that keeps a profile reads it again when this changes.
@@ -92,14 +87,14 @@ impl StoredProfile {
     }
 
     pub fn path(&self) -> &Path {
-        &self.path
+        &self.document.path
     }
 
     /// Returns none of the endpoints that DNS records list.
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let Some(setting) = self.find_setting(&["endpoints"]) else { return Vec::new() };
         let entries = setting.as_list().unwrap_or(std::slice::from_ref(&setting));
-        entries.iter().filter_map(Value::as_text).flat_map(|entry| self.parse_endpoints(entry)).collect()
+        entries.iter().filter_map(Value::as_text).flat_map(|entry| parse_endpoints(entry, self.uses_tls)).collect()
     }
 
     /// Returns the host of a member, with the settings that it inherits.
@@ -117,8 +112,8 @@ impl StoredProfile {
             return Ok(());
         }
 
-        let text = toml_text::append_string(&self.text, &self.build_path(&["endpoints"]), &endpoint.to_string());
-        self.accept_edit("endpoints", text, |edited| edited.endpoints().len() == known.len() + 1)
+        let edit = self.document.append_string(&build_path(&self.table, &["endpoints"]), &endpoint.to_string());
+        self.check_edit("endpoints", edit.is_some() && self.endpoints().len() == known.len() + 1)
     }
 
     /// Removes an endpoint, unless it is the last one: a profile without any would mean the etcd of this host.
@@ -129,14 +124,14 @@ impl StoredProfile {
             return Ok(());
         }
 
-        let text = toml_text::map_strings(&self.text, &self.build_path(&["endpoints"]), |entry| {
-            let listed = self.parse_endpoints(entry);
+        let edit = self.document.map_strings(&build_path(&self.table, &["endpoints"]), |entry| {
+            let listed = parse_endpoints(entry, self.uses_tls);
             if !listed.contains(endpoint) {
                 return entry.to_owned();
             }
             listed.iter().filter(|known| *known != endpoint).join(",")
         });
-        self.accept_edit("endpoints", text, |edited| edited.endpoints() == remaining)
+        self.check_edit("endpoints", edit.is_some() && self.endpoints() == remaining)
     }
 
     /// Adds the host of a member that a unit runs, unless the profile has one.
@@ -146,31 +141,30 @@ impl StoredProfile {
         }
 
         let Some(settings) = self.list_unit_settings(host) else { return Ok(()) };
-        let path = self.build_path(&["hosts", "members", member]);
-        let text = toml_text::insert_table(&self.text, &path, self.table.len(), &settings);
-        self.accept_edit("hosts", text, |edited| edited.find_host(member).is_some())
+        let edit = self.document.set_all(&build_path(&self.table, &["hosts", "members", member]), &settings);
+        self.check_edit("hosts", edit.is_some() && self.find_host(member).is_some())
     }
 
     /// Replaces the `peer_urls` of a member's host.
     pub fn set_peer_urls(&mut self, member: &str, urls: &[String]) -> Result<()> {
-        let keys = ["hosts", "members", member, "peer_urls"];
-        let text = toml_text::replace_list(&self.text, &self.build_path(&keys), urls);
+        let keys = ["hosts", "members", member];
+        self.check_edit("hosts", self.find_setting(&keys).is_some())?;
 
-        let expected = Value::List(urls.iter().cloned().map(Value::Text).collect());
-        self.accept_edit("hosts", text, |edited| edited.find_setting(&keys).as_ref() == Some(&expected))
+        let edit = self.document.set_all(&build_path(&self.table, &keys), &[("peer_urls", urls.to_vec().into())]);
+        self.check_edit("hosts", edit.is_some())
     }
 
     /// Removes the host and the metrics URL of a member.
     pub fn remove_host(&mut self, member: &str) -> Result<()> {
         for (setting, keys) in [("hosts", &["hosts", "members", member][..]), ("metrics", &["metrics", member][..])] {
-            let text = toml_text::remove_item(&self.text, &self.build_path(keys));
-            self.accept_edit(setting, text, |edited| edited.find_setting(keys).is_none())?;
+            let edit = self.document.remove(&build_path(&self.table, keys));
+            self.check_edit(setting, edit.is_some())?;
         }
         Ok(())
     }
 
     pub fn is_changed(&self) -> bool {
-        decode_text(&self.original).is_ok_and(|old| old != self.text)
+        self.document.to_text() != self.original_text
     }
 
     /// Does all that [`Self::save`] does, except the last rename.
@@ -178,7 +172,7 @@ impl StoredProfile {
         self.prepare_file().map(drop)
     }
 
-    /// Replaces the file atomically. Its encoding, owner and mode stay, and so does a link to it.
+    /// Replaces the file atomically. Its owner and mode stay, and so does a link to it.
     pub fn save(&self) -> Result<()> {
         self.prepare_file()?.finish()?;
         SAVE_COUNT.fetch_add(1, Ordering::Relaxed);
@@ -186,45 +180,28 @@ impl StoredProfile {
     }
 
     fn prepare_file(&self) -> Result<NewFile> {
-        let refuse = |cause: String| ProfileNotEditable::ReadOnly { path: self.path.clone(), cause };
+        let refuse = |cause: String| ProfileNotEditable::ReadOnly { path: self.path().to_owned(), cause };
 
         // A rename ignores the mode of the file, and so does root.
-        if self.path.metadata().is_ok_and(|metadata| metadata.permissions().readonly()) {
+        if self.path().metadata().is_ok_and(|metadata| metadata.permissions().readonly()) {
             return Err(refuse("the file is read-only".to_owned()).into());
         }
-        OpenOptions::new().write(true).open(&self.path).map_err(|error| refuse(error.to_string()))?;
+        OpenOptions::new().write(true).open(self.path()).map_err(|error| refuse(error.to_string()))?;
 
-        let bytes = encode_like(&self.original, &self.text);
-        prepare_replacement(&self.path, &bytes).map_err(|error| refuse(error.to_single_line()).into())
-    }
-
-    fn build_path<'k>(&'k self, keys: &[&'k str]) -> Vec<&'k str> {
-        self.table.iter().map(String::as_str).chain(keys.iter().copied()).collect()
+        self.document.prepare_replacement().map_err(|error| refuse(error.to_single_line()).into())
     }
 
     fn find_setting(&self, keys: &[&str]) -> Option<Value> {
-        let file = Value::Record(parse_file(&self.path, &self.text).ok()?);
-        self.build_path(keys).into_iter().try_fold(&file, |table, key| table.as_record()?.get(key)).cloned()
+        let file = Value::Record(self.document.parse_settings().ok()?);
+        build_path(&self.table, keys).into_iter().try_fold(&file, |table, key| table.as_record()?.get(key)).cloned()
     }
 
-    fn parse_endpoints(&self, entry: &str) -> Vec<Endpoint> {
-        Endpoint::parse_list(&[entry.to_owned()], self.uses_tls).unwrap_or_default()
-    }
-
-    /// Takes over an edited text, and checks that it means what was intended.
-    fn accept_edit(
-        &mut self,
-        setting: &'static str,
-        text: Option<String>,
-        is_right: impl Fn(&Self) -> bool,
-    ) -> Result<()> {
-        if let Some(text) = text.filter(|text| parse_file(&self.path, text).is_ok()) {
-            self.text = text;
-            if is_right(self) {
-                return Ok(());
-            }
+    /// Checks that an edit means what was intended, and has left a valid file.
+    fn check_edit(&self, setting: &'static str, is_right: bool) -> Result<()> {
+        if is_right && self.document.parse_settings().is_ok() {
+            return Ok(());
         }
-        Err(ProfileNotEditable::Layout { path: self.path.clone(), setting }.into())
+        Err(ProfileNotEditable::Layout { path: self.path().to_owned(), setting }.into())
     }
 
     /// Lists the settings of a host. A default is written only where the host would inherit another value.
@@ -253,18 +230,10 @@ impl StoredProfile {
     }
 }
 
-/// Gives a text the encoding, the byte order mark and the line ends of a file.
-fn encode_like(original: &[u8], text: &str) -> Vec<u8> {
-    let encode = |text: &str| -> Vec<u8> {
-        match original {
-            [0xff, 0xfe, ..] | [_, 0, ..] => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            [0xfe, 0xff, ..] | [0, ..] => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-            _ => text.as_bytes().to_vec(),
-        }
-    };
+fn build_path<'k>(table: &'k [String], keys: &[&'k str]) -> Vec<&'k str> {
+    table.iter().map(String::as_str).chain(keys.iter().copied()).collect()
+}
 
-    let crlf = encode("\r\n");
-    let line_end = if original.windows(crlf.len()).any(|bytes| bytes == crlf) { "\r\n" } else { "\n" };
-    let mark = if original.starts_with(&encode("\u{feff}")) { "\u{feff}" } else { "" };
-    encode(&format!("{mark}{}", text.replace('\n', line_end)))
+fn parse_endpoints(entry: &str, uses_tls: bool) -> Vec<Endpoint> {
+    Endpoint::parse_list(&[entry.to_owned()], uses_tls).unwrap_or_default()
 }
