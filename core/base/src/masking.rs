@@ -1,4 +1,23 @@
 //! Masks passwords and tokens in commands, errors and logs. A secret is recognized by the name before it.
+//!
+//! A text is read as a sequence of names, which are runs of letters, digits, `_`, `-` and `.`. At each name, the text
+//! after it decides whether a secret follows. These are all the forms:
+//!
+//! | form | input | output |
+//! | --- | --- | --- |
+//! | URL with a login | `https://ann:pw@host/a` | `https://ann:***@host/a` |
+//! | assignment to a secret name | `PGPASSWORD='p w' run` | `PGPASSWORD='***' run` |
+//! | field or `X-` header with such a name | `"password": "pw"`, `X-Vault-Token: t` | `"password": "***"`, `X-Vault-Token: ***` |
+//! | flag with such a name | `--password pw get` | `--password *** get` |
+//! | login, whose user stays visible | `--user root:pw`, `-uroot:pw`, `user add ann:pw` | `--user root:***`, `-uroot:***`, `user add ann:***` |
+//! | authorization | `Bearer t`, `Authorization: Basic t` | `Bearer ***`, `Authorization: Basic ***` |
+//! | etcd's tokens, known by their shape | `eyJh.eyJz.sig`, `token AbcdefghIjklmnop.12` | `***`, `token ***` |
+//!
+//! A name is secret by its ending, see [`SECRET_ENDINGS`]. A secret ends at its closing quotation mark, or else at
+//! whitespace. Where the caller knows the end, as for the words of a command, it may contain anything.
+//!
+//! Some texts look similar and stay as they are: a path or a key (`/app/token=1`), a colon in a sentence
+//! (`root.password: no such file`), and the placeholder of a help text (`--user NAME:PASSWORD`).
 
 use std::ops::Range;
 
@@ -164,8 +183,17 @@ fn is_etcd_token(previous: &str, word: &str) -> bool {
         && word.split_once('.').is_some_and(|(random, index)| random.len() == 16 && index.parse::<u64>().is_ok())
 }
 
-/// Finds the secret in the text after a name.
+/// Finds the secret in the text after a name. `previous` is the name before that one, and the range counts in `after`:
+///
+/// ```text
+/// etcdctl --user 'root:p w' get
+/// └─────┘ └────┘└─────────────┘
+/// previous name      after
+///                 └──────┘        the value, 2..10, which is all that a whole secret needs
+///                      └─┘        the password of a login, 7..10, which is returned
+/// ```
 fn find_secret(previous: &str, name: &str, after: &str) -> Option<Range<usize>> {
+    // `SCHEME://NAME:PASSWORD@HOST`
     if let Some(address) = after.strip_prefix("://") {
         let authority = address.split(|letter: char| letter == '/' || letter.is_whitespace()).next()?;
         let (login, _) = authority.rsplit_once('@')?;
@@ -177,6 +205,7 @@ fn find_secret(previous: &str, name: &str, after: &str) -> Option<Range<usize>> 
         return Some(find_value(after, 1));
     }
 
+    // `user add --interactive=false NAME:PASSWORD`
     let mut argument = after.trim_start();
     while name == "add"
         && let Some((word, rest)) = argument.split_once(' ')
@@ -185,6 +214,7 @@ fn find_secret(previous: &str, name: &str, after: &str) -> Option<Range<usize>> 
         argument = rest.trim_start();
     }
 
+    // The value follows `NAME=` or `NAME:`, or is the next word unless that is a flag.
     let (form, from_value) = match strip_assignment(name, after) {
         Some(from_value) => (SecretForm::of_name(name)?, from_value),
         None if after.starts_with([' ', '\t']) && !argument.starts_with("--") => {
@@ -198,11 +228,14 @@ fn find_secret(previous: &str, name: &str, after: &str) -> Option<Range<usize>> 
         return Some(value);
     }
 
+    // Of a login, only the part after the first colon is secret.
     let Some(colon) = after.get(value.clone())?.find(':') else {
-        // The name may have quotation marks of its own.
+        // The name may have quotation marks of its own, as in `"root":"pw"`.
         let password = after.get(value.end..)?.strip_prefix(find_quote(from_value)?)?.strip_prefix(':')?;
         return Some(find_value(after, after.len() - password.len()));
     };
+
+    // The password ends with the quoted login in `'root:p w'`, but has its own quotation marks in `root:"p w"`.
     let password = value.start + colon + 1;
     Some(if find_quote(from_value).is_some() { password..value.end } else { find_value(after, password) })
 }
@@ -221,7 +254,8 @@ fn find_quote(text: &str) -> Option<&'static str> {
     QUOTES.into_iter().find(|quote| text.starts_with(quote))
 }
 
-/// Returns the extent of the value that begins at a position, without its quotation marks.
+/// Returns the extent of the value that begins at a position, without its quotation marks. Punctuation
+/// after an unquoted value belongs to the surrounding text, as in `TOKEN=a; run`.
 fn find_value(text: &str, start: usize) -> Range<usize> {
     let (_, rest) = text.split_at(start);
     let Some(quote) = find_quote(rest) else {
@@ -259,6 +293,19 @@ mod tests {
             assert_eq!(mask_secrets(&masked), masked);
         }
         assert_eq!(mask_secrets("invalid auth token: AbcdefghIjklmnop.12"), "invalid auth token: ***");
+    }
+
+    #[test]
+    fn table_of_the_module_is_right() {
+        let rows = include_str!("masking.rs").lines().filter(|line| line.starts_with("//! |") && line.contains("***"));
+        let rows: Vec<Vec<&str>> = rows.map(|row| row.split('|').collect()).collect();
+        assert_eq!(rows.len(), 7);
+
+        let list_examples = |cell: &'static str| cell.split('`').skip(1).step_by(2);
+        for cells in rows {
+            let masked: Vec<String> = list_examples(cells[2]).map(mask_secrets).collect();
+            assert_eq!(masked, list_examples(cells[3]).collect::<Vec<_>>());
+        }
     }
 
     #[test]
