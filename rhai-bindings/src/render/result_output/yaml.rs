@@ -1,4 +1,5 @@
-//! YAML with the same content as the JSON output.
+//! YAML with the same content as the JSON output. The serializer of serde-saphyr is not used, because it prints
+//! characters such as U+202E unescaped, with which a key or a value could disguise the text on a terminal.
 
 use etcdsh_core::value::Value;
 
