@@ -82,19 +82,21 @@ pub use next_start::{MemberSettings, is_applied_by_restart};
 pub use port_probe::PortReach;
 pub use preparation::{HostIdentity, HostPreparation, NewFile};
 pub use process::DataAccess;
+pub use setting_files::text::{EnvDialect, FileFormat};
 pub use setting_files::{
     EditPlan, FixedSettings, SettingChange, SettingEdit, SettingFiles, SettingPlace, suggest_setting_commands,
 };
 pub use settings::cleanup::KeptSettings;
+pub use settings::command_line::parse_command_line;
 pub use settings::known::{
     KNOWN_SETTINGS, KnownSetting, NumberUnit, QUOTA_SETTING, SettingKind, find_exact_setting, find_known_setting,
     find_similar_setting, is_same_setting, mask_setting_value, parse_setting_name,
 };
 pub use settings::validation::SettingProblem;
 pub use settings::values::{
-    convert_setting_value, is_readable_value, is_same_value, normalize_setting_value, resolve_quota,
+    convert_setting_value, is_same_value, normalize_setting_value, parse_feature_gates, resolve_quota,
 };
-pub use settings::{EtcdSettings, StartSetting, defragment_flag, parse_command_line, variable_for_flag};
+pub use settings::{EtcdSettings, StartSetting, defragment_flag, variable_for_flag};
 pub use statefulset::prepare_with_hosts;
 pub use stored_state::{DiskSummary, StoredState};
 pub use supervisor::{ExitTimes, PodReadiness, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};

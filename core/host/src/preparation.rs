@@ -6,21 +6,15 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::file::random_suffix;
 use etcdsh_base::units::escape_word;
+use etcdsh_base::version::Version;
 use itertools::Itertools;
 use zeroize::Zeroizing;
 
 use crate::etcd_user::{UserEvidence, find_etcd_user};
 use crate::machine::{current_timestamp, split_path};
-use crate::releases::SettingOrigin;
-use crate::settings::{CONFIG_FILE, EtcdSettings};
-use crate::{EditPlan, HostWork, MemberDriver, SettingEdit, StartSetting};
-
-/// The flags that have another name in a config file, with that name.
-pub(crate) const CONFIG_NAMES: [(&str, &str); 3] = [
-    ("client-cert-allowed-hostname", "allowed-hostname"),
-    ("peer-cert-allowed-cn", "peer-allowed-cn"),
-    ("peer-cert-allowed-hostname", "peer-allowed-hostname"),
-];
+use crate::setting_files::config_file::ConfigFile;
+use crate::settings::CONFIG_FILE;
+use crate::{EditPlan, HostWork, MemberDriver, SettingEdit, StartSetting, find_known_setting};
 
 /// The names by which a host is known.
 #[derive(Debug, Clone, Default)]
@@ -83,7 +77,7 @@ impl MemberDriver {
         Ok(HostIdentity { host_name, addresses: parse_addresses(&tables.stdout_text()) })
     }
 
-    /// Lists the settings that apply at the member's next start, also the nested ones of a config file.
+    /// Lists the settings that apply at the member's next start.
     pub async fn list_applying_settings(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartSetting>> {
         let mut settings = self.read_own_settings(ctx).await?.with_last_flags();
 
@@ -95,47 +89,26 @@ impl MemberDriver {
             settings = process.settings;
         }
 
-        let machine = &self.site().machine;
-        if let Some(path) = settings.config_file.as_deref().or(settings.get(CONFIG_FILE)) {
-            let bytes = self.read_file_if_present(ctx, path).await?.unwrap_or_default();
-            let text = String::from_utf8_lossy(&etcdsh_base::text_file::to_utf8(&bytes)).into_owned();
-            let is_blank = text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
-            settings = match EtcdSettings::parse_config_file(&text) {
-                Some(parsed) => parsed,
-                None if is_blank => EtcdSettings::default(),
-                None => {
-                    return Err(
-                        PreparationError::NotYaml { path: escape_word(path), place: machine.machine_name() }.into()
-                    );
-                }
-            };
-        }
-
-        let first_of_each = settings.all.iter().unique_by(|setting| &setting.name);
-        let mut applying: Vec<_> = first_of_each.filter(|first| settings.get(&first.name).is_some()).cloned().collect();
-        for setting in applying.iter_mut().filter(|setting| setting.origin == SettingOrigin::File) {
-            if let Some((flag, _)) = CONFIG_NAMES.iter().find(|(_, in_file)| *in_file == setting.name) {
-                setting.name = (*flag).to_owned();
+        if let Some(path) = settings.config_file.as_deref().or(settings.get(CONFIG_FILE)).map(str::to_owned) {
+            settings.add_config_bytes(&path, &self.read_file_if_present(ctx, &path).await?.unwrap_or_default());
+            if !ConfigFile::parse(&settings.config_text).is_valid() {
+                let place = self.site().machine.machine_name();
+                return Err(PreparationError::NotYaml { path: escape_word(&path), place }.into());
             }
         }
-        Ok(applying)
+        Ok(settings.list_definitions())
     }
 
     /// Plans the edits of a preparation, with the files as they are now.
     pub async fn plan_first_edits(&self, ctx: &CallerContext<'_>, edits: &[SettingEdit]) -> Result<EditPlan> {
-        let files = self.read_setting_files(ctx).await?;
-        let mut edits = edits.to_vec();
+        let plan = self.read_setting_files(ctx).await?.plan_edits(edits)?;
 
-        // The config file of etcd 3.4 has no such names, so these edits are refused there.
-        let is_old = self.etcd_version(ctx).await?.is_some_and(|version| version.starts_with("3.4."));
-        if files.locate("name").origin == SettingOrigin::File && !is_old {
-            for edit in &mut edits {
-                if let Some((_, in_file)) = CONFIG_NAMES.iter().find(|(flag, _)| *flag == edit.name) {
-                    edit.name = (*in_file).to_owned();
-                }
-            }
-        }
-        files.plan_edits(&edits)
+        // The tuning of the model is copied even if it has a flaw, but a restriction must not be lost.
+        let mut needed = edits.to_vec();
+        needed.retain(|edit| find_known_setting(&edit.name).is_some_and(|known| !known.is_tuning));
+        let version = self.etcd_version(ctx).await?.and_then(|version| Version::parse(&version));
+        plan.check_effect(self.member_name(), &needed, version)?;
+        Ok(plan)
     }
 
     /// Reads a file on the member's host into memory that is erased afterwards.

@@ -473,6 +473,26 @@ pub const GATES_OF_FLAGS: [(&str, &str); 6] = [
     ("experimental-txn-mode-write-with-shared-buffer", "TxnModeWriteWithSharedBuffer"),
 ];
 
+/// The feature gates that replace no switch.
+pub(crate) const OTHER_GATES: [&str; 5] =
+    ["AllAlpha", "AllBeta", "FastLeaseKeepAlive", "PriorityRequest", "SetMemberLocalAddr"];
+
+/// The settings that came with patch releases, according to etcd's tags, with the first release of each minor version.
+/// [`SETTINGS`] leaves that out, because the target of an upgrade is a minor version.
+const BACKPORTED_SETTINGS: [(&[&str], &[Version]); 5] = [
+    (&["max-concurrent-streams"], &[release(3, 4, 20), release(3, 5, 5)]),
+    (&["experimental-compact-hash-check-enabled", "experimental-compact-hash-check-time"], &[release(3, 5, 5)]),
+    (&["listen-client-http-urls", "tls-max-version", "tls-min-version"], &[release(3, 5, 8)]),
+    (&["experimental-snapshot-catchup-entries", "experimental-stop-grpc-service-on-defrag"], &[release(3, 5, 14)]),
+    (&["experimental-compaction-sleep-interval"], &[release(3, 5, 16)]),
+];
+
+/// Returns true if only later patch releases of this minor version have a setting.
+pub fn predates_setting(version: Version, name: &str) -> bool {
+    let mut firsts = BACKPORTED_SETTINGS.iter().filter(|(names, _)| names.contains(&name)).flat_map(|(_, all)| *all);
+    firsts.any(|first| (first.first_of_minor()..*first).contains(&version))
+}
+
 /// Settings whose values are also checked in a config file.
 const CHECKED_IN_FILES: [&str; 2] = ["feature-gates", "logger"];
 

@@ -1,35 +1,40 @@
 //! The files that a member's settings are in: where a setting is defined, and the edits that set or remove it.
 //!
-//! A driver lists the files, and each format finds its definitions as ranges of the text. Only these ranges change.
+//! A driver lists the files. Each format has one parser, which gives both the values and their ranges in the text. Only
+//! these ranges change, and a definition that the parser does not understand has none.
 //! Afterwards the files are read again, and an edit is refused unless exactly the wanted settings differ.
 
 mod change;
-mod config_file;
+pub(crate) mod config_file;
 mod diff;
-mod env_file;
+pub(crate) mod env_file;
 mod flag_text;
 mod place;
 mod reading;
 mod remedy;
 pub(crate) mod text;
-mod unit_file;
+pub(crate) mod unit_file;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::units::{escape_line, escape_word};
+use etcdsh_base::version::Version;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
-use crate::drivers::static_pod::manifest_flags;
 use crate::platform::ContainerStorage;
 use crate::releases::SettingOrigin;
+use crate::settings::manifest::Manifest;
+use crate::settings::shell::enables_allexport;
 use crate::settings::{CONFIG_FILE, EtcdSettings, etcd_command, find_flag, split_script, variable_for_flag};
 use crate::{HostError, MemberDriver, convert_setting_value, is_same_setting, is_same_value, mask_setting_value};
 pub use change::SettingChange;
+use config_file::ConfigFile;
+use env_file::EnvFile;
 pub use place::{FixedSettings, SettingPlace};
 use reading::FileReading;
 pub use remedy::suggest_setting_commands;
-use text::{Definition, FileFormat, FileRole, QUOTES, SettingsFile, Splice};
+use text::{Definition, FileFormat, FileRole, QUOTES, SettingsFile, Splice, is_source};
 
 const FLAGS_NOT_IN_LINES: &str = "its manifest does not have each flag as a list item on its own line";
 
@@ -52,6 +57,24 @@ pub struct EditPlan {
     pub diff: String,
     /// What to tell an installer that would overwrite the edits.
     pub installer_note: Option<String>,
+}
+
+impl EditPlan {
+    /// Checks that a release of etcd would use the values that some edits of this plan set.
+    ///
+    /// # Errors
+    /// One of them would have no effect.
+    pub fn check_effect(&self, member: &str, edits: &[SettingEdit], version: Option<Version>) -> Result<()> {
+        for found in self.settings.list_problems(version).into_iter().filter(|found| !found.is_fatal) {
+            let is_set = edits.iter().any(|edit| edit.value.is_some() && edit.name == found.name);
+            let applies = self.settings.find_setting(&found.name).is_some_and(|setting| setting.origin == found.origin);
+            if is_set && applies {
+                let remedy = found.remedy;
+                return Err(EditError::Ignored { member: member.to_owned(), problem: found.problem, remedy }.into());
+            }
+        }
+        Ok(())
+    }
 }
 
 /// What a driver knows about the sources of a member's settings.
@@ -92,6 +115,21 @@ impl MemberDriver {
 }
 
 impl SettingFiles {
+    /// Takes the texts of all files that a member's settings come from, each with its path, in the order in which they
+    /// are read.
+    pub fn from_texts(member: &str, texts: &[(&str, FileFormat, &str)]) -> Self {
+        let to_file = |(path, format, text): &(&str, _, &str)| SettingsFile::new(path, *format, Some(text.as_bytes()));
+        let sources = SettingSources { files: texts.iter().map(to_file).collect(), ..SettingSources::default() };
+
+        let next = FileReading::read(&sources.files).settings;
+        SettingFiles { member: member.to_owned(), by: member.to_owned(), sources, next }
+    }
+
+    /// Returns the settings of the next start.
+    pub fn settings(&self) -> &EtcdSettings {
+        &self.next
+    }
+
     pub fn storage(&self) -> &ContainerStorage {
         &self.sources.storage
     }
@@ -100,10 +138,20 @@ impl SettingFiles {
     pub fn locate(&self, name: &str) -> SettingPlace {
         let sources = &self.sources;
         let known = self.next.find_setting(name).map(|setting| setting.origin);
-        if let Some(fixed_by) = sources.find_fixed(name) {
-            let is_container = matches!(fixed_by, FixedSettings::Container | FixedSettings::Compose);
-            if let Some(file) = self.next.config_file.clone().filter(|_| is_container) {
-                return SettingPlace { file: Some(file), origin: SettingOrigin::File, fixed_by: Some(fixed_by) };
+
+        // With a config file that the driver does not reach, etcd would ignore any edit of the other files.
+        let config_file = self.next.config_path().or(self.next.get(CONFIG_FILE));
+        let is_unreached = config_file.is_some() && sources.find_config_file().is_none();
+
+        if let Some(fixed_by) = sources.find_fixed(name).or(is_unreached.then(|| sources.launcher())) {
+            let is_rewritten =
+                matches!(fixed_by, FixedSettings::StatefulSet | FixedSettings::K3s | FixedSettings::Rke2);
+            if let Some(file) = config_file.filter(|_| !is_rewritten) {
+                return SettingPlace {
+                    file: Some(file.to_owned()),
+                    origin: SettingOrigin::File,
+                    fixed_by: Some(fixed_by),
+                };
             }
 
             let origin = known.unwrap_or(fixed_by.usual_origin());
@@ -151,6 +199,11 @@ impl SettingFiles {
             settings = settings.with_edit(&edit.name, value.as_deref(), origin);
         }
 
+        // An edit of the flag may have ended a mistake in the command.
+        if settings.mistake == FileReading::read(&self.sources.files).settings.mistake {
+            settings.mistake = FileReading::read(&edited.files).settings.mistake;
+        }
+
         let pairs = self.sources.files.iter().zip(&edited.files);
         let changed: Vec<_> = pairs.filter(|(old, new)| old.text != new.text).collect();
         Ok(EditPlan {
@@ -166,7 +219,7 @@ impl SettingFiles {
         let converted = if typed.contains(char::is_control) {
             Err("one line of text".to_owned())
         } else {
-            convert_setting_value(&edit.name, typed, self.locate(&edit.name).origin)
+            convert_setting_value(&edit.name, typed, SettingOrigin::Flag)
         };
 
         converted.map(Some).map_err(|expected| {
@@ -190,8 +243,7 @@ impl SettingFiles {
         // A wrong spelling may mean the right value, such as a number in quotes.
         let has_problem = self.next.list_problems(None).iter().any(|found| is_same_setting(&found.name, name));
         let has_other_name = sources.list_editable(name).iter().any(|(_, definition)| definition.name != name);
-        let current = before.get(name).filter(|current| !current.starts_with(QUOTES));
-        let has_value = |value| current.is_some_and(|current| is_same_value(name, current, value));
+        let has_value = |value| before.get(name).is_some_and(|current| is_same_value(name, current, value));
         if !has_problem && !has_other_name && value.is_some_and(has_value) {
             return Ok(None);
         }
@@ -208,8 +260,10 @@ impl SettingFiles {
 
         let after = FileReading::of(&sources.files);
         if !after.is_ok_and(|after| after.has_only_edit(&before, name, value)) {
-            let file = self.locate(name).file.unwrap_or_else(|| "its files".to_owned());
-            return Err(format!("the quotes, line breaks or variables in {file} allow no safe edit of {name}"));
+            return Err(describe_unsafe_edit(self.locate(name).file.as_deref(), name));
+        }
+        if value.is_some() && sources.is_unexported(name) {
+            return Err(format!("its start script does not export {}", variable_for_flag(name)));
         }
         Ok(Some(origin))
     }
@@ -222,6 +276,15 @@ impl SettingFiles {
         }
         EditError::NotEditable { member: self.member.clone(), why: escape_line(why), steps }.into()
     }
+}
+
+fn describe_unsafe_edit(file: Option<&str>, name: &str) -> String {
+    format!("the quotes, line breaks or variables in {} allow no safe edit of {name}", file.unwrap_or("its files"))
+}
+
+/// Splits a text into words, with the quotes of systemd.
+pub(crate) fn split_command(text: &str) -> Vec<String> {
+    flag_text::split_words(text, 0..text.len()).into_iter().map(|word| word.text).collect()
 }
 
 /// A definition with the index of its file.
@@ -255,7 +318,29 @@ impl SettingSources {
         let assignment = format!("{}=", variable_for_flag(name));
         let is_assigned = |word: &&str| word.contains(&assignment) && !word.contains('$');
         let has_flag = |flag| find_flag(etcd_command(&words), flag).is_some();
-        (has_flag(name) || has_flag(CONFIG_FILE) || words.iter().any(is_assigned)).then(|| self.launcher())
+        let has_config_file = has_flag(CONFIG_FILE) || words.iter().any(|word| word.starts_with("ETCD_CONFIG_FILE="));
+        (has_flag(name) || has_config_file || words.iter().any(is_assigned)).then(|| self.launcher())
+    }
+
+    /// Returns true if the start script reads the file of a variable, and nothing passes that variable on to etcd.
+    fn is_unexported(&self, name: &str) -> bool {
+        let Some(file) = self.find_applying(name).and_then(|(at, _)| self.files.get(at)) else { return false };
+        let FileFormat::Variables(dialect) = file.format else { return false };
+        let variable = variable_for_flag(name);
+
+        let words = split_script(&self.script);
+        let may_be_file =
+            |word: &str| word.contains('$') || word.trim_end_matches(';').trim_matches(QUOTES) == file.path;
+        let reads_file = words.iter().tuple_windows().any(|(command, path)| is_source(command) && may_be_file(path));
+        let may_export = |word: &&str| ["export", "env"].contains(word) || word.contains(&variable);
+        let exports_all =
+            enables_allexport(&words) || self.script.lines().any(|line| line.starts_with("#!") && line.contains(" -a"));
+        if !reads_file || exports_all || words.iter().any(may_export) {
+            return false;
+        }
+
+        let assignments = EnvFile::parse(&file.text, dialect).assignments;
+        assignments.iter().any(|assignment| assignment.name == variable && !assignment.is_exported)
     }
 
     fn list_definitions(&self) -> Vec<FoundDefinition> {
@@ -265,11 +350,13 @@ impl SettingSources {
         let mut found = Vec::new();
         for (at, SettingsFile { text, format, .. }) in self.files.iter().enumerate() {
             let definitions = match format {
-                FileFormat::Variables(dialect) => env_file::list_definitions(text, *dialect, carriers),
+                FileFormat::Variables(dialect) => EnvFile::parse(text, *dialect).list_definitions(carriers),
                 FileFormat::Unit => unit_file::list_variables(text, carriers),
-                FileFormat::Config => config_file::list_definitions(text),
-                FileFormat::Manifest => manifest_flags::list_definitions(text),
-                FileFormat::FlagLines => flag_text::list_flags(text, 0..text.len(), false),
+                FileFormat::Config => ConfigFile::parse(text).list_definitions(),
+                FileFormat::Manifest => Manifest::parse(text).map(|pod| pod.list_definitions()).unwrap_or_default(),
+                FileFormat::FlagLines => {
+                    flag_text::list_flags(text, &flag_text::split_words(text, 0..text.len()), false)
+                }
             };
             found.extend(definitions.into_iter().map(|definition| (at, definition)));
         }
@@ -286,7 +373,7 @@ impl SettingSources {
     }
 
     fn find_applying(&self, name: &str) -> Option<FoundDefinition> {
-        let last = self.list_named(name).pop()?;
+        let last = self.list_named(name).into_iter().rfind(|(_, found)| !found.is_ignored)?;
         self.find_config_file().is_none_or(|config| config == last.0).then_some(last)
     }
 
@@ -343,19 +430,20 @@ impl SettingSources {
 
     fn set(&mut self, name: &str, value: &str) -> Result<SettingOrigin, String> {
         self.override_packaged_command(name);
-        self.remove_all(name, |definition| definition.name != name);
+        self.remove_all(name, |definition| definition.name != name || definition.is_ignored)?;
 
         let Some((at, definition)) = self.find_applying(name).filter(|(at, _)| !self.is_packaged(*at)) else {
             let (at, origin) = self.choose_home(name).ok_or_else(|| self.explain(self.launcher()))?;
             return self.add(at, origin, name, value).map(|()| origin);
         };
-        self.splice(at, Splice { range: definition.value, text: definition.syntax.format_value(value)? });
+        let range = definition.value.ok_or_else(|| self.explain_unsafe(at, name))?;
+        self.splice(at, Splice { range, text: definition.syntax.format_value(value)? });
 
         // etcd parses each copy of a flag, and does not start with both a flag and its variable.
         while definition.origin == SettingOrigin::Flag
             && let [(at, weaker), _, ..] = &self.list_editable(name)[..]
         {
-            self.splice(*at, Splice::deletion(weaker.removal.clone()));
+            self.remove(*at, weaker)?;
         }
         Ok(definition.origin)
     }
@@ -369,10 +457,10 @@ impl SettingSources {
             (Some((_, packaged)), Some(_)) if before.get(&packaged.name).is_none() => {}
             (Some((_, packaged)), Some(at)) => {
                 // etcd ignores an empty variable.
-                self.remove_all(name, |_| true);
+                self.remove_all(name, |_| true)?;
                 self.add(at, SettingOrigin::Variable, &packaged.name, "")?;
             }
-            _ => self.remove_all(name, |_| true),
+            _ => self.remove_all(name, |_| true)?,
         }
         Ok(origin)
     }
@@ -381,26 +469,44 @@ impl SettingSources {
         self.list_named(name).into_iter().filter(|(at, _)| !self.is_packaged(*at)).collect()
     }
 
-    fn remove_all(&mut self, name: &str, is_removed: impl Fn(&Definition) -> bool) {
-        while let Some((at, found)) = self.list_editable(name).into_iter().find(|(_, found)| is_removed(found)) {
-            self.splice(at, Splice::deletion(found.removal));
+    fn explain_unsafe(&self, at: usize, name: &str) -> String {
+        match self.files.get(at) {
+            Some(file) if file.format == FileFormat::Manifest => FLAGS_NOT_IN_LINES.to_owned(),
+            file => describe_unsafe_edit(file.map(|file| file.path.as_str()), name),
         }
+    }
+
+    fn remove(&mut self, at: usize, definition: &Definition) -> Result<(), String> {
+        let range = definition.removal.clone().ok_or_else(|| self.explain_unsafe(at, &definition.name))?;
+        self.splice(at, Splice::deletion(range));
+        Ok(())
+    }
+
+    fn remove_all(&mut self, name: &str, is_removed: impl Fn(&Definition) -> bool) -> Result<(), String> {
+        while let Some((at, found)) = self.list_editable(name).into_iter().find(|(_, found)| is_removed(found)) {
+            self.remove(at, &found)?;
+        }
+        Ok(())
     }
 
     fn add(&mut self, at: usize, origin: SettingOrigin, name: &str, value: &str) -> Result<(), String> {
         let is_sibling = |(index, found): &FoundDefinition| *index == at && found.origin == origin && !found.is_nested;
-        let last = self.list_definitions().into_iter().rfind(is_sibling).map(|(_, definition)| definition);
+        let last =
+            self.list_definitions().into_iter().filter(is_sibling).filter_map(|(_, found)| found.removal).next_back();
         let Some(SettingsFile { text, format, .. }) = self.files.get(at) else { return Ok(()) };
 
         let splice = match (format, last) {
-            (FileFormat::Variables(dialect), _) => env_file::add_variable(text, *dialect, name, value)?,
-            (FileFormat::Config, _) => config_file::add_setting(text, name, value)?,
+            (FileFormat::Variables(dialect), _) => {
+                let file = EnvFile::parse(text, *dialect);
+                file.append_lines(&file.format_assignment(&variable_for_flag(name), value))
+            }
+            (FileFormat::Config, _) => ConfigFile::parse(text).add_setting(name, value)?,
             (FileFormat::FlagLines, _) => text::append_line(text, &format!("--{name}={value}")),
             (FileFormat::Unit, Some(last)) if origin == SettingOrigin::Flag => {
-                flag_text::add_flag(text, &last, name, value)?
+                flag_text::add_flag(text, last, name, value)?
             }
             (FileFormat::Unit, _) => unit_file::add_variable(text, name, value)?,
-            (FileFormat::Manifest, Some(last)) => manifest_flags::add_setting(text, &last, name, value)?,
+            (FileFormat::Manifest, Some(last)) => Manifest::parse(text)?.add_setting(last, origin, name, value)?,
             (FileFormat::Manifest, None) => return Err(FLAGS_NOT_IN_LINES.to_owned()),
         };
         self.splice(at, splice);
@@ -430,6 +536,10 @@ enum EditError {
     #[info(member)]
     #[help("{steps}")]
     NotEditable { member: String, why: String, steps: String },
+    #[error("the edit would not work on {member}: {problem}")]
+    #[info(code = "setting_refused", member)]
+    #[help("{remedy}")]
+    Ignored { member: String, problem: String, remedy: String },
 }
 
 #[cfg(test)]

@@ -1,24 +1,30 @@
-//! The one reader and writer of etcd's settings: flags, environment variables, environment files and config files. etcd
-//! exits at a setting that is both a flag and a variable, and with a config file it ignores both.
+//! The settings of one etcd: its flags, its environment variables and its config file. etcd exits at a setting that is
+//! both a flag and a variable, and with a config file it ignores both.
 
 pub(crate) mod cleanup;
+pub(crate) mod command_line;
 pub(crate) mod known;
 mod lookup;
+pub(crate) mod manifest;
 pub(crate) mod own_flags;
+pub(crate) mod shell;
+mod start_values;
+pub(crate) mod unit_command;
 pub(crate) mod validation;
 pub(crate) mod values;
-
-use std::iter::Peekable;
-use std::ops::Range;
-use std::str::CharIndices;
+pub(crate) mod yaml;
 
 use etcdsh_base::caller::CallerContext;
-use etcdsh_base::error::Result;
+use etcdsh_base::text_file::decode_text;
 use etcdsh_base::version::Version;
 use itertools::Itertools;
 
 use crate::machine::HostMachine;
 use crate::releases::SettingOrigin;
+use crate::setting_files::config_file::ConfigFile;
+pub(crate) use command_line::find_flag;
+use command_line::{CommandMistake, WordSource, parse_flags};
+pub(crate) use start_values::{set_in_config_file, set_in_env_file, with_flag_in_config_file};
 
 /// The flags of a start configuration.
 pub(crate) const START_FLAGS: [&str; 4] = ["name", INITIAL_CLUSTER, PEER_URLS, CLUSTER_STATE];
@@ -31,11 +37,6 @@ pub(crate) const CONFIG_FILE: &str = "config-file";
 pub(crate) const DISCOVERY_FLAGS: [&str; 3] = ["discovery", "discovery-srv", "discovery-endpoints"];
 /// The minimum number of reclaimable megabytes for which etcd defragments at startup.
 pub(crate) const DEFRAGMENT_THRESHOLD: &str = "1";
-/// The comment above the settings that etcdsh writes. Later runs recognize it by its exact text.
-const MARK: &str = "# Written by etcdsh; etcd reads it only while it has no data.";
-/// The characters that a backslash escapes in double quotes. Before others the backslash is kept.
-const ESCAPED: [char; 4] = ['"', '\\', '`', '$'];
-const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct StartSetting {
@@ -43,6 +44,18 @@ pub struct StartSetting {
     pub name: String,
     pub value: String,
     pub origin: SettingOrigin,
+}
+
+impl StartSetting {
+    /// Returns true if a file defines it in a way that only the program that reads the file can evaluate.
+    pub fn is_unknown(&self) -> bool {
+        self.origin == SettingOrigin::Variable && self.value == format_unknown_value(&variable_for_flag(&self.name))
+    }
+}
+
+/// Returns what stands for the unknown value of a variable: a reference to it, like any other that is not resolved.
+pub(crate) fn format_unknown_value(variable: &str) -> String {
+    format!("${variable}")
 }
 
 /// The settings of one etcd, from a unit, a manifest, a script or a process.
@@ -56,6 +69,8 @@ pub struct EtcdSettings {
     pub(crate) hides_variables: bool,
     /// The text of the config file.
     pub(crate) config_text: String,
+    /// True if the config file is in UTF-16, which etcd reads too.
+    pub(crate) is_config_utf16: bool,
     /// The variables that etcd ignores because of the config file.
     pub(crate) disabled_variables: Vec<StartSetting>,
     /// The names of the flags that may not reach etcd, such as those of a shell.
@@ -64,12 +79,21 @@ pub struct EtcdSettings {
     pub(crate) has_wrapper: bool,
     /// True if the settings of a next start cannot be seen, so that these are those of the process.
     pub(crate) is_assumed: bool,
+    /// True if etcd gets the values of the flags as they are here, even if they look like the syntax of a shell.
+    pub(crate) has_exact_flags: bool,
+    /// The same for the variables.
+    pub(crate) has_exact_variables: bool,
+    pub(crate) mistake: Option<CommandMistake>,
 }
 
 impl EtcdSettings {
-    /// Reads a command line, and variables of which the last one applies.
+    /// Reads the words of a script or a wrapper, and variables of which the last one applies.
     pub(crate) fn new(words: &[&str], variables: &[(String, String)]) -> Self {
-        let mut all = parse_flags(words);
+        Self::read(words, WordSource::Script, variables)
+    }
+
+    fn read(words: &[&str], source: WordSource, variables: &[(String, String)]) -> Self {
+        let mut all = parse_flags(words, source);
         for (name, value) in variables.iter().rev() {
             if let Some(name) = find_setting_name(name) {
                 all.push(StartSetting { name, value: value.clone(), origin: SettingOrigin::Variable });
@@ -77,9 +101,17 @@ impl EtcdSettings {
         }
 
         let has_program = words.first().is_some_and(|word| !word.starts_with('-'));
-        let has_wrapper = has_program && own_flags::find_own_words(words).is_none();
-        let foreign_flags = own_flags::list_foreign_flags(words);
-        EtcdSettings { all, foreign_flags, has_wrapper, ..EtcdSettings::default() }
+        let is_exact = source == WordSource::Exact;
+        let arguments = if is_exact { words.get(usize::from(has_program)..) } else { own_flags::find_own_words(words) };
+        EtcdSettings {
+            all,
+            foreign_flags: if is_exact { Vec::new() } else { own_flags::list_foreign_flags(words) },
+            has_wrapper: has_program && arguments.is_none(),
+            has_exact_flags: is_exact,
+            has_exact_variables: is_exact,
+            mistake: command_line::find_mistake(arguments.unwrap_or_default(), source),
+            ..EtcdSettings::default()
+        }
     }
 
     /// Reads `/proc/PID/cmdline` and `/proc/PID/environ`, whose entries end with a zero byte.
@@ -100,47 +132,37 @@ impl EtcdSettings {
         self
     }
 
-    /// Parses a config file that need not be edited, in any style of YAML. TLS settings get the names of their flags.
+    /// Returns the settings in a config file, unless it is invalid or empty.
     pub(crate) fn parse_config_file(text: &str) -> Option<Self> {
-        let mut options = serde_saphyr::Options::default();
-        options.duplicate_keys = serde_saphyr::DuplicateKeyPolicy::LastWins;
-        let file: serde_json::Value = serde_saphyr::from_str_with_options(text, options).ok()?;
-
-        let find_table = |name: &str| file.get(name)?.as_object();
-        let tables = [
-            ("", find_table("client-transport-security")),
-            ("peer-", find_table("peer-transport-security")),
-            ("", Some(file.as_object()?)),
-        ];
-
-        let mut all = Vec::new();
-        for (prefix, table) in tables {
-            for (name, value) in table.into_iter().flatten() {
-                let value = match value {
-                    serde_json::Value::Null => continue,
-                    serde_json::Value::String(text) => text.clone(),
-                    other => other.to_string(),
-                };
-                all.push(StartSetting { name: format!("{prefix}{name}"), value, origin: SettingOrigin::File });
-            }
-        }
-
-        Some(EtcdSettings { all, ..EtcdSettings::default() })
+        let file = ConfigFile::parse(text);
+        (file.is_valid() && !file.is_empty()).then(|| EtcdSettings { all: file.list_settings(), ..Self::default() })
     }
 
-    /// Adds the settings of a config file. Nested ones, such as certificates, are skipped.
+    /// Replaces the variables by the settings of a config file.
     pub(crate) fn add_config_file(&mut self, path: &str, text: &str) {
-        let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with([' ', '#']));
         let variables = self.all.iter().filter(|setting| setting.origin == SettingOrigin::Variable);
         self.disabled_variables.extend(variables.cloned());
         self.all.retain(|setting| setting.origin == SettingOrigin::Flag);
-        self.all.extend(lines.rev().filter_map(|line| line.split_once(':')).map(|(name, value)| StartSetting {
-            name: name.trim().to_owned(),
-            value: parse_scalar(value).to_owned(),
-            origin: SettingOrigin::File,
-        }));
+
+        self.all.extend(ConfigFile::parse(text).list_settings());
         self.config_file = Some(path.to_owned());
         text.clone_into(&mut self.config_text);
+    }
+
+    /// Does the same for a file in any encoding.
+    pub(crate) fn add_config_bytes(&mut self, path: &str, bytes: &[u8]) {
+        let text = decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
+        self.add_config_file(path, &text);
+        self.is_config_utf16 = bytes.contains(&0);
+    }
+
+    /// Returns true if etcd has a config file that cannot be read, or to which no line can be added.
+    pub(crate) fn has_fixed_config_file(&self) -> bool {
+        if self.config_file.is_none() {
+            return false;
+        }
+        let has_obstacle = ConfigFile::parse(&self.config_text).find_obstacle().is_some();
+        has_obstacle || self.is_config_utf16 || self.get("name").is_none()
     }
 
     /// Adds the config file at this path, if there is one. A file that is missing or unreadable counts as empty.
@@ -151,7 +173,7 @@ impl EtcdSettings {
         path: Option<String>,
     ) {
         if let Some(path) = path {
-            self.add_config_file(&path, &machine.read_text(ctx, &path).await.unwrap_or_default());
+            self.add_config_bytes(&path, &machine.read_if_present(ctx, &path).await.ok().flatten().unwrap_or_default());
         }
     }
 
@@ -163,6 +185,12 @@ impl EtcdSettings {
             return None;
         }
         Some(&found.value)
+    }
+
+    /// Returns the value that applies, unless it is unknown.
+    fn known_value(&self, flag: &str) -> Option<&str> {
+        let is_unknown = self.all.iter().find(|setting| setting.name == flag).is_some_and(StartSetting::is_unknown);
+        if is_unknown { None } else { self.get(flag) }
     }
 
     /// Returns a value unless it has an unresolved variable or specifier.
@@ -196,7 +224,7 @@ impl EtcdSettings {
 
     /// Returns whether a numeric or boolean setting is on.
     pub(crate) fn is_on(&self, flag: &str) -> bool {
-        self.get(flag).is_some_and(|value| !matches!(value.to_lowercase().as_str(), "false" | "f" | "0"))
+        self.known_value(flag).is_some_and(|value| !matches!(value.to_lowercase().as_str(), "false" | "f" | "0"))
     }
 
     pub(crate) fn forces_new_cluster(&self) -> bool {
@@ -212,7 +240,8 @@ impl EtcdSettings {
 
     /// Returns why these settings conflict with a start configuration, and a help text.
     pub(crate) fn find_start_problem(&self, member: &str) -> Option<(String, &'static str)> {
-        if let Some((flag, value)) = DISCOVERY_FLAGS.into_iter().find_map(|flag| Some((flag, self.get(flag)?))) {
+        if let Some((flag, value)) = DISCOVERY_FLAGS.into_iter().find_map(|flag| Some((flag, self.known_value(flag)?)))
+        {
             let variable = variable_for_flag(flag);
             let why = format!(
                 "--{flag} or {variable} is set to {value}, which etcd does not accept together with an initial cluster"
@@ -222,7 +251,7 @@ impl EtcdSettings {
 
         // A line cannot be added to other formats, such as JSON.
         if let Some(file) = &self.config_file
-            && self.get("name").is_none()
+            && self.has_fixed_config_file()
         {
             let why = format!("the config file {file} is unreadable, or has no line like `name: {member}`");
             return Some((why, "make sure that the config file exists and has one setting per line"));
@@ -266,30 +295,6 @@ pub(crate) fn find_setting_name(variable: &str) -> Option<String> {
 }
 
 // Command lines and scripts.
-
-/// Parses the flags of a command line whose words end with a zero byte.
-pub fn parse_command_line(line: &[u8]) -> Vec<StartSetting> {
-    parse_flags(&String::from_utf8_lossy(line).split('\0').collect::<Vec<_>>())
-}
-
-/// Go accepts one dash or two, and `--flag=value` or `--flag value`. Quotes are removed: a unit that starts etcd with a
-/// shell, as on RHEL, has them in the command line.
-fn parse_flags(words: &[&str]) -> Vec<StartSetting> {
-    let mut flags = Vec::new();
-    for (at, word) in words.iter().enumerate() {
-        let Some(bare) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else { continue };
-        let next = words.get(at + 1).copied().filter(|next| !next.starts_with('-')).unwrap_or_default();
-        let (name, value) = bare.split_once('=').unwrap_or((bare, next));
-
-        let value = value.trim_matches(['"', '\'']).to_owned();
-        flags.push(StartSetting { name: name.to_owned(), value, origin: SettingOrigin::Flag });
-    }
-    flags
-}
-
-pub(crate) fn find_flag(words: &[&str], flag: &str) -> Option<String> {
-    parse_flags(words).into_iter().find(|setting| setting.name == flag).map(|setting| setting.value)
-}
 
 /// Returns the words of a script without its comment lines.
 pub(crate) fn split_script(script: &str) -> Vec<&str> {
@@ -337,200 +342,6 @@ fn find_programs(line: &[&str], is_wanted: impl Fn(&str) -> bool) -> impl Iterat
     let found =
         line.iter().enumerate().filter(move |(at, word)| is_wanted(word) && !is_flag(word) && !follows_flag(*at));
     found.map(|(at, _)| at)
-}
-
-// Config files.
-
-/// Removes the quotes and the comment from a value in a config file.
-fn parse_scalar(value: &str) -> &str {
-    let value = value.trim();
-    for quote in ['"', '\''] {
-        if let Some(rest) = value.strip_prefix(quote)
-            && let Some((quoted, _)) = rest.split_once(quote)
-        {
-            return quoted;
-        }
-    }
-
-    let comment = [" #", "\t#"].iter().filter_map(|mark| value.find(mark)).min();
-    value.split_at(comment.unwrap_or(value.len())).0.trim_end()
-}
-
-/// Sets what these variables say in a config file of etcd. All other lines stay.
-pub(crate) fn set_in_config_file(text: &str, variables: &[(&str, String)]) -> String {
-    let mut edited = String::new();
-    let mut is_replaced = false;
-    for line in text.lines() {
-        // Indented lines belong to the setting above.
-        if !line.starts_with(char::is_whitespace) {
-            let name = line.split_once(':').map(|(name, _)| variable_for_flag(name.trim()));
-            is_replaced = variables.iter().any(|(variable, _)| name.as_deref() == Some(*variable));
-        }
-        if line != MARK && !is_replaced {
-            edited += &format!("{line}\n");
-        }
-    }
-
-    edited += &format!("{MARK}\n");
-    for (name, value) in variables {
-        edited += &format!("{}: '{}'\n", flag_for_variable(name), value.replace('\'', "''"));
-    }
-    edited
-}
-
-/// Runs a restart while a config file has this flag of [`defragment_flag`]. The flag is removed again afterwards.
-pub(crate) async fn with_flag_in_config_file(
-    ctx: &CallerContext<'_>,
-    machine: &HostMachine,
-    file: &str,
-    flag: &str,
-    restart: impl Future<Output = Result<()>>,
-) -> Result<()> {
-    let add_flag = |old: &str| {
-        let others = old.lines().filter(|line| !line.starts_with(&format!("{flag}:"))).join("\n");
-        format!("{others}\n{flag}: {DEFRAGMENT_THRESHOLD}\n")
-    };
-
-    let old = machine.edit_file(ctx, file, add_flag).await?;
-    let restarted = restart.await;
-    machine.replace_file(file, Some(&add_flag(&old)), &old).await?;
-    restarted
-}
-
-// Environment files, as systemd reads them. Unlike in a shell, ` #` is part of a value, a quoted value may have several
-// lines, and variables are not expanded.
-
-/// Returns the variables in file order.
-pub(crate) fn parse_env_file(text: &str) -> Vec<(String, String)> {
-    parse_assignments(text).into_iter().map(|found| (found.name, found.value)).collect()
-}
-
-/// Sets variables in an environment file, but none for a flag of the command: etcd refuses to start with both, even if
-/// they are equal. All other lines stay.
-pub(crate) fn set_in_env_file(text: &str, variables: &[(&str, String)], command: &[&str]) -> String {
-    // Removing from the end keeps the earlier spans valid.
-    let mut kept = text.to_owned();
-    for old in parse_assignments(text).into_iter().rev() {
-        if variables.iter().any(|(name, _)| *name == old.name) {
-            kept.replace_range(old.span, "");
-        }
-    }
-
-    let mut edited: String = kept.lines().filter(|line| *line != MARK).map(|line| format!("{line}\n")).collect();
-    edited += &format!("{MARK}\n");
-    for (name, value) in variables {
-        if find_flag(command, &flag_for_variable(name)).is_none() {
-            edited += &format!("{name}={}\n", quote_value(value));
-        }
-    }
-    edited
-}
-
-/// Quotes a value for an environment file, but only if needed: docker takes quotes as part of the value.
-pub(crate) fn quote_value(value: &str) -> String {
-    if value.chars().all(|letter| letter.is_ascii_alphanumeric() || ".,:/=@%+-_[]".contains(letter)) {
-        return value.to_owned();
-    }
-
-    let mut escaped = String::new();
-    for letter in value.chars() {
-        if ESCAPED.contains(&letter) {
-            escaped.push('\\');
-        }
-        escaped.push(letter);
-    }
-    format!("\"{escaped}\"")
-}
-
-pub(crate) struct EnvAssignment {
-    pub(crate) name: String,
-    pub(crate) value: String,
-    /// The byte range of the assignment, including its line end.
-    pub(crate) span: Range<usize>,
-}
-
-/// Returns the assignments in file order. The last one of a name applies.
-pub(crate) fn parse_assignments(text: &str) -> Vec<EnvAssignment> {
-    let mut letters = text.char_indices().peekable();
-    let mut found = Vec::new();
-    while let Some((start, first)) = letters.next() {
-        if first.is_ascii_whitespace() {
-            continue;
-        }
-
-        let is_comment = ['#', ';'].contains(&first);
-        let mut name = String::from(first);
-        while !is_comment && !name.ends_with('=') {
-            let Some((_, next)) = letters.next_if(|(_, next)| !LINE_ENDS.contains(next)) else { break };
-            name.push(next);
-        }
-        let Some(name) = name.strip_suffix('=') else {
-            // A comment, or a line without a variable.
-            while letters.next_if(|(_, next)| !LINE_ENDS.contains(next)).is_some() {}
-            continue;
-        };
-
-        let value = parse_value(&mut letters);
-        let end = letters.peek().map_or(text.len(), |(at, _)| *at);
-        found.push(EnvAssignment { name: name.trim_end().to_owned(), value, span: start..end });
-    }
-    found
-}
-
-/// Reads a value up to the end of its line. Quotes are special only before the first unquoted character.
-fn parse_value(letters: &mut Peekable<CharIndices<'_>>) -> String {
-    let mut value = String::new();
-    let mut kept_length = 0;
-    let mut is_bare = false;
-
-    while let Some((_, next)) = letters.next() {
-        match next {
-            '\r' => {
-                letters.next_if(|(_, next)| *next == '\n');
-                break;
-            }
-            '\n' => break,
-            '\'' if !is_bare => value.extend(letters.by_ref().map(|(_, next)| next).take_while(|next| *next != '\'')),
-            '"' if !is_bare => parse_double_quoted(letters, &mut value),
-            '\\' => {
-                is_bare = true;
-                if let Some((_, escaped)) = letters.next()
-                    && !LINE_ENDS.contains(&escaped)
-                {
-                    value.push(escaped);
-                }
-            }
-            next if next.is_ascii_whitespace() => {
-                // Spaces inside a value are kept, trailing ones are not.
-                if is_bare {
-                    value.push(next);
-                }
-                continue;
-            }
-            next => {
-                is_bare = true;
-                value.push(next);
-            }
-        }
-        kept_length = value.len();
-    }
-
-    value.truncate(kept_length);
-    value
-}
-
-fn parse_double_quoted(letters: &mut Peekable<CharIndices<'_>>, value: &mut String) {
-    while let Some((_, next)) = letters.next() {
-        match next {
-            '"' => return,
-            '\\' => match letters.next() {
-                Some((_, next)) if ESCAPED.contains(&next) => value.push(next),
-                Some((_, '\n')) | None => {}
-                Some((_, next)) => value.extend(['\\', next]),
-            },
-            next => value.push(next),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod releases;
 pub(crate) mod remedies;
 mod report_page;
 mod saved_logs;
+mod setting_files;
 mod setting_rules;
 mod slow_causes;
 mod top;

@@ -23,6 +23,10 @@ declare_codes! {
         remedy: "Enable authentication, or give all clients certificates and run \
             `setting set client-cert-auth=true trusted-ca-file=CA_FILE --allow setting_not_tuning`.",
     }
+    CLIENT_URL_SHARED = "client_url_shared" {
+        meaning: "The member advertises the client URL of another member, and none of its own.",
+        remedy: "Set advertise-client-urls for that member, with `setting set --members`.",
+    }
     CLIENTS_NEAR_LIMIT = "clients_near_limit" {
         meaning: "The member is close to its limit of file descriptors, at which new connections hang.",
         remedy: "Raise the limit (LimitNOFILE in a systemd unit), and run `rolling-restart`.",

@@ -181,7 +181,7 @@ async fn read_etcd(ctx: &CallerContext<'_>, node: &NodeAccess, container: Contai
                 let why = format!("its configuration file {} is missing or empty", escape_word(file));
                 (settings, Some(why))
             }
-            // Only the parser of whole files knows the nested settings for TLS.
+            // Without its path, the file is not read again.
             Some(_) => (EtcdSettings::parse_config_file(&settings.config_text).unwrap_or(settings), None),
             None => (settings, None),
         },

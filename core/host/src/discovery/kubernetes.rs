@@ -9,8 +9,9 @@ use super::files::{FileView, NodeAccess};
 use super::processes::list_running;
 use super::units::{find_etcd_arguments, read_unit};
 use super::{EtcdStarter, FoundEtcd, NodeEtcds};
-use crate::drivers::static_pod::{EtcdMounts, PARKED, parse_etcd_container};
+use crate::drivers::static_pod::{EtcdMounts, PARKED};
 use crate::machine::split_path;
+use crate::settings::manifest::Manifest;
 use crate::settings::{EtcdSettings, file_name};
 
 const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";
@@ -97,10 +98,11 @@ async fn add_static_pods(
 }
 
 fn parse_pod(manifest: &str) -> Option<(EtcdSettings, FileView)> {
-    let container = parse_etcd_container(manifest)?;
-    let words: Vec<_> = container.words.iter().map(String::as_str).collect();
-    let settings = EtcdSettings::new(find_etcd_arguments(&words)?, &container.variables).with_last_flags();
-    let mounts = EtcdMounts::parse_manifest(manifest).ok()?.into_paths();
+    let manifest = Manifest::parse(manifest).ok()?;
+    let words = manifest.words();
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let settings = EtcdSettings::new(find_etcd_arguments(&words)?, &manifest.variables()).with_last_flags();
+    let mounts = EtcdMounts::of(&manifest).into_paths();
     Some((settings, FileView { mounts, ..FileView::default() }))
 }
 

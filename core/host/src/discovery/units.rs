@@ -11,6 +11,9 @@ use super::files::{FileView, NodeAccess};
 use super::processes::{NodeProcess, PROXY_COMMANDS};
 use super::{EtcdStarter, FoundEtcd};
 use crate::drivers::systemd::{UnitState, parse_volumes};
+use crate::setting_files::env_file::EnvFile;
+use crate::setting_files::text::EnvDialect;
+use crate::settings::unit_command::expand_variables;
 use crate::settings::{EtcdSettings, file_name, find_flag, is_container_engine, split_assignments, split_script};
 use crate::{DataOwner, HostProcessState};
 
@@ -110,18 +113,24 @@ async fn read_etcd(
 
     // Without a readable process, the settings are those that the unit would start etcd with.
     let mut denied = None;
-    let files: Vec<_> = state.env_files().into_iter().map(str::to_owned).chain(env_file).collect();
-    for file in files {
+    for file in state.env_files().into_iter().map(str::to_owned).collect::<Vec<_>>() {
         denied = denied.or(node.find_denial(ctx, &file).await?);
         let text = node.read_file(ctx, &file).await?.unwrap_or_default();
         state.env_texts.push((file, text));
     }
 
-    let expanded = state.expand_variables(&command).replace(['"', '\''], "");
+    let mut variables = state.variables();
+    if let Some(file) = env_file {
+        denied = denied.or(node.find_denial(ctx, &file).await?);
+        let text = node.read_file(ctx, &file).await?.unwrap_or_default();
+        variables.extend(EnvFile::parse(&text, EnvDialect::in_script(&command)).variables());
+    }
+
+    let expanded = expand_variables(&command, &variables).replace(['"', '\''], "");
     let expanded_words: Vec<_> = expanded.split_whitespace().collect();
     let Some(arguments) = find_etcd_arguments(&expanded_words) else { return Ok(None) };
     let assigned = split_assignments(expanded_words.iter().map(|word| word.trim_start_matches("--env=")));
-    let variables = [state.variables(), assigned].concat();
+    let variables = [variables, assigned].concat();
     let settings = EtcdSettings::new(arguments, &variables).with_last_flags();
 
     let etcd = FoundEtcd::read(ctx, node, starter, settings, build_view(&state, &expanded_words)).await?;

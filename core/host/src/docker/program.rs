@@ -6,9 +6,9 @@ use etcdsh_base::text_file::to_utf8;
 use itertools::Itertools;
 
 use super::{Container, bitnami};
-use crate::drivers::systemd::expand_variables;
 use crate::machine::HostMachine;
 use crate::settings::own_flags::find_own_words;
+use crate::settings::unit_command::expand_variables;
 use crate::settings::{CONFIG_FILE, EtcdSettings, file_name, split_script};
 
 const SHELLS: [&str; 4] = ["sh", "bash", "ash", "dash"];
@@ -71,6 +71,10 @@ impl Container {
         let variables = self.list_etcd_variables();
         let command = self.words();
         let command = command.iter().map(String::as_str).collect_vec();
+        if self.starts_etcd_directly() {
+            return EtcdSettings::from_parts(&command, &variables, None);
+        }
+
         let script = script.iter().map(String::as_str).collect_vec();
         let starts = script.split(|word| *word == ";").filter_map(find_own_words).filter(|own| !own.is_empty());
 

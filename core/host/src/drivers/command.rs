@@ -29,12 +29,12 @@ use crate::machine::{CommandOutput, EtcdProcess};
 use crate::releases::SettingOrigin;
 use crate::sandbox::end_of_log;
 use crate::setting_files::SettingSources;
+use crate::setting_files::env_file::EnvFile;
 use crate::setting_files::text::{EnvDialect, FileFormat, SettingsFile};
 use crate::settings::cleanup::{SettingsFormat, clean_file};
 use crate::settings::{
-    CLUSTER_STATE, DEFRAGMENT_THRESHOLD, EtcdSettings, find_flag, flag_for_variable, is_container_engine,
-    join_only_variable, parse_env_file, set_in_config_file, set_in_env_file, variable_for_flag,
-    with_flag_in_config_file,
+    CLUSTER_STATE, CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, find_flag, flag_for_variable, is_container_engine,
+    join_only_variable, set_in_config_file, set_in_env_file, variable_for_flag, with_flag_in_config_file,
 };
 use crate::supervisor::{ProcessEnding, ProcessExit, SupervisorReport};
 use crate::tls_files::TlsSource;
@@ -235,7 +235,10 @@ impl ProcessControl for CommandDriver {
         }
 
         let variables = match &self.commands.env_file {
-            Some(file) => parse_env_file(&machine.read_text(ctx, file).await.unwrap_or_default()),
+            Some(file) => {
+                let text = machine.read_text(ctx, file).await.unwrap_or_default();
+                EnvFile::parse(&text, self.find_dialect(ctx).await).known_variables()
+            }
             None => Vec::new(),
         };
         let mut settings = EtcdSettings::new(&[], &variables);
@@ -268,10 +271,15 @@ impl ProcessControl for CommandDriver {
     async fn list_setting_sources(&self, ctx: &CallerContext<'_>) -> Result<SettingSources> {
         let script = self.read_start_script(ctx).await?;
         let is_container = split_words(&script).into_iter().any(is_container_engine);
-        let variables = FileFormat::Variables(EnvDialect::in_script(&script, EnvDialect::Shell));
+        let variables = FileFormat::Variables(EnvDialect::in_script(&script));
+
+        // The profile may name a config file that etcd does not get.
+        let next = self.predict_settings(ctx).await?;
+        let has_config = next.config_file.is_some() || next.get(CONFIG_FILE).is_some() || script.contains(CONFIG_FILE);
+        let config_file = self.commands.config_file.as_ref().filter(|_| has_config || next.hides_variables);
 
         let mut files = Vec::new();
-        for (path, format) in [(&self.commands.env_file, variables), (&self.commands.config_file, FileFormat::Config)] {
+        for (path, format) in [(self.commands.env_file.as_ref(), variables), (config_file, FileFormat::Config)] {
             if let Some(path) = path {
                 files.push(SettingsFile::read(ctx, &self.site.machine, path, format).await?);
             }
@@ -404,8 +412,12 @@ impl SafetyGuards for CommandDriver {
     }
 
     async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
-        if self.commands.config_file.is_some() || self.has_own_setting(ctx, flag).await? {
+        if self.has_own_setting(ctx, flag).await? {
             return Ok(None);
+        }
+        if self.commands.config_file.is_some() {
+            let is_fixed = self.read_settings(ctx).await?.has_fixed_config_file();
+            return Ok(is_fixed.then(|| "the config file is unreadable, or does not have one setting per line".into()));
         }
         if let Some(file) = self.read_settings(ctx).await?.config_file {
             return Ok(Some(format!(
@@ -464,7 +476,9 @@ impl SafetyGuards for CommandDriver {
     async fn remove_start_settings(&self, ctx: &CallerContext<'_>) -> Result<Option<KeptSettings>> {
         match (&self.commands.config_file, &self.commands.env_file) {
             (Some(file), _) => clean_file(ctx, &self.site.machine, file, SettingsFormat::ConfigFile).await,
-            (None, Some(file)) => clean_file(ctx, &self.site.machine, file, SettingsFormat::EnvFile).await,
+            (None, Some(file)) => {
+                clean_file(ctx, &self.site.machine, file, SettingsFormat::Variables(self.find_dialect(ctx).await)).await
+            }
             (None, None) => Ok(None),
         }
     }
@@ -582,6 +596,11 @@ impl CommandDriver {
         Ok(text + &sourced)
     }
 
+    /// Finds out which program reads the environment file.
+    async fn find_dialect(&self, ctx: &CallerContext<'_>) -> EnvDialect {
+        EnvDialect::in_script(&self.read_start_script(ctx).await.unwrap_or_default())
+    }
+
     /// Reads the variables of the files that the start script reads with `.` or `source`.
     async fn read_sourced_variables(&self, ctx: &CallerContext<'_>, script: &str) -> Result<Vec<(String, String)>> {
         let mut variables = Vec::new();
@@ -595,7 +614,8 @@ impl CommandDriver {
                 for (at, argument) in self.fill(&self.commands.start, "start", &[]).iter().enumerate() {
                     path = path.replace(&format!("${at}"), argument);
                 }
-                variables.extend(parse_env_file(&self.site.machine.read_head(ctx, &path).await?));
+                let text = self.site.machine.read_head(ctx, &path).await?;
+                variables.extend(EnvFile::parse(&text, EnvDialect::Shell).known_variables());
             }
         }
         Ok(variables)
@@ -618,7 +638,8 @@ impl CommandDriver {
         if let Some(file) = &self.commands.config_file {
             machine.edit_file(ctx, file, |old| set_in_config_file(old, variables)).await?;
         } else if let Some(file) = &self.commands.env_file {
-            machine.edit_or_create_file(ctx, file, |old| set_in_env_file(old, &passed, &[])).await?;
+            let dialect = EnvDialect::in_script(&script);
+            machine.edit_or_create_file(ctx, file, |old| set_in_env_file(old, dialect, &passed, &[])).await?;
         } else {
             environment = &passed;
         }

@@ -136,7 +136,7 @@ impl ProcessControl for SandboxDriver {
 
     async fn predict_settings(&self, _: &CallerContext<'_>) -> Result<EtcdSettings> {
         let flags = self.sandbox.list_flags(&self.site.member)?;
-        Ok(EtcdSettings::new(&flags.iter().map(String::as_str).collect::<Vec<_>>(), &[]).with_last_flags())
+        Ok(EtcdSettings::from_parts(&flags.iter().map(String::as_str).collect::<Vec<_>>(), &[], None))
     }
 
     async fn list_setting_sources(&self, _: &CallerContext<'_>) -> Result<SettingSources> {

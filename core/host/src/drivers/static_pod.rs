@@ -6,7 +6,6 @@
 //! driver ends etcd itself, and restarts the kubelet.
 
 mod logs;
-pub(crate) mod manifest_flags;
 mod manifest_text;
 mod pod_manifest;
 mod start;
@@ -28,6 +27,7 @@ use crate::error::with_state_left;
 use crate::machine::{EtcdProcess, current_timestamp};
 use crate::setting_files::text::{FileFormat, SettingsFile};
 use crate::setting_files::{FixedSettings, SettingSources};
+use crate::settings::manifest::Manifest;
 use crate::settings::{CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, join_only_variable, set_in_config_file};
 use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
@@ -36,9 +36,9 @@ use crate::{
     MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration,
 };
 use manifest_text::{
-    ANCHOR, extend_startup_probe, find_manifest_problem, image_version, parse_settings, set_flags, set_start_flags,
+    extend_startup_probe, find_manifest_problem, image_version, parse_settings, set_flag, set_start_flags,
 };
-pub(crate) use pod_manifest::{EtcdMounts, parse_etcd_container, parse_main_container};
+pub(crate) use pod_manifest::EtcdMounts;
 
 /// The time that a kubelet gets to stop or start a pod, after it must have noticed the manifest.
 const KUBELET_DELAY: Duration = Duration::from_secs(3);
@@ -196,13 +196,10 @@ impl StopAndStart for StaticPodDriver {
         self.stop(ctx, timeout).await?;
 
         let add_flag = |old: &str| {
-            let mut missing = Vec::new();
-            if !parse_settings(old).is_on(flag) {
-                missing.push((flag.to_owned(), DEFRAGMENT_THRESHOLD.to_owned()));
-            }
             // etcd opens its ports only after the defragmentation, and kubeadm's probe would kill it after four
             // minutes.
-            set_flags(&extend_startup_probe(old), missing)
+            let patient = extend_startup_probe(old);
+            if parse_settings(old).is_on(flag) { patient } else { set_flag(&patient, flag, DEFRAGMENT_THRESHOLD) }
         };
         self.site.machine.edit_file(ctx, &self.parked_path(), add_flag).await?;
 
@@ -272,7 +269,7 @@ impl ProcessControl for StaticPodDriver {
         if config_file.iter().chain([&self.manifest]).any(|path| path.contains("/rke2/")) {
             return Ok(SettingSources::fixed(FixedSettings::Rke2));
         }
-        let words = parse_main_container(&manifest.text).map(|container| container.words).unwrap_or_default();
+        let words = Manifest::parse(&manifest.text).map(|manifest| manifest.words()).unwrap_or_default();
         let fixed_by = words.iter().any(|word| word.contains(" --")).then_some(FixedSettings::Script);
 
         let mut files = vec![manifest];
@@ -323,7 +320,7 @@ impl DiskAccess for StaticPodDriver {
 #[async_trait(?Send)]
 impl EtcdRunner for StaticPodDriver {
     async fn etcd_version(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
-        Ok(image_version(&self.read_manifest(ctx).await?).map(str::to_owned))
+        Ok(image_version(&self.read_manifest(ctx).await?))
     }
 }
 
@@ -394,19 +391,15 @@ impl SafetyGuards for StaticPodDriver {
     }
 
     async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {
-        let flags = parse_settings(&self.read_manifest(ctx).await?);
+        let text = self.read_manifest(ctx).await?;
+        let flags = parse_settings(&text);
         if flags.is_on(flag) {
             return Ok(None);
         }
         if flags.get(CONFIG_FILE).is_some() {
             return Ok(Some("etcd uses a config file, which makes it ignore flags".to_owned()));
         }
-        if flags.literal_value(ANCHOR).is_none() {
-            return Ok(Some(format!(
-                "the manifest has no line `- --{ANCHOR}=…`, which etcdsh needs to locate etcd's command"
-            )));
-        }
-        Ok(None)
+        Ok(find_manifest_problem(&text))
     }
 
     async fn precheck_commands(&self, ctx: &CallerContext<'_>, work: HostWork) -> Result<()> {
@@ -524,12 +517,7 @@ impl StaticPodDriver {
     /// Reads etcd's settings with the paths in the container, and the container's mounts.
     async fn read_container(&self, ctx: &CallerContext<'_>, text: &str) -> (EtcdSettings, EtcdMounts) {
         // `check_mounts` refuses an invalid manifest before anything is changed.
-        let mut settings = match parse_etcd_container(text) {
-            Some(etcd) => {
-                EtcdSettings::from_parts(&Vec::from_iter(etcd.words.iter().map(String::as_str)), &etcd.variables, None)
-            }
-            None => parse_settings(text),
-        };
+        let mut settings = parse_settings(text);
         let mounts = EtcdMounts::parse_manifest(text).unwrap_or_default();
         let config_file =
             settings.get(CONFIG_FILE).map(|file| mounts.host_path(file).unwrap_or_else(|| file.to_owned()));

@@ -27,9 +27,10 @@ use crate::driver::StopAndStart;
 use crate::error::with_state_left;
 use crate::machine::{EtcdProcess, READ_LOG_LINES};
 use crate::setting_files::SettingSources;
+use crate::setting_files::text::EnvDialect;
 use crate::settings::{
-    CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, etcd_command, is_container_engine, join_only_variable,
-    set_in_config_file, set_in_env_file, variable_for_flag, with_flag_in_config_file,
+    DEFRAGMENT_THRESHOLD, EtcdSettings, etcd_command, is_container_engine, join_only_variable, set_in_config_file,
+    set_in_env_file, variable_for_flag, with_flag_in_config_file,
 };
 use crate::start_files::StartFile;
 use crate::supervisor::SupervisorReport;
@@ -39,11 +40,11 @@ use crate::{
     MemberLocation, MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StartConfiguration, StartProgress,
     wait_until_stable,
 };
-pub(crate) use unit_state::{UnitState, expand_variables, parse_volumes};
+pub(crate) use unit_state::{UnitState, parse_volumes};
 
 /// The time that a process may take to end after its unit has stopped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,Group,DynamicUser";
+const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,Group,DynamicUser,WorkingDirectory,FragmentPath,DropInPaths";
 /// The command that makes systemd read changed units.
 pub(crate) const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
 /// The names of our files in the unit's drop-in directory. Drop-ins are read in alphabetical order, and `~` sorts after
@@ -245,6 +246,10 @@ impl ProcessControl for SystemdDriver {
         Ok(self.read_setup(ctx).await?.1)
     }
 
+    async fn predict_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        self.read_exact_settings(ctx).await
+    }
+
     async fn list_setting_sources(&self, ctx: &CallerContext<'_>) -> Result<SettingSources> {
         self.read_sources(ctx).await
     }
@@ -397,7 +402,7 @@ impl SafetyGuards for SystemdDriver {
         }
 
         if settings.config_file.is_some() {
-            if settings.get("name").is_some() {
+            if !settings.has_fixed_config_file() {
                 return Ok(None);
             }
             return Ok(Some("the config file is unreadable, or does not have one setting per line".to_owned()));
@@ -492,19 +497,22 @@ impl SystemdDriver {
 
     /// Reads the unit with its environment files, and the settings that it gives to etcd.
     async fn read_setup(&self, ctx: &CallerContext<'_>) -> Result<(UnitState, EtcdSettings)> {
-        let mut state = self.read_unit_state(ctx).await?;
+        self.complete_setup(ctx, self.read_unit_state(ctx).await?).await
+    }
+
+    async fn complete_setup(&self, ctx: &CallerContext<'_>, mut state: UnitState) -> Result<(UnitState, EtcdSettings)> {
         if self.is_k3s {
             return Ok((state, self.read_k3s_settings(ctx).await));
         }
 
-        for file in state.env_files().into_iter().map(str::to_owned).collect::<Vec<_>>() {
+        for file in self.list_env_files(ctx, &state).await? {
             // A file that is missing or unreadable counts as empty.
             let text = self.site.machine.read_text(ctx, &file).await.unwrap_or_default();
             state.env_texts.push((file, text));
         }
 
         let mut settings = state.parse_settings();
-        let config_file = settings.get(CONFIG_FILE).and_then(|file| state.host_path(file));
+        let config_file = state.locate_config_file(&settings);
         settings.read_config_file(ctx, &self.site.machine, config_file).await;
         let settings = settings.map_dirs(|dir| state.host_path(dir));
         Ok((state, settings))
@@ -608,12 +616,13 @@ impl SystemdDriver {
             return self.site.machine.edit_or_create_file(ctx, file, |old| set_in_config_file(old, variables)).await;
         }
         if let Some(file) = &self.env_file {
-            let set_variables = |old: &str| set_in_env_file(old, variables, etcd_command(&line));
+            let dialect = self.find_dialect(ctx, &state, file).await?;
+            let set_variables = |old: &str| set_in_env_file(old, dialect, variables, etcd_command(&line));
             return self.site.machine.edit_or_create_file(ctx, file, set_variables).await;
         }
 
         let file = format!("{directory}/{env_file}");
-        self.site.machine.write_text(&file, &set_in_env_file("", variables, &line)).await?;
+        self.site.machine.write_text(&file, &set_in_env_file("", EnvDialect::Systemd, variables, &line)).await?;
 
         // A new member reports ready only after it has received all data. With the default timeout of 90 s, systemd
         // would kill it again and again.

@@ -74,11 +74,11 @@ impl HostMachine {
             let mut process = EtcdProcess { pid, age, settings };
 
             if let Some(file) = process.settings.get(CONFIG_FILE).map(str::to_owned) {
-                let config = match self.read_text(ctx, &process.locate_file(&file)).await {
-                    Err(_) if file.starts_with('/') => self.read_text(ctx, &file).await,
-                    config => config,
-                };
-                process.settings.add_config_file(&file, &config.unwrap_or_default());
+                let mut config = self.run_query(ctx, &["cat", "--", &process.locate_file(&file)]).await?;
+                if config.code != 0 && file.starts_with('/') {
+                    config = self.run_query(ctx, &["cat", "--", &file]).await?;
+                }
+                process.settings.add_config_bytes(&file, &config.stdout);
             }
             processes.push(process);
         }

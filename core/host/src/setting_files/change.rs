@@ -78,10 +78,10 @@ impl SettingChange {
         SettingChange { files: self.files.clone(), is_reversed: !self.is_reversed }
     }
 
-    #[cfg(test)]
-    pub(super) fn apply_for_test(&self, path: &str, old: &str) -> String {
+    /// Returns the text that a file gets.
+    pub fn edit_text(&self, path: &str, old: &str) -> String {
         let Some(file) = self.files.iter().find(|file| file.path == path) else { return old.to_owned() };
-        String::from_utf8(file.apply_to(old.as_bytes())).unwrap()
+        String::from_utf8_lossy(&file.apply_to(old.as_bytes())).into_owned()
     }
 
     /// Checks that no file was edited by someone else.

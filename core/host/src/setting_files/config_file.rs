@@ -1,14 +1,16 @@
-//! The definitions in etcd's config file, if it is YAML with one setting per line.
+//! etcd's config file: which of its keys are which settings, and where a new one goes.
 
-use super::text::{
-    Definition, QUOTES, Splice, TextLine, ValueSyntax, append_line, insert_lines, measure_value, split_lines,
-};
+use itertools::Itertools;
+
+use super::text::{Definition, Splice, ValueSyntax, insert_lines, measure_column, split_lines, widen_to_lines};
+use crate::is_same_setting;
 use crate::releases::SettingOrigin;
+use crate::settings::StartSetting;
+use crate::settings::values::format_yaml_value;
+use crate::settings::yaml::{YamlEntry, YamlFile, YamlNode, YamlValue};
 
-/// The tables of the TLS settings, with the prefix that their keys have as flags.
-pub(super) const TLS_TABLES: [(&str, &str); 2] =
-    [("peer-transport-security", "peer-"), ("client-transport-security", "")];
-const TLS_KEYS: [&str; 9] = [
+pub(crate) const PEER_TABLE: &str = "peer-transport-security";
+const TLS_KEYS: &[&str] = &[
     "cert-file",
     "key-file",
     "client-cert-file",
@@ -18,90 +20,176 @@ const TLS_KEYS: [&str; 9] = [
     "auto-tls",
     "allowed-cn",
     "allowed-hostname",
+    "skip-client-san-verification",
 ];
+/// The tables, each with the prefix that its keys have as flags, and these keys.
+const TABLES: [(&str, &str, &[&str]); 3] = [
+    (PEER_TABLE, "peer-", TLS_KEYS),
+    ("client-transport-security", "", TLS_KEYS),
+    ("socket-options", "socket-", &["reuse-address", "reuse-port"]),
+];
+/// The flags whose keys have other names. These have the prefix of their table.
+const RENAMED: [(&str, &str); 4] = [
+    ("client-cert-allowed-hostname", "allowed-hostname"),
+    ("peer-cert-allowed-cn", "peer-allowed-cn"),
+    ("peer-cert-allowed-hostname", "peer-allowed-hostname"),
+    ("experimental-snapshot-catchup-entries", "experimental-snapshot-catch-up-entries"),
+];
+/// The flags that have no key.
+const ONLY_FLAGS: [&str; 4] = ["client-crl-file", "peer-crl-file", "raft-read-timeout", "raft-write-timeout"];
 
-/// A key, with the lines of its value below it.
-struct ConfigEntry<'l, 't> {
-    key: &'t str,
-    /// What follows the colon.
-    rest: &'t str,
-    first: TextLine<'t>,
-    below: &'l [TextLine<'t>],
-}
-
-impl ConfigEntry<'_, '_> {
-    fn last(&self) -> &TextLine<'_> {
-        self.below.last().unwrap_or(&self.first)
+/// Returns the table and the key under which etcd reads a setting; none if only a flag or a variable can set it.
+pub(crate) fn find_config_key(name: &str) -> Option<(Option<&'static str>, &str)> {
+    if ONLY_FLAGS.contains(&name) {
+        return None;
     }
 
-    fn to_definition(&self, prefix: &str) -> Definition {
-        let start = self.first.end() - self.rest.len();
-        let end = self.below.last().map_or(start + measure_value(self.rest), TextLine::end);
-        Definition {
-            name: format!("{prefix}{}", self.key),
-            origin: SettingOrigin::File,
-            value: start..end,
-            syntax: ValueSyntax::Plain(" "),
-            removal: self.first.start..self.last().next,
-            is_nested: false,
+    let name = RENAMED.iter().find(|(flag, _)| *flag == name).map_or(name, |(_, key)| key);
+    for (table, prefix, keys) in TABLES {
+        if let Some(key) = name.strip_prefix(prefix).filter(|key| keys.contains(key)) {
+            return Some((Some(table), key));
         }
     }
+    Some((None, name))
 }
 
-fn list_content(text: &str) -> Vec<TextLine<'_>> {
-    split_lines(text).into_iter().filter(|line| line.has_content() && !line.text.starts_with("---")).collect()
+pub(crate) struct ConfigFile<'t> {
+    text: &'t str,
+    yaml: YamlFile,
 }
 
-fn list_entries<'l, 't>(mut lines: &'l [TextLine<'t>]) -> Vec<ConfigEntry<'l, 't>> {
-    let mut entries = Vec::new();
-    while let Some((&first, following)) = lines.split_first() {
-        // The items of a list, and its closing bracket, need not be indented.
-        let is_below = |line: &&TextLine<'_>| {
-            line.indent() > first.indent() || ["- ", "]"].iter().any(|start| line.text.trim().starts_with(start))
+/// A key with its value.
+pub(crate) struct ConfigEntry<'f> {
+    /// The name of its flag.
+    pub(crate) name: String,
+    pub(crate) entry: &'f YamlEntry,
+    table: Option<&'f YamlEntry>,
+    /// False if etcd looks for that setting elsewhere, or not at all.
+    pub(crate) is_read: bool,
+}
+
+impl<'f> ConfigEntry<'f> {
+    fn new(entry: &'f YamlEntry, table: Option<&'f YamlEntry>, prefix: &str) -> Self {
+        // Go matches keys in any case.
+        let key = entry.key.to_lowercase();
+        let joined = format!("{prefix}{key}");
+        let name = RENAMED.iter().find(|(_, key)| *key == joined).map_or(joined.as_str(), |(flag, _)| flag);
+
+        let is_read = find_config_key(name) == Some((table.map(|table| table.key.as_str()), key.as_str()));
+        ConfigEntry { name: name.to_owned(), entry, table, is_read }
+    }
+
+    /// A list becomes the value that its flag would have.
+    pub(crate) fn to_setting(&self) -> StartSetting {
+        let node = &self.entry.node;
+        let items = node.items().iter().filter_map(YamlNode::text).join(",");
+        let value = node.text().map_or(items, str::to_owned);
+        StartSetting { name: self.name.clone(), value, origin: SettingOrigin::File }
+    }
+}
+
+impl<'t> ConfigFile<'t> {
+    pub(crate) fn parse(text: &'t str) -> Self {
+        ConfigFile { text, yaml: YamlFile::parse(text) }
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        self.yaml.error.is_none() && matches!(self.yaml.root.value, YamlValue::Table(_) | YamlValue::Null)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.yaml.root.entries().is_empty()
+    }
+
+    /// Returns why no line can be added.
+    pub(crate) fn find_obstacle(&self) -> Option<&'static str> {
+        if !self.is_valid() {
+            return Some("is not valid YAML");
+        }
+        let is_flow = matches!(self.yaml.root.value, YamlValue::Table(_)) && !self.yaml.root.is_block;
+        is_flow.then_some("does not have one setting per line")
+    }
+
+    /// Lists the tables that apply, each with the prefix of its keys.
+    pub(crate) fn list_tables(&self) -> Vec<(&YamlEntry, &'static str)> {
+        TABLES.iter().filter_map(|(table, prefix, _)| Some((self.yaml.root.find_entry(table)?, *prefix))).collect()
+    }
+
+    /// Lists the keys, also those in tables. The last one of a name applies.
+    pub(crate) fn list_entries(&self) -> Vec<ConfigEntry<'_>> {
+        let is_setting = |entry: &&YamlEntry| TABLES.iter().all(|(table, ..)| *table != entry.key);
+        let top = self.yaml.root.entries().iter().filter(is_setting);
+        let mut entries: Vec<_> = top.map(|entry| ConfigEntry::new(entry, None, "")).collect();
+
+        for (table, prefix) in self.list_tables() {
+            entries.extend(table.node.entries().iter().map(|entry| ConfigEntry::new(entry, Some(table), prefix)));
+        }
+        entries
+    }
+
+    /// Lists what etcd reads. The first one of a name applies.
+    pub(crate) fn list_settings(&self) -> Vec<StartSetting> {
+        self.list_entries().iter().rev().filter(|found| found.is_read).map(ConfigEntry::to_setting).collect()
+    }
+
+    pub(super) fn list_definitions(&self) -> Vec<Definition> {
+        let mut definitions = Vec::new();
+        for ConfigEntry { name, entry, table, is_read } in self.list_entries() {
+            // etcd 3.6 does not start with an empty table.
+            let removed = table.filter(|table| table.node.entries().len() == 1).unwrap_or(entry);
+            let has_own_lines = table.map_or(&self.yaml.root, |table| &table.node).is_block;
+
+            definitions.push(Definition {
+                value: Some(entry.written.clone()),
+                syntax: ValueSyntax::Config { name: name.clone() },
+                removal: has_own_lines.then(|| widen_to_lines(self.text, removed.span.clone())),
+                is_ignored: !is_read,
+                ..Definition::new(name, SettingOrigin::File)
+            });
+        }
+        definitions
+    }
+
+    pub(super) fn add_setting(&self, name: &str, value: &str) -> Result<Splice, String> {
+        let (table, key) = find_config_key(name).ok_or_else(|| format!("etcd ignores {name} in a config file"))?;
+        let line = format!("{key}: {}", format_yaml_value(name, value));
+        let margin = self.find_margin(&self.yaml.root).unwrap_or_default();
+
+        let Some(table) = table else { return Ok(self.append_lines(&format!("{margin}{line}"))) };
+        let Some(present) = self.yaml.root.find_entry(table) else {
+            return Ok(self.append_lines(&format!("{margin}{table}:\n{margin}  {line}")));
         };
-        let below;
-        (below, lines) = following.split_at(following.iter().take_while(is_below).count());
 
-        if let Some((key, rest)) = first.text.split_once(':') {
-            entries.push(ConfigEntry { key: key.trim().trim_matches(QUOTES), rest, first, below });
-        }
-    }
-    entries
-}
-
-/// Returns the table and the key of a TLS setting.
-fn find_tls_key(name: &str) -> Option<(&'static str, &str)> {
-    let mut keys = TLS_TABLES.iter().filter_map(|(table, prefix)| Some((*table, name.strip_prefix(prefix)?)));
-    keys.find(|(_, key)| TLS_KEYS.contains(key))
-}
-
-pub(super) fn list_definitions(text: &str) -> Vec<Definition> {
-    let lines = list_content(text);
-    let mut definitions = Vec::new();
-    for entry in list_entries(&lines) {
-        if let Some((_, prefix)) = TLS_TABLES.iter().find(|(table, _)| *table == entry.key) {
-            definitions.extend(list_entries(entry.below).iter().map(|inner| inner.to_definition(prefix)));
-        } else if find_tls_key(entry.key).is_none() {
-            definitions.push(entry.to_definition(""));
-        }
-    }
-    definitions
-}
-
-pub(super) fn add_setting(text: &str, name: &str, value: &str) -> Result<Splice, String> {
-    if name.ends_with("-crl-file") || name.contains("-cert-allowed-") {
-        return Err(format!("etcd ignores {name} in a config file"));
+        let inner = self.find_margin(&present.node).unwrap_or(format!("{margin}  "));
+        Ok(insert_lines(self.text, widen_to_lines(self.text, present.span.clone()).end, &format!("{inner}{line}")))
     }
 
-    let lines = list_content(text);
-    let margin = " ".repeat(lines.first().map_or(0, TextLine::indent));
-    let Some((table, key)) = find_tls_key(name) else {
-        return Ok(append_line(text, &format!("{margin}{name}: {value}")));
+    fn find_margin(&self, table: &YamlNode) -> Option<String> {
+        Some(" ".repeat(measure_column(self.text, table.entries().last()?.span.start)))
+    }
+
+    /// Adds lines at the end of the first document. etcd reads no other.
+    pub(crate) fn append_lines(&self, lines: &str) -> Splice {
+        let last_end = self.yaml.root.entries().last().map_or(self.text.len(), |last| last.span.end);
+        let mut below = split_lines(self.text).into_iter().filter(|line| line.start >= last_end);
+        let marker = below.find(|line| line.text.starts_with("---") || line.text.starts_with("..."));
+        insert_lines(self.text, marker.map_or(self.text.len(), |line| line.start), lines)
+    }
+}
+
+/// Removes a setting from a config file, and adds it at the end if there is a value.
+pub(crate) fn replace_setting(text: &str, name: &str, value: Option<&str>) -> String {
+    let find_lines = |text: &str| {
+        let definitions = ConfigFile::parse(text).list_definitions();
+        definitions.into_iter().filter(|found| is_same_setting(&found.name, name)).find_map(|found| found.removal)
     };
 
-    let Some(entry) = list_entries(&lines).into_iter().rfind(|entry| entry.key == table) else {
-        return Ok(append_line(text, &format!("{margin}{table}:\n{margin}  {key}: {value}")));
-    };
-    let inner = " ".repeat(entry.below.first().map_or(margin.len() + 2, TextLine::indent));
-    Ok(insert_lines(text, entry.last().next, &format!("{inner}{key}: {value}")))
+    let mut edited = text.to_owned();
+    while let Some(lines) = find_lines(&edited).filter(|lines| !lines.is_empty()) {
+        Splice::deletion(lines).apply_to(&mut edited);
+    }
+    if let Some(Ok(splice)) = value.map(|value| ConfigFile::parse(&edited).add_setting(name, value)) {
+        splice.apply_to(&mut edited);
+    }
+    edited
 }

@@ -1,20 +1,20 @@
 //! Reads the settings from the texts of the files, to check an edit.
 
-use super::config_file::TLS_TABLES;
-use super::text::{BOM, FileFormat, SettingsFile, split_lines};
-use super::{env_file, unit_file};
-use crate::drivers::static_pod::parse_main_container;
-use crate::drivers::systemd::expand_variables;
-use crate::is_same_setting;
+use super::config_file::ConfigFile;
+use super::env_file::EnvFile;
+use super::text::{FileFormat, SettingsFile};
+use super::{split_command, unit_file};
 use crate::releases::SettingOrigin;
-use crate::settings::{EtcdSettings, StartSetting, etcd_command, flag_for_variable, split_assignments};
+use crate::settings::command_line::{WordSource, list_other_words};
+use crate::settings::manifest::Manifest;
+use crate::settings::unit_command::read_unit_command;
+use crate::settings::{EtcdSettings, StartSetting, flag_for_variable, split_assignments};
+use crate::{is_same_setting, is_same_value};
 
 /// What etcd would get from some files.
 pub(super) struct FileReading {
-    /// The flags and the variables.
-    start: EtcdSettings,
-    config: Option<EtcdSettings>,
-    /// The words of the command and of environment files that belong to no setting.
+    pub(super) settings: EtcdSettings,
+    /// The words of the command that belong to no setting.
     arguments: Vec<String>,
     /// The settings that the variables with flags in them seem to be, such as `opts` for `ETCD_OPTS`.
     carriers: Vec<String>,
@@ -22,57 +22,52 @@ pub(super) struct FileReading {
 
 impl FileReading {
     /// # Errors
-    /// Why a file cannot be read.
+    /// Why a file cannot be edited.
     pub(super) fn of(files: &[SettingsFile]) -> Result<Self, String> {
-        let mut words = Vec::new();
-        let mut in_units = Vec::new();
-        let mut in_files = Vec::new();
-        let mut arguments = Vec::new();
-        let mut config = None;
-
         for SettingsFile { path, format, text, is_utf8, .. } in files {
             if !is_utf8 {
                 return Err(format!("{path} is in UTF-16, or in another encoding than UTF-8"));
             }
-            match format {
-                FileFormat::Unit => unit_file::read_environment(text, &mut in_units),
-                FileFormat::Variables(dialect) => {
-                    for variable in env_file::list_variables(text, *dialect) {
-                        in_files.push((variable.name, variable.value));
-                        arguments.extend(variable.more_words);
-                    }
-                }
-                FileFormat::Config => config = Some(parse_config(text).map_err(|why| format!("{path} {why}"))?),
-                FileFormat::Manifest => {
-                    let container = parse_main_container(text).ok_or_else(|| format!("{path} is not a valid pod"))?;
-                    words = container.words;
-                    in_files = container.variables;
-                }
-                FileFormat::FlagLines => words = text.split_whitespace().map(str::to_owned).collect(),
+            let obstacle = match format {
+                FileFormat::Config => ConfigFile::parse(text).find_obstacle(),
+                FileFormat::Manifest => Manifest::parse(text).is_err().then_some("is not a valid pod"),
+                _ => None,
+            };
+            if let Some(why) = obstacle {
+                return Err(format!("{path} {why}"));
             }
         }
-
-        let mut variables = split_assignments(in_units.iter().map(String::as_str));
-        variables.extend(in_files);
-        let mut carriers = Vec::new();
-        if let Some(command) = unit_file::find_command(files) {
-            let line = expand_variables(&command.words.join(" "), &variables);
-            // A variable without a value gives no word.
-            let is_empty_carrier =
-                |word: &&str| word.strip_prefix('$').is_some_and(|name| command.carriers.iter().any(|one| one == name));
-            words = line.split_whitespace().filter(|word| !is_empty_carrier(word)).map(str::to_owned).collect();
-            carriers = command.carriers.iter().map(|name| flag_for_variable(name)).collect();
-        }
-
-        let words: Vec<_> = words.iter().map(String::as_str).collect();
-        let start = EtcdSettings::from_parts(etcd_command(&words), &variables, None);
-        arguments.extend(list_arguments(&words));
-        Ok(FileReading { start, config, arguments, carriers })
+        Ok(Self::read(files))
     }
 
-    /// Returns the value that applies.
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.config.as_ref().unwrap_or(&self.start).get(name)
+    pub(super) fn read(files: &[SettingsFile]) -> Self {
+        let find_file = |format| files.iter().find(|file| file.format == format);
+        let variables = list_variables(files);
+
+        let mut carriers = Vec::new();
+        let mut words = Vec::new();
+        let mut settings = if let Some(command) = unit_file::find_command(files) {
+            let line: Vec<_> = command.words.iter().map(String::as_str).collect();
+            let start = read_unit_command(&line, WordSource::Exact, &variables);
+            carriers = command.carriers.iter().map(|name| flag_for_variable(name)).collect();
+            words = start.words;
+            start.settings
+        } else if let Some(Ok(manifest)) = find_file(FileFormat::Manifest).map(|file| Manifest::parse(&file.text)) {
+            words = manifest.words();
+            manifest.settings()
+        } else {
+            words.extend(find_file(FileFormat::FlagLines).into_iter().flat_map(|file| split_command(&file.text)));
+            EtcdSettings::from_parts(&Vec::from_iter(words.iter().map(String::as_str)), &variables, None)
+        };
+        if let Some(config) = find_file(FileFormat::Config) {
+            settings.add_config_file(&config.path, &config.text);
+        }
+
+        // A variable without a value gives no word.
+        let words: Vec<_> = words.iter().map(String::as_str).collect();
+        let others = list_other_words(&words, WordSource::Exact).into_iter().filter_map(|at| words.get(at));
+        let arguments = others.filter(|word| !word.starts_with('$')).map(|word| (*word).to_owned()).collect();
+        FileReading { settings, arguments, carriers }
     }
 
     /// Returns whether a setting has this value, and all else is as before.
@@ -82,38 +77,35 @@ impl FileReading {
                 let mut left = self.list_entries().filter(|setting| is_same_setting(&setting.name, name));
                 left.all(|setting| setting.origin == SettingOrigin::Variable && self.get(&setting.name).is_none())
             }
-            Some(value) if self.config.is_some() => {
-                let alone = parse_config(&format!("{name}: {value}"));
-                alone.is_ok_and(|alone| alone.get(name) == self.get(name))
-            }
-            Some(value) => self.get(name).unwrap_or_default() == value,
+            Some(value) => is_same_value(name, self.get(name).unwrap_or_default(), value),
         };
 
-        let is_other = |setting: &&StartSetting| {
-            let is_table = TLS_TABLES.iter().any(|(table, _)| *table == setting.name);
-            !is_same_setting(&setting.name, name) && !is_table && !self.carriers.contains(&setting.name)
-        };
+        let is_other =
+            |setting: &&StartSetting| !is_same_setting(&setting.name, name) && !self.carriers.contains(&setting.name);
         let are_others_kept = self.list_entries().filter(is_other).eq(before.list_entries().filter(is_other));
         is_edited && are_others_kept && self.arguments == before.arguments
     }
 
+    /// Returns the value that applies.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.settings.get(name)
+    }
+
     fn list_entries(&self) -> impl Iterator<Item = &StartSetting> {
-        self.start.all.iter().chain(self.config.iter().flat_map(|config| &config.all))
+        self.settings.all.iter().chain(&self.settings.disabled_variables)
     }
 }
 
-fn parse_config(text: &str) -> Result<EtcdSettings, &'static str> {
-    let lines = split_lines(text);
-    match lines.iter().find(|line| line.has_content() && line.text.trim() != "---") {
-        None => Ok(EtcdSettings::default()),
-        Some(first) if first.text.trim_start().starts_with('{') => Err("does not have one setting per line"),
-        Some(_) => EtcdSettings::parse_config_file(text.trim_start_matches(BOM)).ok_or("is not valid YAML"),
+/// Environment files override the variables in a unit.
+fn list_variables(files: &[SettingsFile]) -> Vec<(String, String)> {
+    let mut in_units = Vec::new();
+    let mut in_files = Vec::new();
+    for SettingsFile { format, text, .. } in files {
+        match format {
+            FileFormat::Unit => unit_file::read_environment(text, &mut in_units),
+            FileFormat::Variables(dialect) => in_files.extend(EnvFile::parse(text, *dialect).variables()),
+            _ => {}
+        }
     }
-}
-
-fn list_arguments(words: &[&str]) -> Vec<String> {
-    let awaits_value = |word: &str| word.starts_with('-') && !word.contains('=');
-    let previous = std::iter::once(&"").chain(words);
-    let arguments = previous.zip(words).filter(|(previous, word)| !word.starts_with('-') && !awaits_value(previous));
-    arguments.map(|(_, word)| (*word).to_owned()).collect()
+    [split_assignments(in_units.iter().map(String::as_str)), in_files].concat()
 }

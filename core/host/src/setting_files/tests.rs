@@ -64,7 +64,7 @@ fn edit_texts(texts: &[(FileFormat, &str)], line: &str) -> Vec<String> {
     let plan = files.plan_edits(&edits).unwrap_or_else(|error| panic!("{line} in {texts:?}: {error}"));
 
     for file in &mut files.sources.files {
-        file.text = plan.change.apply_for_test(&file.path, &file.text);
+        file.text = plan.change.edit_text(&file.path, &file.text);
     }
     assert!(files.plan_edits(&edits).unwrap().change.is_empty(), "{line} in {texts:?}");
     files.sources.files.into_iter().map(|file| file.text).collect()
@@ -110,7 +110,7 @@ fn edit_texts(texts: &[(FileFormat, &str)], line: &str) -> Vec<String> {
     Config,
     "peer-transport-security:\n    cert-file: /a\nname: a\n",
     "peer-cert-file peer-auto-tls=true auto-tls=true",
-    "peer-transport-security:\n  auto-tls: true\nname: a\nclient-transport-security:\n  auto-tls: true\n"
+    "name: a\npeer-transport-security:\n  auto-tls: true\nclient-transport-security:\n  auto-tls: true\n"
 )]
 #[case(
     FlagLines,
@@ -154,6 +154,22 @@ fn edit_texts(texts: &[(FileFormat, &str)], line: &str) -> Vec<String> {
     "name=b",
     "[Service]\nExecStart=/usr/bin/docker run --name e img /bin/etcd --name=b\n"
 )]
+#[case(Variables(Shell), "ETCD_MAX_WALS=6;ETCD_NAME=a\n", "max-wals=7", "ETCD_MAX_WALS=7;ETCD_NAME=a\n")]
+#[case(Variables(Shell), "ETCD_NAME=$(uname -n)\nETCD_MAX_WALS=6\n", "max-wals", "ETCD_NAME=$(uname -n)\n")]
+#[case(Config, "name: a\n...\n", "socket-reuse-port=true", "name: a\nsocket-options:\n  reuse-port: true\n...\n")]
+#[case(Config, "cert-file: /a\nname: a\n", "cert-file=/b", "name: a\nclient-transport-security:\n  cert-file: '/b'\n")]
+#[case(
+    Unit,
+    "[Service]\nExecStart=/etcd \"--max-wals\" \"3\"\n",
+    "max-wals=7",
+    "[Service]\nExecStart=/etcd \"--max-wals=7\"\n"
+)]
+#[case(
+    Unit,
+    "[Service]\nExecStart=/bin/sh -c 'exec /etcd --name a >>/log 2>&1'\n",
+    "max-wals=7",
+    "[Service]\nExecStart=/bin/sh -c 'exec /etcd --name a --max-wals=7 >>/log 2>&1'\n"
+)]
 fn only_the_definition_changes(#[case] format: FileFormat, #[case] old: &str, #[case] line: &str, #[case] new: &str) {
     assert_eq!(edit_texts(&[(format, old)], line), [new]);
 }
@@ -178,7 +194,7 @@ fn manifest_is_edited_in_the_container_of_etcd(
 #[rstest]
 #[case("max-wals=7", "", "ARGS=\"--log-level=info\"\nETCD_MAX_WALS=7\n")]
 #[case("log-level=warn", "", "ARGS=\"--log-level=warn\"\n")]
-#[case("log-level", "", "ARGS=\n")]
+#[case("log-level", "", "ARGS=\"\"\n")]
 #[case("max-wals", "[Service]\nEnvironment=ETCD_MAX_WALS=\n", "ARGS=\"--log-level=info\"\n")]
 #[case(
     "max-txn-ops=9",
@@ -213,16 +229,20 @@ fn unset_ends_the_problem_of_a_variable_beside_a_config_file() {
 #[rstest]
 #[case(ENV, "E\0T\0", "max-wals", "UTF-16")]
 #[case(ENV, "A=\"open\n", "max-wals=7", "quotes")]
-#[case(Variables(Shell), "export ETCD_MAX_WALS=3 ETCD_NAME=a\n", "max-wals=7", "no safe edit")]
+#[case(Variables(Shell), "export ETCD_MAX_WALS=3 ETCD_NAME=a\n", "max-wals", "no safe edit")]
+#[case(Variables(Shell), "if true; then\n ETCD_MAX_WALS=3\nfi\n", "max-wals", "no safe edit")]
+#[case(Variables(Shell), "ETCD_MAX_WALS=3\nETCD_MAX_SNAPSHOTS=$ETCD_MAX_WALS\n", "max-wals=7", "no safe edit")]
+#[case(Variables(Shell), "ETCD_MAX_WALS=3\n. /etc/more.env\n", "max-wals=7", "no safe edit")]
+#[case(Config, "name: a\n", "raft-read-timeout=9s", "ignores")]
+#[case(Unit, "[Service]\nExecStart=/bin/env ETCD_CONFIG_FILE=/c /etcd --name=a\n", "max-wals=7", "start command")]
 #[case(Variables(Shell), "ETCD_MAX_WALS=3; ulimit -n 9\n", "max-wals", "no safe edit")]
 #[case(Config, "{\"name\": \"a\"}", "max-wals=7", "one setting per line")]
 #[case(Config, "name: a: b\n", "max-wals=7", "not valid YAML")]
 #[case(Config, "max-wals: &n 3\nmax-snapshots: *n\n", "max-wals=7", "no safe edit")]
-#[case(Unit, "[Service]\nExecStart=/etcd \"--max-wals\" \"3\"\n", "max-wals=7", "no safe edit")]
 #[case(Unit, "[Service]\nExecStart=/etcd --name=a\n", "log-outputs=$HOME", "expanded")]
 #[case(Manifest, "spec:\n  containers:\n  - command: [etcd, --max-wals=3]\n", "max-wals=7", "on its own line")]
 fn unsafe_edit_is_refused(#[case] format: FileFormat, #[case] text: &str, #[case] line: &str, #[case] cause: &str) {
-    let error = build_files(&[(format, text)]).plan_edits(&parse_edits(line)).unwrap_err();
+    let error = SettingFiles::from_texts("a", &[("/0", format, text)]).plan_edits(&parse_edits(line)).unwrap_err();
     assert!(error.to_string().contains(cause), "{error}");
 }
 
@@ -230,11 +250,54 @@ fn unsafe_edit_is_refused(#[case] format: FileFormat, #[case] text: &str, #[case
 #[case("#!/bin/sh\nexec etcd --max-wals=3", Some(FixedSettings::Script))]
 #[case("#!/bin/sh\nexport ETCD_MAX_WALS=3\nexec etcd", Some(FixedSettings::Script))]
 #[case("#!/bin/sh\nexec etcd --config-file /c", Some(FixedSettings::Script))]
+#[case("#!/bin/sh\nexport ETCD_CONFIG_FILE=$D/c\nexec etcd", Some(FixedSettings::Script))]
 #[case("#!/bin/sh\n# --max-wals=3\ndocker run --env-file=/0 img /bin/etcd", None)]
 fn setting_of_a_script_is_fixed(#[case] script: &str, #[case] expected: Option<FixedSettings>) {
     let mut files = build_files(&[(ENV, "")]);
     files.sources.script = script.to_owned();
     assert_eq!(files.locate("max-wals").fixed_by, expected);
+}
+
+#[rstest]
+#[case(". /0; exec etcd", "", false)]
+#[case(". /0; exec etcd", "export A=1\n", true)]
+#[case("set -a; . /0; exec etcd", "", true)]
+fn variable_is_set_only_if_it_is_exported(#[case] script: &str, #[case] text: &str, #[case] is_planned: bool) {
+    let mut files = build_files(&[(Variables(Shell), text)]);
+    files.sources.script = script.to_owned();
+    assert_eq!(files.plan_edits(&parse_edits("max-wals=7")).is_ok(), is_planned);
+}
+
+#[rstest]
+#[case("--pre-vote true", "", "pre-vote")]
+#[case("--name=a \\\nRestart=always", "", "name")]
+#[case("--name=a \\ \n --max-wals=3", "", "name")]
+#[case("--name=a # ours", "", "name")]
+#[case("--name=a \u{2013}max-wals=3", "", "name")]
+#[case("--max-wals=", "", "max-wals")]
+#[case("--max-wals=$N", "N=3", "max-wals")]
+#[case("", "ETCD_QUOTA_BACKEND_BYTES=$((8*1024*1024*1024))", "quota-backend-bytes")]
+#[case("", "Q=8\nETCD_QUOTA_BACKEND_BYTES=${Q}", "quota-backend-bytes")]
+#[case("", "ETCD_MAX_WALS=3;", "max-wals")]
+#[case("", "ETCD_INITIAL_CLUSTER_STATE=\"existing\" # was new", "initial-cluster-state")]
+#[case("--cors '' --name 'a b' --max-wals=${N} --wal-dir=${HOME} --data-dir $STATE_DIRECTORY $UNSET", "N=3", "")]
+fn mistake_in_a_unit_is_found(#[case] arguments: &str, #[case] variables: &str, #[case] expected: &str) {
+    let unit = format!("[Service]\nExecStart=/etcd {arguments}\n");
+    let files = SettingFiles::from_texts("a", &[("/0", Unit, &unit), ("/1", ENV, variables)]);
+
+    let fatal = files.settings().list_problems(None).into_iter().filter(|problem| problem.is_fatal);
+    assert_eq!(fatal.map(|problem| problem.name).join(" "), expected);
+}
+
+#[test]
+fn edit_repairs_a_switch_and_is_refused_without_effect() {
+    let files = SettingFiles::from_texts("a", &[("/0", Unit, "[Service]\nExecStart=/etcd --pre-vote false\n")]);
+    assert_eq!(files.plan_edits(&parse_edits("pre-vote=false")).unwrap().settings.list_problems(None), []);
+
+    let edits = parse_edits("max-concurrent-streams=1000");
+    let plan = SettingFiles::from_texts("a", &[("/0", ENV, "")]).plan_edits(&edits).unwrap();
+    let has_effect = |patch| plan.check_effect("a", &edits, Some(Version::new(3, 4, patch))).is_ok();
+    assert_eq!([16, 20].map(has_effect), [false, true]);
 }
 
 #[test]
@@ -258,10 +321,10 @@ fn list_remedies(texts: &[(FileFormat, &str)]) -> Vec<String> {
     let mut files = build_files(texts);
     let find_text = |wanted: FileFormat| texts.iter().find(|(format, _)| *format == wanted).map(|(_, text)| *text);
     let words: Vec<_> = find_text(FlagLines).unwrap_or_default().split_whitespace().collect();
-    let variables = crate::settings::parse_env_file(find_text(ENV).unwrap_or_default());
+    let variables = EnvFile::parse(find_text(ENV).unwrap_or_default(), Systemd).variables();
     files.next = EtcdSettings::from_parts(&words, &variables, find_text(Config).map(|text| ("/0", text)));
 
-    let problems = files.next.list_problems(Some(etcdsh_base::version::Version::new(3, 5, 35)));
+    let problems = files.next.list_problems(Some(Version::new(3, 5, 35)));
     files.complete_remedies(&problems).iter().map(|problem| problem.suggest_repair("a")).unique().collect()
 }
 
@@ -276,6 +339,7 @@ fn list_remedies(texts: &[(FileFormat, &str)]) -> Vec<String> {
 #[case::unknown_flag(&[(FlagLines, "--frobnicate\n")], "unset frobnicate!")]
 #[case::later_name(&[(ENV, "ETCD_CORRUPT_CHECK_TIME=1h\n")], "set experimental-corrupt-check-time=1h")]
 #[case::flag_and_variable(&[(FlagLines, "--max-wals=7\n"), (ENV, "ETCD_MAX_WALS=3\n")], "set max-wals=7")]
+#[case::switch_with_a_word(&[(FlagLines, "--pre-vote\nfalse\n")], "set pre-vote=false")]
 #[case::timeouts(&[(ENV, "ETCD_HEARTBEAT_INTERVAL=500\n")], "set election-timeout=2500")]
 #[case::two_values(&[(ENV, "ETCD_PRE_VOTE=yes\nETCD_AUTH_TOKEN_TTL=5m\n")], "set auth-token-ttl=300 pre-vote=true")]
 #[case::disabled(&[(Config, "name: a\n"), (ENV, "ETCD_MAX_WALS=3\n")], "set max-wals=3")]

@@ -8,13 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::HostMachine;
 use crate::releases::SettingOrigin;
-use crate::settings::quote_value;
+use crate::settings::values::format_yaml_value;
 
 pub(crate) const BOM: char = '\u{feff}';
 pub(crate) const QUOTES: [char; 2] = ['"', '\''];
+/// The characters that a backslash escapes in double quotes. Before others the backslash is kept.
+pub(super) const ESCAPED: [char; 4] = ['"', '\\', '`', '$'];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FileFormat {
+pub enum FileFormat {
     Variables(EnvDialect),
     /// A systemd unit, or one of its drop-ins.
     Unit,
@@ -27,19 +29,29 @@ pub(crate) enum FileFormat {
 
 /// The program that reads an environment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EnvDialect {
+pub enum EnvDialect {
     Systemd,
-    /// A line may begin with `export`, and end with a comment.
     Shell,
-    /// A value is the rest of its line, with any quotes.
     Docker,
 }
 
 impl EnvDialect {
-    /// Returns the dialect of a file that a script or a container engine may be given.
-    pub(crate) fn in_script(script: &str, otherwise: Self) -> Self {
-        if script.contains("--env-file") { Self::Docker } else { otherwise }
+    /// Returns the dialect of the file that a start script passes on, or reads itself.
+    pub(crate) fn in_script(script: &str) -> Self {
+        let words = crate::settings::split_script(script);
+        if script.contains("--env-file") {
+            Self::Docker
+        } else if words.iter().any(|word| word.ends_with("systemctl")) && !words.iter().any(|word| is_source(word)) {
+            Self::Systemd
+        } else {
+            Self::Shell
+        }
     }
+}
+
+/// Returns whether a word is the command with which a shell reads a file.
+pub(super) fn is_source(word: &str) -> bool {
+    matches!(word, "." | "source")
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,12 +122,12 @@ pub(crate) struct Splice {
 }
 
 impl Splice {
-    pub(super) fn deletion(range: Range<usize>) -> Self {
+    pub(crate) fn deletion(range: Range<usize>) -> Self {
         Splice { range, text: String::new() }
     }
 
     /// A range that does not fit changes nothing. One from a journal is checked by the checksum of the result.
-    pub(super) fn apply_to(&self, text: &mut String) {
+    pub(crate) fn apply_to(&self, text: &mut String) {
         if text.get(self.range.clone()).is_some() {
             text.replace_range(self.range.clone(), &self.text);
         }
@@ -128,43 +140,91 @@ pub(crate) struct Definition {
     /// The name of its flag.
     pub(crate) name: String,
     pub(crate) origin: SettingOrigin,
-    /// What a new value replaces.
-    pub(crate) value: Range<usize>,
+    /// What a new value replaces; none if no edit is safe.
+    pub(crate) value: Option<Range<usize>>,
     pub(crate) syntax: ValueSyntax,
-    /// What is deleted to remove the setting. It is never empty.
-    pub(crate) removal: Range<usize>,
+    /// What is deleted to remove the setting, if that is safe. It is never empty.
+    pub(crate) removal: Option<Range<usize>>,
     /// True for a flag in the value of a variable.
     pub(crate) is_nested: bool,
+    /// True for a key of a config file that etcd does not read where it is.
+    pub(crate) is_ignored: bool,
 }
 
-/// How a value is written in place of another.
-#[derive(Debug, Clone, Copy)]
+impl Definition {
+    /// Returns one that cannot be edited.
+    pub(crate) fn new(name: String, origin: SettingOrigin) -> Self {
+        let syntax = ValueSyntax::Plain;
+        Definition { name, origin, value: None, syntax, removal: None, is_nested: false, is_ignored: false }
+    }
+}
+
+/// How the value of a flag is written in place of another.
+#[derive(Debug, Clone)]
 pub(crate) enum ValueSyntax {
-    /// As it is, after this prefix.
-    Plain(&'static str),
+    Plain,
     /// Without quotes, in a line that something else splits and expands.
-    Word { prefix: &'static str, is_unit: bool },
+    Word {
+        prefix: &'static str,
+        is_unit: bool,
+    },
     /// In an environment file, with the quotes that the old value has.
     Variable(Option<char>),
-    /// As a string of YAML.
-    Quoted,
+    /// After the colon in a config file, with the type of this setting.
+    Config {
+        name: String,
+    },
+    /// As a string in a manifest. A flag has its name as the prefix, and keeps its quotes if it can.
+    Scalar {
+        prefix: String,
+        quote: Option<char>,
+    },
 }
 
 impl ValueSyntax {
-    pub(crate) fn format_value(self, value: &str) -> Result<String, String> {
+    pub(crate) fn format_value(&self, value: &str) -> Result<String, String> {
+        const EXPANDED: &str = "the value has a space, a quote or a character that would be expanded";
         let is_special = |letter: char| QUOTES.contains(&letter) || "\\$`".contains(letter);
+
         Ok(match self {
-            Self::Plain(prefix) => format!("{prefix}{value}"),
+            Self::Plain => value.to_owned(),
             Self::Word { .. } if value.contains(is_special) || value.contains([' ', ';']) => {
-                return Err("the value has a space, a quote or a character that would be expanded".to_owned());
+                return Err(EXPANDED.into());
             }
             Self::Word { prefix, is_unit: true } => format!("{prefix}{}", value.replace('%', "%%")),
             Self::Word { prefix, is_unit: false } => format!("{prefix}{value}"),
             Self::Variable(Some(quote)) if !value.contains(is_special) => format!("{quote}{value}{quote}"),
             Self::Variable(_) => quote_value(value),
-            Self::Quoted => serde_json::Value::from(value).to_string(),
+            Self::Config { name } => format!(" {}", format_yaml_value(name, value)),
+            // The kubelet expands `$(NAME)`.
+            Self::Scalar { .. } if value.contains('$') => return Err(EXPANDED.into()),
+            Self::Scalar { prefix, quote } if !prefix.is_empty() && is_plain(value) && !value.ends_with(':') => {
+                let quote = String::from_iter(*quote);
+                format!("{quote}{prefix}{value}{quote}")
+            }
+            Self::Scalar { prefix, .. } => serde_json::Value::from(format!("{prefix}{value}")).to_string(),
         })
     }
+}
+
+fn is_plain(value: &str) -> bool {
+    value.chars().all(|letter| letter.is_ascii_alphanumeric() || ".,:/=@%+-_[]".contains(letter))
+}
+
+/// Quotes a value for systemd and for sh, but only if needed.
+pub(super) fn quote_value(value: &str) -> String {
+    if is_plain(value) {
+        return value.to_owned();
+    }
+
+    let mut escaped = String::new();
+    for letter in value.chars() {
+        if ESCAPED.contains(&letter) {
+            escaped.push('\\');
+        }
+        escaped.push(letter);
+    }
+    format!("\"{escaped}\"")
 }
 
 /// A line without its line end, and without a byte order mark.
@@ -180,15 +240,6 @@ impl TextLine<'_> {
     pub(crate) fn end(&self) -> usize {
         self.start + self.text.len()
     }
-
-    pub(crate) fn indent(&self) -> usize {
-        self.text.len() - self.text.trim_start().len()
-    }
-
-    /// Returns false for a blank line or a comment.
-    pub(crate) fn has_content(&self) -> bool {
-        !self.text.trim().is_empty() && !self.text.trim_start().starts_with('#')
-    }
 }
 
 pub(crate) fn split_lines(text: &str) -> Vec<TextLine<'_>> {
@@ -202,7 +253,7 @@ pub(crate) fn split_lines(text: &str) -> Vec<TextLine<'_>> {
     lines.collect()
 }
 
-pub(super) fn slice(text: &str, range: Range<usize>) -> &str {
+pub(crate) fn slice(text: &str, range: Range<usize>) -> &str {
     text.get(range).unwrap_or_default()
 }
 
@@ -228,14 +279,13 @@ pub(super) fn append_line(text: &str, line: &str) -> Splice {
     insert_lines(text, text.len(), line)
 }
 
-/// Returns the length of a value at the start of a line's rest, without the comment that follows it.
-pub(crate) fn measure_value(rest: &str) -> usize {
-    let value = rest.trim_start();
-    let quote = value.chars().next().filter(|first| QUOTES.contains(first));
-    let closing = quote.and_then(|quote| value.match_indices(quote).nth(1)).map_or(0, |(at, _)| at);
+/// Returns the number of bytes before a position in its line.
+pub(crate) fn measure_column(text: &str, at: usize) -> usize {
+    slice(text, 0..at).rsplit(['\n', BOM]).next().unwrap_or_default().len()
+}
 
-    let from = if closing > 0 { rest.len() - value.len() + closing } else { 0 };
-    let tail = slice(rest, from..rest.len());
-    let comment = [" #", "\t#"].iter().filter_map(|mark| tail.find(mark)).min().unwrap_or(tail.len());
-    slice(rest, 0..from + comment).trim_end().len()
+/// Returns the whole lines of a range, with the last line end.
+pub(crate) fn widen_to_lines(text: &str, range: Range<usize>) -> Range<usize> {
+    let end = slice(text, range.end..text.len()).find('\n').map_or(text.len(), |at| range.end + at + 1);
+    range.start - measure_column(text, range.start)..end
 }

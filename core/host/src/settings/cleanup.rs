@@ -6,11 +6,13 @@
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 
+use super::start_values::{MARK, remove_mark};
 use super::{
-    CLUSTER_STATE, EtcdSettings, MARK, PEER_URLS, START_FLAGS, parse_env_file, set_in_config_file, set_in_env_file,
-    variable_for_flag,
+    CLUSTER_STATE, EtcdSettings, PEER_URLS, START_FLAGS, set_in_config_file, set_in_env_file, variable_for_flag,
 };
 use crate::machine::HostMachine;
+use crate::setting_files::env_file::EnvFile;
+use crate::setting_files::text::EnvDialect;
 
 /// The start settings that were made permanent.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,7 +24,7 @@ pub struct KeptSettings {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum SettingsFormat {
-    EnvFile,
+    Variables(EnvDialect),
     ConfigFile,
 }
 
@@ -32,7 +34,7 @@ type FlagValues = Vec<(&'static str, String)>;
 impl SettingsFormat {
     fn parse(self, text: &str) -> EtcdSettings {
         match self {
-            Self::EnvFile => EtcdSettings::new(&[], &parse_env_file(text)),
+            Self::Variables(dialect) => EtcdSettings::new(&[], &EnvFile::parse(text, dialect).known_variables()),
             Self::ConfigFile => EtcdSettings::parse_config_file(text).unwrap_or_default(),
         }
     }
@@ -42,14 +44,14 @@ impl SettingsFormat {
         let names: Vec<_> = values.iter().map(|(flag, _)| variable_for_flag(flag)).collect();
         let variables: Vec<_> = names.iter().zip(values).map(|(name, (_, value))| (&**name, value.clone())).collect();
         match self {
-            Self::EnvFile => set_in_env_file(text, &variables, &[]),
+            Self::Variables(dialect) => set_in_env_file(text, dialect, &variables, &[]),
             Self::ConfigFile => set_in_config_file(text, &variables),
         }
     }
 
     fn describe(self, flag: &str, value: &str) -> String {
         match self {
-            Self::EnvFile => format!("{}={value}", variable_for_flag(flag)),
+            Self::Variables(_) => format!("{}={value}", variable_for_flag(flag)),
             Self::ConfigFile => format!("{flag}={value}"),
         }
     }
@@ -87,7 +89,7 @@ fn clean_text(format: SettingsFormat, current: &str, original: &str) -> CleanedF
         let former = written.iter().filter_map(|(flag, _)| Some((*flag, own.get(flag)?.to_owned()))).collect();
         let moved = format.set(current, &written);
         let other_lines = moved.split_once(MARK).unwrap_or_default().0;
-        text = format.set(other_lines, &former).replace(&format!("{MARK}\n"), "");
+        text = remove_mark(&format.set(other_lines, &former));
     }
 
     if !kept.is_empty() {
@@ -146,9 +148,10 @@ pub(crate) async fn clean_file(
 mod tests {
     use rstest::rstest;
 
-    use super::SettingsFormat::{ConfigFile, EnvFile};
+    use super::SettingsFormat::ConfigFile;
     use super::*;
 
+    const ENV: SettingsFormat = SettingsFormat::Variables(EnvDialect::Systemd);
     const VARIABLES: &str = "ETCD_NAME=\"a\"\r\nETCD_INITIAL_CLUSTER_STATE=existing\r\n# ours\r\n\
                              ETCD_INITIAL_ADVERTISE_PEER_URLS=http://a:1\r\nETCD_INITIAL_CLUSTER=b=http://b:1,a=http://a:1";
     const CONFIG: &str = "name: a\ninitial-cluster: >-\n  b=http://b:1,a=http://a:1\ninitial-cluster-state: existing\n\
@@ -161,18 +164,18 @@ mod tests {
     }
 
     #[rstest]
-    #[case(EnvFile, VARIABLES)]
+    #[case(ENV, VARIABLES)]
     #[case(ConfigFile, CONFIG)]
     fn sufficient_file_gets_its_old_bytes_back(#[case] format: SettingsFormat, #[case] original: &str) {
         assert_eq!(clean_text(format, &write_start_settings(format, original), original).text, original);
     }
 
     #[rstest]
-    #[case(EnvFile, VARIABLES.replace("existing", "new"), &[CLUSTER_STATE])]
+    #[case(ENV, VARIABLES.replace("existing", "new"), &[CLUSTER_STATE])]
     #[case(ConfigFile, CONFIG.replace("existing", "new"), &[CLUSTER_STATE])]
-    #[case(EnvFile, VARIABLES.replace("\"a\"", "old"), &["name", "initial-cluster"])]
-    #[case(EnvFile, VARIABLES.replace("//a", "//old"), &["initial-cluster", PEER_URLS])]
-    #[case(EnvFile, String::new(), &START_FLAGS)]
+    #[case(ENV, VARIABLES.replace("\"a\"", "old"), &["name", "initial-cluster"])]
+    #[case(ENV, VARIABLES.replace("//a", "//old"), &["initial-cluster", PEER_URLS])]
+    #[case(ENV, String::new(), &START_FLAGS)]
     fn needed_settings_stay(#[case] format: SettingsFormat, #[case] original: String, #[case] expected: &[&str]) {
         let cleaned = clean_text(format, &write_start_settings(format, &original), &original);
         assert_eq!(cleaned.kept.iter().map(|(flag, _)| *flag).collect::<Vec<_>>(), expected);
@@ -185,12 +188,12 @@ mod tests {
 
     #[rstest]
     fn later_edits_stay(#[values(VARIABLES, "")] original: &str) {
-        let edited = write_start_settings(EnvFile, VARIABLES).replace("//a", "//new") + "ETCD_MAX_WALS=9\n";
-        let text = clean_text(EnvFile, &edited, original).text;
+        let edited = write_start_settings(ENV, VARIABLES).replace("//a", "//new") + "ETCD_MAX_WALS=9\n";
+        let text = clean_text(ENV, &edited, original).text;
 
-        let settings = EnvFile.parse(&text);
+        let settings = ENV.parse(&text);
         let found = ["name", PEER_URLS, "initial-cluster", "max-wals"].map(|flag| settings.get(flag).unwrap());
         assert_eq!(found, ["a", "http://new:1", "a=http://new:1,b=http://b:1", "9"]);
-        assert!(text.starts_with("# ours\n") && !text.contains(MARK), "{text}");
+        assert!(text.starts_with("# ours\r\n") && !text.contains(MARK), "{text}");
     }
 }

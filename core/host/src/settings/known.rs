@@ -4,7 +4,7 @@ use etcdsh_base::masking::mask_secrets;
 use etcdsh_base::version::Version;
 
 use self::NumberUnit::{Bytes, Count, Megabytes, Milliseconds, Seconds};
-use self::SettingKind::{Choice, Duration, List, Retention, Secret, Switch, Text};
+use self::SettingKind::{Choice, Duration, Gates, List, Retention, Secret, Switch, Text, Urls};
 use crate::releases::{SettingOrigin, find_unsupported};
 
 const EXPERIMENTAL: &str = "experimental-";
@@ -27,6 +27,10 @@ pub enum SettingKind {
     Choice(&'static [&'static str]),
     /// Items with commas between them, and a sequence in a config file.
     List,
+    /// URLs with commas between them, also in a config file.
+    Urls,
+    /// Items such as `InitialCorruptCheck=true`, with commas between them.
+    Gates,
     Text,
     Secret,
 }
@@ -126,14 +130,14 @@ pub static KNOWN_SETTINGS: &[KnownSetting] = &[
     other("config-file", Text),
     other("data-dir", Text),
     other("wal-dir", Text),
-    other("advertise-client-urls", Text),
-    other("listen-client-urls", Text),
-    other("listen-client-http-urls", Text),
-    other("listen-metrics-urls", Text),
-    other("listen-peer-urls", Text),
-    other("initial-advertise-peer-urls", Text),
+    other("advertise-client-urls", Urls),
+    other("listen-client-urls", Urls),
+    other("listen-client-http-urls", Urls),
+    other("listen-metrics-urls", Urls),
+    other("listen-peer-urls", Urls),
+    other("initial-advertise-peer-urls", Urls),
     other("initial-cluster", Text),
-    other("initial-cluster-state", Text),
+    other("initial-cluster-state", Choice(&["new", "existing"])),
     other("initial-cluster-token", Text),
     other("force-new-cluster", Switch),
     other("strict-reconfig-check", Switch),
@@ -161,7 +165,7 @@ pub static KNOWN_SETTINGS: &[KnownSetting] = &[
     other("bcrypt-cost", unsigned(Count)),
     other("cert-file", Text),
     other("cipher-suites", List),
-    other("client-cert-allowed-hostname", Text),
+    other("client-cert-allowed-hostname", List),
     other("client-cert-auth", Switch),
     other("client-cert-file", Text),
     other("client-crl-file", Text),
@@ -170,8 +174,8 @@ pub static KNOWN_SETTINGS: &[KnownSetting] = &[
     other("host-whitelist", Text),
     other("key-file", Text),
     other("peer-auto-tls", Switch),
-    other("peer-cert-allowed-cn", Text),
-    other("peer-cert-allowed-hostname", Text),
+    other("peer-cert-allowed-cn", List),
+    other("peer-cert-allowed-hostname", List),
     other("peer-cert-file", Text),
     other("peer-client-cert-auth", Switch),
     other("peer-client-cert-file", Text),
@@ -197,7 +201,7 @@ pub static KNOWN_SETTINGS: &[KnownSetting] = &[
     other("experimental-enable-lease-checkpoint-persist", Switch),
     other("experimental-stop-grpc-service-on-defrag", Switch),
     other("experimental-txn-mode-write-with-shared-buffer", Switch),
-    other("feature-gates", Text),
+    other("feature-gates", Gates),
     renamed(other("memory-mlock", Switch)),
     other("socket-reuse-address", Switch),
     other("socket-reuse-port", Switch),
@@ -209,13 +213,13 @@ pub static KNOWN_SETTINGS: &[KnownSetting] = &[
     other("experimental-enable-v2v3", Text),
     other("log-output", List),
     other("log-package-levels", Text),
-    other("next-cluster-version-compatible", Text),
+    other("next-cluster-version-compatible", Switch),
     other("proxy", Text),
-    other("proxy-dial-timeout", Text),
-    other("proxy-failure-wait", Text),
-    other("proxy-read-timeout", Text),
-    other("proxy-refresh-interval", Text),
-    other("proxy-write-timeout", Text),
+    other("proxy-dial-timeout", unsigned(Milliseconds)),
+    other("proxy-failure-wait", unsigned(Milliseconds)),
+    other("proxy-read-timeout", unsigned(Milliseconds)),
+    other("proxy-refresh-interval", unsigned(Milliseconds)),
+    other("proxy-write-timeout", unsigned(Milliseconds)),
 ];
 
 /// The defaults of releases before a version.

@@ -2,16 +2,20 @@
 
 use itertools::Itertools;
 
-use super::known::{SettingKind, find_exact_setting, find_known_setting, is_same_setting};
-use super::values::normalize_setting_value;
-use super::{EtcdSettings, StartSetting};
-use crate::preparation::CONFIG_NAMES;
+use super::command_line::WordSource;
+use super::known::{find_exact_setting, is_same_setting};
+use super::{EtcdSettings, StartSetting, file_name};
 use crate::releases::SettingOrigin;
+use crate::setting_files::config_file::replace_setting;
 
 impl EtcdSettings {
-    /// Builds the settings of an etcd from its command line, its variables, and the text of its config file.
+    /// Builds the settings of an etcd from its command line, its variables, and the text of its config file. If the line
+    /// begins with etcd or with a flag, etcd gets the words and the variables as they are.
     pub fn from_parts(words: &[&str], variables: &[(String, String)], config_file: Option<(&str, &str)>) -> Self {
-        let mut settings = EtcdSettings::new(words, variables).with_last_flags();
+        let is_direct = words.first().is_none_or(|word| word.starts_with('-') || file_name(word) == "etcd");
+        let source = if is_direct { WordSource::Exact } else { WordSource::Script };
+
+        let mut settings = EtcdSettings::read(words, source, variables).with_last_flags();
         if let Some((path, text)) = config_file {
             settings.add_config_file(path, text);
         }
@@ -28,23 +32,12 @@ impl EtcdSettings {
         self.all.iter().find(applies)
     }
 
-    /// Lists the definitions that apply, including the nested ones of a config file, and unknown names.
+    /// Lists the definitions that apply, including those with unknown names.
     pub fn list_definitions(&self) -> Vec<StartSetting> {
-        if self.config_file.is_some()
-            && let Some(mut file) = EtcdSettings::parse_config_file(self.config_text.trim_start_matches('\u{feff}'))
-        {
-            file.all.retain(|setting| !setting.name.ends_with("-transport-security"));
-            for setting in &mut file.all {
-                if let Some((flag, _)) = CONFIG_NAMES.iter().find(|(_, key)| *key == setting.name) {
-                    (*flag).clone_into(&mut setting.name);
-                }
-            }
-            return file.all;
-        }
-
         let is_listed = |setting: &&StartSetting| {
+            let is_read = self.config_file.is_none() || setting.origin == SettingOrigin::File;
             let is_foreign = self.foreign_flags.contains(&setting.name) && find_exact_setting(&setting.name).is_none();
-            !is_foreign && self.get(&setting.name) == Some(setting.value.as_str())
+            is_read && !is_foreign && self.get(&setting.name) == Some(setting.value.as_str())
         };
         self.all.iter().filter(is_listed).unique_by(|setting| &setting.name).cloned().collect()
     }
@@ -59,25 +52,11 @@ impl EtcdSettings {
         if self.config_file.is_some() { !self.config_text.is_empty() } else { !self.hides_variables }
     }
 
-    /// Applies a planned edit. The value is one that `convert_setting_value` has returned; none removes the setting.
+    /// Applies a planned edit. The value has the form of a flag's; none removes the setting.
     #[must_use]
     pub fn with_edit(mut self, name: &str, value: Option<&str>, origin: SettingOrigin) -> Self {
         if origin == SettingOrigin::File {
-            // All lines up to the next key belong to the setting above.
-            let mut text = String::new();
-            let mut is_replaced = false;
-            for line in self.config_text.trim_start_matches('\u{feff}').lines() {
-                if !line.starts_with([' ', '-', '#'])
-                    && let Some((key, _)) = line.split_once(':')
-                {
-                    is_replaced = is_same_setting(key.trim(), name);
-                }
-                if !is_replaced {
-                    text += &format!("{line}\n");
-                }
-            }
-            text.extend(value.map(|value| format!("{name}: {value}\n")));
-
+            let text = replace_setting(&self.config_text, name, value);
             let path = self.config_file.clone().unwrap_or_default();
             self.add_config_file(&path, &text);
             return self;
@@ -87,21 +66,6 @@ impl EtcdSettings {
         self.all.extend(value.map(|value| StartSetting { name: name.to_owned(), value: value.to_owned(), origin }));
         self.all.sort_by_key(|setting| setting.origin != SettingOrigin::Flag);
         self
-    }
-
-    /// Applies the undo of an edit. The value is one that `find_setting` has returned, so it has lost its quotes.
-    #[must_use]
-    pub fn with_former_value(self, name: &str, value: Option<&str>, origin: SettingOrigin) -> Self {
-        let Some(value) = value.filter(|_| origin == SettingOrigin::File) else {
-            return self.with_edit(name, value, origin);
-        };
-
-        let written = match find_known_setting(name).map(|known| known.kind) {
-            Some(SettingKind::Switch | SettingKind::Number { .. } | SettingKind::Duration) => value.to_owned(),
-            Some(SettingKind::List) => format!("[{}]", normalize_setting_value(name, value)),
-            _ => format!("'{}'", value.replace('\'', "''")),
-        };
-        self.with_edit(name, Some(&written), origin)
     }
 
     /// Removes what was read from the config file.

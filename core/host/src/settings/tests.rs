@@ -1,7 +1,11 @@
 use etcdsh_base::member::StartConfiguration;
 use rstest::rstest;
 
+use super::command_line::parse_command_line;
+use super::start_values::MARK;
 use super::*;
+use crate::setting_files::env_file::EnvFile;
+use crate::setting_files::text::EnvDialect::{Shell, Systemd};
 
 fn shown(settings: &[StartSetting]) -> Vec<String> {
     settings.iter().map(|setting| format!("{:?} {}={}", setting.origin, setting.name, setting.value)).collect()
@@ -17,10 +21,7 @@ fn settings_are_parsed_from_flags_environment_and_file() {
         "# ours\nname: 'a'\nfeature-gates: \"A=true,B=true\" # both\nclient-transport-security:\n  cert-file: /c\n";
     let mut settings = environment;
     settings.add_config_file("/c", file);
-    assert_eq!(
-        shown(&settings.all),
-        ["File client-transport-security=", "File feature-gates=A=true,B=true", "File name=a"]
-    );
+    assert_eq!(shown(&settings.all), ["File cert-file=/c", "File feature-gates=A=true,B=true", "File name=a"]);
 }
 
 #[test]
@@ -65,7 +66,7 @@ fn etcd_command_is_found_in_a_container(#[case] line: &str, #[case] own: &str) {
 #[case("ETCD_DATA_DIR=/my data/etcd \n", Some("/my data/etcd"))]
 #[case("# ETCD_DATA_DIR=/x\nMY_ETCD_DATA_DIR=/y", None)]
 fn variable_is_found_in_env_file(#[case] text: &str, #[case] dir: Option<&str>) {
-    assert_eq!(EtcdSettings::new(&[], &parse_env_file(text)).get("data-dir"), dir);
+    assert_eq!(EtcdSettings::new(&[], &EnvFile::parse(text, Systemd).variables()).get("data-dir"), dir);
 }
 
 fn start() -> StartConfiguration {
@@ -79,7 +80,7 @@ fn start() -> StartConfiguration {
 #[test]
 fn multi_line_value_is_replaced_as_a_whole() {
     let text = "ETCD_INITIAL_CLUSTER=\"a=http://a:1,\\\nb=http://b:1\"\nETCD_LISTEN_CLIENT_URLS=c,\\\nd\n";
-    let set = set_in_env_file(text, &start().to_variables(), &["etcd"]);
+    let set = set_in_env_file(text, Systemd, &start().to_variables(), &["etcd"]);
     assert!(set.starts_with(&format!("ETCD_LISTEN_CLIENT_URLS=c,\\\nd\n{MARK}\n")), "{set}");
 }
 
@@ -103,7 +104,7 @@ fn start_configuration_is_set_in_config_file() {
 
 #[test]
 fn other_variables_stay() {
-    let set_beside = |text: &str, command: &[&str]| set_in_env_file(text, &start().to_variables(), command);
+    let set_beside = |text: &str, command: &[&str]| set_in_env_file(text, Systemd, &start().to_variables(), command);
     let list_variables = |text: &str| set_beside(text, &["etcd"]);
     let once = list_variables("# ours\nETCD_DATA_DIR=/x\nETCD_NAME=old\nETCD_QUOTA_BACKEND_BYTES=8\n");
     insta::assert_snapshot!(once, @"
@@ -141,14 +142,34 @@ fn other_variables_stay() {
 #[case("A=\n", "")]
 #[case(" ; B=1\n# A=2\nnothing\nA=3\nA=4", "4")]
 fn value_is_parsed_like_systemd(#[case] text: &str, #[case] value: &str) {
-    let last = parse_assignments(text).into_iter().rfind(|found| found.name == "A").unwrap();
-    assert_eq!(last.value, value);
+    let last = EnvFile::parse(text, Systemd).assignments.into_iter().rfind(|found| found.name == "A").unwrap();
+    assert_eq!(last.value.unwrap(), value);
+}
+
+#[rstest]
+#[case::own_line("export ETCD_NAME=old # why\n", "export ETCD_NAME=a\n")]
+#[case::shared_line("ETCD_NAME=old;A=1\n", "ETCD_NAME=old;A=1\nETCD_NAME=a\n")]
+#[case::referenced("ETCD_NAME=old\nD=/$ETCD_NAME\n", "ETCD_NAME=old\nD=/$ETCD_NAME\nETCD_NAME=a\n")]
+#[case::only_command("if x; then\nETCD_NAME=old\nfi\n", "if x; then\nETCD_NAME=old\nfi\nETCD_NAME=a\n")]
+fn start_setting_overrides_what_cannot_be_removed(#[case] old: &str, #[case] new: &str) {
+    let set = set_in_env_file(old, Shell, &[("ETCD_NAME", "a".to_owned())], &[]);
+    assert_eq!(start_values::remove_mark(&set), new);
+}
+
+#[rstest]
+#[case(Shell, "[ -f /x ] && export ETCD_FORCE_NEW_CLUSTER=true ETCD_DISCOVERY=$D ETCD_MAX_WALS=x\n")]
+#[case(Systemd, "# a \\\nETCD_FORCE_NEW_CLUSTER=true\n# b \\\nETCD_DISCOVERY=d\n# c \\\nETCD_MAX_WALS=x\n")]
+fn unknown_values_block_nothing(#[case] dialect: crate::EnvDialect, #[case] text: &str) {
+    let settings = EtcdSettings::from_parts(&["--max-wals=3"], &EnvFile::parse(text, dialect).variables(), None);
+    assert!(!settings.forces_new_cluster() && settings.find_start_problem("a").is_none());
+    assert_eq!(settings.list_problems(None), []);
 }
 
 #[test]
 fn span_covers_the_whole_assignment() {
     let text = "# ours\nA=\"1\n2\"\n\nB=3";
-    let found: Vec<_> = parse_assignments(text).into_iter().map(|found| &text[found.span]).collect();
+    let found: Vec<_> =
+        EnvFile::parse(text, Systemd).assignments.into_iter().map(|found| &text[found.lines.unwrap()]).collect();
     assert_eq!(found, ["A=\"1\n2\"\n", "B=3"]);
 }
 

@@ -5,16 +5,22 @@ use etcdsh_base::units::escape_word;
 use etcdsh_base::version::Version;
 use itertools::Itertools;
 
+use super::command_line::CommandMistake;
 use super::known::{
     IDLE_FLAGS, KnownSetting, SettingKind, UNSAFE_SETTINGS, find_exact_setting, find_known_setting,
     find_similar_setting, is_same_setting, is_setting_of, mask_setting_value,
 };
 use super::values::{
-    convert_setting_value, describe_readable_form, is_readable_value, is_same_value, normalize_setting_value,
-    parse_duration, parse_number,
+    convert_setting_value, describe_readable_form, is_readable_node, is_readable_value, is_same_value,
+    normalize_setting_value, parse_duration, parse_feature_gates, parse_number,
 };
-use super::{CONFIG_FILE, EtcdSettings, StartSetting, parse_scalar, variable_for_flag};
-use crate::releases::{ReleaseRange, SettingEffect, SettingOrigin, find_unsupported};
+use super::yaml::YamlValue;
+use super::{CONFIG_FILE, EtcdSettings, StartSetting, variable_for_flag};
+use crate::releases::{
+    GATES_OF_FLAGS, OTHER_GATES, ReleaseRange, SettingEffect, SettingOrigin, find_unsupported, predates_setting,
+};
+use crate::setting_files::config_file::{ConfigFile, PEER_TABLE, find_config_key};
+use crate::setting_files::text::QUOTES;
 use crate::{SettingEdit, SettingPlace};
 
 /// The releases that the rules were compared with. A later one may have more settings.
@@ -28,12 +34,16 @@ const MODE: &str = "auto-compaction-mode";
 const RETENTION: &str = "auto-compaction-retention";
 /// The settings with which etcd exits unless they are above zero.
 const POSITIVE: [&str; 3] = [HEARTBEAT, ELECTION, "compact-hash-check-time"];
-/// The flags for tuning that etcd does not read from a config file under their names.
-const NOT_IN_FILES: [&str; 3] = ["raft-read-timeout", "raft-write-timeout", "experimental-snapshot-catchup-entries"];
-/// The key that a config file has for the last of those.
-const CATCH_UP_KEY: &str = "experimental-snapshot-catch-up-entries";
-/// A value with one of these is changed by a shell or by systemd before etcd gets it.
-const UNRESOLVED: [char; 9] = ['$', '%', '`', '\\', '<', '>', '|', '&', ';'];
+const GATES: &str = "feature-gates";
+/// The settings that a config file can have only since a later release than their flags.
+const LATER_KEYS: [(&str, Version); 4] = [
+    ("client-cert-allowed-hostname", Version::new(3, 5, 0)),
+    ("peer-cert-allowed-cn", Version::new(3, 5, 0)),
+    ("peer-cert-allowed-hostname", Version::new(3, 5, 0)),
+    ("experimental-peer-skip-client-san-verification", Version::new(3, 6, 0)),
+];
+/// A value with one of these may be changed by a shell or by systemd before etcd gets it.
+const UNRESOLVED: [char; 11] = ['$', '%', '`', '\\', '<', '>', '|', '&', ';', '(', ')'];
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SettingProblem {
@@ -109,13 +119,17 @@ impl StartSetting {
             _ if self.value.is_empty() => return None,
             SettingOrigin::File => normalize_setting_value(name, &self.value),
             // Docker keeps the quotes of a value, and systemd its comment.
-            _ => parse_scalar(&self.value).to_owned(),
+            _ => self.value.split(" #").next().unwrap_or_default().trim().trim_matches(QUOTES).to_owned(),
         };
         convert_setting_value(name, &typed, SettingOrigin::Flag).ok()
     }
 
     fn is_literal(&self) -> bool {
-        self.origin == SettingOrigin::File || !self.value.contains(UNRESOLVED)
+        match self.origin {
+            SettingOrigin::File => true,
+            SettingOrigin::Variable => !self.value.contains(UNRESOLVED),
+            SettingOrigin::Flag => !self.value.contains(UNRESOLVED) && !self.value.contains(QUOTES),
+        }
     }
 }
 
@@ -151,17 +165,26 @@ impl EtcdSettings {
     }
 
     fn list_problems_in(&self, version: Version) -> Vec<SettingProblem> {
-        let mut problems = Vec::from_iter(self.check_yaml());
-        for setting in self.all.iter().unique_by(|setting| (&setting.name, setting.origin as u8)) {
+        let config = ConfigFile::parse(&self.config_text);
+        let mut problems: Vec<_> = self.check_command().into_iter().chain(self.check_yaml(&config, version)).collect();
+
+        let applying = self.all.iter().unique_by(|setting| (&setting.name, setting.origin as u8));
+        for setting in applying.filter(|setting| !setting.is_unknown()) {
             let problem = self
                 .check_name(setting, version)
                 .or_else(|| self.check_duplicates(setting, version))
-                .or_else(|| self.check_value(setting, version));
+                .or_else(|| self.check_value(setting, &config, version))
+                .or_else(|| check_gates(setting, version));
             problems.extend(problem);
         }
 
         // A value that etcd cannot parse explains the others.
-        let relations = [self.check_timeouts(), self.check_compaction(version), self.check_log_outputs()];
+        let relations = [
+            self.check_timeouts(),
+            self.check_compaction(version),
+            self.check_log_outputs(),
+            self.check_rotation(version),
+        ];
         for problem in relations.into_iter().flatten() {
             if problems.iter().all(|known| known.name != problem.name || !known.is_fatal) {
                 problems.push(problem);
@@ -169,6 +192,7 @@ impl EtcdSettings {
         }
 
         problems.extend(self.list_overridden());
+        problems.extend(list_ignored_keys(&config));
         for problem in &mut problems {
             let companion = self.find_companion(&problem.edits);
             problem.edits.extend(companion);
@@ -188,21 +212,63 @@ impl EtcdSettings {
         (lacks_mode && is_set(RETENTION)).then(|| SettingEdit::new(MODE, Some("periodic")))
     }
 
-    fn check_yaml(&self) -> Option<SettingProblem> {
-        let file = self.config_file.as_ref()?;
-        let text = self.config_text.trim_start_matches('\u{feff}');
+    /// Returns whether etcd gets a value as it is here.
+    fn is_final(&self, setting: &StartSetting) -> bool {
+        let is_exact =
+            if setting.origin == SettingOrigin::Flag { self.has_exact_flags } else { self.has_exact_variables };
+        setting.is_literal() || (is_exact && !setting.is_unknown())
+    }
 
-        // etcd also reads UTF-16, and the first of several documents.
-        let is_plain = !text.contains(['\0', char::REPLACEMENT_CHARACTER]) && !text.contains("\n---");
-        let has_settings = self.all.iter().any(|setting| setting.origin == SettingOrigin::File);
-        if !is_plain || !has_settings || EtcdSettings::parse_config_file(text).is_some() {
+    fn check_command(&self) -> Option<SettingProblem> {
+        let to_flag =
+            |name: &str| StartSetting { name: name.to_owned(), value: String::new(), origin: SettingOrigin::Flag };
+
+        Some(match self.mistake.as_ref()? {
+            CommandMistake::SwitchWithWord { name, is_on } => {
+                let problem = format!("its switch --{name} has a space before its value");
+                let found = SettingProblem::fatal(&to_flag(name), problem, "write = for the space".to_owned());
+                found.with_value(name, &is_on.to_string())
+            }
+            CommandMistake::NoValue { name } => {
+                let problem = format!("its flag --{name} has no value");
+                let remedy = format!("give --{name} a value, or remove it");
+                SettingProblem::fatal(&to_flag(name), problem, remedy).with_edit(name, None)
+            }
+            CommandMistake::StrayWord { word, after } => {
+                // The word may be the rest of a secret.
+                let shown = mask_setting_value(after.as_deref().unwrap_or_default(), word);
+                let flag = to_flag(after.as_deref().unwrap_or(&shown));
+                let place = after.as_ref().map(|_| format!(" after {}", flag.written_name())).unwrap_or_default();
+                let problem = format!("its command has the word {shown:?}{place}, which is no flag");
+                let remedy =
+                    "correct or remove that word; check the dashes, the quotes and the backslashes at the line ends";
+                SettingProblem::fatal(&flag, problem, remedy.to_owned())
+            }
+        })
+    }
+
+    fn check_yaml(&self, config: &ConfigFile<'_>, version: Version) -> Option<SettingProblem> {
+        let file = escape_word(self.config_file.as_ref()?);
+        let setting = StartSetting { name: CONFIG_FILE.to_owned(), value: String::new(), origin: SettingOrigin::Flag };
+
+        // Such a text was not decoded.
+        if self.config_text.contains(['\0', char::REPLACEMENT_CHARACTER]) {
             return None;
         }
+        if !config.is_valid() {
+            let problem = format!("its config file {file} is not valid YAML");
+            let remedy = "check the file's indentation and quotes, and that a space follows each colon".to_owned();
+            return Some(SettingProblem::fatal(&setting, problem, remedy));
+        }
 
-        let setting = StartSetting { name: CONFIG_FILE.to_owned(), value: String::new(), origin: SettingOrigin::Flag };
-        let problem = format!("its config file {} is not valid YAML", escape_word(file));
-        let remedy = "check the file's indentation and quotes, and that a space follows each colon".to_owned();
-        Some(SettingProblem::fatal(&setting, problem, remedy))
+        let needs_keys = |key: &str| key == PEER_TABLE && version >= Version::new(3, 6, 0);
+        let (table, _) = config.list_tables().into_iter().find(|(table, _)| match table.node.value {
+            YamlValue::Table(_) => false,
+            YamlValue::Null => needs_keys(&table.key),
+            _ => true,
+        })?;
+        let problem = format!("{} in its config file {file} has no keys", table.key);
+        Some(SettingProblem::fatal(&setting, problem, format!("indent its keys below {}, or remove it", table.key)))
     }
 
     /// Checks that this release has the setting.
@@ -214,16 +280,13 @@ impl EtcdSettings {
         }
 
         let written = setting.written_name();
-        if *origin == SettingOrigin::File && name == CATCH_UP_KEY {
-            return None;
-        }
-        if *origin == SettingOrigin::File && NOT_IN_FILES.contains(&name.as_str()) {
-            let problem = format!("etcd does not read {written} from a config file, so that has no effect");
+        if *origin == SettingOrigin::File && LATER_KEYS.iter().any(|(key, first)| key == name && version < *first) {
+            let problem = format!("etcd {version} does not read {written} from a config file, so that has no effect");
             return Some(self.suggest_name(setting, problem, None));
         }
 
         let is_own_flag = *origin == SettingOrigin::Flag && !self.foreign_flags.contains(name);
-        let is_compared = COMPARED_RELEASES.iter().any(|last| (last.first_of_minor()..=*last).contains(&version));
+        let is_compared = is_compared(version);
 
         let Some(known) = find_exact_setting(name) else {
             let similar = find_similar_setting(name).and_then(find_known_setting);
@@ -235,6 +298,14 @@ impl EtcdSettings {
             let problem = format!("etcd has no setting {written}, so that has no effect");
             return similar.map(|_| self.suggest_name(setting, problem, right_name));
         };
+
+        if predates_setting(version, name) {
+            let is_flag = *origin == SettingOrigin::Flag;
+            let lacked =
+                if is_flag { format!("flag {written}") } else { format!("setting {written}, so that has no effect") };
+            let found = self.suggest_name(setting, format!("etcd {version} has no {lacked}"), None);
+            return Some(SettingProblem { is_fatal: is_own_flag, ..found });
+        }
 
         let unsupported = find_unsupported(version, *origin, name, value)?;
         let release = format!("etcd {}.{}", version.major, version.minor);
@@ -287,7 +358,16 @@ impl EtcdSettings {
             return None;
         }
 
+        if let Some(gate) = self.find_twin_gate(setting, version) {
+            let problem = format!("it has both {} and the feature gate {gate}", setting.written_name());
+            let found = SettingProblem::fatal(setting, problem, "remove one of the two".to_owned());
+            return Some(found.with_edit(&setting.name, None));
+        }
+
         let is_twin = |other: &&StartSetting| {
+            if other.is_unknown() {
+                return false;
+            }
             if other.name == setting.name {
                 let is_own_flag = other.origin == SettingOrigin::Flag && !self.foreign_flags.contains(&other.name);
                 return setting.origin == SettingOrigin::Variable && is_own_flag;
@@ -308,30 +388,42 @@ impl EtcdSettings {
         })
     }
 
-    fn check_value(&self, setting: &StartSetting, version: Version) -> Option<SettingProblem> {
+    /// Finds the feature gate that is set beside the switch that it replaces.
+    fn find_twin_gate(&self, setting: &StartSetting, version: Version) -> Option<&'static str> {
+        let (_, gate) = GATES_OF_FLAGS.into_iter().find(|(flag, _)| *flag == setting.name)?;
+
+        // etcd looks for the name anywhere in the value.
+        let has_gate = is_setting_of(version, GATES) && self.get(GATES)?.contains(gate);
+        (has_gate && self.find_setting(&setting.name) == Some(setting)).then_some(gate)
+    }
+
+    fn check_value(&self, setting: &StartSetting, config: &ConfigFile<'_>, version: Version) -> Option<SettingProblem> {
         let StartSetting { name, value, origin } = setting;
         let known = find_exact_setting(name)?;
-        if !is_setting_of(version, name) || !setting.is_literal() || value.is_empty() {
+        if !is_setting_of(version, name) || !self.is_final(setting) {
             return None;
         }
 
-        let is_left_out = match origin {
-            // With a config file, etcd only parses its flags.
-            SettingOrigin::Flag if self.config_file.is_some() => {
-                matches!(known.kind, SettingKind::Choice(_) | SettingKind::Retention)
+        let is_readable = match origin {
+            SettingOrigin::File => {
+                let entries = config.list_entries();
+                is_readable_node(name, &entries.iter().rfind(|found| found.is_read && found.name == *name)?.entry.node)
             }
-            SettingOrigin::Flag => self.foreign_flags.contains(name) && !known.is_tuning,
-            SettingOrigin::Variable => false,
-            SettingOrigin::File => !known.is_tuning,
+            _ if value.is_empty() => return None,
+            SettingOrigin::Flag if self.foreign_flags.contains(name) && !known.is_tuning => return None,
+            // With a config file, etcd only parses its flags.
+            SettingOrigin::Flag
+                if self.config_file.is_some()
+                    && matches!(known.kind, SettingKind::Choice(_) | SettingKind::Retention) =>
+            {
+                return None;
+            }
+            _ => is_readable_value(name, value),
         };
-        if is_left_out {
-            return None;
-        }
 
-        let written = if *origin == SettingOrigin::File { self.find_written_value(name)? } else { value };
         let shown = mask_setting_value(name, value);
         let problem = format!("its setting {} is {shown:?}", setting.written_name());
-        if !is_readable_value(name, written, *origin) && !is_other_log_level(setting, version) {
+        if !is_readable && !is_other_log_level(setting, version) {
             return Some(self.suggest_value(setting, known, problem));
         }
 
@@ -358,19 +450,12 @@ impl EtcdSettings {
         }
     }
 
-    /// Finds a value in the config file, with its quotes.
-    fn find_written_value(&self, name: &str) -> Option<&str> {
-        let lines = self.config_text.trim_start_matches('\u{feff}').lines().rev();
-        let (_, value) = lines.filter_map(|line| line.split_once(':')).find(|(key, _)| key.trim_end() == name)?;
-        Some(value)
-    }
-
     /// Returns a number that applies, with its definition; none if it cannot be seen.
     fn find_number(&self, name: &str) -> Option<(i128, Option<&StartSetting>)> {
         if let Some(setting) = self.find_setting(name) {
             return Some((parse_number(&setting.value)?, Some(setting)));
         }
-        if self.hides_variables && self.config_file.is_none() {
+        if !self.is_complete() {
             return None;
         }
         Some((parse_number(find_known_setting(name)?.default?)?, None))
@@ -444,6 +529,27 @@ impl EtcdSettings {
         Some(found.with_value(&setting.name, &named))
     }
 
+    fn check_rotation(&self, version: Version) -> Option<SettingProblem> {
+        let rotation =
+            self.find_setting("enable-log-rotation").filter(|setting| is_setting_of(version, &setting.name))?;
+        let outputs = match self.find_setting("log-outputs") {
+            Some(setting) if self.is_final(setting) => &setting.value,
+            None if self.is_complete() => "default",
+            _ => return None,
+        };
+
+        let files =
+            outputs.split(',').filter(|output| !["default", "stderr", "stdout"].contains(output)).unique().count();
+        let is_accepted = files == 1 || (files == 0 && outputs.contains(','));
+        if is_accepted || normalize_setting_value(&rotation.name, &rotation.value) != "true" {
+            return None;
+        }
+
+        let problem = format!("it has {}, but not exactly one file in log-outputs", rotation.written_name());
+        let remedy = format!("set log-outputs to one file, or remove {}", rotation.written_name());
+        Some(SettingProblem::fatal(rotation, problem, remedy))
+    }
+
     /// Lists the flags and variables for tuning that the config file disables. Packages define others, such as the name,
     /// whether or not there is such a file.
     fn list_overridden(&self) -> Vec<SettingProblem> {
@@ -455,7 +561,7 @@ impl EtcdSettings {
             let StartSetting { name, value, .. } = setting;
             let is_tuning = find_exact_setting(name).is_some_and(|known| known.is_tuning);
             let is_in_file = self.find_setting(name).is_some_and(|applied| is_same_value(name, &applied.value, value));
-            if is_tuning && !is_in_file {
+            if is_tuning && !is_in_file && !setting.is_unknown() {
                 let written = setting.written_name();
                 let problem = format!("etcd reads only its config file, so {written} has no effect");
                 let remedy = format!("remove {written}, and set {name} in {}", escape_word(file));
@@ -470,14 +576,59 @@ impl EtcdSettings {
     }
 }
 
+/// Checks the names of the feature gates. A later release may have more.
+fn check_gates(setting: &StartSetting, version: Version) -> Option<SettingProblem> {
+    if setting.name != GATES || !is_setting_of(version, GATES) || !setting.is_literal() {
+        return None;
+    }
+
+    let known: Vec<_> = GATES_OF_FLAGS.iter().map(|(_, gate)| *gate).chain(OTHER_GATES).collect();
+    let (gate, _) = parse_feature_gates(&setting.value)?.into_iter().find(|(gate, _)| !known.contains(gate))?;
+    let similar = known.iter().find(|real| strsim::osa_distance(&real.to_lowercase(), &gate.to_lowercase()) <= 2);
+    if similar.is_none() && !is_compared(version) {
+        return None;
+    }
+
+    let problem = format!("etcd has no feature gate {}", escape_word(gate));
+    let found = SettingProblem::fatal(setting, problem, format!("correct or remove it in {}", setting.written_name()));
+    Some(match similar {
+        Some(real) => found.with_value(GATES, &setting.value.replace(&format!("{gate}="), &format!("{real}="))),
+        None => found,
+    })
+}
+
+fn is_compared(version: Version) -> bool {
+    COMPARED_RELEASES.iter().any(|last| (last.first_of_minor()..=*last).contains(&version))
+}
+
+/// Lists the settings of a config file that etcd reads under another key, or only as flags and variables.
+fn list_ignored_keys(config: &ConfigFile<'_>) -> Vec<SettingProblem> {
+    let mut problems = Vec::new();
+    for found in
+        config.list_entries().iter().filter(|found| !found.is_read && find_exact_setting(&found.name).is_some())
+    {
+        let setting = found.to_setting();
+        let name = &setting.name;
+
+        problems.push(if let Some((table, key)) = find_config_key(name) {
+            let place = table.map(|table| format!(" below {table}")).unwrap_or_default();
+            let problem = format!("etcd reads {name} only as the key {key}{place}, so that has no effect");
+            SettingProblem::warning(&setting, problem, format!("write it as {key}{place}, or remove it"))
+        } else {
+            let problem = format!("etcd does not read {name} from a config file, so that has no effect");
+            SettingProblem::warning(&setting, problem, format!("remove {name}")).with_edit(name, None)
+        });
+    }
+    problems
+}
+
 /// Recognizes the spellings of a log level that only later releases take.
 fn is_other_log_level(setting: &StartSetting, version: Version) -> bool {
     if setting.name != "log-level" || version < Version::new(3, 5, 0) {
         return false;
     }
     let level = setting.value.to_lowercase();
-    is_readable_value(&setting.name, &level, SettingOrigin::Flag)
-        || (level == "warning" && version >= Version::new(3, 7, 0))
+    is_readable_value(&setting.name, &level) || (level == "warning" && version >= Version::new(3, 7, 0))
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@ use etcdsh_base::value::{Value, parse_elapsed, parse_size};
 use itertools::Itertools;
 
 use super::known::{NumberUnit, QUOTA_SETTING, SettingKind, find_known_setting};
-use super::parse_scalar;
+use super::yaml::{YamlNode, YamlValue};
 use crate::releases::SettingOrigin;
+use crate::setting_files::text::QUOTES;
 
 const DEFAULT_QUOTA: u64 = 2 << 30;
 const MILLISECOND: i64 = 1_000_000;
@@ -96,36 +97,74 @@ fn parse_yaml_switch(text: &str) -> Option<bool> {
     }
 }
 
-/// Returns whether etcd can parse a value. One in a config file is given as it is written there, with its quotes.
-pub fn is_readable_value(name: &str, written: &str, origin: SettingOrigin) -> bool {
-    let Some(known) = find_known_setting(name) else { return true };
-    let is_in_file = origin == SettingOrigin::File;
-    let is_quoted = is_in_file && written.trim_start().starts_with(['"', '\'']);
-    let text = if is_in_file { parse_scalar(written) } else { written };
+/// Parses a switch in any spelling.
+pub(super) fn parse_typed_switch(text: &str) -> Option<bool> {
+    parse_switch(text).or_else(|| parse_yaml_switch(text))
+}
 
-    // In YAML, these have no value, or one on other lines.
-    let is_elsewhere = ["", "~", "null"].contains(&text) || text.starts_with(['#', '&', '*', '!', '|', '>']);
-    if is_in_file && !is_quoted && is_elsewhere {
-        return true;
+/// Parses the value of `feature-gates`.
+pub fn parse_feature_gates(text: &str) -> Option<Vec<(&str, bool)>> {
+    let mut gates = Vec::new();
+    for item in text.split(',').filter(|item| !item.is_empty()) {
+        let (gate, value) = item.split_once('=').filter(|(_, value)| !value.trim().is_empty())?;
+        gates.push((gate.trim(), parse_switch(value.trim())?));
+    }
+    Some(gates)
+}
+
+/// etcd takes the path of a socket, or a host with a port and nothing after it.
+fn is_readable_url(url: &str) -> bool {
+    let Some((scheme, rest)) = url.trim().split_once(':') else { return false };
+    let address = rest.strip_prefix("//").unwrap_or_default();
+    if address.split('/').next().unwrap_or_default().contains(['{', '}', ' ']) {
+        return false;
     }
 
+    match scheme.to_lowercase().as_str() {
+        "unix" | "unixs" => true,
+        "http" | "https" => {
+            address.rsplit_once(':').is_some_and(|(_, port)| port.chars().all(|at| at.is_ascii_digit()))
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether etcd can parse the value of a flag or a variable.
+pub(super) fn is_readable_value(name: &str, text: &str) -> bool {
+    let Some(known) = find_known_setting(name) else { return true };
     match known.kind {
-        SettingKind::Switch if is_in_file => !is_quoted && parse_yaml_switch(text).is_some(),
         SettingKind::Switch => parse_switch(text).is_some(),
         SettingKind::Number { is_signed, .. } => {
-            let number = if is_in_file { parse_number(text) } else { parse_integer(text) };
-            let has_bad_sign = !is_signed && !is_in_file && text.starts_with('+');
-            !is_quoted && !has_bad_sign && number.is_some_and(|number| is_in_range(known.name, is_signed, number))
+            let has_bad_sign = !is_signed && text.starts_with('+');
+            !has_bad_sign && parse_integer(text).is_some_and(|number| is_in_range(known.name, is_signed, number))
         }
-        SettingKind::Duration if is_in_file => !is_quoted && parse_number(text).is_some(),
         SettingKind::Duration => parse_duration(text).is_some(),
-        SettingKind::Retention if is_in_file && !is_quoted && parse_float(text).is_some() => false,
-        SettingKind::Retention => {
-            text.is_empty() || text.parse::<i64>().is_ok_and(|number| number >= 0) || parse_duration(text).is_some()
+        _ if text.is_empty() => true,
+        SettingKind::Retention => text.parse::<i64>().is_ok_and(|number| number >= 0) || parse_duration(text).is_some(),
+        SettingKind::Choice(choices) => choices.contains(&text),
+        SettingKind::Urls => text.split(',').all(is_readable_url),
+        SettingKind::Gates => parse_feature_gates(text).is_some(),
+        SettingKind::List | SettingKind::Text | SettingKind::Secret => true,
+    }
+}
+
+/// Returns whether etcd can parse a value of a config file. It converts nothing: neither "5" to a number, nor 5 to a text.
+pub(super) fn is_readable_node(name: &str, node: &YamlNode) -> bool {
+    let Some(known) = find_known_setting(name) else { return true };
+    match (known.kind, &node.value) {
+        (_, YamlValue::Null) | (SettingKind::List, YamlValue::List(_)) => true,
+        (SettingKind::Switch, YamlValue::Plain(text)) => parse_yaml_switch(text).is_some(),
+        (SettingKind::Number { is_signed, .. }, YamlValue::Plain(text)) => {
+            parse_number(text).is_some_and(|number| is_in_range(known.name, is_signed, number))
         }
-        SettingKind::Choice(choices) => text.is_empty() || choices.contains(&text),
-        SettingKind::List => !is_in_file || (!is_quoted && text.starts_with('[')),
-        SettingKind::Text | SettingKind::Secret => true,
+        (SettingKind::Duration, YamlValue::Plain(text)) => parse_number(text).is_some(),
+        (SettingKind::Switch | SettingKind::Number { .. } | SettingKind::Duration | SettingKind::List, _) => false,
+        (_, YamlValue::Plain(text)) => {
+            let is_number = parse_integer(text).is_some() || parse_float(text).is_some();
+            !is_number && parse_yaml_switch(text).is_none() && is_readable_value(name, text)
+        }
+        (_, YamlValue::Text(text)) => is_readable_value(name, text),
+        (_, YamlValue::List(_) | YamlValue::Table(_)) => false,
     }
 }
 
@@ -147,6 +186,8 @@ pub(super) fn describe_readable_form(kind: SettingKind, origin: SettingOrigin) -
         SettingKind::Number { .. } => "a whole number without a unit".to_owned(),
         SettingKind::Duration if is_in_file => "a number of nanoseconds".to_owned(),
         SettingKind::Retention if is_in_file => "a duration such as '24h', or a number in quotes".to_owned(),
+        SettingKind::Switch if is_in_file => "true or false, without quotes".to_owned(),
+        SettingKind::Text | SettingKind::Secret if is_in_file => "a text in quotes".to_owned(),
         SettingKind::List => "a list such as [stderr]".to_owned(),
         _ => describe_typed_form(kind),
     }
@@ -164,6 +205,8 @@ fn describe_typed_form(kind: SettingKind) -> String {
         SettingKind::Duration => "a duration such as 500ms, 10s, 5m or 1h",
         SettingKind::Retention => "a duration such as 30m or 24h, or a number of revisions",
         SettingKind::Choice(choices) => return format!("one of {}", choices.join(", ")),
+        SettingKind::Urls => "URLs such as https://10.0.0.1:2379, with commas between them",
+        SettingKind::Gates => "items such as InitialCorruptCheck=true, with commas between them",
         SettingKind::List | SettingKind::Text | SettingKind::Secret => "one line of text",
     };
     form.to_owned()
@@ -175,25 +218,21 @@ fn describe_typed_form(kind: SettingKind) -> String {
 /// # Errors
 /// The value does not fit the setting. The error describes the values that do.
 pub fn convert_setting_value(name: &str, typed: &str, origin: SettingOrigin) -> Result<String, String> {
-    // Only a config file has these names, each with a list.
-    let is_name_list =
-        origin == SettingOrigin::File && ["allowed-cn", "allowed-hostname"].iter().any(|end| name.ends_with(end));
-    let unknown_kind = if is_name_list { SettingKind::List } else { SettingKind::Text };
-
-    let kind = find_known_setting(name).map_or(unknown_kind, |known| known.kind);
-    let converted = convert_for_flag(kind, typed).filter(|value| is_readable_value(name, value, SettingOrigin::Flag));
+    let kind = find_known_setting(name).map_or(SettingKind::Text, |known| known.kind);
+    let converted = convert_for_flag(kind, typed).filter(|value| is_readable_value(name, value));
     let value = converted.ok_or_else(|| describe_typed_form(kind))?;
-    if origin != SettingOrigin::File {
-        return Ok(value);
-    }
+    Ok(if origin == SettingOrigin::File { format_yaml_value(name, &value) } else { value })
+}
 
+/// Writes the value of a flag as a config file needs it.
+pub(crate) fn format_yaml_value(name: &str, value: &str) -> String {
     let quote = |text: &str| format!("'{}'", text.replace('\'', "''"));
-    Ok(match kind {
-        SettingKind::Switch | SettingKind::Number { .. } => value,
-        SettingKind::Duration => parse_duration(&value).unwrap_or_default().to_string(),
-        SettingKind::List => format!("[{}]", value.split(',').map(quote).join(", ")),
-        _ => quote(&value),
-    })
+    match find_known_setting(name).map(|known| known.kind) {
+        Some(SettingKind::Switch | SettingKind::Number { .. }) => value.to_owned(),
+        Some(SettingKind::Duration) => parse_duration(value).map_or(value.to_owned(), |time| time.to_string()),
+        Some(SettingKind::List) => format!("[{}]", value.split(',').map(quote).join(", ")),
+        _ => quote(value),
+    }
 }
 
 fn convert_for_flag(kind: SettingKind, typed: &str) -> Option<String> {
@@ -201,8 +240,8 @@ fn convert_for_flag(kind: SettingKind, typed: &str) -> Option<String> {
     match kind {
         SettingKind::Text | SettingKind::Secret => (!typed.contains(char::is_control)).then(|| typed.to_owned()),
         _ if text.is_empty() || text.contains(char::is_control) => None,
-        SettingKind::List => Some(text.split(',').map(str::trim).join(",")),
-        SettingKind::Switch => parse_switch(text).or_else(|| parse_yaml_switch(text)).map(|is_on| is_on.to_string()),
+        SettingKind::List | SettingKind::Urls | SettingKind::Gates => Some(text.split(',').map(str::trim).join(",")),
+        SettingKind::Switch => parse_typed_switch(text).map(|is_on| is_on.to_string()),
         SettingKind::Choice(choices) => {
             choices.iter().find(|choice| choice.eq_ignore_ascii_case(text)).map(|choice| (*choice).to_owned())
         }
@@ -245,20 +284,20 @@ pub fn is_same_value(name: &str, one: &str, other: &str) -> bool {
 
 /// Returns one spelling, as that of a flag, for all values that mean the same. One that etcd cannot parse stays as it
 /// is.
-pub fn normalize_setting_value(name: &str, value: &str) -> String {
-    let text = if value.starts_with(['"', '\'']) { parse_scalar(value) } else { value };
+pub fn normalize_setting_value(name: &str, text: &str) -> String {
     let normalized = match find_known_setting(name).map(|known| known.kind) {
         Some(SettingKind::Number { .. }) if name == QUOTA_SETTING && parse_number(text) == Some(0) => {
             Some(DEFAULT_QUOTA.to_string())
         }
         Some(SettingKind::Number { .. }) => parse_number(text).map(|number| number.to_string()),
-        Some(SettingKind::Switch) => parse_switch(text).or_else(|| parse_yaml_switch(text)).map(|on| on.to_string()),
+        Some(SettingKind::Switch) => parse_typed_switch(text).map(|on| on.to_string()),
         Some(SettingKind::Duration) => {
             parse_duration(text).or_else(|| parse_number(text)?.try_into().ok()).map(normalize_duration)
         }
         Some(SettingKind::Retention) => parse_duration(text).map(normalize_duration),
         Some(SettingKind::List) => {
-            Some(text.trim_start_matches('[').trim_end_matches(']').split(',').map(parse_scalar).join(","))
+            // The journals of 0.5.0 have the lists of config files as they were written.
+            Some(text.trim_matches(['[', ']']).split(',').map(|item| item.trim().trim_matches(QUOTES)).join(","))
         }
         _ => None,
     };
@@ -301,7 +340,9 @@ mod tests {
         assert_eq!(convert_setting_value(name, typed, SettingOrigin::Variable).unwrap(), flag);
         assert_eq!(convert_setting_value(name, typed, SettingOrigin::File).unwrap(), yaml);
 
-        assert!(is_readable_value(name, yaml, SettingOrigin::File) && is_same_value(name, flag, yaml));
+        let read = crate::EtcdSettings::from_parts(&[], &[], Some(("/c", &format!("{name}: {yaml}"))));
+        assert!(is_same_value(name, flag, read.get(name).unwrap()));
+        assert!(is_readable_node(name, &crate::settings::yaml::YamlFile::parse(yaml).root));
     }
 
     #[rstest]
@@ -313,6 +354,9 @@ mod tests {
     #[case("grpc-keepalive-timeout", "20")]
     #[case("auto-compaction-retention", "-1h")]
     #[case("log-level", "loud")]
+    #[case("listen-client-urls", "https://{host}:2389")]
+    #[case("advertise-client-urls", "10.0.0.1:2379")]
+    #[case("feature-gates", "InitialCorruptCheck")]
     #[case("metrics", "basic\nname: x")]
     fn unclear_values_are_not_converted(#[case] name: &str, #[case] typed: &str) {
         assert!(convert_setting_value(name, typed, SettingOrigin::Flag).is_err());

@@ -99,6 +99,11 @@ fn add_earlier_run(facts: &mut ClusterFacts, hours: i64, db_in_use: i64) {
 #[case::url_only_local(Warning, FindingCode::URL_ONLY_LOCAL, |f: &mut ClusterFacts| {
     change_member(f, 2, |m| m.member.peer_urls = vec!["https://localhost:2380".to_owned()]);
 })]
+#[case::client_url_shared(Warning, FindingCode::CLIENT_URL_SHARED, |f: &mut ClusterFacts| {
+    for id in [1, 2] {
+        change_member(f, id, |m| m.member.client_urls = vec!["https://10.0.0.1:2379".to_owned()]);
+    }
+})]
 #[case::member_lists_differ(Error, FindingCode::MEMBER_LISTS_DIFFER, |f: &mut ClusterFacts| {
     f.members[1].lists = [1, 2].map(|_| Some(vec![MemberId(1), MemberId(2)]));
 })]

@@ -12,6 +12,7 @@ use etcdsh_host::{
 };
 use itertools::Itertools;
 
+use super::addresses::check_own_addresses;
 use super::request::{
     RETENTION, check_retention_meaning, parse_assignments, parse_removals, refuse_others, suggest_name,
 };
@@ -192,6 +193,9 @@ impl SettingRequest {
         };
 
         ctx.require_cluster()?;
+        let all: Vec<_> = view.members.iter().map(|listed| &listed.member).collect();
+        check_own_addresses(&self.edits, &selected.iter().map(|listed| &listed.member).collect_vec(), &all)?;
+
         if let Some(listed) = selected.iter().find(|listed| !view.hosting.can_control(&listed.member.name)) {
             return Err(self.explain_missing_host(ctx, listed));
         }
@@ -222,6 +226,7 @@ impl SettingRequest {
         let version = installed.or(listed.etcd_version()).or(view.oldest_version());
         let edits = self.edits.iter().map(|edit| spell_for_version(edit, name, version)).collect::<Result<Vec<_>>>()?;
         let planned = host.read_setting_files(ctx).await?.plan_edits(&edits)?;
+        planned.check_effect(name, &edits, version)?;
 
         let restart = RestartMember::new(listed.member.id, name);
         let edit = match interrupted {

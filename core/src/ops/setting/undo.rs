@@ -93,7 +93,7 @@ async fn read_member(
 
     let mut settings = host.read_next_settings(ctx).await?;
     for value in edit.values.iter().filter(|value| value.is_literal()) {
-        settings = settings.with_former_value(&value.name, value.new.as_deref(), files.locate(&value.name).origin);
+        settings = settings.with_edit(&value.name, value.new.as_deref(), files.locate(&value.name).origin);
     }
 
     let diff = host.preview_setting_change(ctx, &edit.files).await?;

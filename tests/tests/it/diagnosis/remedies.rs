@@ -55,7 +55,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 13] = [
     (
         "the user has to choose a member, an address or a machine",
         "data_differs member_lists_differ cert_name_mismatch no_tolerance voters_on_one_host url_only_local even_voters \
-         backup_lacks_revisions",
+         client_url_shared backup_lacks_revisions",
     ),
     (
         "the state takes a minute or more, 100,000 revisions or a constant load",

@@ -14,7 +14,7 @@ use etcdsh_core::version::Version;
 use etcdsh_tests::{EtcdPrograms, list_etcd_releases, wait_until};
 
 /// The sockets are files in the working directory.
-const MEMBER: [(&str, &str); 7] = [
+pub(super) const MEMBER: [(&str, &str); 7] = [
     ("name", "a"),
     ("data-dir", "data"),
     ("listen-client-urls", "unix://client:1"),
@@ -26,7 +26,12 @@ const MEMBER: [(&str, &str); 7] = [
 const CONFIG_FILE: &str = "etcd.yml";
 
 /// Flags and variables with spaces between them, and after a `|` the lines of a config file.
-const MISTAKES: [&str; 12] = [
+const MISTAKES: [&str; 17] = [
+    "--pre-vote true",
+    "--max-wals=7 Restart=always",
+    "ETCD_QUOTA_BACKEND_BYTES=$((8*1024*1024*1024))",
+    "ETCD_INITIAL_CLUSTER_STATE=Existing",
+    "|client-transport-security:|  client-cert-auth: \"false\"",
     "ETCD_QUOTA_BACKEND_BYTES=8GB",
     "ETCD_AUTO_COMPACTION_RETENTION=1d",
     "ETCD_HEARTBEAT_INTERVAL=201",
@@ -41,7 +46,29 @@ const MISTAKES: [&str; 12] = [
     "|grpc-keepalive-timeout: 20s",
 ];
 
-const RARE_CASES: [&str; 43] = [
+const RARE_CASES: [&str; 65] = [
+    "--max-wals=",
+    "--max-wals",
+    "--pre-vote= --",
+    "--pre-vote --",
+    "--initial-cluster-token --pre-vote",
+    "\u{2013}max-wals=3",
+    "ETCD_MAX_WALS=3;",
+    "--feature-gates=InitialCoruptCheck=true",
+    "--feature-gates=InitialCorruptCheck",
+    "--feature-gates=InitialCorruptCheck=true --experimental-initial-corrupt-check",
+    "--enable-log-rotation",
+    "--enable-log-rotation --log-outputs=etcd.log",
+    "--listen-metrics-urls=http://{host}:1",
+    "--listen-metrics-urls=127.0.0.1:1",
+    "--listen-metrics-urls=http://127.0.0.1:1/",
+    "|initial-cluster-token: 12345",
+    "|initial-cluster-token: no",
+    "|initial-cluster-token: 2024-01-01|Max-Wals: 3",
+    "|initial-cluster-state: Existing",
+    "|peer-transport-security:",
+    "|client-transport-security:|socket-options:|  reuse-port: false",
+    "|cert-file: 1|proxy-failure-wait: 5000",
     "--election-timeout=50000",
     "--election-timeout=499",
     "--max-wals=3 ETCD_MAX_WALS=",
@@ -190,6 +217,9 @@ fn every_setting_has_the_type_of_the_table() {
                 cases.extend(list_tuning_cases(known, &name));
             } else if matches!(known.kind, SettingKind::Switch | SettingKind::Number { .. }) {
                 cases.push(format!("{}=x", variable_for_flag(&name)));
+                cases.push(format!("|{name}: x"));
+            } else {
+                cases.push(format!("|{name}: 1"));
             }
         }
     }

@@ -5,8 +5,10 @@ use itertools::Itertools;
 
 use super::start_script::split_words;
 use crate::releases::SettingOrigin;
+use crate::setting_files::env_file::EnvFile;
+use crate::setting_files::text::EnvDialect;
 use crate::settings::own_flags::find_own_words;
-use crate::settings::{EtcdSettings, StartSetting, etcd_command, find_flag, parse_env_file, variable_for_flag};
+use crate::settings::{EtcdSettings, StartSetting, etcd_command, find_flag, format_unknown_value, variable_for_flag};
 
 /// etcdsh passes none of these to a start. If the process has one from elsewhere than the environment file, more variables
 /// may come from there.
@@ -32,25 +34,28 @@ pub(super) fn predict_next_start(process: &EtcdSettings, script: &str, env_text:
 
     // The script may set, convert or remove a variable that it names.
     let is_named = |setting: &StartSetting| script.contains(&variable_for_flag(&setting.name));
-    let in_file = EtcdSettings::new(&[], &parse_variables(env_text.unwrap_or_default())).all;
+    let file = EnvFile::parse(env_text.unwrap_or_default(), EnvDialect::in_script(&script));
+    let in_file = EtcdSettings::new(&[], &file.variables()).all;
     let (named, passed): (Vec<_>, Vec<_>) = in_file.into_iter().partition(is_named);
     let variables = process.all.iter().filter(|setting| setting.origin == SettingOrigin::Variable);
     let variables = variables.chain(&process.disabled_variables);
     let others = variables.filter(|own| passed.iter().all(|other| other.name != own.name)).cloned().collect_vec();
 
     let has_other_source = env_text.is_none()
+        || !file.is_complete
         || others.iter().any(|setting| LASTING_VARIABLES.contains(&setting.name.as_str()) && !is_named(setting));
     next.all.extend(passed);
     next.all.extend(others.into_iter().filter(|setting| has_other_source || is_named(setting)));
 
     for setting in &mut next.all {
         if named.iter().find(|other| other.name == setting.name).is_some_and(|other| other.value != setting.value) {
-            setting.value = format!("${}", variable_for_flag(&setting.name));
+            setting.value = format_unknown_value(&variable_for_flag(&setting.name));
         }
     }
 
     let is_assumed = command.is_none() && env_text.is_none();
-    EtcdSettings { is_assumed, hides_variables: process.hides_variables, has_wrapper: false, ..next }
+    let hides_variables = process.hides_variables || (!file.is_complete && process.all.is_empty());
+    EtcdSettings { is_assumed, hides_variables, has_wrapper: false, ..next }
 }
 
 /// Returns the command of a script that runs etcd, unless it has several.
@@ -70,16 +75,6 @@ fn has_expanded_flags(command: &[&str]) -> bool {
     let may_be_switch = |word: &str| word.contains(['@', '*']) || word.to_lowercase().contains("flag");
     let mut pairs = command.iter().tuple_windows();
     pairs.any(|(previous, word)| word.starts_with(['$', '`']) && (!is_value(previous) || may_be_switch(word)))
-}
-
-/// Parses an environment file that a shell may read, with `export`, and with comments after values.
-fn parse_variables(text: &str) -> Vec<(String, String)> {
-    let variables = parse_env_file(text.trim_start_matches('\u{feff}')).into_iter().map(|(name, value)| {
-        let name = name.strip_prefix("export ").unwrap_or(&name).trim_start().to_owned();
-        let (value, _comment) = value.split_once('#').unwrap_or((&value, ""));
-        (name, value.trim_end().to_owned())
-    });
-    variables.collect()
 }
 
 #[cfg(test)]

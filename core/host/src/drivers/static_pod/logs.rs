@@ -3,9 +3,9 @@
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 
-use super::pod_manifest::{PodManifest, PodMetadata};
 use super::{POD_LOGS, StaticPodDriver, parse_number, split_path};
 use crate::log_line::split_log_prefix;
+use crate::settings::manifest::Manifest;
 
 impl StaticPodDriver {
     /// Reads the files from the newest on, until they have enough lines. Of the rotated ones, the last is not
@@ -48,17 +48,17 @@ impl StaticPodDriver {
 /// Selects the logs of etcd's container, the oldest first, from lines with a time and a path that ends in
 /// `NAMESPACE_NAME-NODE_UID/CONTAINER/FILE`.
 pub(super) fn select_pod_logs(manifest: &str, found: &str) -> Option<Vec<String>> {
-    let PodManifest { metadata, spec } = serde_saphyr::from_str(manifest).ok()?;
-    let PodMetadata { name, namespace, uid: own_uid } = metadata?;
-    let prefix = format!("{}_{}-", namespace.as_deref().unwrap_or("default"), name?);
-    let container = spec.etcd_container()?.name.as_deref()?;
+    let manifest = Manifest::parse(manifest).ok()?;
+    let metadata = manifest.pod.get("metadata")?;
+    let prefix = format!("{}_{}-", metadata.get_text("namespace").unwrap_or("default"), metadata.get_text("name")?);
+    let container = manifest.container.get_text("name")?;
 
     let mut logs = Vec::new();
     for (time, path) in found.lines().filter_map(|line| line.split_once(' ')) {
         let (pod_dir, container_dir) = split_path(split_path(path).0);
         let Some((pod, uid)) = split_path(pod_dir).1.rsplit_once('_') else { continue };
         // A kubelet makes the UID of a static pod from a hash. Those of an API server have dashes.
-        let is_static = !uid.contains('-') || own_uid.as_deref() == Some(uid);
+        let is_static = !uid.contains('-') || metadata.get_text("uid") == Some(uid);
         if is_static && pod.starts_with(&prefix) && container_dir == container {
             logs.push((pod.len(), parse_number(time), path));
         }

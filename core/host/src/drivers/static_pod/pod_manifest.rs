@@ -1,111 +1,9 @@
-//! The containers and volumes of a manifest. `--data-dir` is a path in the container, which may be another one on the
-//! host.
+//! The volumes of a manifest. `--data-dir` is a path in the container, which may be another one on the host.
 
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
-
-#[derive(Deserialize)]
-pub(super) struct PodManifest {
-    pub(super) metadata: Option<PodMetadata>,
-    pub(super) spec: PodSpec,
-}
-
-#[derive(Deserialize)]
-pub(super) struct PodMetadata {
-    pub(super) name: Option<String>,
-    pub(super) namespace: Option<String>,
-    pub(super) uid: Option<String>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct PodSpec {
-    containers: Vec<PodContainer>,
-    volumes: Option<Vec<PodVolume>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct PodContainer {
-    pub(super) name: Option<String>,
-    command: Option<Vec<String>>,
-    args: Option<Vec<String>>,
-    env: Option<Vec<PodVariable>>,
-    volume_mounts: Option<Vec<VolumeMount>>,
-}
-
-#[derive(Deserialize)]
-struct PodVariable {
-    name: String,
-    value: Option<String>,
-}
-
-/// The command line and the environment of etcd's container.
-pub(crate) struct EtcdContainer {
-    pub(crate) words: Vec<String>,
-    pub(crate) variables: Vec<(String, String)>,
-}
-
-/// Parses a manifest in any style of YAML, and expands `$(NAME)` as the kubelet does.
-pub(crate) fn parse_etcd_container(manifest: &str) -> Option<EtcdContainer> {
-    parse_main_container(manifest).filter(|container| container.words.iter().any(|word| is_etcd(word)))
-}
-
-/// Does the same for the first container if none names etcd, whose image may run it.
-pub(crate) fn parse_main_container(manifest: &str) -> Option<EtcdContainer> {
-    let PodManifest { spec, .. } = serde_saphyr::from_str(manifest.trim_start_matches('\u{feff}')).ok()?;
-    let PodContainer { command, args, env, .. } = spec.etcd_container()?;
-    let variables: Vec<_> =
-        env.iter().flatten().filter_map(|variable| Some((variable.name.clone(), variable.value.clone()?))).collect();
-
-    let mut words: Vec<String> = command.iter().chain(args).flatten().cloned().collect();
-    for word in &mut words {
-        for (name, value) in &variables {
-            *word = word.replace(&format!("$({name})"), value);
-        }
-    }
-    Some(EtcdContainer { words, variables })
-}
-
-impl PodSpec {
-    pub(super) fn etcd_container(&self) -> Option<&PodContainer> {
-        self.containers.iter().find(|container| container.runs_etcd()).or(self.containers.first())
-    }
-}
-
-impl PodContainer {
-    fn runs_etcd(&self) -> bool {
-        let mut words = self.command.iter().chain(&self.args).flatten();
-        words.any(|word| is_etcd(word))
-    }
-}
-
-pub(super) fn is_etcd(word: &str) -> bool {
-    word == "etcd" || word.ends_with("/etcd")
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct VolumeMount {
-    name: String,
-    mount_path: String,
-    sub_path: Option<String>,
-    sub_path_expr: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct PodVolume {
-    name: String,
-    host_path: Option<HostPath>,
-}
-
-#[derive(Deserialize)]
-struct HostPath {
-    path: String,
-    #[serde(rename = "type")]
-    kind: Option<String>,
-}
+use crate::settings::manifest::Manifest;
+use crate::settings::yaml::YamlNode;
 
 /// A volume mount of a container.
 #[derive(Debug)]
@@ -118,17 +16,18 @@ struct ContainerMount {
 }
 
 impl ContainerMount {
-    fn new(mount: &VolumeMount, volumes: &[PodVolume]) -> Self {
-        let at = PathBuf::from(&mount.mount_path);
-        let volume = volumes.iter().find(|volume| volume.name == mount.name);
-        let Some(PodVolume { host_path: Some(host), .. }) = volume else {
+    fn new(mount: &YamlNode, volumes: &[YamlNode]) -> Self {
+        let at = PathBuf::from(mount.get_text("mountPath").unwrap_or_default());
+        let volume = volumes.iter().find(|volume| volume.get_text("name") == mount.get_text("name"));
+        let host = volume.and_then(|volume| volume.get("hostPath"));
+        let Some(path) = host.and_then(|host| host.get_text("path")) else {
             return ContainerMount { at, from: None, must_exist: false };
         };
 
-        let sub_path = mount.sub_path.as_deref().unwrap_or_default().trim_start_matches('/');
+        let sub_path = mount.get_text("subPath").unwrap_or_default().trim_start_matches('/');
         // Only the kubelet can expand `subPathExpr`.
-        let from = if mount.sub_path_expr.is_some() { None } else { Some(Path::new(&host.path).join(sub_path)) };
-        let must_exist = sub_path.is_empty() && host.kind.as_deref() == Some("Directory");
+        let from = if mount.get_text("subPathExpr").is_some() { None } else { Some(Path::new(path).join(sub_path)) };
+        let must_exist = sub_path.is_empty() && host.and_then(|host| host.get_text("type")) == Some("Directory");
         ContainerMount { at, from, must_exist }
     }
 }
@@ -143,12 +42,13 @@ impl EtcdMounts {
     /// # Errors
     /// The manifest is not a valid pod.
     pub(crate) fn parse_manifest(manifest: &str) -> Result<Self, String> {
-        let PodManifest { spec, .. } = serde_saphyr::from_str(manifest).map_err(|error| error.to_string())?;
-        let Some(etcd) = spec.etcd_container() else { return Ok(EtcdMounts::default()) };
+        Ok(Self::of(&Manifest::parse(manifest)?))
+    }
 
-        let volumes = spec.volumes.as_deref().unwrap_or_default();
-        let mounts = etcd.volume_mounts.iter().flatten().map(|mount| ContainerMount::new(mount, volumes));
-        Ok(EtcdMounts(mounts.collect()))
+    pub(crate) fn of(manifest: &Manifest<'_>) -> Self {
+        let volumes = manifest.pod.get("spec").map(|spec| spec.get_items("volumes")).unwrap_or_default();
+        let mounts = manifest.container.get_items("volumeMounts").iter();
+        EtcdMounts(mounts.map(|mount| ContainerMount::new(mount, volumes)).collect())
     }
 
     /// Returns each mount point with its path on the host.

@@ -16,6 +16,11 @@ spec:
   - name: --name=other
 ";
 
+/// Returns a pod whose etcd has these further lines in its command.
+fn build_pod(lines: &str) -> String {
+    format!("spec:\n  containers:\n  - command:\n    - etcd\n{lines}")
+}
+
 fn start() -> StartConfiguration {
     StartConfiguration {
         name: "infra4".to_owned(),
@@ -26,7 +31,7 @@ fn start() -> StartConfiguration {
 
 #[test]
 fn version_is_read_from_the_etcd_image() {
-    let version = |image: &str| image_version(&format!("  - image: {image}\n")).map(str::to_owned);
+    let version = |image: &str| image_version(&build_pod(&format!("    image: {image}\n")));
     for (image, expected) in [
         ("registry.k8s.io/etcd:3.6.16-0", Some("3.6.16")),
         ("\"quay.io/coreos/etcd:v3.5.35\"", Some("3.5.35")),
@@ -37,8 +42,8 @@ fn version_is_read_from_the_etcd_image() {
     ] {
         assert_eq!(version(image).as_deref(), expected, "{image}");
     }
-    let beside = "    image: helper:9.9.9\n    image: etcd:3.6.16\n";
-    assert_eq!(image_version(beside), Some("3.6.16"));
+    let beside = "spec:\n  containers:\n  - image: helper:9.9.9\n  - image: etcd:3.6.16\n    command: [etcd]\n";
+    assert_eq!(image_version(beside).as_deref(), Some("3.6.16"));
 }
 
 #[rstest]
@@ -123,9 +128,9 @@ fn other_containers_keep_their_flags() {
           - command: ["/usr/local/bin/etcd"]
             args:
             - "--data-dir=/var/lib/etcd" # on the fast disk
-            - --initial-cluster-state=existing
             - --initial-cluster=infra2=https://10.0.0.2:2380,infra4=https://10.0.0.1:2380
             - --initial-advertise-peer-urls=https://10.0.0.1:2380
+            - --initial-cluster-state=existing
             - --name=infra4 # as its host
             # a remark
           - name: after
@@ -141,7 +146,7 @@ fn other_containers_keep_their_flags() {
 fn startup_probe_is_extended() {
     let pod = |probes: &str| {
         format!(
-            "  containers:\n  - command:\n    - etcd\n{probes}    name: etcd\n  - name: after\n    startupProbe:\n      periodSeconds: 1\n"
+            "spec:\n  containers:\n  - command:\n    - etcd\n{probes}    name: etcd\n  - name: after\n    startupProbe:\n      periodSeconds: 1\n"
         )
     };
     let probe = |name: &str, count: &str| {
@@ -154,7 +159,7 @@ fn startup_probe_is_extended() {
     for (before, after) in [
         (live.clone() + &probe("startupProbe", few), live.clone() + &patient_probe),
         (probe("startupProbe", ""), patient_probe.clone()),
-        (live.clone(), patient_probe + &live),
+        (live.clone(), live + &patient_probe),
         (String::new(), String::new()),
     ] {
         assert_eq!(extend_startup_probe(&pod(&before)), pod(&after));
@@ -165,14 +170,10 @@ fn startup_probe_is_extended() {
 #[test]
 fn unsupported_manifest_is_refused() {
     assert_eq!(find_manifest_problem(MANIFEST), None);
-    let bad = [
-        "    - etcd\n    - --discovery-srv=a.test\n    - --data-dir=/x\n",
-        "    - --data-dir=/x\n    - --initial-cluster\n    - a=http://a:1\n",
-        "    - etcd\n",
-    ];
-    let find_problem = |manifest| parse_settings(manifest).find_start_problem("a").map(|(why, _)| why);
-    let problems = bad.map(|manifest| find_problem(manifest).or(find_manifest_problem(manifest)).unwrap());
-    for (problem, flag) in problems.iter().zip(["--discovery-srv", "--initial-cluster=VALUE", "--data-dir="]) {
+    let bad = ["    - --discovery-srv=a.test\n    - --data-dir=/x\n", "    args: [--data-dir=/x]\n", ""].map(build_pod);
+    let find_problem = |manifest: &str| parse_settings(manifest).find_start_problem("a").map(|(why, _)| why);
+    let problems = bad.map(|manifest| find_problem(&manifest).or(find_manifest_problem(&manifest)).unwrap());
+    for (problem, flag) in problems.iter().zip(["--discovery-srv", "--data-dir=", "--data-dir="]) {
         assert!(problem.contains(flag), "{problem}");
     }
 }
@@ -213,7 +214,7 @@ fn paths_without_mounts_are_host_paths() {
 #[test]
 fn force_new_cluster_is_found_in_a_manifest() {
     let forces_new_cluster =
-        |flag: &str| parse_settings(&format!("    - etcd\n    - --data-dir=/d\n    - {flag}\n")).forces_new_cluster();
+        |flag: &str| parse_settings(&build_pod(&format!("    - --data-dir=/d\n    - {flag}\n"))).forces_new_cluster();
     assert!(forces_new_cluster("--force-new-cluster") && forces_new_cluster("--force-new-cluster=true"));
     assert!(!forces_new_cluster("--force-new-cluster=false") && !forces_new_cluster("--name=a"));
 }

@@ -7,13 +7,14 @@ use etcdsh_base::error::Result;
 use super::{
     DEFRAGMENT_FILE, JOIN_FILES, JOIN_WAL_FILE, KEPT_FILES, RESTORE_FILE, START_FILES, SystemdDriver, UnitState,
 };
+use crate::setting_files::text::EnvDialect;
 use crate::settings::cleanup::{KeptSettings, SettingsFormat, clean_file, mark_as_kept};
 use crate::settings::{EtcdSettings, file_name, join_only_variable, set_in_env_file};
 
 impl SystemdDriver {
     pub(super) async fn clean_unit(&self, ctx: &CallerContext<'_>) -> Result<Option<KeptSettings>> {
         // A reload would bring back the timeout of a start that is in progress, or apply the edits of the operator.
-        let (state, settings) = self.read_setup(ctx).await?;
+        let (mut state, settings) = self.read_setup(ctx).await?;
         if state.get("ActiveState") == "activating" || state.get("NeedDaemonReload") == "yes" {
             return Ok(None);
         }
@@ -22,9 +23,12 @@ impl SystemdDriver {
         let kept = if let Some(file) = &settings.config_file {
             clean_file(ctx, machine, file, SettingsFormat::ConfigFile).await?
         } else {
-            let in_drop_in = self.keep_needed_variables(ctx, state).await?;
+            let in_drop_in = self.keep_needed_variables(ctx, &mut state).await?;
             match &self.env_file {
-                Some(file) => clean_file(ctx, machine, file, SettingsFormat::EnvFile).await?.or(in_drop_in),
+                Some(file) => {
+                    let format = SettingsFormat::Variables(self.find_dialect(ctx, &state, file).await?);
+                    clean_file(ctx, machine, file, format).await?.or(in_drop_in)
+                }
                 None => in_drop_in,
             }
         };
@@ -38,7 +42,7 @@ impl SystemdDriver {
     async fn keep_needed_variables(
         &self,
         ctx: &CallerContext<'_>,
-        mut state: UnitState,
+        state: &mut UnitState,
     ) -> Result<Option<KeptSettings>> {
         let current = state.parse_settings();
         let ours = state.take_etcdsh_files();
@@ -53,7 +57,7 @@ impl SystemdDriver {
         }
 
         let [drop_in, file] = KEPT_FILES.map(|name| format!("{}/{name}", self.persistent_drop_in_dir()));
-        let text = mark_as_kept(&set_in_env_file("", &needed, &[]));
+        let text = mark_as_kept(&set_in_env_file("", EnvDialect::Systemd, &needed, &[]));
         if ours.contains(&(file.clone(), text.clone())) {
             return Ok(None);
         }

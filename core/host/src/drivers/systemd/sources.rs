@@ -4,9 +4,14 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 
 use super::{JOIN_FILES, KEPT_FILES, START_FILES, SystemdDriver, UnitState};
+use crate::machine::split_path;
 use crate::setting_files::text::{EnvDialect, FileFormat, FileRole, SettingsFile};
-use crate::setting_files::{FixedSettings, SettingSources};
-use crate::settings::{CONFIG_FILE, etcd_command, file_name, find_flag, is_container_engine, split_script};
+use crate::setting_files::{FixedSettings, SettingSources, unit_file};
+use crate::settings::own_flags::find_own_program;
+use crate::settings::unit_command::find_direct_program;
+use crate::settings::{
+    CONFIG_FILE, EtcdSettings, etcd_command, file_name, find_flag, is_container_engine, split_script,
+};
 
 /// The drop-in for settings that have no other place.
 const SETTINGS_FILE: &str = "etcdsh-settings.conf";
@@ -14,6 +19,57 @@ const SETTINGS_FILE: &str = "etcdsh-settings.conf";
 const PACKAGE_DIRS: [&str; 3] = ["/lib/", "/usr/lib/", "/run/"];
 
 impl SystemdDriver {
+    /// Reads the settings of the next start as exactly as the unit allows, so that they can be validated.
+    pub(super) async fn read_exact_settings(&self, ctx: &CallerContext<'_>) -> Result<EtcdSettings> {
+        let mut state = self.read_unit_state(ctx).await?;
+        let has_script = !self.read_start_script(ctx, &state.command_line()).await?.is_empty();
+
+        // A restart needs no permission to read the unit's files.
+        if !has_script
+            && find_direct_program(&state.command_line()).is_some()
+            && let Ok(files) = self.read_unit_files(ctx, &state).await
+            && let Some(command) = unit_file::find_command(&files)
+        {
+            state.add_written_words(&command.words);
+        }
+
+        let (_, mut settings) = self.complete_setup(ctx, state).await?;
+        settings.has_exact_variables &= !has_script;
+        Ok(settings)
+    }
+
+    /// Lists the unit's environment files in reading order, with those that match a pattern such as `*.env`.
+    pub(super) async fn list_env_files(&self, ctx: &CallerContext<'_>, state: &UnitState) -> Result<Vec<String>> {
+        let mut files = Vec::new();
+        for path in state.env_files() {
+            let (directory, pattern) = split_path(path);
+            let Some((prefix, suffix)) = pattern.split_once('*') else {
+                files.push(path.to_owned());
+                continue;
+            };
+
+            let mut names = self.site.machine.list_dir(ctx, directory).await?.ok().flatten().unwrap_or_default();
+            names.retain(|name| {
+                !name.starts_with('.') && name.strip_prefix(prefix).is_some_and(|rest| rest.ends_with(suffix))
+            });
+            names.sort();
+            files.extend(names.iter().map(|name| format!("{directory}/{name}")));
+        }
+        Ok(files)
+    }
+
+    /// Finds out which program reads an environment file.
+    pub(super) async fn find_dialect(
+        &self,
+        ctx: &CallerContext<'_>,
+        state: &UnitState,
+        path: &str,
+    ) -> Result<EnvDialect> {
+        let script = self.read_start_script(ctx, &state.command_line()).await?;
+        let is_from_unit = self.list_env_files(ctx, state).await?.iter().any(|file| file == path);
+        Ok(choose_dialect(&script, is_from_unit))
+    }
+
     pub(super) async fn read_sources(&self, ctx: &CallerContext<'_>) -> Result<SettingSources> {
         if self.is_k3s {
             return Ok(SettingSources::fixed(FixedSettings::K3s));
@@ -26,6 +82,9 @@ impl SystemdDriver {
         if line.first().is_some_and(|program| is_container_engine(program)) {
             // etcd's own flags are edited in the unit.
             script = line.split_at(line.len() - etcd_command(&line).len()).0.join(" ");
+        } else if script.is_empty() {
+            // The words before etcd may assign variables, or read a file.
+            script = line.split_at(find_own_program(&line).unwrap_or_default()).0.join(" ");
         }
 
         let words = split_script(&script);
@@ -33,19 +92,17 @@ impl SystemdDriver {
         let find_path = |flag| find_flag(&words, flag).filter(|path| path.starts_with('/') && !path.contains('$'));
 
         let named = find_path("env-file");
-        let mut env_files = state.env_files();
+        let of_unit: Vec<_> = state.env_texts.iter().map(|(path, _)| path.as_str()).collect();
+        let mut env_files = of_unit.clone();
         if is_container {
             env_files = named.as_deref().or(self.env_file.as_deref()).into_iter().collect();
         } else if let Some(own) = self.env_file.as_deref().filter(|own| !env_files.contains(own)) {
             env_files.extend(script.contains(own).then_some(own));
         }
 
-        let mut files = self.read_unit_files(ctx).await?;
+        let mut files = self.read_unit_files(ctx, &state).await?;
         for path in env_files.into_iter().filter(|path| !path.contains('*')) {
-            let is_from_unit = state.env_files().contains(&path);
-            let dialect = if is_from_unit { EnvDialect::Systemd } else { EnvDialect::Shell };
-            let format = FileFormat::Variables(EnvDialect::in_script(&script, dialect));
-
+            let format = FileFormat::Variables(choose_dialect(&script, of_unit.contains(&path)));
             let mut file = SettingsFile::read(ctx, machine, path, format).await?;
             if path.starts_with("/run/") || [START_FILES, JOIN_FILES, KEPT_FILES].concat().contains(&file_name(path)) {
                 file.role = FileRole::Temporary;
@@ -61,11 +118,8 @@ impl SystemdDriver {
     }
 
     /// Reads the unit and its drop-ins in systemd's order. Our own is among them, even if it does not exist yet.
-    async fn read_unit_files(&self, ctx: &CallerContext<'_>) -> Result<Vec<SettingsFile>> {
+    async fn read_unit_files(&self, ctx: &CallerContext<'_>, shown: &UnitState) -> Result<Vec<SettingsFile>> {
         let machine = &self.site.machine;
-        let words = ["systemctl", "--no-pager", "show", "-p", "FragmentPath,DropInPaths", "--", &self.unit];
-        let shown = UnitState::parse(&machine.read_output(ctx, &words).await?);
-
         let own = format!("{}/{SETTINGS_FILE}", self.persistent_drop_in_dir());
         let mut paths: Vec<_> = shown.get("DropInPaths").split_whitespace().filter(|path| *path != own).collect();
         paths.push(&own);
@@ -82,5 +136,13 @@ impl SystemdDriver {
             files.push(file);
         }
         Ok(files)
+    }
+}
+
+/// A file that the unit passes to a container engine follows the engine's rules.
+fn choose_dialect(script: &str, is_from_unit: bool) -> EnvDialect {
+    match EnvDialect::in_script(script) {
+        EnvDialect::Shell if is_from_unit => EnvDialect::Systemd,
+        dialect => dialect,
     }
 }

@@ -71,6 +71,26 @@ fn config_file_replaces_flags_and_variables() {
     assert_eq!((name_and_dirs(&settings), settings.forces_new_cluster()), ([Some("a"), None, None], false));
 }
 
+#[rstest]
+#[case("--config-file=etcd.yml", "WorkingDirectory=!/etc/etcd", "/etc/etcd/etcd.yml")]
+#[case("--config-file ./etcd.yml", "", "/etcd.yml")]
+fn config_file_is_relative_to_the_working_directory(#[case] flag: &str, #[case] property: &str, #[case] path: &str) {
+    let unit = unit_state(&format!("ExecStart={{ argv[]=/usr/bin/etcd {flag} ; pid=7 }}\n{property}"));
+    assert_eq!(unit.locate_config_file(&unit.parse_settings()).unwrap(), path);
+}
+
+#[test]
+fn loaded_command_gets_its_quotes_from_the_files() {
+    let mut unit = unit_state("ExecStart={ argv[]=/usr/bin/env ETCD_MAX_WALS=3 etcd --cors  --name node1 b ; pid=7 }");
+    unit.add_written_words(
+        &["/usr/bin/env", "ETCD_MAX_WALS=3", "etcd", "--cors", "", "--name", "%H b"].map(String::from),
+    );
+
+    let settings = unit.parse_settings();
+    assert_eq!((settings.get("name"), settings.get("max-wals")), (Some("node1 b"), Some("3")));
+    assert_eq!(settings.list_problems(None), []);
+}
+
 #[test]
 fn data_dir_is_mapped_to_host_path() {
     let binds = "BindPaths=/srv/disk:/var/lib/etcd:rbind -/a:/b:rbind\nBindReadOnlyPaths=/in:/b/inner:rbind";

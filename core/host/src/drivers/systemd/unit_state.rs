@@ -3,8 +3,11 @@
 use itertools::Itertools;
 
 use crate::HostProcessState;
-use crate::releases::SettingOrigin;
-use crate::settings::{EtcdSettings, etcd_command, is_container_engine, parse_env_file, split_assignments};
+use crate::setting_files::env_file::EnvFile;
+use crate::setting_files::text::EnvDialect;
+use crate::settings::command_line::WordSource;
+use crate::settings::unit_command::{expand_variables, find_direct_program, read_unit_command};
+use crate::settings::{CONFIG_FILE, EtcdSettings, is_container_engine, split_assignments};
 
 /// The property with the variables that are set in the unit itself.
 pub(super) const ENVIRONMENT: &str = "Environment";
@@ -14,11 +17,14 @@ pub(crate) struct UnitState {
     fields: Vec<(String, String)>,
     /// The path and content of each environment file, once they were read.
     pub(crate) env_texts: Vec<(String, String)>,
+    /// The words of the command, once the unit's files have shown where they end.
+    exact_words: Option<Vec<String>>,
 }
 
 impl UnitState {
     pub(crate) fn parse(text: &str) -> Self {
-        UnitState { fields: split_assignments(text.lines().map(str::trim_start)), env_texts: Vec::new() }
+        let fields = split_assignments(text.lines().map(str::trim_start));
+        UnitState { fields, env_texts: Vec::new(), exact_words: None }
     }
 
     fn property_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
@@ -57,6 +63,19 @@ impl UnitState {
         argv.split_whitespace().collect()
     }
 
+    /// Takes the words of `ExecStart` from the unit's files, if they fit the loaded command. `systemctl show` prints that
+    /// without its quotes, but only systemd knows the values of specifiers such as `%H`.
+    pub(super) fn add_written_words(&mut self, written: &[String]) {
+        let mut shown = self.command_line().into_iter();
+        let count_pieces = |word: &String| word.split_whitespace().count();
+        if written.iter().map(count_pieces).sum::<usize>() != shown.len() {
+            return;
+        }
+
+        let words = written.iter().map(|word| shown.by_ref().take(count_pieces(word)).join(" ")).collect();
+        self.exact_words = Some(words);
+    }
+
     /// Returns the environment files in reading order. A drop-in may repeat one, and then its last place counts.
     pub(crate) fn env_files(&self) -> Vec<&str> {
         let mut files = Vec::new();
@@ -84,32 +103,37 @@ impl UnitState {
     /// a name applies.
     pub(crate) fn variables(&self) -> Vec<(String, String)> {
         let own = shell_words::split(self.get(ENVIRONMENT)).unwrap_or_default();
-        let in_files = self.env_texts.iter().flat_map(|(_, text)| parse_env_file(text));
+        let in_files =
+            self.env_texts.iter().flat_map(|(_, text)| EnvFile::parse(text, EnvDialect::Systemd).variables());
         split_assignments(own.iter().map(String::as_str)).into_iter().chain(in_files).collect()
     }
 
     pub(super) fn expand_command_line(&self) -> String {
-        self.expand_variables(&self.command_line().join(" "))
-    }
-
-    pub(crate) fn expand_variables(&self, line: &str) -> String {
-        expand_variables(line, &self.variables())
+        expand_variables(&self.command_line().join(" "), &self.variables())
     }
 
     /// Returns etcd's flags and variables, with the paths that the process sees.
     pub(super) fn parse_settings(&self) -> EtcdSettings {
-        let line = self.expand_command_line();
-        let words: Vec<_> = line.split_whitespace().collect();
-        let command = etcd_command(&words);
-        let mut settings = EtcdSettings::new(command, &self.variables()).with_last_flags();
+        let (words, source) = match &self.exact_words {
+            Some(words) => (words.iter().map(String::as_str).collect(), WordSource::Exact),
+            None => (self.command_line(), WordSource::Script),
+        };
+        read_unit_command(&words, source, &self.variables()).settings
+    }
 
-        // A container does not inherit the unit's variables, so those that fill its flags conflict with nothing.
-        if command.len() < words.len() && !line.contains("--env-file") {
-            let variables = settings.all.iter().filter(|setting| setting.origin == SettingOrigin::Variable);
-            settings.foreign_flags.extend(variables.map(|setting| setting.name.clone()));
+    /// Returns the path of etcd's config file on the host.
+    pub(super) fn locate_config_file(&self, settings: &EtcdSettings) -> Option<String> {
+        let file = settings.get(CONFIG_FILE)?;
+
+        // A script or a container may have another working directory.
+        let is_direct = find_direct_program(&self.command_line()).is_some();
+        if file.starts_with(['/', '$']) || !is_direct {
+            return self.host_path(file);
         }
-        settings.has_wrapper |= command.is_empty();
-        settings
+
+        // systemd marks a directory that may be missing with `!`.
+        let directory = self.get("WorkingDirectory").trim_start_matches('!').trim_end_matches('/');
+        self.host_path(&format!("{directory}/{}", file.trim_start_matches("./")))
     }
 
     /// Returns the host path for a path that the process sees. The innermost bind mount or volume applies.
@@ -128,23 +152,6 @@ impl UnitState {
         // Only the container engine knows the path of a named volume.
         on_host.starts_with('/').then_some(on_host)
     }
-}
-
-/// Expands `$NAME` and `${NAME}` in a command line, as systemd and shells do. Unset variables are kept as they are.
-pub(crate) fn expand_variables(line: &str, variables: &[(String, String)]) -> String {
-    let mut parts = line.split('$');
-    let mut expanded = parts.next().unwrap_or_default().to_owned();
-
-    for part in parts {
-        let end = part.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').unwrap_or(part.len());
-        let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
-        let (name, rest) = braced.or_else(|| part.split_at_checked(end)).unwrap_or_default();
-        match variables.iter().rfind(|(known, _)| known == name) {
-            Some((_, value)) if !value.is_empty() => expanded.extend([value.as_str(), rest]),
-            _ => expanded.extend(["$", part]),
-        }
-    }
-    expanded
 }
 
 /// Returns the volumes of a container: the host path and the container path.

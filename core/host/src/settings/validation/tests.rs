@@ -45,6 +45,10 @@ fn values_that_etcd_cannot_parse_are_found(#[case] line: &str, #[case] is_valid:
 #[case::removed("etcd --experimental-memory-mlock", "3.7.9", "experimental-memory-mlock!")]
 #[case::shell("/bin/sh -ec exec nice --adjustment=-5 /usr/bin/etcd --pre-vote 2>&1 | tee --append log", "", "")]
 #[case::wrapper("/opt/start-etcd --cloud=aws --name=a ETCD_NAME=a", "", "")]
+#[case::switch_in_a_shell("/bin/sh -c exec etcd --pre-vote false", "", "pre-vote!")]
+#[case::earlier_patch("ETCD_MAX_CONCURRENT_STREAMS=1000", "3.4.16", "max-concurrent-streams")]
+#[case::earlier_patch_flag("etcd --tls-min-version=TLS1.3", "3.5.7", "tls-min-version!")]
+#[case::gate_of_a_later_release("etcd --feature-gates=Frobnicate=true", "3.8.0", "")]
 #[case::negative("etcd --quota-backend-bytes -1", "", "")]
 #[case::unresolved("etcd --heartbeat-interval=500 --election-timeout=${TIMEOUT}", "", "")]
 #[case::last_flag("etcd --election-timeout=100 --election-timeout=1000", "", "")]
@@ -63,7 +67,9 @@ fn a_hidden_variable_may_have_the_other_timeout() {
 #[case::disabled("name: a\n", "max-wals snapshot-count")]
 #[case::equal("\u{feff}max-wals: 3\r\n\r\nsnapshot-count: 7 # few\r\n", "")]
 #[case::tab_before_a_comment("max-wals: 3\t# few\nsnapshot-count: 7\n", "")]
-#[case::json("{\n\"max-wals\": 3,\n\"name\": \"a\"\n}\n", "max-wals snapshot-count")]
+#[case::json("{\n\"max-wals\": 3,\n\"name\": \"a\"\n}\n", "snapshot-count")]
+#[case::tab_after_the_colon("max-wals:\t3\nsnapshot-count: 7\n", "")]
+#[case::outside_its_table("max-wals: 3\nsnapshot-count: 7\ncert-file: /a\n", "cert-file")]
 #[case::typo("max-wals: 3\nsnapshot-count: 7\nlog-levle: warn\n", "log-levle")]
 fn a_config_file_disables_flags_and_variables(#[case] text: &str, #[case] expected: &str) {
     let mut settings = parse("etcd --config-file=/e.yml --max-wals=3 ETCD_SNAPSHOT_COUNT=7 ETCD_NAME=b");
@@ -79,7 +85,7 @@ fn edits_are_validated_with_the_other_settings() {
     let mut settings = parse("--config-file=/e.yml");
     settings.add_config_file("/e.yml", "auto-compaction-mode: periodic\nauto-compaction-retention: 1\n");
     assert_eq!(summarize(&settings, ""), "auto-compaction-retention!");
-    assert_eq!(summarize(&settings.with_edit(RETENTION, Some("'1'"), SettingOrigin::File), ""), "");
+    assert_eq!(summarize(&settings.with_edit(RETENTION, Some("1"), SettingOrigin::File), ""), "");
 }
 
 /// The first two are in the sample that comes with etcd.
@@ -96,5 +102,5 @@ fn valid_config_file_stays_valid_after_an_edit_and_its_undo(#[case] name: &str, 
 
     let edited = settings.with_edit(name, None, SettingOrigin::File);
     assert_eq!(summarize(&edited, "3.6.0"), "");
-    assert_eq!(summarize(&edited.with_former_value(name, former.as_deref(), SettingOrigin::File), "3.6.0"), "");
+    assert_eq!(summarize(&edited.with_edit(name, former.as_deref(), SettingOrigin::File), "3.6.0"), "");
 }

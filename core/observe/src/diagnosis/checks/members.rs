@@ -33,6 +33,7 @@ finding_codes! {
     540 UNIT_CHANGED,
     590 VOTERS_ON_ONE_HOST,
     600 URL_ONLY_LOCAL,
+    602 CLIENT_URL_SHARED,
     605 PROFILE_OUTDATED,
     610 EVEN_VOTERS,
 }
@@ -364,7 +365,8 @@ fn check_topology(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_number_of_voters(facts));
     found.extend(check_shared_hosts(facts));
     for (member, _) in facts.each_member() {
-        let findings = [check_urls(facts, member), check_profile_urls(facts, member)];
+        let of_urls = check_urls(facts, member).or_else(|| check_shared_url(facts, member));
+        let findings = [of_urls, check_profile_urls(facts, member)];
         found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
 }
@@ -464,4 +466,34 @@ fn check_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFindin
     let edit = suggest_settings(facts, &[member], &[("advertise-client-urls", Some(&value))]);
     let remedy = format!("advertise an address that all clients can reach; for example, {edit}");
     Some(ClusterFinding::new(Warning, FindingCode::URL_ONLY_LOCAL, message, remedy))
+}
+
+/// Finds a member that advertises only the addresses of other members. A load balancer's URL may be shared.
+fn check_shared_url(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFinding> {
+    let find_owner = |text: &String| {
+        let url = parse_url(text)?;
+        if member.endpoint.as_ref() == Some(&url) {
+            return None;
+        }
+
+        let is_on_host = |other: &MemberView| {
+            other.member.peer_urls.iter().filter_map(parse_url).any(|peer| peer.host() == url.host())
+        };
+        let others = facts.view.members.iter().filter(|other| other.member.id != member.member.id);
+        let owners = others.filter(|other| other.member.client_urls.contains(text) && is_on_host(other));
+        owners.max_by_key(|other| other.endpoint.as_ref() == Some(&url))
+    };
+
+    let urls = &member.member.client_urls;
+    let owners: Vec<_> = urls.iter().map(find_owner).collect::<Option<_>>()?;
+    let message = format!(
+        "the member advertises the client URL {} of {}, so clients that discover the members cannot reach it",
+        escape_word(urls.first()?),
+        owners.first()?.member.display_name()
+    );
+
+    let value = member.endpoint.as_ref().map_or_else(|| "URL".to_owned(), Endpoint::to_string);
+    let edit = suggest_settings(facts, &[member], &[("advertise-client-urls", Some(&value))]);
+    let remedy = format!("advertise the member's own address; for example, {edit}");
+    Some(ClusterFinding::new(Warning, FindingCode::CLIENT_URL_SHARED, message, remedy))
 }

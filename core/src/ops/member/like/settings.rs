@@ -1,7 +1,6 @@
 //! The settings of a new member, which follow from those of its model. Everything here is pure.
 
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_host::releases::SettingOrigin;
 use etcdsh_host::{SettingKind, StartSetting, find_known_setting, normalize_setting_value};
 use itertools::Itertools;
 
@@ -62,15 +61,9 @@ pub(super) fn copy_settings(model: &[StartSetting], renaming: &Renaming) -> Resu
     Ok(copied)
 }
 
-/// A config file has lists, and durations in nanoseconds. A boolean flag needs no value.
+/// A config file has durations in nanoseconds. A boolean flag needs no value.
 fn format_as_flag(setting: &StartSetting, kind: SettingKind) -> String {
-    let StartSetting { name, value, origin } = setting;
-    if *origin == SettingOrigin::File
-        && let Ok(items) = serde_json::from_str::<Vec<String>>(value)
-    {
-        return items.join(",");
-    }
-
+    let StartSetting { name, value, .. } = setting;
     let has_other_form = matches!(kind, SettingKind::Duration | SettingKind::Switch);
     if has_other_form { normalize_setting_value(name, value) } else { value.clone() }
 }
@@ -133,10 +126,9 @@ mod tests {
 
     #[test]
     fn values_of_a_config_file_become_those_of_flags() {
-        let mut model = parse(
-            r#"--listen-peer-urls=http://0.0.0.0:2380 --log-outputs=["stderr","/log/m1"] --cipher-suites=[] --grpc-keepalive-timeout=5000000000"#,
-        );
-        model.iter_mut().for_each(|setting| setting.origin = SettingOrigin::File);
+        let text = "listen-peer-urls: http://0.0.0.0:2380\nlog-outputs: [stderr, /log/m1]\ncipher-suites: []\n\
+                    grpc-keepalive-timeout: 5000000000\n";
+        let model = etcdsh_host::EtcdSettings::from_parts(&[], &[], Some(("/etcd.yml", text))).list_definitions();
 
         insta::assert_snapshot!(copy(&model).unwrap(), @"
         grpc-keepalive-timeout=5s

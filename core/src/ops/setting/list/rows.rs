@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use etcdsh_host::releases::{NEWEST_KNOWN_VERSION, SettingOrigin, find_unsupported};
+use etcdsh_host::releases::{GATES_OF_FLAGS, NEWEST_KNOWN_VERSION, SettingOrigin, find_unsupported, predates_setting};
 use etcdsh_host::{
     EtcdSettings, KNOWN_SETTINGS, KnownSetting, SettingProblem, StartSetting, find_exact_setting,
-    is_applied_by_restart, mask_setting_value, normalize_setting_value, parse_setting_name,
+    is_applied_by_restart, mask_setting_value, normalize_setting_value, parse_feature_gates, parse_setting_name,
 };
 use itertools::Itertools;
 
@@ -69,15 +69,22 @@ impl SeenSettings {
     /// Finds the definition of a row, unless this release ignores it.
     fn find_definition(&self, name: &str, version: Option<Version>) -> Option<&StartSetting> {
         let is_ignored = |setting: &StartSetting| {
-            let lacks_it = |version| find_unsupported(version, setting.origin, &setting.name, "").is_some();
+            let StartSetting { name, origin, .. } = setting;
+            let lacks_it =
+                |version| find_unsupported(version, *origin, name, "").is_some() || predates_setting(version, name);
             setting.origin != SettingOrigin::Flag && version.is_some_and(lacks_it)
         };
-        self.definitions.iter().find(|setting| name_row(setting) == name && !is_ignored(setting))
+        let is_named = |setting: &StartSetting| name_row(setting) == name || find_gate(setting, name).is_some();
+        self.definitions.iter().find(|setting| is_named(setting) && !is_ignored(setting))
     }
 
     fn find_value(&self, name: &str, version: Option<Version>) -> SeenValue {
         if let Some(setting) = self.find_definition(name, version) {
-            return SeenValue::Is(normalize_setting_value(&setting.name, &setting.value));
+            return match find_gate(setting, name) {
+                Some(is_on) => SeenValue::Is(is_on.to_string()),
+                None if setting.is_unknown() => SeenValue::Unknown,
+                None => SeenValue::Is(normalize_setting_value(&setting.name, &setting.value)),
+            };
         }
         if !self.is_complete {
             return SeenValue::Unknown;
@@ -91,6 +98,16 @@ impl SeenSettings {
             _ => SeenValue::Unset,
         }
     }
+}
+
+/// Returns the value that a list of feature gates gives to a switch that one of them replaces.
+fn find_gate(setting: &StartSetting, switch: &str) -> Option<bool> {
+    if setting.name != "feature-gates" {
+        return None;
+    }
+
+    let (_, gate) = GATES_OF_FLAGS.into_iter().find(|(flag, _)| *flag == switch)?;
+    parse_feature_gates(&setting.value)?.into_iter().rfind(|(name, _)| *name == gate).map(|(_, is_on)| is_on)
 }
 
 /// Without a version, only a default that has never changed is known.
@@ -143,7 +160,8 @@ impl MemberReading {
         let pending =
             if name == CONFIG_FILE && self.is_file_edited { Some(true) } else { is_pending(name, &running, &next) };
 
-        let described = if next == SeenValue::Unknown { &self.running } else { &self.next };
+        let is_defined = self.next.find_definition(name, self.version).is_some();
+        let described = if next == SeenValue::Unknown && !is_defined { &self.running } else { &self.next };
         let definition = described.find_definition(name, self.version);
         let origin = match definition.map(|setting| setting.origin) {
             Some(SettingOrigin::Flag) => Some(SettingSource::Flag),
