@@ -19,7 +19,7 @@ const TOKENS: [&str; 6] = ["plain", "two words", "it's", "a\"b\\c", "$HOME;#x", 
 
 // In these forms, VAR, FLAG and VAL stand for a setting and its value, and OTHER for the variable of another setting.
 
-const SHELL_FORMS: [&str; 26] = [
+const SHELL_FORMS: [&str; 27] = [
     "VAR=VAL\n",
     "VAR=VAL\n",
     "VAR=\"VAL\"\n",
@@ -44,6 +44,7 @@ const SHELL_FORMS: [&str; 26] = [
     "false &&\n  VAR=VAL\n",
     "case a in\nb) VAR=VAL ;;\n(a) OTHER=12\nesac\n",
     "f() {\n  VAR=VAL\n}\n",
+    "g() { VAR=VAL; }\nVAR=12\ng\n",
     "(\nVAR=VAL\n)\n",
     "eval 'VAR=VAL'\n",
 ];
