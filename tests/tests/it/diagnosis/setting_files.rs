@@ -113,6 +113,7 @@ const CONFIG_FORMS: [&str; 14] = [
 struct FileGenerator(u64);
 
 impl FileGenerator {
+    #[expect(clippy::disallowed_methods, reason = "the variable is for the tests")]
     fn new() -> Self {
         FileGenerator(std::env::var("ETCDSH_SETTINGS_SEED").map_or(1, |seed| seed.parse().unwrap()))
     }
