@@ -6,6 +6,7 @@ mod changes;
 mod crash_points;
 mod files;
 mod hosts;
+mod inputs;
 mod mistakes;
 mod procedures;
 mod refusals;

@@ -107,14 +107,24 @@ pub trait ClusterChange: 'static {
     const FINAL_REFUSALS: &'static [RefusalCode] = &[];
     /// The arguments, without the shared options.
     type Args: Args;
+    /// What the plan is made from: the arguments, and all that was read for this change alone. Such a type has no
+    /// default, so a check that was not made cannot pass as one that found nothing.
+    type Inputs;
     /// True if it waits for a member that was added to start.
     const AWAITS_NEW_MEMBER: bool = false;
+
+    /// Completes the arguments, and reads what only this change needs. What its steps need too goes into the view.
+    fn read_inputs(
+        ctx: &CallContext<'_>,
+        view: &mut ClusterView,
+        args: Self::Args,
+    ) -> impl Future<Output = Result<Self::Inputs>>;
 
     /// Plans the change. All decisions are made here.
     ///
     /// # Errors
     /// The arguments do not fit the observed cluster.
-    fn plan(view: &ClusterView, args: Self::Args) -> Result<ChangePlan>;
+    fn plan(view: &ClusterView, inputs: Self::Inputs) -> Result<ChangePlan>;
 
     /// Returns the hosts that the change needs; none if it only sends RPCs.
     fn host_requirements(_args: &Self::Args) -> Option<HostRequirements> {
@@ -135,15 +145,6 @@ pub trait ClusterChange: 'static {
         _options: &ChangeOptions,
     ) -> impl Future<Output = Result<Option<Profile>>> {
         std::future::ready(Ok(None))
-    }
-
-    /// Gathers further data for the plan, and completes the arguments.
-    fn prepare_args(
-        _ctx: &CallContext<'_>,
-        _view: &mut ClusterView,
-        args: Self::Args,
-    ) -> impl Future<Output = Result<Self::Args>> {
-        std::future::ready(Ok(args))
     }
 
     /// Runs the change if no member responds. Most changes cannot.
@@ -204,6 +205,12 @@ pub struct ChangePlan {
     /// The edits that the plan applies.
     #[serde(skip)]
     pub difference: Option<KeyDifference>,
+    /// The old and new values, for a dry run.
+    #[serde(skip)]
+    pub diff: Option<String>,
+    /// The parts of the job that the plan leaves out, each with its reason.
+    #[serde(skip)]
+    pub left_out: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -247,6 +254,8 @@ impl ChangePlan {
             removes_only_unstarted: false,
             new_value: None,
             difference: None,
+            diff: None,
+            left_out: Vec::new(),
         }
     }
 
@@ -295,8 +304,8 @@ impl<A> ChangeArgs<A> {
             return Err(unanswered);
         };
 
-        let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
-        let mut plan = C::plan(&view, args)?;
+        let inputs = ctx.run_cancellable(C::read_inputs(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
+        let mut plan = C::plan(&view, inputs)?;
         complete_plan(&mut plan, &view, given, &options);
 
         hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
@@ -428,9 +437,9 @@ async fn run_change<C: ClusterChange>(
     let requirements = C::host_requirements(&args);
     complete_view(ctx, &mut view, requirements.as_ref()).await?;
 
-    let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
     let password = C::password_request(&args);
-    let planned = plan_change::<C>(&view, args, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs());
+    let inputs = ctx.run_cancellable(C::read_inputs(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
+    let planned = plan_change::<C>(&view, inputs, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs());
     let plan = match planned.map_err(|error| own_procedure::explain_missing_driver(ctx, error)) {
         Err(error) if options.dry_run && error.code() == RefusalCode::NoHost.word() => {
             return report_without_hosts::<C>(ctx, view, given, &options, &error).await;
@@ -574,7 +583,7 @@ async fn complete_dry_run(
     let pending = Box::pin(PendingSteps::read(ctx, &plan, view)).await;
     let report = pending.put_into(report_dry_run(plan.clone(), view, &options.allow), view);
     let member_id = if report.ok { predicted_steps::record_plan(ctx, &plan, view)? } else { None };
-    Ok(ChangeReport { start, member_id, diff: view.inputs.diff.clone(), ..report })
+    Ok(ChangeReport { start, member_id, diff: plan.diff, ..report })
 }
 
 /// Reports the dry run of a change that lacks a host driver: the plan that it would have with one, and the refusal.
@@ -586,8 +595,8 @@ async fn report_without_hosts<C: ClusterChange>(
     lack: &Error,
 ) -> Result<ChangeReport> {
     view.hosting = HostAccess::Closure;
-    let args = ctx.run_cancellable(C::prepare_args(ctx, &mut view, C::Args::read(given.clone())?)).await?;
-    let plan = plan_change::<C>(&view, args, given, options, ctx.resume_state(), ctx.caller_dirs())?;
+    let inputs = ctx.run_cancellable(C::read_inputs(ctx, &mut view, C::Args::read(given.clone())?)).await?;
+    let plan = plan_change::<C>(&view, inputs, given, options, ctx.resume_state(), ctx.caller_dirs())?;
 
     let mut report = report_dry_run(plan, &view, &options.allow);
     let message = lack.to_string();
@@ -647,7 +656,7 @@ fn predict_view(plan: &ChangePlan, view: &ClusterView) -> ClusterView {
 /// Plans a change, or returns the plan of the interrupted run if all of it is done.
 pub fn plan_change<C: ClusterChange>(
     view: &ClusterView,
-    args: C::Args,
+    inputs: C::Inputs,
     given: Record,
     options: &ChangeOptions,
     resumed: Option<&ResumeState>,
@@ -656,7 +665,7 @@ pub fn plan_change<C: ClusterChange>(
     let completed = resumed.and_then(|state| resume::find_completed_plan(state, C::SPEC.name, view));
     let mut plan = match completed {
         Some(plan) => plan,
-        None => C::plan(view, args)?,
+        None => C::plan(view, inputs)?,
     };
     if let Some(resumed) = resumed {
         plan.skip_needless_transfers(resumed);

@@ -338,7 +338,7 @@ impl ChangeReport {
             }),
         };
 
-        for part in &before.inputs.left_out {
+        for part in &plan.left_out {
             report.leave_out(part.clone());
         }
         for action in plan.actions() {

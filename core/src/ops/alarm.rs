@@ -110,8 +110,9 @@ impl ClusterChange for AlarmDisarm {
         ..changes(Capability::Maintain)
     };
     type Args = Args;
+    type Inputs = Args;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
         if args.kind == DisarmKind::NoSpace && view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             ctx.warn(
                 "the CORRUPT alarm stays, and blocks all writes; `cluster recover --dry-run` shows the repair"

@@ -72,8 +72,9 @@ impl ClusterChange for AuthEnable {
         ..changes(Capability::Auth)
     };
     type Args = NoArgs;
+    type Inputs = NoArgs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: NoArgs) -> Result<NoArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: NoArgs) -> Result<NoArgs> {
         add_lockout_inputs(ctx, view).await?;
 
         let user = ctx.require_cluster()?.profile().user.as_ref();
@@ -113,8 +114,9 @@ impl ClusterChange for AuthDisable {
         ..changes(Capability::Auth)
     };
     type Args = NoArgs;
+    type Inputs = NoArgs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: NoArgs) -> Result<NoArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: NoArgs) -> Result<NoArgs> {
         add_access_inputs(ctx, view).await?;
         Ok(args)
     }

@@ -114,11 +114,8 @@ impl Operation for CanOperation {
             let names = [args.member.0.clone()];
             view.hosting = observe_member_hosts(ctx, &view, HostClosures::default(), &names).await?;
         }
-        if args.action == CheckedChange::Replace {
-            replace::MemberReplace::prepare_args(ctx, &mut view, to_replace_args(&args.member)).await?;
-        }
 
-        let mut plan = plan_change(&view, args.action, &args.member)?;
+        let mut plan = plan_change(ctx, &mut view, args.action, &args.member).await?;
         if let Some(running) = Box::pin(find_running_change(ctx, &view)).await
             && running.takes_members_down()
         {
@@ -212,7 +209,12 @@ fn to_replace_args(member: &MemberRef) -> replace::Args {
 }
 
 /// Plans the change with its own code, so that `can` and the change agree.
-fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) -> Result<ChangePlan> {
+async fn plan_change(
+    ctx: &CallContext<'_>,
+    view: &mut ClusterView,
+    action: CheckedChange,
+    member: &MemberRef,
+) -> Result<ChangePlan> {
     match action {
         CheckedChange::Add => {
             let is_free = |name: &String| view.members.iter().all(|known| known.member.name != *name);
@@ -229,20 +231,24 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
             };
 
             // `can` takes the URL in the argument `member`, so the error names that argument.
-            member::MemberAdd::plan(view, args.into()).map_err(|error| {
+            member::MemberAdd::plan(view, member::AddInputs { args, host: None }).map_err(|error| {
                 let help = error.help().unwrap_or_default();
                 BadArgument::invalid("member", format!("is not a valid peer URL: {error}"), help).into()
             })
         }
-        CheckedChange::Remove => member::MemberRemove::plan(
-            view,
-            member::MemberRemoveArgs { member: member.clone(), if_exists: false, retire: false },
-        ),
+        CheckedChange::Remove => {
+            let args = member::MemberRemoveArgs { member: member.clone(), if_exists: false, retire: false };
+            let inputs = member::MemberRemove::read_inputs(ctx, view, args).await?;
+            member::MemberRemove::plan(view, inputs)
+        }
         CheckedChange::Promote => member::MemberPromote::plan(
             view,
             member::MemberPromoteArgs { member: member.clone(), if_missing: false, if_exists: false },
         ),
-        CheckedChange::Replace => replace::MemberReplace::plan(view, to_replace_args(member)),
+        CheckedChange::Replace => {
+            let inputs = replace::MemberReplace::read_inputs(ctx, view, to_replace_args(member)).await?;
+            replace::MemberReplace::plan(view, inputs)
+        }
         CheckedChange::Defrag => {
             let args = defrag::Args {
                 members: Some(vec![member.clone()]),
@@ -251,7 +257,8 @@ fn plan_change(view: &ClusterView, action: CheckedChange, member: &MemberRef) ->
                 restart: false,
                 allow_empty: false,
             };
-            defrag::DefragOperation::plan(view, args).map_err(|error| error.for_argument("member"))
+            let inputs = defrag::DefragOperation::read_inputs(ctx, view, args).await?;
+            defrag::DefragOperation::plan(view, inputs).map_err(|error| error.for_argument("member"))
         }
         CheckedChange::MoveLeader => LeaderMove::plan(view, MoveArgs { member: Some(member.clone()) }),
         CheckedChange::Restart => {

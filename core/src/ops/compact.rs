@@ -42,8 +42,9 @@ impl ClusterChange for CompactOperation {
         ..destroys(Capability::Maintain)
     };
     type Args = Args;
+    type Inputs = Args;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
         match args {
             Args { at: Some(at), revision: None, keep: None, age: None, .. } => {
                 let revision = resolve_time(ctx, view, "at", at)?.revision;

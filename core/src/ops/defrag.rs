@@ -31,6 +31,14 @@ args! {
     }
 }
 
+pub(crate) struct DefragInputs {
+    pub(crate) args: Args,
+    /// The speed of the last defragmentation measured on this host, in bytes a second.
+    pub(crate) copy_speed: Option<i64>,
+    /// Set if the database sizes are current. Freed pages appear only after some writes.
+    pub(crate) sizes_are_current: bool,
+}
+
 pub(crate) struct DefragOperation;
 
 impl ClusterChange for DefragOperation {
@@ -79,6 +87,7 @@ impl ClusterChange for DefragOperation {
         ..changes(Capability::Maintain)
     };
     type Args = Args;
+    type Inputs = DefragInputs;
 
     fn host_requirements(args: &Args) -> Option<HostRequirements> {
         if !args.restart {
@@ -89,17 +98,20 @@ impl ClusterChange for DefragOperation {
         Some(HostRequirements { closures, extra_members: Vec::new() })
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
-        view.inputs.copy_speed = find_copy_speed(ctx, view);
-
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<DefragInputs> {
         let may_skip = args.members.is_none() && args.rule.is_none();
+        let mut sizes_are_current = false;
         if may_skip && view.members.iter().any(|member| find_skip_reason(member).is_some()) {
-            view.inputs.sizes_are_current = refresh_sizes(ctx, view).await?;
+            sizes_are_current = refresh_sizes(ctx, view).await?;
         }
-        Ok(args)
+        Ok(DefragInputs { args, copy_speed: find_copy_speed(ctx, view), sizes_are_current })
     }
 
-    fn plan(view: &ClusterView, Args { members, rule, quota, restart, allow_empty }: Args) -> Result<ChangePlan> {
+    fn plan(
+        view: &ClusterView,
+        DefragInputs { args, copy_speed, sizes_are_current }: DefragInputs,
+    ) -> Result<ChangePlan> {
+        let Args { members, rule, quota, restart, allow_empty } = args;
         check_quota(quota)?;
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
         if allow_empty && members.as_ref().is_some_and(Vec::is_empty) {
@@ -121,9 +133,7 @@ impl ClusterChange for DefragOperation {
             }
 
             let id = member.member.id;
-            if view.inputs.sizes_are_current
-                && let Some(why) = find_skip_reason(member)
-            {
+            if sizes_are_current && let Some(why) = find_skip_reason(member) {
                 plan = plan.with_step(DefragmentMember { id, only_if_free: true }, why);
                 continue;
             }
@@ -131,7 +141,7 @@ impl ClusterChange for DefragOperation {
             let (action, reason) = if restart {
                 (plan_restart(view, member)?, "the database is defragmented during startup".to_owned())
             } else {
-                (ChangeAction::from(DefragmentMember::new(id)), describe_downtime(view, member))
+                (ChangeAction::from(DefragmentMember::new(id)), describe_downtime(member, copy_speed))
             };
             plan.steps.extend(plan_member_steps(view, member, action, &reason));
         }
@@ -198,12 +208,12 @@ async fn refresh_sizes(ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<
 }
 
 /// Describes the free space and the estimated downtime of a member.
-pub(crate) fn describe_downtime(view: &ClusterView, member: &MemberView) -> String {
+pub(crate) fn describe_downtime(member: &MemberView, copy_speed: Option<i64>) -> String {
     let Some(status) = member.known_status() else { return "the database size is unknown".to_owned() };
     let free = ByteSize((status.db_size - status.db_in_use).max(0));
     let size = ByteSize(status.db_size);
 
-    let measured_speed = view.inputs.copy_speed.filter(|speed| *speed > 0);
+    let measured_speed = copy_speed.filter(|speed| *speed > 0);
     // Without a measurement, a slow disk is assumed.
     let speed = measured_speed.unwrap_or(ASSUMED_COPY_SPEED);
     let can_restart = member.etcd_version().is_some_and(|version| defragment_flag(version).is_some());

@@ -70,8 +70,9 @@ impl ClusterChange for DeleteOperation {
         ..destroys(Capability::Write)
     };
     type Args = Args;
+    type Inputs = Args;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
         if args.mod_revision.is_some() && args.key.is_none() {
             let help = "for several keys, pass their rows with `--rows-file`";
             return Err(BadArgument::invalid("mod_revision", "applies only to a single key", help).into());

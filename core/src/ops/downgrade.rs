@@ -192,9 +192,10 @@ impl ClusterChange for DowngradeEnable {
         ..changes(Capability::Maintain)
     };
     type Args = DowngradeEnableArgs;
+    type Inputs = DowngradeEnableArgs;
 
     /// Warns about settings that prevent a member from starting with the older version.
-    async fn prepare_args(
+    async fn read_inputs(
         ctx: &CallContext<'_>,
         view: &mut ClusterView,
         args: DowngradeEnableArgs,
@@ -249,6 +250,11 @@ impl ClusterChange for DowngradeCancel {
         ..changes(Capability::Maintain)
     };
     type Args = NoArgs;
+    type Inputs = NoArgs;
+
+    async fn read_inputs(_: &CallContext<'_>, _: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
+        Ok(args)
+    }
 
     fn plan(view: &ClusterView, NoArgs {}: NoArgs) -> Result<ChangePlan> {
         Ok(ChangePlan::new(Self::SPEC.name, view).with_step(CancelDowngrade, ChangePlan::REQUESTED))

@@ -217,16 +217,18 @@ struct EditedWrite;
 impl ClusterChange for EditedWrite {
     const SPEC: OperationSpec = EditOperation::SPEC;
     type Args = put::Args;
+    type Inputs = Option<put::PutInputs>;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: put::Args) -> Result<put::Args> {
-        if args.value.is_some() { PutOperation::prepare_args(ctx, view, args).await } else { Ok(args) }
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: put::Args) -> Result<Self::Inputs> {
+        if args.value.is_none() {
+            return Ok(None);
+        }
+        PutOperation::read_inputs(ctx, view, args).await.map(Some)
     }
 
-    fn plan(view: &ClusterView, args: put::Args) -> Result<ChangePlan> {
-        if args.value.is_none() {
-            return Ok(ChangePlan::new(Self::SPEC.name, view));
-        }
-        Ok(ChangePlan { operation: Self::SPEC.name, resume_args: Record::new(), ..PutOperation::plan(view, args)? })
+    fn plan(view: &ClusterView, inputs: Self::Inputs) -> Result<ChangePlan> {
+        let Some(inputs) = inputs else { return Ok(ChangePlan::new(Self::SPEC.name, view)) };
+        Ok(ChangePlan { operation: Self::SPEC.name, resume_args: Record::new(), ..PutOperation::plan(view, inputs)? })
     }
 }
 

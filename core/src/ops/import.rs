@@ -46,6 +46,13 @@ args! {
     }
 }
 
+pub(crate) struct ImportInputs {
+    args: Args,
+    difference: KeyDifference,
+    /// The old and new values, for a dry run.
+    diff: Option<String>,
+}
+
 pub(crate) struct ImportOperation;
 
 impl ClusterChange for ImportOperation {
@@ -81,8 +88,9 @@ impl ClusterChange for ImportOperation {
         ..changes(Capability::Write)
     };
     type Args = Args;
+    type Inputs = ImportInputs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<ImportInputs> {
         // The input may have changed, so neither `--expect` nor one undo would cover both runs.
         if ctx.resume_state().is_some() {
             return Err(ImportNotResumable.into());
@@ -110,14 +118,11 @@ impl ClusterChange for ImportOperation {
             Some(prefix) => comparison.compare_prefix(ctx, &wanted, prefix).await?,
             None => comparison.compare_rows(ctx, &wanted).await?,
         }
-        comparison.store_in(ctx, view)?;
-        Ok(args)
+        comparison.finish(ctx, view, args)
     }
 
-    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
-        let (Some(observed), Some(difference)) = (&view.inputs.keys, &view.inputs.difference) else {
-            return Err(Error::internal("the keys were not compared"));
-        };
+    fn plan(view: &ClusterView, ImportInputs { args, difference, diff }: ImportInputs) -> Result<ChangePlan> {
+        let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not compared"))?;
 
         // Values are not stored in the journal.
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
@@ -148,7 +153,7 @@ impl ClusterChange for ImportOperation {
                 "keep a copy of the old values that survives a compaction",
             );
         }
-        Ok(plan.with_difference(difference, ""))
+        Ok(ChangePlan { diff, ..plan.with_difference(&difference, "") })
     }
 }
 
@@ -298,8 +303,8 @@ impl Comparison {
         })
     }
 
-    /// Ends the comparison with its warnings, and stores the result for the plan.
-    fn store_in(self, ctx: &CallContext<'_>, view: &mut ClusterView) -> Result<()> {
+    /// Ends the comparison with its warnings.
+    fn finish(self, ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<ImportInputs> {
         if self.detached > 0 {
             ctx.warn(format!("keys that lose their lease with the import, and then never expire: {}", self.detached));
         }
@@ -320,9 +325,7 @@ impl Comparison {
         };
         let count = difference.count();
         view.inputs.keys = Some(ObservedKeys { revision: self.revision, count, first, mod_revision: None, kubernetes });
-        view.inputs.diff = self.diff.finish();
-        view.inputs.difference = Some(difference);
-        Ok(())
+        Ok(ImportInputs { args, difference, diff: self.diff.finish() })
     }
 
     fn add_row(&mut self, row: KeyEdit, old: Option<&KeyValue>) -> Result<()> {

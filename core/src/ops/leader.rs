@@ -30,6 +30,11 @@ impl ClusterChange for LeaderMove {
         ..changes(Capability::Maintain)
     };
     type Args = Args;
+    type Inputs = Args;
+
+    async fn read_inputs(_: &CallContext<'_>, _: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
+        Ok(args)
+    }
 
     fn plan(view: &ClusterView, Args { member }: Args) -> Result<ChangePlan> {
         let (new_leader, reason) = match &member {

@@ -150,8 +150,9 @@ impl ClusterChange for LeaseGrant {
         ..changes(Capability::Write)
     };
     type Args = GrantArgs;
+    type Inputs = GrantArgs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: GrantArgs) -> Result<GrantArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: GrantArgs) -> Result<GrantArgs> {
         check_ttl(args.ttl)?;
 
         let id = args.id.unwrap_or_else(choose_lease_id);
@@ -192,8 +193,9 @@ impl ClusterChange for LeaseRenew {
         ..changes(Capability::Write)
     };
     type Args = RenewArgs;
+    type Inputs = RenewArgs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, _view: &mut ClusterView, args: RenewArgs) -> Result<RenewArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, _view: &mut ClusterView, args: RenewArgs) -> Result<RenewArgs> {
         let lease = observe_lease(ctx.require_cluster()?, args.lease).await?;
         if lease.keys.is_none() {
             return Err(LeaseNotFound(args.lease).into());
@@ -234,8 +236,9 @@ impl ClusterChange for LeaseRevoke {
         ..destroys(Capability::Write)
     };
     type Args = Args;
+    type Inputs = Args;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
         view.inputs.lease = Some(observe_lease(ctx.require_cluster()?, args.lease).await?);
         Ok(args)
     }

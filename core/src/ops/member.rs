@@ -3,7 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod exec;
 pub(super) mod host_selection;
-mod join;
+pub(crate) mod join;
 mod learner;
 mod like;
 pub(crate) mod logs;
@@ -24,7 +24,7 @@ use etcdsh_change::member_hosts::find_unstarted;
 use etcdsh_change::{ChangeOptions, HostRequirements};
 use etcdsh_client::profile::Profile;
 use etcdsh_host::platform::HostChange;
-use etcdsh_observe::refusal::RefusalCode;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::view::{MemberRole, same_urls};
 
 use super::prelude::*;
@@ -177,28 +177,16 @@ args! {
     }
 }
 
-/// The arguments, and the files that `--like` has led to.
-pub(crate) struct MemberAddition {
-    args: MemberAddArgs,
-    preparation: Option<Arc<etcdsh_host::HostPreparation>>,
+pub(crate) struct AddInputs {
+    pub(crate) args: MemberAddArgs,
+    /// None without `--start`.
+    pub(crate) host: Option<join::NewHost>,
 }
 
-impl From<MemberAddArgs> for MemberAddition {
-    fn from(args: MemberAddArgs) -> Self {
-        MemberAddition { args, preparation: None }
-    }
-}
-
-impl args::Args for MemberAddition {
-    const PARAMS: &'static [args::Param] = <MemberAddArgs as args::Args>::PARAMS;
-
-    fn read(record: Record) -> Result<Self, BadArgument> {
-        <MemberAddArgs as args::Args>::read(record).map(Self::from)
-    }
-
-    fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
-        <MemberAddArgs as args::Args>::fits(name, value)
-    }
+/// The arguments of a change, with the refusals that only the member's host shows.
+pub(crate) struct HostInputs<A> {
+    pub(crate) args: A,
+    pub(crate) refusal: Option<StepRefusal>,
 }
 
 pub(crate) struct MemberAdd;
@@ -243,40 +231,37 @@ impl ClusterChange for MemberAdd {
         value_names: &[("ssh", "USER@HOST"), ("ca_key", "FILE")],
         ..changes(Capability::Membership)
     };
-    type Args = MemberAddition;
+    type Args = MemberAddArgs;
+    type Inputs = AddInputs;
 
-    fn host_requirements(MemberAddition { args, .. }: &MemberAddition) -> Option<HostRequirements> {
+    fn host_requirements(args: &MemberAddArgs) -> Option<HostRequirements> {
         if !args.start {
             return None;
         }
         Some(HostRequirements { extra_members: vec![args.name.clone()], ..HostRequirements::default() })
     }
 
-    async fn prepare_call(ctx: &CallContext<'_>, addition: &Self::Args, _: &ChangeOptions) -> Result<Option<Profile>> {
-        join::add_host_to_profile(ctx, &addition.args).await
+    async fn prepare_call(ctx: &CallContext<'_>, args: &Self::Args, _: &ChangeOptions) -> Result<Option<Profile>> {
+        join::add_host_to_profile(ctx, args).await
     }
 
-    async fn prepare_args(
-        ctx: &CallContext<'_>,
-        view: &mut ClusterView,
-        mut addition: Self::Args,
-    ) -> Result<Self::Args> {
-        if addition.args.start {
-            addition.preparation = Box::pin(join::examine_host(ctx, view, &mut addition.args)).await?.map(Arc::new);
-        } else {
-            Box::pin(join::warn_of_old_data(ctx, view, &addition.args.name)).await?;
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<AddInputs> {
+        if !args.start {
+            Box::pin(join::warn_of_old_data(ctx, view, &args.name)).await?;
+            return Ok(AddInputs { args, host: None });
         }
-        Ok(addition)
+
+        let host = Box::pin(join::examine_host(ctx, view, &mut args)).await?;
+        Ok(AddInputs { args, host: Some(host) })
     }
 
-    fn plan(view: &ClusterView, MemberAddition { args, preparation }: MemberAddition) -> Result<ChangePlan> {
-        let MemberAddArgs { name, peer_urls: given, voter, if_missing, start, like, .. } = args;
+    fn plan(view: &ClusterView, AddInputs { args, host }: AddInputs) -> Result<ChangePlan> {
+        let MemberAddArgs { name, peer_urls: given, voter, if_missing, like, .. } = args;
         let name = check_member_name(name)?;
         let peer_urls = parse_peer_urls(&given)?;
 
-        if start {
-            let prepare = like.map(|like| (like, PrepareHost { name: name.clone(), preparation }));
-            return join::plan_join(view, name, peer_urls, prepare);
+        if let Some(host) = host {
+            return join::plan_join(view, name, peer_urls, like, host);
         }
         if if_missing
             && view.confirmed
@@ -325,6 +310,7 @@ impl ClusterChange for MemberPromote {
         ..changes(Capability::Membership)
     };
     type Args = MemberPromoteArgs;
+    type Inputs = MemberPromoteArgs;
 
     /// Waits before the lock is taken, because `member start` needs that.
     async fn prepare_call(
@@ -338,7 +324,7 @@ impl ClusterChange for MemberPromote {
         Ok(None)
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
         Ok(MemberPromoteArgs { member: learner::resolve_learner(ctx, view, &args.member).await?, ..args })
     }
 
@@ -402,6 +388,7 @@ impl ClusterChange for MemberRemove {
         ..destroys(Capability::Membership)
     };
     type Args = MemberRemoveArgs;
+    type Inputs = HostInputs<MemberRemoveArgs>;
 
     fn host_requirements(args: &MemberRemoveArgs) -> Option<HostRequirements> {
         if !args.retire {
@@ -417,25 +404,25 @@ impl ClusterChange for MemberRemove {
         Ok(None)
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
-        if args.retire {
-            if let Some(unstarted) = find_unstarted(ctx, view, &args.member.0).await? {
-                args.member = MemberRef(unstarted.member.id.to_string());
-            }
-            retire::observe_retiring(ctx, view, &args.member).await?;
-            retire::compare_retiring(ctx, view, &args.member).await?;
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Inputs> {
+        if !args.retire {
+            return Ok(HostInputs { args, refusal: None });
         }
-        Ok(args)
+
+        if let Some(unstarted) = find_unstarted(ctx, view, &args.member.0).await? {
+            args.member = MemberRef(unstarted.member.id.to_string());
+        }
+        retire::observe_retiring(ctx, view, &args.member).await?;
+        let refusal = retire::compare_retiring(ctx, view, &args.member).await?;
+        Ok(HostInputs { args, refusal })
     }
 
-    fn plan(
-        view: &ClusterView,
-        MemberRemoveArgs { member, if_exists, retire }: MemberRemoveArgs,
-    ) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, HostInputs { args, refusal }: Self::Inputs) -> Result<ChangePlan> {
+        let MemberRemoveArgs { member, if_exists, retire } = args;
         if !retire || retire::find_retiring(view, &member).is_none() {
             return Self::plan_removal(view, &member, if_exists);
         }
-        retire::plan_retirement(Self::plan_removal(view, &member, true)?, view, &member, None)
+        retire::plan_retirement(Self::plan_removal(view, &member, true)?, view, &member, None, refusal)
     }
 }
 
@@ -492,6 +479,11 @@ impl ClusterChange for MemberUpdate {
         ..changes(Capability::Membership)
     };
     type Args = MemberUpdateArgs;
+    type Inputs = MemberUpdateArgs;
+
+    async fn read_inputs(_: &CallContext<'_>, _: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
+        Ok(args)
+    }
 
     fn plan(view: &ClusterView, MemberUpdateArgs { member, peer_urls: given }: MemberUpdateArgs) -> Result<ChangePlan> {
         let member = &view.select_member(&member)?.member;

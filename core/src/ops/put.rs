@@ -45,6 +45,12 @@ args! {
     }
 }
 
+pub(crate) struct PutInputs {
+    pub(crate) args: Args,
+    /// None if the key already has the value.
+    pub(crate) new_value: Option<NewValue>,
+}
+
 pub(crate) struct PutOperation;
 
 impl ClusterChange for PutOperation {
@@ -69,8 +75,9 @@ impl ClusterChange for PutOperation {
         ..changes(Capability::Write)
     };
     type Args = Args;
+    type Inputs = PutInputs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<PutInputs> {
         let keys = KeySelection::Key(KeyBytes(check_key(args.key.clone())?));
         let value = match read_value(ctx, &args) {
             Err(error) if ctx.resume_state().is_some() => return Err(explain_resume(&keys, error)),
@@ -97,11 +104,11 @@ impl ClusterChange for PutOperation {
 
         let lease = choose_lease(ctx, &args).await?;
         view.inputs.keys = Some(observed);
-        view.inputs.new_value = if is_done { None } else { Some(NewValue { value: value.into(), lease }) };
-        Ok(args)
+        let new_value = if is_done { None } else { Some(NewValue { value: value.into(), lease }) };
+        Ok(PutInputs { args, new_value })
     }
 
-    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, PutInputs { args, new_value }: PutInputs) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the key was not read"))?;
         let keys = KeySelection::Key(args.key.clone());
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
@@ -110,8 +117,7 @@ impl ClusterChange for PutOperation {
             .with_resume_argument("stdin", Value::Null);
         plan.refusals.extend(refuse_kubernetes_key(&keys, observed, None)?);
 
-        // The key already has the value.
-        let Some(new_value) = &view.inputs.new_value else { return Ok(plan) };
+        let Some(new_value) = new_value else { return Ok(plan) };
         plan.new_value = Some(new_value.clone());
         let size = ByteSize::new(new_value.value.len() as u64);
         let reason = match observed.mod_revision {
@@ -293,8 +299,8 @@ mod tests {
         let mod_revision = Some(Revision(7));
         view.inputs.keys =
             Some(ObservedKeys { revision: Revision(9), count: 1, first, mod_revision, kubernetes: None });
-        view.inputs.new_value = Some(NewValue { value: b"secret"[..].into(), lease: None });
-        let plan = PutOperation::plan(&view, build_args("/a")).unwrap();
+        let new_value = Some(NewValue { value: b"secret"[..].into(), lease: None });
+        let plan = PutOperation::plan(&view, PutInputs { args: build_args("/a"), new_value }).unwrap();
         assert!(
             matches!(plan.steps[1].action, ChangeAction::PutKey(PutKey { unchanged: Revision(7), .. })),
             "{plan:?}"

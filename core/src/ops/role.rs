@@ -131,8 +131,9 @@ impl ClusterChange for RoleAdd {
         ..changes(Capability::Auth)
     };
     type Args = RoleAddArgs;
+    type Inputs = RoleAddArgs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: RoleAddArgs) -> Result<RoleAddArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: RoleAddArgs) -> Result<RoleAddArgs> {
         add_access_inputs(ctx, view).await?;
         Ok(args)
     }
@@ -174,8 +175,9 @@ impl ClusterChange for RoleDelete {
         ..destroys(Capability::Auth)
     };
     type Args = RoleDeleteArgs;
+    type Inputs = RoleDeleteArgs;
 
-    async fn prepare_args(
+    async fn read_inputs(
         ctx: &CallContext<'_>,
         view: &mut ClusterView,
         args: RoleDeleteArgs,
@@ -239,8 +241,9 @@ impl ClusterChange for RoleGrant {
         ..changes(Capability::Auth)
     };
     type Args = RoleGrantArgs;
+    type Inputs = RoleGrantArgs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: RoleGrantArgs) -> Result<RoleGrantArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: RoleGrantArgs) -> Result<RoleGrantArgs> {
         add_lockout_inputs(ctx, view).await?;
         Ok(args)
     }
@@ -299,8 +302,9 @@ impl ClusterChange for RoleRevoke {
         ..changes(Capability::Auth)
     };
     type Args = RoleRevokeArgs;
+    type Inputs = RoleRevokeArgs;
 
-    async fn prepare_args(
+    async fn read_inputs(
         ctx: &CallContext<'_>,
         view: &mut ClusterView,
         args: RoleRevokeArgs,

@@ -105,6 +105,7 @@ impl ClusterChange for RollingRestart {
         ..changes(Capability::Maintain)
     };
     type Args = Args;
+    type Inputs = Args;
 
     fn host_requirements(args: &Args) -> Option<HostRequirements> {
         let closures = HostClosures {
@@ -141,6 +142,10 @@ impl ClusterChange for RollingRestart {
         };
         let is_named = args.args.members.is_some();
         args.start_stopped(ctx, Self::SPEC.name, choose, is_named, no_response).await
+    }
+
+    async fn read_inputs(_: &CallContext<'_>, _: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
+        Ok(args)
     }
 
     fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {

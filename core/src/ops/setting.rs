@@ -1,7 +1,7 @@
 //! The operations on etcd's settings.
 
-pub(crate) mod list;
 mod addresses;
+pub(crate) mod list;
 mod request;
 pub(crate) mod rollout;
 pub(crate) mod set;

@@ -37,6 +37,14 @@ args! {
     }
 }
 
+pub(crate) struct SpaceInputs {
+    pub(crate) args: Args,
+    /// The speed of the last defragmentation measured on this host, in bytes a second.
+    pub(crate) copy_speed: Option<i64>,
+    /// The largest consumer of space, for messages.
+    pub(crate) largest_consumer: Option<String>,
+}
+
 pub(crate) struct SpaceRecover;
 
 impl ClusterChange for SpaceRecover {
@@ -59,8 +67,9 @@ impl ClusterChange for SpaceRecover {
         ..destroys(Capability::Maintain)
     };
     type Args = Args;
+    type Inputs = SpaceInputs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<SpaceInputs> {
         check_snapshot_argument(ctx, args.snapshot.as_deref(), args.allow_plaintext)?;
 
         if let (Some(at), None) = (args.at, args.revision) {
@@ -78,18 +87,18 @@ impl ClusterChange for SpaceRecover {
             }
         }
 
-        view.inputs.copy_speed = find_copy_speed(ctx, view);
+        let mut largest_consumer = None;
         if let Some(breakdown) = analyze_space(ctx, view).await? {
-            view.inputs.largest_consumer = Some(breakdown.description);
+            largest_consumer = Some(breakdown.description);
             view.inputs.live = breakdown.current_size;
 
             let facts = Box::pin(gather_for_setting_remedies(ctx, view)).await;
             view.inputs.remedy = Some(suggest_remedy(Some(breakdown.remedy), &facts));
         }
-        Ok(args)
+        Ok(SpaceInputs { args, copy_speed: find_copy_speed(ctx, view), largest_consumer })
     }
 
-    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, SpaceInputs { args, copy_speed, largest_consumer }: SpaceInputs) -> Result<ChangePlan> {
         let newest = view.newest_revision().unwrap_or(Revision(0)).0;
         check_arguments(&args, newest)?;
 
@@ -113,8 +122,7 @@ impl ClusterChange for SpaceRecover {
                 "keep a copy of the older revisions before the compaction",
             );
         if revision > 1 {
-            let consumer =
-                view.inputs.largest_consumer.clone().unwrap_or_else(|| "the space usage was not analyzed".to_owned());
+            let consumer = largest_consumer.unwrap_or_else(|| "the space usage was not analyzed".to_owned());
             plan = plan.with_step(CompactHistory { revision: Revision(revision), physical: true }, consumer);
         }
 
@@ -123,7 +131,7 @@ impl ClusterChange for SpaceRecover {
         let ordered = order_members(view, None)?;
         for member in ordered.into_iter().filter(|member| !member.member.is_learner && member.is_serving()) {
             let action = DefragmentMember::new(member.member.id).into();
-            plan.steps.extend(plan_member_steps(view, member, action, &describe_downtime(view, member)));
+            plan.steps.extend(plan_member_steps(view, member, action, &describe_downtime(member, copy_speed)));
         }
 
         // Without this check, the run would stop only after all the work.
@@ -393,7 +401,7 @@ mod tests {
         let view = ClusterView { alarms: alarmed.iter().map(alarm).collect(), ..build_view(build_voters(3)) };
         let plan = SpaceRecover::plan(
             &view,
-            Args { keep: 0, quota, snapshot: None, allow_plaintext: false, revision: None, at: None },
+            Args { keep: 0, quota, snapshot: None, allow_plaintext: false, revision: None, at: None }.into(),
         )
         .unwrap();
         (plan, view)

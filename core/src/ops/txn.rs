@@ -67,6 +67,7 @@ impl ClusterChange for TxnOperation {
         ..changes(Capability::Write)
     };
     type Args = Args;
+    type Inputs = Args;
 
     async fn prepare_call(ctx: &CallContext<'_>, args: &Args, options: &ChangeOptions) -> Result<Option<Profile>> {
         // The real run gets etcd's own response.
@@ -82,7 +83,7 @@ impl ClusterChange for TxnOperation {
         Ok(None)
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
         if ctx.resume_state().is_some() {
             return Err(TxnNotResumable.into());
         }

@@ -37,6 +37,12 @@ args! {
     }
 }
 
+pub(crate) struct UndeleteInputs {
+    pub(crate) args: Args,
+    /// Which earlier deletions stay, and how to revert them too.
+    pub(crate) left_out: Option<String>,
+}
+
 pub(crate) struct UndeleteOperation;
 
 impl ClusterChange for UndeleteOperation {
@@ -86,8 +92,9 @@ impl ClusterChange for UndeleteOperation {
         ..changes(Capability::Write)
     };
     type Args = Args;
+    type Inputs = UndeleteInputs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<UndeleteInputs> {
         let keys = select_keys(args.key.clone(), args.prefix.clone())?;
         check_revision(args.revision)?;
         let sources = [args.revision.is_some(), args.at.is_some(), args.snapshot.is_some()];
@@ -100,12 +107,15 @@ impl ClusterChange for UndeleteOperation {
         // Checked first, because searching the history can take a long time.
         refuse_kubernetes_key(&keys, &observed, Some("--revision REVISION".to_owned()))?;
 
+        let mut left_out = None;
         if let Some(at) = args.at.take() {
             args.revision = Some(resolve_time(ctx, view, "at", at)?.require_exact(ctx, &keys, &|_| true).await?.0);
         } else if let Some(file) = &args.snapshot {
             warn_of_other_cluster(ctx, view, file).await;
         } else if args.revision.is_none() {
-            args.revision = Some(find_state_before_deletion(ctx, view, &keys, observed.revision).await?.0);
+            let revision;
+            (revision, left_out) = find_state_before_deletion(ctx, view, &keys, observed.revision).await?;
+            args.revision = Some(revision.0);
         }
 
         let source = choose_source(&args)?;
@@ -138,10 +148,10 @@ impl ClusterChange for UndeleteOperation {
             mod_revision: None,
             kubernetes: add_older_use(ctx, &keys, &source, kubernetes).await?,
         });
-        Ok(args)
+        Ok(UndeleteInputs { args, left_out })
     }
 
-    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, UndeleteInputs { args, left_out }: UndeleteInputs) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not counted"))?;
         let source = choose_source(&args)?;
         let keys = select_keys(args.key, args.prefix)?;
@@ -149,6 +159,7 @@ impl ClusterChange for UndeleteOperation {
         let mut plan = ChangePlan::new(Self::SPEC.name, view)
             .with_resume_argument("revision", args.revision.map_or(Value::Null, Value::Int))
             .with_resume_argument("at", Value::Null);
+        plan.left_out.extend(left_out);
         plan.refusals.extend(refuse_kubernetes_key(&keys, observed, Some(source.to_arguments()))?);
         if observed.count == 0 {
             return Ok(plan);
@@ -189,14 +200,15 @@ const FIRST_SEARCH: i64 = 100;
 /// The factor by which the next, older part of the history is longer.
 const SEARCH_GROWTH: i64 = 8;
 
-/// Returns the revision before the last deletion. A server reads the whole history from the first revision of a scan
-/// on, so the search begins with the newest part. It stops when the next older part has no deletion.
+/// Returns the revision before the last deletion, and a remark if earlier ones stay. A server reads the whole history
+/// from the first revision of a scan on, so the search begins with the newest part. It stops when the next older part
+/// has no deletion.
 async fn find_state_before_deletion(
     ctx: &CallContext<'_>,
-    view: &mut ClusterView,
+    view: &ClusterView,
     keys: &KeySelection,
     newest: Revision,
-) -> Result<Revision> {
+) -> Result<(Revision, Option<String>)> {
     let cluster = ctx.require_cluster()?;
     let node = find_reader(cluster, ReadConsistency::Linearizable).await?;
     let compacted = node.compacted_revision(keys.first_key(), cluster.call_deadline()).await?;
@@ -229,21 +241,21 @@ async fn find_state_before_deletion(
     let run = find_bulk_write(ctx.caller_dirs(), view.cluster_id, last, &prefix.0);
     let revision = Revision(run.as_ref().map_or(last, |run| run.first_revision).0 - 1);
     if revision < first.max(oldest) || run.is_some_and(|run| run.is_whole_job) {
-        return Ok(revision);
+        return Ok((revision, None));
     }
 
     // Nothing shows whether the earlier deletions belong to the last one.
     let mut earlier = StillDeleted { cluster, node: &node, revision, first: None };
     KeyScan::new(cluster, keys, first, revision).with_deletions_only().read_changes(&mut earlier).await?;
-    if let Some(deleted) = earlier.first {
+    let left_out = earlier.first.map(|deleted| {
         let before = oldest.max(Revision(deleted.0 - 1));
-        view.inputs.left_out.push(format!(
+        format!(
             "only the last deletion is reverted, and other keys with this prefix have been deleted since revision \
              {deleted}; to restore those too, pass `--revision {before}`, and to restore only the last ones, \
              `--revision {revision}`"
-        ));
-    }
-    Ok(revision)
+        )
+    });
+    Ok((revision, left_out))
 }
 
 /// Finds the first deletion whose key does not exist again at a later revision.
@@ -353,7 +365,7 @@ mod tests {
             let key = Some(KeyBytes(b"/a".to_vec()));
             let revision = Some(7);
             let args = Args { key, prefix: None, revision, at: None, snapshot: None, without_lease: false };
-            UndeleteOperation::plan(view, args).unwrap()
+            UndeleteOperation::plan(view, UndeleteInputs { args, left_out: None }).unwrap()
         };
         let first = vec![KeyBytes(b"/a".to_vec())];
         let observed = ObservedKeys { revision: Revision(9), count: 1, first, mod_revision: None, kubernetes: None };

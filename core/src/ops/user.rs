@@ -114,12 +114,13 @@ impl ClusterChange for UserAdd {
         ..changes(Capability::Auth)
     };
     type Args = UserAddArgs;
+    type Inputs = UserAddArgs;
 
     fn password_request(args: &UserAddArgs) -> Option<PasswordRequest> {
         if args.no_password { None } else { Some(PasswordRequest::new(&args.name, args.new_password_file.as_ref())) }
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: UserAddArgs) -> Result<UserAddArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: UserAddArgs) -> Result<UserAddArgs> {
         add_access_inputs(ctx, view).await?;
         Ok(args)
     }
@@ -183,12 +184,13 @@ impl ClusterChange for UserPassword {
         ..changes(Capability::Auth)
     };
     type Args = UserPasswordArgs;
+    type Inputs = UserPasswordArgs;
 
     fn password_request(args: &UserPasswordArgs) -> Option<PasswordRequest> {
         Some(PasswordRequest::new(&args.name, args.new_password_file.as_ref()))
     }
 
-    async fn prepare_args(
+    async fn read_inputs(
         ctx: &CallContext<'_>,
         view: &mut ClusterView,
         args: UserPasswordArgs,
@@ -246,8 +248,9 @@ impl ClusterChange for UserDelete {
         ..destroys(Capability::Auth)
     };
     type Args = UserDeleteArgs;
+    type Inputs = UserDeleteArgs;
 
-    async fn prepare_args(
+    async fn read_inputs(
         ctx: &CallContext<'_>,
         view: &mut ClusterView,
         args: UserDeleteArgs,
@@ -291,8 +294,9 @@ impl ClusterChange for UserGrant {
         ..changes(Capability::Auth)
     };
     type Args = UserGrantArgs;
+    type Inputs = UserGrantArgs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: UserGrantArgs) -> Result<UserGrantArgs> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: UserGrantArgs) -> Result<UserGrantArgs> {
         add_access_inputs(ctx, view).await?;
         Ok(args)
     }
@@ -338,8 +342,9 @@ impl ClusterChange for UserRevoke {
         ..changes(Capability::Auth)
     };
     type Args = UserRevokeArgs;
+    type Inputs = UserRevokeArgs;
 
-    async fn prepare_args(
+    async fn read_inputs(
         ctx: &CallContext<'_>,
         view: &mut ClusterView,
         args: UserRevokeArgs,

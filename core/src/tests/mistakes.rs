@@ -19,7 +19,7 @@ use crate::ops::rolling_restart::{self, RollingRestart};
 use crate::ops::space::{self, SpaceRecover};
 
 fn replace_error(view: &ClusterView, args: Args) -> Result<()> {
-    let plan = MemberReplace::plan(view, args)?;
+    let plan = MemberReplace::plan(view, args.into())?;
     approve_plan(plan, view, &[]).map(drop).map_err(Error::from)
 }
 
@@ -255,7 +255,7 @@ fn invalid_numbers_are_refused() {
             revision,
             at: None,
         };
-        SpaceRecover::plan(&view, args).map(drop).unwrap_err()
+        SpaceRecover::plan(&view, args.into()).map(drop).unwrap_err()
     };
     let compact = |revision| {
         let args = compact::Args { revision: Some(revision), keep: None, age: None, physical: false, at: None };

@@ -24,7 +24,7 @@ use crate::ops::member::target::MemberStepArgs;
 use crate::ops::rolling_restart::{self, RollingRestart};
 
 fn plan_words(view: &ClusterView, args: Args) -> String {
-    MemberReplace::plan(view, args).map_or_else(|error| error.code().to_owned(), |plan| step_words(&plan))
+    MemberReplace::plan(view, args.into()).map_or_else(|error| error.code().to_owned(), |plan| step_words(&plan))
 }
 
 const FINISH: &str = "compare_hashes await_healthy";
@@ -39,7 +39,7 @@ fn stopped_member_is_removed_before_its_replacement_is_added() {
         "save_snapshot stop_member remove_member set_data_aside add_member start_member promote_member {FINISH}"
     );
     assert_eq!(plan_words(&view, args("infra2")), all);
-    let plan = MemberReplace::plan(&view, args("infra2")).unwrap();
+    let plan = MemberReplace::plan(&view, args("infra2").into()).unwrap();
     assert!(approve_plan(plan.clone(), &view, &[]).is_ok());
     // A resumed run needs these arguments once the member is removed from the list.
     let again = |name: &str| plan.resume_args.get(name).cloned();
@@ -120,7 +120,7 @@ fn remaining_steps_follow_from_member_list_and_data() {
         host(2, HostProcessState::Running, data_of(7)),
     );
     assert_eq!(plan_words(&voted, journalled()), rest(""));
-    let plan = MemberReplace::plan(&voted, args("infra2")).unwrap();
+    let plan = MemberReplace::plan(&voted, args("infra2").into()).unwrap();
     let refused = approve_plan(plan.clone(), &voted, &[]).unwrap_err();
     assert_eq!(refused.code(), "member_healthy");
     assert!(approve_plan(plan, &voted, &[RefusalCode::MemberHealthy]).is_ok());
@@ -154,7 +154,7 @@ fn only_a_learner_that_the_plan_adds_gets_a_join_wal() {
     for (state, host, steps) in cases {
         let learner = state.map(|state| readded_member(7, state, true));
         let view = with_second_member(learner, HostObservation { joins_by_wal: true, ..host });
-        let plan = MemberReplace::plan(&view, Args { name: Some("infra2".to_owned()), ..args("2") }).unwrap();
+        let plan = MemberReplace::plan(&view, Args { name: Some("infra2".to_owned()), ..args("2") }.into()).unwrap();
         assert_eq!(step_words(&plan), format!("save_snapshot {steps}start_member promote_member {FINISH}"));
         approve_plan(plan, &view, &[]).unwrap();
     }
@@ -167,7 +167,7 @@ fn start_with_a_join_wal_removes_only_the_unstarted_learner_of_its_host() {
         with_second_member(Some(member), HostObservation { joins_by_wal: true, ..empty })
     };
     let plan_start =
-        |view: &ClusterView| MemberStart::plan(view, MemberStepArgs { member: MemberRef("infra2".to_owned()) });
+        |view: &ClusterView| MemberStart::plan(view, MemberStepArgs { member: MemberRef("infra2".to_owned()) }.into());
 
     let mut learner = readded_member(7, TestMemberState::Unstarted, true);
     let view = build_view(learner.clone());
@@ -242,7 +242,7 @@ fn moving_member_is_removed_after_the_new_one_is_promoted() {
     hosts.retain(|host| host.view.name != "infra4");
     hosts.push(HostObservation { peer_urls: None, ..host(4, HostProcessState::Running, data_of(2)) });
     assert_eq!(plan_words(&moving, renamed.clone()), format!("save_snapshot stop_member {rest}"));
-    let plan = MemberReplace::plan(&moving, renamed).unwrap();
+    let plan = MemberReplace::plan(&moving, renamed.into()).unwrap();
     approve_plan(plan, &moving, &[RefusalCode::MemberHealthy]).unwrap();
     let HostAccess::Drivers(hosts) = &mut moving.hosting else { unreachable!() };
     hosts.retain(|host| host.view.name != "infra4");
@@ -265,7 +265,7 @@ fn alarms_of_removed_members_are_disarmed() {
         Alarm { member_id: MemberId(3), kind: AlarmKind::NoSpace },
         Alarm { member_id: MemberId(0xdead), kind: AlarmKind::NoSpace },
     ];
-    let plan = MemberReplace::plan(&down, args("infra2")).unwrap();
+    let plan = MemberReplace::plan(&down, args("infra2").into()).unwrap();
     let disarmed = plan.steps.iter().filter_map(|step| match step.action {
         ChangeAction::DisarmAlarm(DisarmAlarm { id, kind }) => Some((id.0, kind)),
         _ => None,
@@ -280,7 +280,7 @@ fn change_without_host_access_is_refused() {
         build_member(2, TestMemberState::Down, false, Some(1), 0),
     ];
     let without_hosts = view(members, vec![]);
-    let plan = |args: Args| MemberReplace::plan(&without_hosts, args).map(drop).unwrap_err();
+    let plan = |args: Args| MemberReplace::plan(&without_hosts, args.into()).map(drop).unwrap_err();
     let restart = rolling_restart::Args {
         allow_empty: false,
         restart: None,
@@ -295,7 +295,7 @@ fn change_without_host_access_is_refused() {
     let wrong = rolling_restart::Args { members: Some(vec![MemberRef("infra9".to_owned())]), ..restart.clone() };
     let mut unstarted = without_hosts.clone();
     unstarted.members.push(build_member(7, TestMemberState::Unstarted, true, Some(1), 0));
-    let nameless = MemberReplace::plan(&unstarted, args("7")).map(drop).unwrap_err();
+    let nameless = MemberReplace::plan(&unstarted, args("7").into()).map(drop).unwrap_err();
     let errors = [
         plan(args("infra2")),
         plan(args("infra5")),

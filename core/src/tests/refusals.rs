@@ -182,7 +182,7 @@ fn corrupt_alarm_and_downgrade_block_changes() {
 }
 
 fn refuse_replacement(view: &ClusterView, args: Args) -> String {
-    let plan = MemberReplace::plan(view, args).unwrap();
+    let plan = MemberReplace::plan(view, args.into()).unwrap();
     approve_plan(plan, view, &[]).err().map(|refused| format_refusals(&refused.refusals)).unwrap_or_default()
 }
 
@@ -232,18 +232,18 @@ fn resumed_replace_removes_a_new_member_without_data() {
             Some(readded_member(7, TestMemberState::Down, learner)),
             host(2, HostProcessState::Stopped, DataOwner::None),
         );
-        assert_eq!(step_words(&MemberReplace::plan(&lost, journalled()).unwrap()), all);
+        assert_eq!(step_words(&MemberReplace::plan(&lost, journalled().into()).unwrap()), all);
         let old = with_second_member(
             Some(readded_member(7, TestMemberState::Down, learner)),
             host(2, HostProcessState::Stopped, data_of(2)),
         );
         let all = all.replace("add_member", "set_data_aside add_member");
-        assert_eq!(step_words(&MemberReplace::plan(&old, journalled()).unwrap()), all);
+        assert_eq!(step_words(&MemberReplace::plan(&old, journalled().into()).unwrap()), all);
         let own = with_second_member(
             Some(readded_member(7, TestMemberState::Down, learner)),
             host(2, HostProcessState::Stopped, data_of(7)),
         );
-        assert!(!step_words(&MemberReplace::plan(&own, journalled()).unwrap()).contains("remove_member"));
+        assert!(!step_words(&MemberReplace::plan(&own, journalled().into()).unwrap()).contains("remove_member"));
     }
 }
 
@@ -253,7 +253,7 @@ fn only_member_can_move() {
         vec![host(1, HostProcessState::Running, data_of(1)), host(4, HostProcessState::Stopped, DataOwner::None)];
     let one = view(vec![build_member(1, TestMemberState::Healthy, false, Some(1), 0)], hosts);
     let moves = Args { name: Some("infra4".to_owned()), peer_urls: vec![url(4)], ..args("infra1") };
-    let plan = MemberReplace::plan(&one, moves).unwrap();
+    let plan = MemberReplace::plan(&one, moves.into()).unwrap();
     let all =
         "save_snapshot add_member start_member promote_member remove_member stop_member compare_hashes await_healthy";
     assert_eq!(step_words(&plan), all);
@@ -265,7 +265,7 @@ fn alarms_are_disarmed_with_their_member() {
     let view = with_alarm(view(healthy(), vec![]), 2, AlarmKind::NoSpace);
     let plan = MemberRemove::plan(
         &view,
-        member::MemberRemoveArgs { member: args("infra2").member, if_exists: false, retire: false },
+        member::MemberRemoveArgs { member: args("infra2").member, if_exists: false, retire: false }.into(),
     )
     .unwrap();
     assert_eq!(step_words(&plan), "remove_member disarm_alarm");
@@ -278,7 +278,7 @@ fn alarms_are_disarmed_with_their_member() {
         0,
         AlarmKind::Corrupt,
     );
-    assert!(!step_words(&MemberReplace::plan(&zero, args("infra2")).unwrap()).contains("disarm_alarm"));
+    assert!(!step_words(&MemberReplace::plan(&zero, args("infra2").into()).unwrap()).contains("disarm_alarm"));
 }
 
 /// Three members with these database sizes and quotas.
@@ -327,7 +327,8 @@ fn space_that_cannot_be_freed_is_refused() {
                 allow_plaintext: false,
                 revision: None,
                 at: None,
-            },
+            }
+            .into(),
         )
         .unwrap();
         approve_plan(plan, view, &[]).err().map(|refused| format_refusals(&refused.refusals)).unwrap_or_default()

@@ -20,7 +20,7 @@ pub(crate) async fn undo_renewal(
     options: &ChangeOptions,
 ) -> Result<ChangeReport> {
     let mut cluster = ctx.run_cancellable(ClusterFiles::read(ctx)).await?;
-    let mut view = cluster.facts.view.clone();
+    let view = cluster.facts.view.clone();
     if run.cluster_id != view.cluster_id {
         return Err(ClusterChanged { planned: run.cluster_id, found: view.cluster_id }.into());
     }
@@ -39,7 +39,7 @@ pub(crate) async fn undo_renewal(
         let (Some(file), Some(current)) = (&file, find(&step.new)) else {
             if find(&step.old).is_none() {
                 let path = escape_word(&step.path);
-                view.inputs.left_out.push(format!("{path} is left alone, because it was changed after that run"));
+                plan.left_out.push(format!("{path} is left alone, because it was changed after that run"));
             }
             continue;
         };

@@ -132,46 +132,68 @@ fn find_renewal(dirs: &CallerDirs, id: &str) -> Option<ResumeState> {
     Some(ResumeState::load(&dirs.state, &run))
 }
 
-/// The undo of a write to keys. `plan` does no I/O, so `prepare_args` works out the reversal, and passes it on in the
-/// inputs of the view.
+/// The undo of a write to keys.
 struct KeyUndo;
+
+struct UndoInputs {
+    args: Args,
+    reversal: Reversal,
+    /// The number of keys that are left alone, because another client has changed them since.
+    changed_count: i64,
+}
+
+/// What reverts a write.
+enum Reversal {
+    /// The key already has its old value again.
+    Nothing,
+    /// The action that reverts a `put` or a `delete`, with the value for a `PutKey`.
+    Action(ChangeAction, Option<NewValue>),
+    Edits(KeyDifference),
+}
 
 impl ClusterChange for KeyUndo {
     const SPEC: OperationSpec = ChangeUndo::SPEC;
     type Args = Args;
+    type Inputs = UndoInputs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Args) -> Result<UndoInputs> {
         let write = find_write(ctx, &args.id)?;
         if write.cluster != view.cluster_id {
             return Err(ClusterChanged { planned: write.cluster, found: view.cluster_id }.into());
         }
 
-        match &write.action {
+        let (reversal, changed_count) = match &write.action {
             ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) => {
-                let reversal = plan_deletion_undo(ctx, view, &write, keys, args.without_lease).await?;
-                reversal.store_in(view)?;
+                plan_deletion_undo(ctx, view, &write, keys, args.without_lease).await?
             }
             ChangeAction::PutKey(PutKey { key, unchanged, .. }) => {
-                let reversal = plan_put_undo(ctx, &write, key, *unchanged, args.without_lease).await?;
-                reversal.store_in(view)?;
+                (plan_put_undo(ctx, view, &write, key, *unchanged, args.without_lease).await?, 0)
             }
             ChangeAction::EditKeys(edits) | ChangeAction::ApplyTransaction(ApplyTransaction { edits, .. }) => {
-                view.inputs.difference = Some(plan_edits_undo(ctx, view, &write, edits, args.without_lease).await?);
+                plan_edits_undo(ctx, &write, edits, args.without_lease).await?
             }
             _ => return Err(NothingToUndo { id: write.run }.into()),
-        }
-        Ok(args)
+        };
+        Ok(UndoInputs { args, reversal, changed_count })
     }
 
-    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, UndoInputs { args, reversal, changed_count }: UndoInputs) -> Result<ChangePlan> {
         let mut plan = ChangePlan::new(Self::SPEC.name, view);
-        if let Some(difference) = &view.inputs.difference {
-            return Ok(plan.with_difference(difference, &format!("; back to the state before run {}", args.id.0)));
+        if changed_count > 0 {
+            let keys = format_key_count(changed_count);
+            plan.left_out
+                .push(format!("another client has changed {keys} since that run, and such keys are left alone"));
         }
 
+        let (action, new_value) = match reversal {
+            Reversal::Nothing => return Ok(plan),
+            Reversal::Action(action, new_value) => (action, new_value),
+            Reversal::Edits(difference) => {
+                return Ok(plan.with_difference(&difference, &format!("; back to the state before run {}", args.id.0)));
+            }
+        };
+
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the keys were not read"))?;
-        let Some(action) = view.inputs.reversal.clone() else { return Ok(plan) };
-        let action: ChangeAction = serde_json::from_value(action).map_err(Error::internal)?;
         let keys = match &action {
             ChangeAction::PutKey(PutKey { key, .. }) => KeySelection::Key(key.clone()),
             ChangeAction::DeleteKeys(DeleteKeys { keys, .. }) | ChangeAction::RestoreKeys(RestoreKeys { keys, .. }) => {
@@ -189,7 +211,7 @@ impl ClusterChange for KeyUndo {
             return Ok(plan);
         }
 
-        plan.new_value.clone_from(&view.inputs.new_value);
+        plan.new_value = new_value;
         let effect = match &action {
             ChangeAction::DeleteKeys(_) => "created by",
             _ => "restored to the state before",
@@ -339,57 +361,32 @@ async fn find_old_state(ctx: &CallContext<'_>, write: &RecordedWrite, keys: &Key
     Ok(ValueSource::Snapshot(path))
 }
 
-/// What reverts a `put` or a `delete`.
-struct Reversal {
-    /// The keys that the action affects.
-    observed: ObservedKeys,
-    /// None if the key already has its old value again.
-    action: Option<ChangeAction>,
-    /// The value for a `PutKey`.
-    new_value: Option<NewValue>,
-}
-
-impl Reversal {
-    fn store_in(self, view: &mut ClusterView) -> Result<()> {
-        view.inputs.keys = Some(self.observed);
-        if let Some(value) = self.new_value {
-            view.inputs.new_value = Some(value);
-        }
-        if let Some(action) = self.action {
-            view.inputs.reversal = Some(serde_json::to_value(action).map_err(Error::internal)?);
-        }
-        Ok(())
-    }
-}
-
-/// Plans to restore deleted keys that no client wrote or deleted since.
+/// Plans to restore deleted keys that no client wrote or deleted since. Returns the number of changed keys too.
 async fn plan_deletion_undo(
     ctx: &CallContext<'_>,
     view: &mut ClusterView,
     write: &RecordedWrite,
     keys: &KeySelection,
     without_lease: bool,
-) -> Result<Reversal> {
+) -> Result<(Reversal, i64)> {
     let source = find_old_state(ctx, write, keys).await?;
     let mut kubernetes = None;
     let check = |key: &[u8]| kubernetes = kubernetes.or_else(|| find_kubernetes_use(key));
     let missing = count_missing_keys(ctx, keys, &source, NAMED_KEYS, check).await?;
-    if missing.existing > 0 {
-        leave_out_changed(view, count_other_values(ctx, keys, &source).await?);
-    }
+    let changed_count = if missing.existing > 0 { count_other_values(ctx, keys, &source).await? } else { 0 };
 
-    let observed = ObservedKeys {
+    view.inputs.keys = Some(ObservedKeys {
         revision: write.revision,
         count: missing.count,
         first: missing.first.into_iter().map(KeyBytes).collect(),
         mod_revision: None,
         kubernetes: add_older_use(ctx, keys, &source, kubernetes).await?,
-    };
+    });
 
     // If the end of the run is unknown, no deletion counts as a later one.
     let since = write.last_revision.unwrap_or(Revision(i64::MAX));
     let restore = RestoreKeys { keys: keys.clone(), source, since, count: missing.count, without_lease };
-    Ok(Reversal { observed, action: Some(restore.into()), new_value: None })
+    Ok((Reversal::Action(restore.into(), None), changed_count))
 }
 
 /// Counts the keys of an old state that exist with another value now.
@@ -413,18 +410,10 @@ async fn count_other_values(ctx: &CallContext<'_>, keys: &KeySelection, source: 
     Ok(count)
 }
 
-fn leave_out_changed(view: &mut ClusterView, count: i64) {
-    if count > 0 {
-        let keys = format_key_count(count);
-        view.inputs
-            .left_out
-            .push(format!("another client has changed {keys} since that run, and such keys are left alone"));
-    }
-}
-
 /// Plans to write the old value of a key, or to delete a key that the run created, if no client changed the key since.
 async fn plan_put_undo(
     ctx: &CallContext<'_>,
+    view: &mut ClusterView,
     write: &RecordedWrite,
     key: &KeyBytes,
     old_mod_revision: Revision,
@@ -433,6 +422,8 @@ async fn plan_put_undo(
     let keys = KeySelection::Key(key.clone());
     let (observed, current) = observe_keys(ctx, &keys).await?;
     let is_ours = observed.mod_revision == Some(write.revision);
+    let revision = observed.revision;
+    view.inputs.keys = Some(observed);
 
     let was_created = old_mod_revision == ABSENT;
     if was_created {
@@ -441,7 +432,7 @@ async fn plan_put_undo(
             return Err(KeysChanged { keys }.into());
         }
         let delete = DeleteKeys { keys, revision: write.revision };
-        return Ok(Reversal { observed, action: Some(delete.into()), new_value: None });
+        return Ok(Reversal::Action(delete.into(), None));
     }
 
     let source = find_old_state(ctx, write, &keys).await?;
@@ -451,26 +442,25 @@ async fn plan_put_undo(
     if !is_ours {
         let is_reverted = current.as_ref().is_some_and(|current| current.value == old.value);
         if is_reverted {
-            let no_keys = ObservedKeys { count: 0, ..observed };
-            return Ok(Reversal { observed: no_keys, action: None, new_value: None });
+            return Ok(Reversal::Nothing);
         }
         return Err(KeysChanged { keys }.into());
     }
 
     let lease = select_lease(ctx, &old, without_lease).await?;
     let new_value = NewValue { value: old.value.into(), lease };
-    let put = PutKey { key: key.clone(), unchanged: write.revision, revision: observed.revision };
-    Ok(Reversal { observed, action: Some(put.into()), new_value: Some(new_value) })
+    let put = PutKey { key: key.clone(), unchanged: write.revision, revision };
+    Ok(Reversal::Action(put.into(), Some(new_value)))
 }
 
-/// Plans to revert the edits of many keys, each only if the key is as the run has left it.
+/// Plans to revert the edits of many keys, each only if the key is as the run has left it. Returns the number of the
+/// others too.
 async fn plan_edits_undo(
     ctx: &CallContext<'_>,
-    view: &mut ClusterView,
     write: &RecordedWrite,
     action: &EditKeys,
     without_lease: bool,
-) -> Result<KeyDifference> {
+) -> Result<(Reversal, i64)> {
     let cluster = ctx.require_cluster()?;
     let path = action.locate_list(&ctx.caller_dirs().state);
     if !path.exists() {
@@ -529,10 +519,8 @@ async fn plan_edits_undo(
         }
     }
 
-    leave_out_changed(view, skipped);
-
     let is_range_empty = false;
-    builder.finish(is_range_empty)
+    Ok((Reversal::Edits(builder.finish(is_range_empty)?), skipped))
 }
 
 /// The state of a key that a run has edited.

@@ -21,6 +21,12 @@ args! {
     }
 }
 
+pub(crate) struct RepairInputs {
+    args: Args,
+    /// The newest readable version, if the history has one.
+    new_value: Option<NewValue>,
+}
+
 pub(crate) struct KubeRepair;
 
 impl ClusterChange for KubeRepair {
@@ -43,18 +49,20 @@ impl ClusterChange for KubeRepair {
         ..destroys(Capability::Repair)
     };
     type Args = Args;
+    type Inputs = RepairInputs;
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<RepairInputs> {
         let keys = select_keys(Some(args.key.clone()), None)?;
         let request = ScopeRequest::new(None, args.prefix.clone(), None, false)?;
         let prefixes = request.find_in_cluster(ctx.require_cluster()?).await?.prefixes;
         args.prefix = Some(find_prefix_of_object(prefixes, &args.key)?);
 
         let (observed, current) = observe_keys(ctx, &keys).await?;
+        let mut new_value = None;
         match current {
             Some(current) if is_corrupt(&current.value) => {
                 let readable = find_readable_version(ctx, &keys, &current).await?;
-                view.inputs.new_value = readable.map(|old| NewValue { value: old.value.into(), lease: old.lease });
+                new_value = readable.map(|old| NewValue { value: old.value.into(), lease: old.lease });
                 view.inputs.keys = Some(observed);
             }
             // The interrupted run has repaired it.
@@ -65,10 +73,10 @@ impl ClusterChange for KubeRepair {
             }
             _ => view.inputs.keys = Some(ObservedKeys { count: 0, ..observed }),
         }
-        Ok(args)
+        Ok(RepairInputs { args, new_value })
     }
 
-    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, RepairInputs { args, new_value }: RepairInputs) -> Result<ChangePlan> {
         let observed = view.inputs.keys.as_ref().ok_or_else(|| Error::internal("the key was not read"))?;
         let plan = ChangePlan::new(Self::SPEC.name, view);
         let unchanged = match observed.mod_revision {
@@ -83,9 +91,9 @@ impl ClusterChange for KubeRepair {
 
         let snapshot = SaveSnapshot { path: None, except: None };
         let mut plan = plan.with_step(snapshot, "keep a copy of the corrupt value");
-        plan.new_value.clone_from(&view.inputs.new_value);
+        plan.new_value.clone_from(&new_value);
 
-        let (action, reason) = match &view.inputs.new_value {
+        let (action, reason) = match &new_value {
             Some(old) => {
                 let size = ByteSize::new(old.value.len() as u64);
                 let reason = format!("no API server can read the value; restore the newest readable version ({size})");
@@ -179,8 +187,8 @@ mod tests {
         let count = i64::from(is_corrupt);
         let mod_revision = Some(Revision(7));
         view.inputs.keys = Some(ObservedKeys { revision: Revision(9), count, first, mod_revision, kubernetes: None });
-        view.inputs.new_value = old.map(|old| NewValue { value: old.into(), lease: None });
-        let plan = KubeRepair::plan(&view, Args { key, prefix: None }).unwrap();
+        let new_value = old.map(|old| NewValue { value: old.into(), lease: None });
+        let plan = KubeRepair::plan(&view, RepairInputs { args: Args { key, prefix: None }, new_value }).unwrap();
         plan.steps.iter().map(|step| step.action.word()).collect()
     }
 

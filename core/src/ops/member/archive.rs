@@ -6,6 +6,7 @@ use etcdsh_change::recovery::refuse_last_copy;
 use etcdsh_host::{DataOwner, HostProcessState};
 use etcdsh_observe::hash::{MemberHasher, NeededMember};
 
+use super::HostInputs;
 use super::target::{MemberStepArgs, StepTarget};
 use crate::ops::prelude::*;
 
@@ -26,30 +27,31 @@ impl ClusterChange for MemberArchive {
         ..destroys(Capability::Membership)
     };
     type Args = MemberStepArgs;
+    type Inputs = HostInputs<MemberStepArgs>;
 
     fn host_requirements(args: &MemberStepArgs) -> Option<HostRequirements> {
         Some(args.host_requirements())
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
-        let Some(driver) = args.observe_host(ctx, view).await? else { return Ok(args) };
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Inputs> {
+        let Some(driver) = args.observe_host(ctx, view).await? else { return Ok(HostInputs { args, refusal: None }) };
         let name = driver.member_name();
 
         // An empty directory may only be the wrong one.
         driver.check_profile_dirs(ctx).await?;
         if view.host_data(name) == Some(&DataOwner::None) {
-            return Ok(args);
+            return Ok(HostInputs { args, refusal: None });
         }
         driver.check_preflight(ctx, None).await?;
 
+        let mut refusal = None;
         if view.process_state(name) == Some(HostProcessState::Stopped) {
-            let hasher = MemberHasher::new(NeededMember::UseSnapshot);
-            view.inputs.last_copy = refuse_last_copy(ctx, view, name, hasher).await?;
+            refusal = refuse_last_copy(ctx, view, name, MemberHasher::new(NeededMember::UseSnapshot)).await?;
         }
-        Ok(args)
+        Ok(HostInputs { args, refusal })
     }
 
-    fn plan(view: &ClusterView, args: MemberStepArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, HostInputs { args, refusal }: Self::Inputs) -> Result<ChangePlan> {
         let target = StepTarget::select(view, &args)?;
         let mut plan = target.begin_plan(Self::SPEC.name, view);
         if view.host_data(&target.name) == Some(&DataOwner::None) {
@@ -67,7 +69,7 @@ impl ClusterChange for MemberArchive {
             return Err(MemberNotRemoved { member }.into());
         }
 
-        plan.refusals.extend(view.inputs.last_copy.clone());
+        plan.refusals.extend(refusal);
         let archive = ArchiveData { id: target.data_owner(), name: target.name, other_cluster: None };
         Ok(plan.with_step(archive, ChangePlan::REQUESTED))
     }

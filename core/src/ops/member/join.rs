@@ -1,6 +1,8 @@
 //! `member add --start`, which makes a host with an installed etcd a voter. The steps follow from the member list and
 //! the host, so the same command also finishes an interrupted run.
 
+use std::sync::Arc;
+
 use etcdsh_base::endpoint::parse_peer_urls;
 use etcdsh_base::member::check_member_name;
 use etcdsh_base::units::quote_argument;
@@ -188,18 +190,28 @@ async fn choose_peer_urls(
     Err(BadArgument::invalid("peer_urls", problem, "pass the URL at which the other members will reach it").into())
 }
 
-/// Reads what the new host has, and completes the peer URLs. Returns the files that the host gets from a model.
+/// What the host of a new member has, and what it gets.
+pub(crate) struct NewHost {
+    /// Why the member must not be started there.
+    pub(crate) refusals: Vec<StepRefusal>,
+    /// The files that the host gets from a model.
+    pub(crate) preparation: Option<HostPreparation>,
+    /// Those files, for a dry run.
+    pub(crate) description: Option<String>,
+}
+
+/// Reads what the new host has, and completes the peer URLs.
 pub(super) async fn examine_host(
     ctx: &CallContext<'_>,
     view: &mut ClusterView,
     args: &mut MemberAddArgs,
-) -> Result<Option<HostPreparation>> {
+) -> Result<NewHost> {
     let Some(cluster) = &ctx.cluster else {
         // A recording lacks the host in `--ssh`, so its steps are predicted as those of a closure are.
         if args.ssh.is_some() {
             view.hosting = HostAccess::Closure;
         }
-        return Ok(None);
+        return Ok(NewHost { refusals: Vec::new(), preparation: None, description: None });
     };
 
     let host = find_new_driver(ctx, cluster.profile(), &args.name)?;
@@ -215,7 +227,7 @@ pub(super) async fn examine_host(
     }
     args.peer_urls = choose_peer_urls(ctx, Some(view), &host, &args.peer_urls, model.as_ref()).await?;
     wait_for_member_ids(ctx, view, std::slice::from_ref(&args.name)).await?;
-    view.inputs.unsafe_start = Vec::from_iter(refuse_older_etcd(ctx, view, &host).await);
+    let mut refusals = Vec::from_iter(refuse_older_etcd(ctx, view, &host).await);
 
     // While the first member has the default peer URL, nothing tells it from another etcd with defaults. The plan says
     // what to do.
@@ -223,21 +235,20 @@ pub(super) async fn examine_host(
     let has_local_url =
         check_action(&addition.into(), view).iter().any(|refusal| refusal.code == RefusalCode::PeerUrlLocal);
     if !has_local_url && is_occupied(view, &args.name, find_new_member(view, &args.name, &args.peer_urls)) {
-        view.inputs.last_copy = refuse_used_host(ctx, view, &host).await?;
+        refusals.extend(refuse_used_host(ctx, view, &host).await?);
     }
 
-    let Some(model) = model else { return Ok(None) };
-    if !needs_files(view, &args.name, find_new_member(view, &args.name, &args.peer_urls)) {
-        return Ok(None);
-    }
-    if has_local_url {
-        return Ok(Some(HostPreparation::default()));
-    }
-
-    let planned = model.plan_preparation(ctx, view, &host, &args.peer_urls, args.ca_key.as_deref());
-    let (preparation, description) = Box::pin(planned).await?;
-    view.inputs.diff = Some(description);
-    Ok(Some(preparation))
+    let needs_files = needs_files(view, &args.name, find_new_member(view, &args.name, &args.peer_urls));
+    let (preparation, description) = match model {
+        Some(_) if needs_files && has_local_url => (Some(HostPreparation::default()), None),
+        Some(model) if needs_files => {
+            let planned = model.plan_preparation(ctx, view, &host, &args.peer_urls, args.ca_key.as_deref());
+            let (preparation, description) = Box::pin(planned).await?;
+            (Some(preparation), Some(description))
+        }
+        _ => (None, None),
+    };
+    Ok(NewHost { refusals, preparation, description })
 }
 
 /// Warns if the profile has a host with this name, whose data would keep the new member from starting.
@@ -302,7 +313,8 @@ pub(super) fn plan_join(
     view: &ClusterView,
     name: String,
     peer_urls: Vec<String>,
-    prepare: Option<(MemberRef, PrepareHost)>,
+    like: Option<MemberRef>,
+    host: NewHost,
 ) -> Result<ChangePlan> {
     if !view.hosting.can_control(&name) {
         return Err(NoHostDriver { member: name }.into());
@@ -316,14 +328,15 @@ pub(super) fn plan_join(
 
     let urls = peer_urls.iter().cloned().map(Value::Text).collect();
     let mut plan = ChangePlan::new(MemberAdd::SPEC.name, view).with_resume_argument("peer_urls", Value::List(urls));
-    plan.refusals.clone_from(&view.inputs.unsafe_start);
-    plan.refusals.extend(view.inputs.last_copy.clone());
+    plan.refusals = host.refusals;
+    plan.diff = host.description;
     if is_occupied(view, &name, new) {
         plan = plan.with_step(VacateHost { name: name.clone() }, "an etcd that has data ignores the settings to join");
     }
-    if let Some((like, prepare)) = prepare
+    if let Some(like) = like
         && needs_files(view, &name, new)
     {
+        let prepare = PrepareHost { name: name.clone(), preparation: host.preparation.map(Arc::new) };
         plan = plan.with_step(prepare, format!("they are like those of {}", escape_word(&like.0)));
     }
     plan.steps.extend(plan_learner(view, &name, &peer_urls, new, None));

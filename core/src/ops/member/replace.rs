@@ -50,6 +50,14 @@ args! {
     }
 }
 
+pub(crate) struct ReplaceInputs {
+    pub(crate) args: Args,
+    /// Set if the data that the plan archives have writes that the quorum lacks.
+    pub(crate) last_copy: Option<StepRefusal>,
+    /// The cause, if the members' data could not be compared.
+    pub(crate) comparison_failure: Option<String>,
+}
+
 pub(crate) struct MemberReplace;
 
 impl ClusterChange for MemberReplace {
@@ -88,6 +96,7 @@ impl ClusterChange for MemberReplace {
         ..destroys(Capability::Membership)
     };
     type Args = Args;
+    type Inputs = ReplaceInputs;
 
     fn host_requirements(args: &Args) -> Option<HostRequirements> {
         let closures = HostClosures { host: args.host, ..HostClosures::default() };
@@ -102,7 +111,7 @@ impl ClusterChange for MemberReplace {
         Ok(None)
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Args) -> Result<ReplaceInputs> {
         check_snapshot_argument(ctx, args.snapshot.as_deref(), args.allow_plaintext)?;
 
         if args.name.is_none()
@@ -119,31 +128,35 @@ impl ClusterChange for MemberReplace {
         }
 
         let hasher = MemberHasher::new(NeededMember::UseSnapshot);
-        compare_data(ctx, view, &args, &hasher).await?;
+        let comparison_failure = compare_data(ctx, view, &args, &hasher).await?;
 
+        let mut last_copy = None;
         if ctx.replay().is_none()
             && args.host.is_none()
             && let Some(old) = find_host_with_old_data(view, &args)
         {
-            view.inputs.last_copy = refuse_last_copy(ctx, view, &old, hasher).await?;
+            last_copy = refuse_last_copy(ctx, view, &old, hasher).await?;
         }
 
         if args.retire {
             observe_retiring(ctx, view, &args.member).await?;
-            if view.select_member(&args.member).is_err() {
-                compare_retiring(ctx, view, &args.member).await?;
+            if last_copy.is_none() && view.select_member(&args.member).is_err() {
+                last_copy = compare_retiring(ctx, view, &args.member).await?;
             }
         }
-        Ok(args)
+        Ok(ReplaceInputs { args, last_copy, comparison_failure })
     }
 
-    fn plan(view: &ClusterView, args: Args) -> Result<ChangePlan> {
+    fn plan(
+        view: &ClusterView,
+        ReplaceInputs { args, last_copy, comparison_failure }: ReplaceInputs,
+    ) -> Result<ChangePlan> {
         let args = Args { name: args.name.map(check_member_name).transpose()?, ..args };
         let case = MemberReplacement::from_view(view, &args)?;
-        let mut plan = case.build_plan(view, args.snapshot.clone())?;
+        let mut plan = case.build_plan(view, args.snapshot.clone(), last_copy.clone(), comparison_failure)?;
         if args.retire {
             case.check_move(view, &args)?;
-            plan = plan_retirement(plan, view, &args.member, Some(case.name.clone()))?;
+            plan = plan_retirement(plan, view, &args.member, Some(case.name.clone()), last_copy)?;
         }
 
         let urls = case.peer_urls.iter().cloned().map(Value::Text).collect();
@@ -159,8 +172,14 @@ impl ClusterChange for MemberReplace {
 }
 
 /// Compares the members by their hashes: one can respond to all requests and still have different data. The result
-/// replaces the comparison of their statuses if the plan depends on hashes, or if they show a problem.
-async fn compare_data(ctx: &CallContext<'_>, view: &mut ClusterView, args: &Args, hasher: &MemberHasher) -> Result<()> {
+/// replaces the comparison of their statuses if the plan depends on hashes, or if they show a problem. Returns the
+/// cause if the comparison has failed.
+async fn compare_data(
+    ctx: &CallContext<'_>,
+    view: &mut ClusterView,
+    args: &Args,
+    hasher: &MemberHasher,
+) -> Result<Option<String>> {
     let by_status = view.inputs.comparison.take();
     let case = MemberReplacement::from_view(view, args).ok();
     let leaving = case.as_ref().and_then(|case| case.old).map(|old| old.member.id);
@@ -169,18 +188,18 @@ async fn compare_data(ctx: &CallContext<'_>, view: &mut ClusterView, args: &Args
 
     view.inputs.comparison = by_status;
     if !needs_hashes && !can_compare {
-        return Ok(());
+        return Ok(None);
     }
 
     let compared = hide_members(view, |member| needs_hashes || member.is_serving());
     let by_hash = compare_for_plan(ctx, &compared, leaving, hasher).await?;
-    view.inputs.comparison_failure.clone_from(&by_hash.failure);
+    let failure = by_hash.failure.clone();
 
     let refutes_nothing = by_hash.failure.is_some() && view.inputs.comparison.is_some();
     if by_hash.is_undecided || !by_hash.differing.is_empty() || needs_hashes && !refutes_nothing {
         view.inputs.comparison = Some(by_hash);
     }
-    Ok(())
+    Ok(failure)
 }
 
 /// Returns the name of the host whose data the replacement gives up.
@@ -307,7 +326,13 @@ impl<'v> MemberReplacement<'v> {
         Ok(MemberReplacement { old, new, name, peer_urls, unknown: None })
     }
 
-    fn build_plan(&self, view: &ClusterView, snapshot: Option<PathBuf>) -> Result<ChangePlan> {
+    fn build_plan(
+        &self,
+        view: &ClusterView,
+        snapshot: Option<PathBuf>,
+        last_copy: Option<StepRefusal>,
+        comparison_failure: Option<String>,
+    ) -> Result<ChangePlan> {
         if !view.hosting.can_control(&self.name) {
             return Err(NoHostDriver { member: self.name.clone() }.into());
         }
@@ -326,11 +351,11 @@ impl<'v> MemberReplacement<'v> {
         );
         plan.refusals.extend(self.refuse_unknown_process(view));
         plan.refusals.extend(self.refuse_undecided_data(view));
-        plan.refusals.extend(view.inputs.last_copy.clone());
+        plan.refusals.extend(last_copy);
 
         // Once the new member has its data, and the old one is gone, nothing is left to protect.
         let is_copied = self.old.is_none() && self.new.is_some_and(MemberView::is_serving);
-        if !is_copied && let Some(cause) = &view.inputs.comparison_failure {
+        if !is_copied && let Some(cause) = &comparison_failure {
             plan.refusals.push(refuse_uncompared(cause, "add `--allow check_failed`"));
         }
 

@@ -36,15 +36,17 @@ pub(super) async fn observe_retiring(ctx: &CallContext<'_>, view: &mut ClusterVi
 }
 
 /// Checks that the cluster has all writes of the member that retires.
-pub(super) async fn compare_retiring(ctx: &CallContext<'_>, view: &mut ClusterView, member: &MemberRef) -> Result<()> {
-    if let Some(RetiringMember { name, .. }) = find_retiring(view, member)
-        && ctx.replay().is_none()
-        && view.inputs.last_copy.is_none()
-    {
-        view.inputs.last_copy =
-            refuse_last_copy(ctx, view, &name, MemberHasher::new(NeededMember::UseSnapshot)).await?;
+pub(super) async fn compare_retiring(
+    ctx: &CallContext<'_>,
+    view: &ClusterView,
+    member: &MemberRef,
+) -> Result<Option<StepRefusal>> {
+    match find_retiring(view, member) {
+        Some(RetiringMember { name, .. }) if ctx.replay().is_none() => {
+            refuse_last_copy(ctx, view, &name, MemberHasher::new(NeededMember::UseSnapshot)).await
+        }
+        _ => Ok(None),
     }
-    Ok(())
 }
 
 /// Finds the member in the journal, in the member list, or among the hosts.
@@ -67,6 +69,7 @@ pub(super) fn plan_retirement(
     view: &ClusterView,
     member: &MemberRef,
     successor: Option<String>,
+    last_copy: Option<StepRefusal>,
 ) -> Result<ChangePlan> {
     if let Some(name) = successor.clone() {
         plan = plan.with_step(EnableAtBoot { name }, "a voter must return after a reboot");
@@ -74,12 +77,17 @@ pub(super) fn plan_retirement(
 
     let retired = find_retiring(view, member);
     if let Some(retired) = &retired {
-        plan = plan_old_host(plan, view, retired)?;
+        plan = plan_old_host(plan, view, retired, last_copy)?;
     }
     Ok(plan.with_step(UpdateProfile { joined: successor, retired }, "later commands must not use the old host"))
 }
 
-fn plan_old_host(mut plan: ChangePlan, view: &ClusterView, retired: &RetiringMember) -> Result<ChangePlan> {
+fn plan_old_host(
+    mut plan: ChangePlan,
+    view: &ClusterView,
+    retired: &RetiringMember,
+    last_copy: Option<StepRefusal>,
+) -> Result<ChangePlan> {
     let name = retired.name.clone();
     let listed = retired.id.and_then(|id| view.get(id));
     if !view.hosting.can_control(&name) {
@@ -95,7 +103,7 @@ fn plan_old_host(mut plan: ChangePlan, view: &ClusterView, retired: &RetiringMem
         let message = format!("{} is running, but its host in the profile has no data", escape_word(&name));
         plan.refusals.push(refusal(RefusalCode::DataInUse, message, "correct the host and directories in the profile"));
     }
-    plan.refusals.extend(view.inputs.last_copy.clone());
+    plan.refusals.extend(last_copy);
 
     let id = listed.map_or(MemberId(0), |listed| listed.member.id);
     insert_stop(&mut plan, view, StopMember { id, name: name.clone() });

@@ -15,6 +15,12 @@ use crate::ops::prelude::*;
 /// The refusals of data that could form another cluster. `cluster recover` has a safe way for each of them.
 const UNSAFE_DATA: &[RefusalCode] = &[RefusalCode::DataMissing, RefusalCode::DataInUse, RefusalCode::OtherCluster];
 
+pub(crate) struct StartInputs {
+    pub(crate) args: MemberStepArgs,
+    /// Set if the member still serves, although its manifest is parked.
+    pub(crate) is_manifest_parked: bool,
+}
+
 pub(crate) struct MemberStart;
 
 impl ClusterChange for MemberStart {
@@ -37,18 +43,24 @@ impl ClusterChange for MemberStart {
     const OPENS_DISKS: bool = true;
     const FINAL_REFUSALS: &'static [RefusalCode] = UNSAFE_DATA;
     type Args = MemberStepArgs;
+    type Inputs = StartInputs;
 
     fn host_requirements(args: &MemberStepArgs) -> Option<HostRequirements> {
         Some(args.host_requirements())
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<StartInputs> {
+        let mut is_manifest_parked = false;
         if let Some(driver) = args.observe_host(ctx, view).await?
             && let Some(listed) = StepTarget::select(view, &args)?.listed.cloned()
         {
-            Box::pin(examine_host(ctx, view, &driver, &listed)).await?;
+            if listed.is_serving() {
+                is_manifest_parked = driver.find_parked_manifest(ctx).await?.is_some();
+            } else {
+                assume_skipped_disk(ctx, view, &driver, &listed).await;
+            }
         }
-        Ok(args)
+        Ok(StartInputs { args, is_manifest_parked })
     }
 
     async fn run_unreachable(
@@ -59,8 +71,8 @@ impl ClusterChange for MemberStart {
         args.run_by_hosts::<Self>(ctx, error).await
     }
 
-    fn plan(view: &ClusterView, args: MemberStepArgs) -> Result<ChangePlan> {
-        plan_start(Self::SPEC.name, view, &StepTarget::select(view, &args)?)
+    fn plan(view: &ClusterView, StartInputs { args, is_manifest_parked }: StartInputs) -> Result<ChangePlan> {
+        plan_start(Self::SPEC.name, view, &StepTarget::select(view, &args)?, is_manifest_parked)
     }
 }
 
@@ -83,13 +95,14 @@ impl ClusterChange for MemberRestart {
     const OPENS_DISKS: bool = true;
     const FINAL_REFUSALS: &'static [RefusalCode] = UNSAFE_DATA;
     type Args = MemberStepArgs;
+    type Inputs = StartInputs;
 
     fn host_requirements(args: &MemberStepArgs) -> Option<HostRequirements> {
         Some(args.host_requirements())
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, args: Self::Args) -> Result<Self::Args> {
-        MemberStart::prepare_args(ctx, view, args).await
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, args: Self::Args) -> Result<StartInputs> {
+        MemberStart::read_inputs(ctx, view, args).await
     }
 
     async fn run_unreachable(
@@ -100,13 +113,13 @@ impl ClusterChange for MemberRestart {
         args.run_by_hosts::<Self>(ctx, error).await
     }
 
-    fn plan(view: &ClusterView, args: MemberStepArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, StartInputs { args, is_manifest_parked }: StartInputs) -> Result<ChangePlan> {
         let target = StepTarget::select(view, &args)?;
         let is_stopped = view.process_state(&target.name) == Some(HostProcessState::Stopped);
         // A member that has never run, or is stopped while the cluster accepts no writes, is only started.
         let id = match target.listed {
             Some(listed) if listed.member.has_started() && (view.accepts_writes() || !is_stopped) => listed.member.id,
-            _ => return plan_start(Self::SPEC.name, view, &target),
+            _ => return plan_start(Self::SPEC.name, view, &target, is_manifest_parked),
         };
 
         let mut plan = target.begin_plan(Self::SPEC.name, view);
@@ -118,30 +131,29 @@ impl ClusterChange for MemberRestart {
     }
 }
 
-/// Adds what a start depends on to the view.
-async fn examine_host(
+/// A dry run may not mount the volume of a pod, so its plan is provisional.
+async fn assume_skipped_disk(
     ctx: &CallContext<'_>,
     view: &mut ClusterView,
     driver: &MemberDriver,
     listed: &MemberView,
-) -> Result<()> {
-    let name = driver.member_name();
-    if listed.is_serving() {
-        view.inputs.is_manifest_parked = driver.find_parked_manifest(ctx).await?.is_some();
-        return Ok(());
+) {
+    if !driver.is_disk_skipped(ctx).await {
+        return;
     }
 
-    // A dry run may not mount the volume of a pod, so its plan is provisional.
-    if driver.is_disk_skipped(ctx).await {
-        let own = DataOwner::Member { member: listed.member.id, cluster: view.cluster_id };
-        if let Some(host) = view.hosts_mut().find(|host| host.name == name) {
-            host.data = if listed.member.has_started() { own } else { DataOwner::None };
-        }
+    let own = DataOwner::Member { member: listed.member.id, cluster: view.cluster_id };
+    if let Some(host) = view.hosts_mut().find(|host| host.name == driver.member_name()) {
+        host.data = if listed.member.has_started() { own } else { DataOwner::None };
     }
-    Ok(())
 }
 
-fn plan_start(operation: &'static str, view: &ClusterView, target: &StepTarget<'_>) -> Result<ChangePlan> {
+fn plan_start(
+    operation: &'static str,
+    view: &ClusterView,
+    target: &StepTarget<'_>,
+    is_manifest_parked: bool,
+) -> Result<ChangePlan> {
     let mut plan = target.begin_plan(operation, view);
 
     let Some(listed) = target.listed else {
@@ -151,7 +163,7 @@ fn plan_start(operation: &'static str, view: &ClusterView, target: &StepTarget<'
             _ => Err(HostWithoutMember { name: quote_argument(&target.name) }.into()),
         };
     };
-    if listed.is_serving() && !view.inputs.is_manifest_parked {
+    if listed.is_serving() && !is_manifest_parked {
         return Ok(plan);
     }
 

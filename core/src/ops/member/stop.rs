@@ -5,6 +5,7 @@ use etcdsh_change::{ChangeArgs, ChangeReport, HostRequirements};
 use etcdsh_host::{DataOwner, HostProcessState};
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 
+use super::HostInputs;
 use super::target::{MemberStepArgs, StepTarget};
 use crate::ops::prelude::*;
 
@@ -30,13 +31,14 @@ impl ClusterChange for MemberStop {
     };
     const OPENS_DISKS: bool = true;
     type Args = MemberStepArgs;
+    type Inputs = HostInputs<MemberStepArgs>;
 
     fn host_requirements(args: &MemberStepArgs) -> Option<HostRequirements> {
         Some(args.host_requirements())
     }
 
-    async fn prepare_args(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Args> {
-        let Some(driver) = args.observe_host(ctx, view).await? else { return Ok(args) };
+    async fn read_inputs(ctx: &CallContext<'_>, view: &mut ClusterView, mut args: Self::Args) -> Result<Self::Inputs> {
+        let Some(driver) = args.observe_host(ctx, view).await? else { return Ok(HostInputs { args, refusal: None }) };
         driver.check_stays_stopped(ctx).await?;
 
         let name = driver.member_name();
@@ -46,9 +48,9 @@ impl ClusterChange for MemberStop {
         {
             let message = format!("{name} could not be started again, because its data cannot be read: {why}");
             let remedy = "make its data directory readable. To stop the member anyway, add `--allow check_failed`";
-            view.inputs.unsafe_start.push(refusal(RefusalCode::CheckFailed, message, remedy));
+            return Ok(HostInputs { args, refusal: Some(refusal(RefusalCode::CheckFailed, message, remedy)) });
         }
-        Ok(args)
+        Ok(HostInputs { args, refusal: None })
     }
 
     async fn run_unreachable(
@@ -59,7 +61,7 @@ impl ClusterChange for MemberStop {
         args.run_by_hosts::<Self>(ctx, error).await
     }
 
-    fn plan(view: &ClusterView, args: MemberStepArgs) -> Result<ChangePlan> {
+    fn plan(view: &ClusterView, HostInputs { args, refusal: unreadable }: Self::Inputs) -> Result<ChangePlan> {
         let target = StepTarget::select(view, &args)?;
         let mut plan = target.begin_plan(Self::SPEC.name, view);
 
@@ -71,7 +73,7 @@ impl ClusterChange for MemberStop {
             return Ok(plan);
         }
 
-        plan.refusals.clone_from(&view.inputs.unsafe_start);
+        plan.refusals.extend(unreadable);
         let id = target.listed.map(|listed| listed.member.id).or(target.data_owner()).unwrap_or(MemberId(0));
         let stop = StopMember { id, name: target.name.clone() };
         if !view.accepts_writes() {

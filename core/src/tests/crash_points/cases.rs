@@ -57,7 +57,7 @@ pub(super) struct CrashCase {
     pub(super) refused: &'static [&'static str],
 }
 
-const fn build_case<C: ClusterChange>(args: fn() -> Record) -> CrashCase {
+const fn build_case<C: ClusterChange<Inputs: From<C::Args>>>(args: fn() -> Record) -> CrashCase {
     CrashCase {
         operation: C::SPEC.name,
         plan: plan_from_record::<C>,
@@ -70,7 +70,7 @@ const fn build_case<C: ClusterChange>(args: fn() -> Record) -> CrashCase {
 }
 
 /// Plans a change as a call does, but without the data that only servers have.
-pub(in crate::tests) fn plan_from_record<C: ClusterChange>(
+pub(in crate::tests) fn plan_from_record<C: ClusterChange<Inputs: From<C::Args>>>(
     view: &mut ClusterView,
     given: Record,
     resumed: Option<&ResumeState>,
@@ -80,7 +80,7 @@ pub(in crate::tests) fn plan_from_record<C: ClusterChange>(
     let record = complete_args(&params, given, &|path| dirs.absolute_path(path))?;
     let ChangeArgs { args, given, options } = ChangeArgs::<C::Args>::read(record)?;
     add_resume_inputs(view, resumed);
-    let plan = plan_change::<C>(view, args, given, &options, resumed, dirs)?;
+    let plan = plan_change::<C>(view, args.into(), given, &options, resumed, dirs)?;
     Ok((plan, options.allow))
 }
 
@@ -156,7 +156,7 @@ pub(super) const RESTART: CrashCase =
 pub(super) const RESTART_BY_CLOSURE: CrashCase =
     CrashCase { access: ModelHostAccess::Closure, args: || build_args([("restart", Value::Closure(0))]), ..RESTART };
 
-const fn build_member_step<C: ClusterChange>(prepare: fn(&mut ModelCluster)) -> CrashCase {
+const fn build_member_step<C: ClusterChange<Inputs: From<C::Args>>>(prepare: fn(&mut ModelCluster)) -> CrashCase {
     let case = build_case::<C>(|| build_args([("member", Value::from("infra2"))]));
     CrashCase { access: ModelHostAccess::Drivers, prepare, ..case }
 }

@@ -173,7 +173,6 @@ impl ModelCluster {
         let revision = Revision(100);
         let mod_revision = Some(Revision(90));
         self.state.inputs.keys = Some(ObservedKeys { revision, count, first, mod_revision, kubernetes: None });
-        self.state.inputs.new_value = Some(NewValue { value: b"1"[..].into(), lease: None });
     }
 
     pub(super) fn set_downgrade(&mut self, version: Option<&str>) {
