@@ -33,8 +33,8 @@ def main [
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
     let allowed = if $allow == null { [] } else { $allow | split row "," | str trim }
     let plan = (
-        etcd snapshot restore plan $backup --at $at --revision $revision --cluster $cluster --fall-back=(not $skip_hash_check)
-            --hosts --dry-run=$dry_run --initial-cluster-token $token --allow $allowed
+        etcd restore cluster $backup --at $at --revision $revision --cluster $cluster --fall-back=(not $skip_hash_check)
+            --dry-run=$dry_run --initial-cluster-token $token --allow $allowed
             --initial-cluster $initial_cluster --bump-revision $bump_revision --target-version $target_version --scrub-alarms=$scrub_alarms --skip-hash-check=$skip_hash_check
     )
     print $plan.path

@@ -25,7 +25,7 @@ params.revision = params.revision?.parse_int();
 params.bump_revision = params.bump_revision?.parse_int();
 params.allow = params.allow?.split(",")?.map(|word| { word.trim(); word });
 
-let plan = etcd.snapshot_restore_plan(params + #{ hosts: true, fall_back: !params.skip_hash_check });
+let plan = etcd.restore_cluster(params + #{ fall_back: !params.skip_hash_check });
 print(plan.path);
 if plan.moment != () {
     print(`recovery target: ${plan.moment}`);

@@ -152,7 +152,7 @@ mod tests {
     #[rstest]
     #[case("`health` shows them", "`etcd health` shows them")]
     #[case("run `member replace infra2`", "run `etcd member replace infra2`")]
-    #[case("run `snapshot restore plan 'b c.db' --hosts`", "run `etcd snapshot restore plan \"b c.db\" --hosts`")]
+    #[case("run `snapshot restore plan 'b c.db' --live`", "run `etcd snapshot restore plan \"b c.db\" --live`")]
     #[case("`rolling-restart --members infra2,infra3`", "`etcd rolling-restart --members [infra2, infra3]`")]
     #[case("`change resume 2026 --profile prod`", "`etcd change resume 2026 --profile prod`")]
     #[case("pass `--wait 5m` or `--quota 8GiB`", "pass `--wait 5min` or `--quota 8GiB`")]

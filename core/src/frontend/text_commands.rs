@@ -79,8 +79,8 @@ mod tests {
     #[case("member replace MEMBER --name …", "[member replace][member=\"MEMBER\"][name=\"…\"]")]
     #[case("snapshot restore b.db", "[snapshot restore][file=\"b.db\"]")]
     #[case(
-        "snapshot restore plan 'b c.db' --hosts --allow newer_data",
-        "[snapshot restore plan][file=\"b c.db\"][hosts=true][allow=\"newer_data\"]"
+        "snapshot restore plan 'b c.db' --live --allow newer_data",
+        "[snapshot restore plan][file=\"b c.db\"][live=true][allow=\"newer_data\"]"
     )]
     #[case("rolling-restart --members infra2,infra3", "[rolling-restart][members=[\"infra2\",\"infra3\"]]")]
     #[case("compact --keep 1000", "[compact][keep=1000]")]
@@ -98,7 +98,7 @@ mod tests {
     #[case("health shows it")]
     #[case("run `etcd member replace infra2` or `etcd.member_replace(\"infra2\")`")]
     #[case("run `member replace infra2 infra3`, `member replace --no-such-option` or `member`")]
-    #[case("pass `--max-learners 2`, `--hosts yes` or `infra2 --wait 5m`")]
+    #[case("pass `--max-learners 2`, `--live yes` or `infra2 --wait 5m`")]
     #[case("set `hosts`, `` or `it's`")]
     #[case("neither /tmp/`health`.db nor the role \"`health`\" exists")]
     #[case("one ` only, health")]

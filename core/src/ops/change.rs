@@ -311,7 +311,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         let resumed = ctx.with_resume_state(ResumeState::load(state, &run));
         resumed.run_cancellable(Box::pin(open_points_in_time(entry, &resumed, &mut record))).await?;
         if run.is_restore() {
-            let report = Box::pin(resume_restore(&resumed, entry.spec.name, record)).await?;
+            let report = Box::pin(resume_restore(&resumed, record)).await?;
             ctx.show(report.build_screen());
             return Ok(Self::Report::new(to_value(&report).map_err(Error::internal)?));
         }

@@ -69,7 +69,7 @@ mod tests {
     #[case("keys --db b.db", "")]
     #[case("change list", "")]
     #[case("snapshot restore plan b.db", "")]
-    #[case("snapshot restore plan b.db --hosts", " --profile dev --cacert 'my ca.pem'")]
+    #[case("snapshot restore plan b.db --live", " --profile dev --cacert 'my ca.pem'")]
     #[case("systemctl start etcd", "")]
     fn command_gets_the_options_that_it_lacks(#[case] command: &str, #[case] added: &str) {
         let options = [("profile", "dev"), ("cacert", "my ca.pem")].map(|(name, text)| (name.into(), text.into()));

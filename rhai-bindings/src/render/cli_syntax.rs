@@ -101,9 +101,9 @@ mod tests {
     #[rstest]
     #[case("`health` shows them", "`etcdsh health` shows them")]
     #[case("`rolling-restart --members a,b`", "`etcdsh rolling-restart --members a,b`")]
-    #[case("`snapshot restore plan 'b c.db' --hosts`", "`etcdsh snapshot restore plan 'b c.db' --hosts`")]
+    #[case("`snapshot restore plan 'b c.db' --live`", "`etcdsh snapshot restore plan 'b c.db' --live`")]
     #[case("`member replace`", "`etcdsh member replace`")]
-    #[case("pass `--wait 5m` or `--hosts`", "pass `--wait 5m` or `--hosts`")]
+    #[case("pass `--wait 5m` or `--live`", "pass `--wait 5m` or `--live`")]
     #[case("see `hosts` in the profile", "see `hosts` in the profile")]
     fn commands_in_texts_are_command_lines(#[case] text: &str, #[case] expected: &str) {
         assert_eq!(translate_text(text), expected);

@@ -140,8 +140,8 @@ mod tests {
     #[case("use `member replace`", "use `etcd.member_replace(…)`")]
     #[case("`member replace --allow data_in_use`", "`etcd.member_replace(…, #{ allow: \"data_in_use\" })`")]
     #[case(
-        "`snapshot restore plan FILE --hosts --wait 5m`",
-        "`etcd.snapshot_restore_plan(\"FILE\", #{ hosts: true, wait: \"5m\" })`"
+        "`snapshot restore plan FILE --live --wait 5m`",
+        "`etcd.snapshot_restore_plan(\"FILE\", #{ live: true, wait: \"5m\" })`"
     )]
     #[case("`rolling-restart --members a,b`", "`etcd.rolling_restart(#{ members: [\"a\", \"b\"] })`")]
     #[case("`change resume 2026 --profile prod`", "`connect(\"prod\").change_resume(\"2026\")`")]
@@ -149,7 +149,7 @@ mod tests {
     #[case("`health --timeout 30s`", "`etcd.with_settings(#{ timeout: \"30s\" }).health()`")]
     #[case("`keys --db b.db`", "`open_db(\"b.db\").keys()`")]
     #[case("`keys --db FILE --skip-hash-check`", "`open_db(\"FILE\", #{ skip_hash_check: true }).keys()`")]
-    #[case("pass `--wait 5m`, `--hosts` or `--name`", "pass `wait: \"5m\"`, `hosts: true` or `name`")]
+    #[case("pass `--wait 5m`, `--live` or `--name`", "pass `wait: \"5m\"`, `live: true` or `name`")]
     #[case("pass `--allow newer_data`", "pass `allow: \"newer_data\"`")]
     #[case("pass `--profile` or `--user NAME`", "pass `--profile` or `--user NAME`")]
     #[case("`etcd.member_replace(\"infra2\")` in `etcdsh run`", "`etcd.member_replace(\"infra2\")` in `etcdsh run`")]

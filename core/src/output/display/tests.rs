@@ -89,7 +89,7 @@ fn long_values_are_cut_and_names_are_not() {
 
 #[test]
 fn commands_and_urls_stay_in_one_piece() {
-    let command = "`snapshot restore plan backup.db --hosts --initial-cluster-token etcdsh-1`";
+    let command = "`snapshot restore plan backup.db --live --initial-cluster-token etcdsh-1`";
     let text = format!("one two three four five six seven eight {command} https://infra1.example:2379/health nine ten");
     let wrapped = wrap_text(&text, Some(40), 2);
     assert!(wrapped.contains(command) && wrapped.contains("https://infra1.example:2379/health"), "{wrapped}");

@@ -268,7 +268,7 @@ fn lost_root_password_costs_no_key() {
     restored.run_etcdctl(&["del", "/a"]).unwrap();
     user.run(&format!("undelete --prefix / --snapshot {old} --endpoints {}", configs[0].client_url));
     assert_eq!(restored.run_etcdctl(&["get", "/a"]).unwrap(), "/a\nkept\n");
-    user.run(&format!("snapshot restore plan {old} --skip-hash-check --scrub-auth --hosts"));
+    user.run(&format!("restore cluster {old} --skip-hash-check --scrub-auth"));
     let anyone = format!("--endpoints {} --user unknown:x", cluster.member("infra1").client_url());
     assert_eq!(CliUser(cluster, &anyone).run("get /a")["value"], "kept");
 }

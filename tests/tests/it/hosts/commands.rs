@@ -81,8 +81,7 @@ fn script_of_the_manual_gets_everything_that_a_unit_has() {
     fleet.cluster.run_etcdctl(&["put", "kept", "lost"]);
     fleet.corrupt_database("infra1");
     fleet.corrupt_database("infra2");
-    let restored =
-        fleet.call("snapshot restore plan", json!({ "file": file, "hosts": true, "allow": ["newer_data"] })).unwrap();
+    let restored = fleet.call("restore cluster", json!({ "file": file, "allow": ["newer_data"] })).unwrap();
     assert_eq!(restored["ok"], true, "{restored}");
     assert_eq!(fleet.cluster.run_etcdctl(&["get", "kept", "--print-value-only"]), "before\n");
 }

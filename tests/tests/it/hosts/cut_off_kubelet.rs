@@ -37,7 +37,7 @@ fn a_cluster_without_a_quorum_is_restored() {
     let file = fleet.cluster.home().join("backup.db");
     fleet.call("snapshot save", json!({ "path": file })).unwrap();
     ["infra1", "infra2"].into_iter().for_each(|name| fleet.corrupt_database(name));
-    let report = fleet.call("snapshot restore plan", json!({ "file": file, "hosts": true })).unwrap();
+    let report = fleet.call("restore cluster", json!({ "file": file })).unwrap();
     assert_eq!(report["ok"], true, "{report}");
     assert!(report.to_string().contains("Kubernetes"), "{report}");
     assert_eq!(fleet.cluster.run_etcdctl(&["get", "kept", "--print-value-only"]).trim(), "before");

@@ -50,7 +50,7 @@ fn talk_of_sudo_and_login_scripts_changes_nothing() {
     machines.run_shell(2, "sed -i '1i printf welcome; trap \"echo bye\" EXIT' .bashrc");
     machines.run_shell(3, "sed -i /infra3/d /etc/hosts; sudo true 2>&1 | grep 'unable to resolve'");
     machines.run_etcdsh("snapshot save s.db").parse_json();
-    carry_out(&machines, "snapshot restore plan s.db --hosts --allow cluster_serves");
+    carry_out(&machines, "restore cluster s.db --allow cluster_serves");
     carry_out(&machines, "member replace infra3 --allow member_healthy");
     for machine in MACHINES {
         // The replaced member has no initial cluster, so it keeps a guard.

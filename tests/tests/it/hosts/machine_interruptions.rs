@@ -254,16 +254,14 @@ fn interrupted_restores_finish() {
         let _ = std::fs::remove_file(machines.home.path().join("s.db"));
         machines.run_etcdsh("snapshot save s.db --member infra1").parse_json();
         check_writes_during(&machines, &old, || {
-            let args = json!({ "file": "s.db", "hosts": true, "allow": ["cluster_serves"] });
-            let seen = run_with_fault(&machines, case, "snapshot restore plan", &args);
+            let args = json!({ "file": "s.db", "allow": ["cluster_serves"] });
+            let seen = run_with_fault(&machines, case, "restore cluster", &args);
             let result = seen.last().unwrap();
             assert!(!result["error"]["help"].to_string().contains("change resume"), "{result}");
             before_resume();
             if result["report"].is_null() {
                 let token = find_value(seen[0]["step"].as_str().unwrap(), "initial_cluster_token").unwrap();
-                let line = format!(
-                    "snapshot restore plan s.db --hosts --allow cluster_serves --initial-cluster-token {token}"
-                );
+                let line = format!("restore cluster s.db --allow cluster_serves --initial-cluster-token {token}");
                 machines.run_etcdsh(&line).parse_json();
             }
         });

@@ -27,12 +27,9 @@ fn a_cluster_is_restored_on_its_machines() {
         let refused = fleet.call("restore cluster", json!({ "file": file })).unwrap_err();
         assert_eq!(refused.code(), "newer_data", "{refused:?}");
         let report = match setup.index % 2 {
-            0 => fleet.run_nu(&format!(
-                "etcd snapshot restore plan {} --hosts --allow newer_data --profile prod",
-                file.display()
-            )),
+            0 => fleet.run_nu(&format!("etcd restore cluster {} --allow newer_data --profile prod", file.display())),
             _ => fleet.run_rhai(&format!(
-                "etcd.snapshot_restore_plan({:?}, #{{ hosts: true, allow: [\"newer_data\"] }})",
+                "etcd.restore_cluster({:?}, #{{ allow: [\"newer_data\"] }})",
                 file.display().to_string()
             )),
         };
@@ -74,7 +71,7 @@ fn a_profile_with_wrong_hosts_restores_nothing() {
     let refused = |host_of: &dyn Fn(&str) -> &'static str| {
         fleet.write_profile(|name| fleet.host_settings(host_of(name)));
         let before = fleet.process_ids();
-        let error = fleet.call("snapshot restore plan", json!({ "file": file, "hosts": true })).unwrap_err();
+        let error = fleet.call("restore cluster", json!({ "file": file })).unwrap_err();
         assert_eq!(fleet.process_ids(), before, "{error:?}");
         assert_eq!(error.code(), "data_in_use", "{error:?}");
         assert!(["infra1", "infra2"].iter().all(|name| error.to_string().contains(name)), "{error}");
@@ -93,8 +90,8 @@ fn a_profile_with_wrong_hosts_restores_nothing() {
         hosts.retain(|name, _| name == "infra3");
     }
     let members = [format!("infra3={}", fleet.peer_url("infra3"))];
-    let args = json!({ "file": file, "hosts": true, "initial_cluster": members, "dry_run": true });
-    let dry = fleet.cluster.call_with_profile(&profile, "snapshot restore plan", args).unwrap();
+    let args = json!({ "file": file, "initial_cluster": members, "dry_run": true });
+    let dry = fleet.cluster.call_with_profile(&profile, "restore cluster", args).unwrap();
     assert_eq!(dry["executed"], false, "{dry}");
 }
 
@@ -116,8 +113,8 @@ fn a_separate_wal_dir_is_found_in_variables_and_files() {
     let refused = |command: &str, variables: &str| {
         std::fs::write(unit.join("command"), command).unwrap();
         std::fs::write(unit.join("etcd.default"), format!("ETCD_NAME=infra1\n{variables}\n")).unwrap();
-        let args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"], "dry_run": true });
-        let error = fleet.call("snapshot restore plan", args).unwrap_err();
+        let args = json!({ "file": file, "allow": ["cluster_serves"], "dry_run": true });
+        let error = fleet.call("restore cluster", args).unwrap_err();
         assert_eq!(error.code(), "host_data_dir", "{error:?}");
         let profile = fleet.data_dir("infra1").join("member/wal");
         for directory in [fleet.cluster.home().join("wals/infra1"), profile] {
@@ -142,8 +139,8 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
     std::fs::write(unit.join("etcd.default"), "ETCD_NAME=infra1\n").unwrap();
     let before = fleet.process_ids();
     let refused = |dry_run: bool| {
-        let args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"], "dry_run": dry_run });
-        let error = fleet.call("snapshot restore plan", args).unwrap_err();
+        let args = json!({ "file": file, "allow": ["cluster_serves"], "dry_run": dry_run });
+        let error = fleet.call("restore cluster", args).unwrap_err();
         // No member was stopped, and the copies on the other machines were removed.
         assert_eq!(fleet.process_ids(), before, "{error:?}");
         for name in fleet.member_names() {
@@ -169,8 +166,8 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
     assert_eq!(error.code(), "disk_full", "{error:?}");
     // Some file systems report no size.
     write_fake_stat("0 0 4096");
-    let args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"], "dry_run": true });
-    fleet.call("snapshot restore plan", args).unwrap();
+    let args = json!({ "file": file, "allow": ["cluster_serves"], "dry_run": true });
+    fleet.call("restore cluster", args).unwrap();
     for program in ["tar", "stat"] {
         std::fs::remove_file(programs.join(program)).unwrap();
     }
@@ -179,15 +176,15 @@ fn a_full_disk_on_one_machine_prevents_the_restore() {
         &programs.join("mv"),
         "#!/bin/sh\ncase \"$*\" in *.member.etcdsh-*) exit 1 ;; esac\nexec /usr/bin/mv \"$@\"\n",
     );
-    let mut args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"] });
-    let error = fleet.call("snapshot restore plan", args.clone()).unwrap_err();
+    let mut args = json!({ "file": file, "allow": ["cluster_serves"] });
+    let error = fleet.call("restore cluster", args.clone()).unwrap_err();
     let outcome = error.outcome_text().unwrap();
     let help = error.help().unwrap();
     let dirs: Vec<_> = fleet.member_names().map(|name| fleet.data_dir(name).display().to_string()).collect();
     assert!(dirs.iter().all(|dir| outcome.contains(&format!("{dir}/member."))), "{outcome}");
     std::fs::remove_file(programs.join("mv")).unwrap();
     args["initial_cluster_token"] = json!(find_value(&help, "initial_cluster_token").unwrap());
-    let made = fleet.call("snapshot restore plan", args).unwrap();
+    let made = fleet.call("restore cluster", args).unwrap();
     assert_eq!(
         (&made["ok"], get_column(&made["members"], "outcome")),
         (&json!(true), ["already", "restored", "already"].map(|outcome| json!(outcome)).iter().collect())
@@ -203,8 +200,8 @@ fn an_etcd_outside_of_its_unit_prevents_the_restore() {
     let known = fleet.machine_dir("infra2").join("unit/pid");
     let pid = std::fs::read_to_string(&known).unwrap();
     std::fs::write(&known, "").unwrap();
-    let args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"], "dry_run": true });
-    let error = fleet.call("snapshot restore plan", args).unwrap_err();
+    let args = json!({ "file": file, "allow": ["cluster_serves"], "dry_run": true });
+    let error = fleet.call("restore cluster", args).unwrap_err();
     std::fs::write(&known, &pid).unwrap();
     assert_eq!(error.code(), "host_state", "{error:?}");
     let process = format!("process {} ", pid.trim());

@@ -31,12 +31,12 @@ fn stopped_members_are_started_and_not_replaced_by_an_older_snapshot() {
         stop_all_members(&fleet);
 
         for dry_run in [true, false] {
-            let args = json!({ "file": file, "hosts": true, "dry_run": dry_run });
-            let error = fleet.call("snapshot restore plan", args).unwrap_err();
+            let args = json!({ "file": file, "dry_run": dry_run });
+            let error = fleet.call("restore cluster", args).unwrap_err();
             assert_eq!((error.code(), error.argument_name()), ("newer_data", Some("file")), "{error:?}");
         }
-        let args = json!({ "file": file, "hosts": true, "dry_run": true, "allow": ["newer_data"] });
-        assert_eq!(fleet.call("snapshot restore plan", args).unwrap()["executed"], false);
+        let args = json!({ "file": file, "dry_run": true, "allow": ["newer_data"] });
+        assert_eq!(fleet.call("restore cluster", args).unwrap()["executed"], false);
 
         let health = fleet.call("health", json!({})).unwrap();
         assert_eq!(
@@ -69,13 +69,13 @@ fn writes_of_a_killed_member_are_newer_too() {
         cluster.run_etcdctl(&["put", "k", "old"]);
         let file = cluster.home().join("backup.db");
         cluster.call("snapshot save", json!({ "path": file })).unwrap();
-        let args = json!({ "file": file, "hosts": true, "dry_run": true });
+        let args = json!({ "file": file, "dry_run": true });
         cluster.kill(&["infra1"]);
-        cluster.call("snapshot restore plan", args.clone()).unwrap();
+        cluster.call("restore cluster", args.clone()).unwrap();
         cluster.call("rolling-restart", json!({})).unwrap();
         cluster.run_etcdctl(&["put", "k", "new"]);
         cluster.kill(&["infra1"]);
-        let error = cluster.call("snapshot restore plan", args).unwrap_err();
+        let error = cluster.call("restore cluster", args).unwrap_err();
         assert_eq!(error.code(), "newer_data", "{error:?}");
         cluster.call("rolling-restart", json!({ "members": ["infra1"] })).unwrap();
         assert_eq!(cluster.run_etcdctl(&["get", "k", "--print-value-only"]), "new\n");

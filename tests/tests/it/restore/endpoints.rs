@@ -15,8 +15,8 @@ fn profile_with_the_old_cluster_id_is_to_be_corrected() {
     let file = save_snapshot(&cluster, "backup.db");
     let profile = Profile { cluster_id: Some(cluster.observe().unwrap().cluster_id), ..cluster.profile() };
     let restored = |token: Option<&Json>| {
-        let args = json!({ "file": file, "hosts": true, "initial_cluster_token": token });
-        let made = cluster.call_with_profile(&profile, "snapshot restore plan", args);
+        let args = json!({ "file": file, "initial_cluster_token": token });
+        let made = cluster.call_with_profile(&profile, "restore cluster", args);
         let made = made.unwrap_or_else(|error| panic!("{}", error_text(&error)));
         let id = made["cluster_id"].as_str().unwrap();
         assert!(made["ok"] == true && made["advice"].to_string().contains(id), "{made}");
@@ -38,8 +38,8 @@ fn restore_succeeds_with_one_reachable_member() {
     cluster.run_etcdctl(&["put", "k", "v"]);
     let file = save_snapshot(&cluster, "backup.db");
     cluster.kill(&["infra1", "infra2", "infra3"]);
-    let args = json!({ "file": file, "hosts": true, "wait": "20s" });
-    let made = cluster.call_with_profile(&cluster.profile_of_members(&["infra1"]), "snapshot restore plan", args);
+    let args = json!({ "file": file, "wait": "20s" });
+    let made = cluster.call_with_profile(&cluster.profile_of_members(&["infra1"]), "restore cluster", args);
     let made = made.unwrap_or_else(|error| panic!("{}", error_text(&error)));
     let members = &made["checks"][1];
     assert_eq!((&members["check"], &members["ok"]), (&json!("members"), &Json::Null), "{made}");
@@ -55,8 +55,8 @@ fn changed_peer_url_is_refused() {
     let file = save_snapshot(&cluster, "backup.db");
     let moved = cluster.find_free_peer_url();
     cluster.call("member update", json!({ "member": "infra1", "peer_urls": [moved] })).unwrap();
-    let args = json!({ "file": file, "hosts": true, "dry_run": true, "allow": ["cluster_serves"] });
-    let error = cluster.call("snapshot restore plan", args).unwrap_err();
+    let args = json!({ "file": file, "dry_run": true, "allow": ["cluster_serves"] });
+    let error = cluster.call("restore cluster", args).unwrap_err();
     let facts = (error.argument_name(), error.to_string().contains(&moved));
     assert_eq!(facts, (Some("initial_cluster"), true), "{}", error_text(&error));
 }

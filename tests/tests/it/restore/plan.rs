@@ -15,7 +15,7 @@ use crate::files::offline::{save_snapshot, start_with_data, write_test_data};
 use etcdsh_tests::failures::{error_fields, error_text, find_value};
 
 fn restore_cluster(cluster: &TestCluster, args: Json) -> Json {
-    let made = cluster.call("snapshot restore plan", args);
+    let made = cluster.call("restore cluster", args);
     made.unwrap_or_else(|error| panic!("{}\n{:?}", error_text(&error), error.cause_messages()))
 }
 
@@ -66,13 +66,13 @@ fn cluster_without_quorum_is_restored_on_its_hosts() {
         let live =
             restore_cluster(&cluster, json!({ "file": file, "live": true, "initial_cluster_token": shown["token"] }));
         assert_eq!(live["cluster_id"], shown["cluster_id"], "{live}");
-        let error = cluster.call("snapshot restore plan", json!({ "file": file, "hosts": true })).unwrap_err();
+        let error = cluster.call("restore cluster", json!({ "file": file })).unwrap_err();
         let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
         let names_cluster = error.to_string().contains(&id);
         assert_eq!((error.code(), names_cluster), ("cluster_serves", true), "{}", error_text(&error));
         // An empty token comes from an unset variable.
-        let args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"], "initial_cluster_token": "" });
-        let error = cluster.call("snapshot restore plan", args).unwrap_err();
+        let args = json!({ "file": file, "allow": ["cluster_serves"], "initial_cluster_token": "" });
+        let error = cluster.call("restore cluster", args).unwrap_err();
         assert_eq!(error.argument_name(), Some("initial_cluster_token"), "{}", error_text(&error));
         assert_eq!(list_process_ids(&cluster), before);
 
@@ -80,15 +80,15 @@ fn cluster_without_quorum_is_restored_on_its_hosts() {
         cluster.pause("infra1");
         cluster.pause("infra2");
         cluster.pause("infra3");
-        let error = cluster.call("snapshot restore plan", json!({ "file": file, "hosts": true })).unwrap_err();
+        let error = cluster.call("restore cluster", json!({ "file": file })).unwrap_err();
         let counts_processes = error.to_string().contains(" 3 of 3 ");
         assert_eq!((error.code(), counts_processes), ("cluster_serves", true), "{}", error_text(&error));
         ["infra1", "infra2", "infra3"].iter().for_each(|name| cluster.resume(name));
         cluster.wait_until_healthy(3);
 
         cluster.kill(&["infra1", "infra3"]);
-        let mut args = json!({ "file": file, "hosts": true, "initial_cluster_token": "again" });
-        let error = cluster.call("snapshot restore plan", args.clone()).unwrap_err();
+        let mut args = json!({ "file": file, "initial_cluster_token": "again" });
+        let error = cluster.call("restore cluster", args.clone()).unwrap_err();
         assert_eq!(error.code(), "newer_data", "{}", error_text(&error));
         args["allow"] = json!(["newer_data"]);
         let report = restore_cluster(&cluster, args);
@@ -102,7 +102,7 @@ fn cluster_without_quorum_is_restored_on_its_hosts() {
         // The same token finds the restore complete, and starts a member that is down.
         let pids_of_new = list_process_ids(&cluster);
         cluster.kill(&["infra2"]);
-        let args = json!({ "file": file, "hosts": true, "initial_cluster_token": report["token"] });
+        let args = json!({ "file": file, "initial_cluster_token": report["token"] });
         let again = restore_cluster(&cluster, args.clone());
         assert_eq!(list_texts(&again["members"], "outcome"), ["already"; 3], "{again}");
         cluster.wait_until_healthy(3);
@@ -113,7 +113,7 @@ fn cluster_without_quorum_is_restored_on_its_hosts() {
         // Another bump means other data, so the restore is new, and is refused while the cluster serves.
         let mut other = args;
         other["bump_revision"] = json!(7);
-        let error = cluster.call("snapshot restore plan", other.clone()).unwrap_err();
+        let error = cluster.call("restore cluster", other.clone()).unwrap_err();
         assert_eq!(error.code(), "cluster_serves", "{}", error_text(&error));
         other["allow"] = json!(["cluster_serves"]);
         let other = restore_cluster(&cluster, other);
@@ -135,7 +135,7 @@ fn killed_restore_on_hosts_can_be_resumed() {
     loop {
         let token = format!("try-{at}");
         let expression = format!(
-            "etcd.snapshot_restore_plan({:?}, #{{ hosts: true, initial_cluster_token: {token:?}, bump_revision: 1000000000, \
+            "etcd.restore_cluster({:?}, #{{ initial_cluster_token: {token:?}, bump_revision: 1000000000, \
              allow: [\"cluster_serves\"] }})",
             file.display().to_string()
         );
@@ -156,7 +156,7 @@ fn killed_restore_on_hosts_can_be_resumed() {
         let printed_token = printed_token.as_deref();
         assert!(printed_token.is_none_or(|printed_token| printed_token.starts_with(&token)), "{event_lines:?}");
         let args = json!({
-            "file": file, "hosts": true, "initial_cluster_token": printed_token.unwrap_or(&token), "bump_revision": 1_000_000_000,
+            "file": file, "initial_cluster_token": printed_token.unwrap_or(&token), "bump_revision": 1_000_000_000,
             "allow": ["cluster_serves"],
         });
         let report = restore_cluster(&cluster, args);
@@ -246,8 +246,7 @@ fn crashed_restore_is_resumed_by_its_token_with_or_without_a_journal() {
     let crash_and_resume = |event: &str, forgotten: &[&str]| {
         let run = crash_restore(&cluster, event, json!({ "file": file, "allow": ["cluster_serves"] }));
         forgotten.iter().for_each(|name| std::fs::remove_dir_all(cluster.caller.dirs.state.join(name)).unwrap());
-        let args =
-            json!({ "file": file, "hosts": true, "initial_cluster_token": run["args"]["initial_cluster_token"] });
+        let args = json!({ "file": file, "initial_cluster_token": run["args"]["initial_cluster_token"] });
         let report = restore_cluster(&cluster, args);
         check_restored(&cluster, &report);
         assert_eq!(report["cluster_id"], run["cluster_id"]);
@@ -349,6 +348,11 @@ fn check_refusals(cluster: &TestCluster, file: &std::path::Path, configs: &[Memb
         args.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         cluster.call("snapshot restore plan", args).unwrap_err()
     };
+    let on_hosts = |members: Json, allow: Json| {
+        cluster
+            .call("restore cluster", json!({ "file": file, "initial_cluster": members, "allow": allow }))
+            .unwrap_err()
+    };
     let mut bytes = std::fs::read(file).unwrap();
     let at = bytes.windows(7).position(|window| window == b"value 2").unwrap();
     bytes[at] ^= 1;
@@ -363,17 +367,13 @@ fn check_refusals(cluster: &TestCluster, file: &std::path::Path, configs: &[Memb
     let refused = [
         with(json!({})),
         with(json!({ "data_dirs": cluster.home().join("made"), "allow": ["member_answers"] })),
-        with(json!({ "hosts": true })),
         with(json!({ "live": true })),
         with(json!({ "initial_cluster": ["a=http://10.0.0.1:2380", "../b=http://10.0.0.2:2380"] })),
         with(json!({ "file": flipped })),
-        with(json!({ "data_dirs": null, "hosts": true, "allow": ["cluster_serves"] })),
-        with(json!({ "data_dirs": null, "hosts": true, "allow": ["cluster_serves", "member_answers"] })),
-        with(json!({
-            "data_dirs": null, "hosts": true, "allow": ["cluster_serves", "member_answers"],
-            "initial_cluster": ["infra1=http://10.0.0.1:2380"],
-        })),
-        cluster.call("snapshot restore plan", json!({ "file": file, "hosts": true })).unwrap_err(),
+        on_hosts(json!(list), json!(["cluster_serves"])),
+        on_hosts(json!(list), json!(["cluster_serves", "member_answers"])),
+        on_hosts(json!(["infra1=http://10.0.0.1:2380"]), json!(["cluster_serves", "member_answers"])),
+        cluster.call("restore cluster", json!({ "file": file })).unwrap_err(),
     ];
     let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     let infra1 = cluster.member("infra1");
@@ -383,7 +383,6 @@ fn check_refusals(cluster: &TestCluster, file: &std::path::Path, configs: &[Memb
     let expected = [
         ("member_answers, sent never", configs[0].peer_url.as_str()),
         ("file_exists, argument data_dirs, sent never", made.as_str()),
-        ("invalid_argument, argument data_dirs", "--hosts"),
         ("invalid_argument, argument initial_cluster", "--live"),
         ("invalid_argument, argument initial_cluster", "../b"),
         ("snapshot_unsound, argument file, sent never", flipped.to_str().unwrap()),

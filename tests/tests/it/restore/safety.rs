@@ -16,11 +16,11 @@ use crate::files::offline::save_snapshot;
 use etcdsh_tests::failures::{error_text, find_value};
 
 fn restore_cluster(cluster: &TestCluster, args: Json) -> Json {
-    cluster.call("snapshot restore plan", args).unwrap_or_else(|error| panic!("{}", error_text(&error)))
+    cluster.call("restore cluster", args).unwrap_or_else(|error| panic!("{}", error_text(&error)))
 }
 
 fn expect_refusal(cluster: &TestCluster, args: Json) -> Error {
-    cluster.call("snapshot restore plan", args).unwrap_err()
+    cluster.call("restore cluster", args).unwrap_err()
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn revisions_increase_with_every_restore() {
         let before = list_process_ids(&cluster);
         // The cluster has newer data than the snapshot.
         let allow = ["newer_data"];
-        let dry = restore_cluster(&cluster, json!({ "file": file, "hosts": true, "dry_run": true, "allow": allow }));
+        let dry = restore_cluster(&cluster, json!({ "file": file, "dry_run": true, "allow": allow }));
         assert_eq!(
             (&dry["executed"], &dry["checks"], list_process_ids(&cluster)),
             (&json!(false), &json!([]), before),
@@ -43,7 +43,7 @@ fn revisions_increase_with_every_restore() {
         let member = &dry["members"][0];
         let names_host = member["host"].as_str().is_some_and(|host| host.contains(cluster.sandbox.name()));
         assert_eq!((&member["outcome"], names_host), (&Json::Null, true), "{dry}");
-        let made = restore_cluster(&cluster, json!({ "file": file, "hosts": true, "allow": allow }));
+        let made = restore_cluster(&cluster, json!({ "file": file, "allow": allow }));
         assert_eq!(
             (&made["ok"], &made["revision"], &made["advice"]),
             (&json!(true), &dry["revision"], &json!([])),
@@ -88,11 +88,11 @@ fn restore_of_an_older_snapshot_exceeds_later_revisions() {
         cluster.run_etcdctl(&["put", "k", name]);
         files.push(save_snapshot(&cluster, name));
         cluster.kill(&["infra1"]);
-        let made = restore_cluster(&cluster, json!({ "file": files.last(), "hosts": true }));
+        let made = restore_cluster(&cluster, json!({ "file": files.last() }));
         highest = made["revision"].as_i64().unwrap();
     }
     cluster.kill(&["infra1"]);
-    let made = restore_cluster(&cluster, json!({ "file": files[0], "hosts": true, "allow": ["newer_data"] }));
+    let made = restore_cluster(&cluster, json!({ "file": files[0], "allow": ["newer_data"] }));
     assert!(made["revision"].as_i64().unwrap() >= highest + 1_000_000_000, "{made} after {highest}");
 }
 
@@ -105,7 +105,7 @@ fn snapshot_of_a_newer_etcd_needs_target_version() {
     let list = vec![format!("infra1={}", cluster.member("infra1").peer_url())];
     cluster.kill(&["infra1"]);
     let with = |more: Json| {
-        let mut args = json!({ "file": file, "hosts": true, "initial_cluster": list, "allow": ["other_cluster"] });
+        let mut args = json!({ "file": file, "initial_cluster": list, "allow": ["other_cluster"] });
         args.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         args
     };
@@ -116,8 +116,8 @@ fn snapshot_of_a_newer_etcd_needs_target_version() {
     assert!(["infra1", &cluster.tools.version, "3.7.0"].iter().all(|part| message.contains(part)), "{message}");
     assert!(error.help().unwrap().contains("`--target-version 3.6`"), "{}", error_text(&error));
     // etcdutl has no option for such data, so the command is one of etcdsh.
-    let shown =
-        restore_cluster(&cluster, with(json!({ "hosts": false, "target_version": "3.6", "scrub_alarms": true })));
+    let by_hand = with(json!({ "target_version": "3.6", "scrub_alarms": true }));
+    let shown = cluster.call("snapshot restore plan", by_hand).unwrap();
     let command = shown["members"][0]["command"].as_str().unwrap();
     let made = cluster.home().join("by-hand.etcd").display().to_string();
     let command = command.replace(shown["members"][0]["data_dir"].as_str().unwrap(), &made);
@@ -142,8 +142,8 @@ fn restore_without_valid_login_is_refused() {
     cluster.kill(&["infra1"]);
     let mut anonymous = cluster.profile();
     (anonymous.user, anonymous.tls.cert, anonymous.tls.key) = (None, None, None);
-    let args = json!({ "file": file, "hosts": true });
-    let error = cluster.call_with_profile(&anonymous, "snapshot restore plan", args.clone()).unwrap_err();
+    let args = json!({ "file": file });
+    let error = cluster.call_with_profile(&anonymous, "restore cluster", args.clone()).unwrap_err();
     assert_eq!(
         (error.code(), error.send_state()),
         ("unauthenticated", Some(SendState::Never)),
@@ -153,7 +153,7 @@ fn restore_without_valid_login_is_refused() {
     assert!(error.help().unwrap().contains("root"), "{}", error_text(&error));
     let mut unknown = cluster.profile();
     unknown.user.as_mut().unwrap().name = "bob".to_owned();
-    let error = cluster.call_with_profile(&unknown, "snapshot restore plan", args.clone()).unwrap_err();
+    let error = cluster.call_with_profile(&unknown, "restore cluster", args.clone()).unwrap_err();
     assert_eq!(
         (error.code(), error.send_state()),
         ("permission_denied", Some(SendState::Never)),
@@ -164,11 +164,11 @@ fn restore_without_valid_login_is_refused() {
     let mut other = cluster.profile();
     other.user.as_mut().unwrap().password = etcdsh_core::profile::SecretText::new("wrong".to_owned());
     let start = std::time::Instant::now();
-    let error = cluster.call_with_profile(&other, "snapshot restore plan", args).unwrap_err();
+    let error = cluster.call_with_profile(&other, "restore cluster", args).unwrap_err();
     assert_eq!(error.code(), "unauthenticated", "{}", error_text(&error));
     assert!(start.elapsed().as_secs() < 60);
     let token = find_value(&error.help().unwrap(), "initial_cluster_token").unwrap();
-    let report = restore_cluster(&cluster, json!({ "file": file, "hosts": true, "initial_cluster_token": token }));
+    let report = restore_cluster(&cluster, json!({ "file": file, "initial_cluster_token": token }));
     assert_eq!((&report["ok"], &report["members"][0]["outcome"]), (&json!(true), &json!("already")), "{report}");
 }
 
@@ -181,14 +181,14 @@ fn restore_with_nospace_alarm_is_no_success() {
     assert!((10..60).any(|round| put(round).is_err()));
     let file = save_snapshot(&cluster, "full.db");
     cluster.kill(&["infra1"]);
-    let report = restore_cluster(&cluster, json!({ "file": file, "hosts": true }));
+    let report = restore_cluster(&cluster, json!({ "file": file }));
     let checks = report["checks"].as_array().unwrap();
     let alarms = checks.iter().find(|check| check["check"] == "alarms").unwrap();
     assert_eq!((&report["ok"], &alarms["ok"]), (&json!(false), &json!(false)), "{report}");
     assert!(alarms["found"].as_str().unwrap().to_lowercase().contains("nospace"), "{alarms}");
     assert!(report["advice"].to_string().replace('-', "_").contains("scrub_alarms"), "{report}");
     cluster.kill(&["infra1"]);
-    let report = restore_cluster(&cluster, json!({ "file": file, "hosts": true, "scrub_alarms": true }));
+    let report = restore_cluster(&cluster, json!({ "file": file, "scrub_alarms": true }));
     assert_eq!(report["ok"], true, "{report}");
     // etcd counts free pages too, so the database is as full as before.
     assert!(report["advice"].to_string().contains("space recover"), "{report}");
@@ -209,7 +209,8 @@ fn snapshot_of_another_cluster_is_refused() {
     std::fs::write(&file, bytes).unwrap();
     let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
     cluster.kill(&["infra1"]);
-    let mut args = json!({ "file": file, "hosts": true, "initial_cluster": [format!("infra1={}", cluster.member("infra1").peer_url())] });
+    let mut args =
+        json!({ "file": file, "initial_cluster": [format!("infra1={}", cluster.member("infra1").peer_url())] });
     let error = expect_refusal(&cluster, args.clone());
     let facts = (error.code(), error.argument_name(), error.send_state(), error.to_string().contains(&id));
     assert_eq!(facts, ("other_cluster", Some("file"), Some(SendState::Never), true), "{}", error_text(&error));
@@ -251,7 +252,7 @@ fn same_given_token_restores_twice() {
     for _ in 0..2 {
         cluster.run_etcdctl(&["put", "cfg", "bad"]);
         let args = json!({
-            "file": file, "hosts": true, "initial_cluster_token": "prod", "bump_revision": 1_000_000_000,
+            "file": file, "initial_cluster_token": "prod", "bump_revision": 1_000_000_000,
             "allow": ["cluster_serves"],
         });
         let made = restore_cluster(&cluster, args);
@@ -280,8 +281,8 @@ fn partial_restore_of_a_serving_cluster_is_refused() {
     cluster.kill(&["infra1"]);
     let plan = |name: &str, allow: &[&str]| {
         let list = [format!("{name}={}", cluster.member(name).peer_url())];
-        let args = json!({ "file": file, "hosts": true, "dry_run": true, "initial_cluster": list, "allow": allow });
-        cluster.call_with_profile(&profile, "snapshot restore plan", args)
+        let args = json!({ "file": file, "dry_run": true, "initial_cluster": list, "allow": allow });
+        cluster.call_with_profile(&profile, "restore cluster", args)
     };
     let error = plan("infra1", &[]).unwrap_err();
     let names_member =
@@ -309,8 +310,8 @@ fn cluster_with_one_reachable_member_is_not_replaced() {
     let facts = ["verdict", "healthy", "healthy_voters", "tolerance"].map(|column| &quorum[column]);
     assert_eq!(json!(facts), json!(["healthy", true, 3, 1]), "{quorum}");
     let check_refusal = |data: &str| {
-        let args = json!({ "file": file, "hosts": true, "dry_run": true });
-        let error = call("snapshot restore plan", args).unwrap_err();
+        let args = json!({ "file": file, "dry_run": true });
+        let error = call("restore cluster", args).unwrap_err();
         assert_eq!(
             (error.code(), error.to_string().contains(data)),
             ("cluster_serves", true),
@@ -343,9 +344,7 @@ fn restore_stops_when_the_cluster_recovers() {
             });
         }
     };
-    let error =
-        call_with_events(&cluster, "snapshot restore plan", json!({ "file": file, "hosts": true }), &comes_back)
-            .unwrap_err();
+    let error = call_with_events(&cluster, "restore cluster", json!({ "file": file }), &comes_back).unwrap_err();
     cluster.wait_until_healthy(3);
     // The cluster is known to serve, so the error has its ID.
     let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
@@ -363,10 +362,8 @@ fn interrupted_restore_can_be_resumed() {
     for step in 1..=6 {
         let before = list_process_ids(&cluster);
         let mut command = cluster.etcdsh_command();
-        let expression = format!(
-            "etcd.snapshot_restore_plan({:?}, #{{ hosts: true, allow: [\"cluster_serves\"] }}); ()",
-            file.display().to_string()
-        );
+        let expression =
+            format!("etcd.restore_cluster({:?}, #{{ allow: [\"cluster_serves\"] }}); ()", file.display().to_string());
         command.args(["eval", "--events", "--profile", cluster.sandbox.name(), &expression]);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut output = BufReader::new(child.stderr.take().unwrap());
@@ -387,7 +384,7 @@ fn interrupted_restore_can_be_resumed() {
         }
         let token = failed["hint"].as_str().and_then(|hint| find_value(hint, "initial_cluster_token"));
         assert!(token.is_some() || list_process_ids(&cluster) == before, "{step}: {rest}");
-        let mut args = json!({ "file": file, "hosts": true, "allow": ["cluster_serves"] });
+        let mut args = json!({ "file": file, "allow": ["cluster_serves"] });
         if let Some(token) = &token {
             args["initial_cluster_token"] = json!(token);
             assert!(failed["outcome"].is_string(), "{rest}");

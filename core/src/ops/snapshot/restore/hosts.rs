@@ -39,7 +39,7 @@ use etcdsh_observe::{ClusterView, ObserveDepth, file_source, observe_cluster, re
 use etcdsh_storage::restore::check_free_space;
 use serde::Deserialize;
 
-use super::plan::{Args, PlannedRestore, RestoreRefusalCode, list_members};
+use super::plan::{Args, PlannedRestore, RestoreCluster, RestoreRefusalCode, list_members};
 use crate::ops::snapshot::drill::{check_wait, find_target_version};
 
 /// How long a process must stay up to count as running. A process in a restart loop serves no requests.
@@ -47,13 +47,9 @@ const STABLE_PERIOD: Duration = Duration::from_secs(3);
 
 impl PlannedRestore {
     /// Replaces the cluster of the profile on its hosts, unless it is a dry run.
-    pub(super) async fn restore_on_hosts(
-        &mut self,
-        ctx: &CallContext<'_>,
-        operation: &'static str,
-    ) -> Result<ChangeReport> {
+    pub(super) async fn restore_on_hosts(&mut self, ctx: &CallContext<'_>) -> Result<ChangeReport> {
         self.prepare_pods(ctx)?;
-        self.check_platform(ctx, operation)?;
+        self.check_platform(ctx)?;
         self.warn_of_start_script(ctx).await;
         if let Err(error) = self.check_old_cluster(ctx).await {
             return Err(self.suggest_other_voters(ctx, error).await);
@@ -80,8 +76,11 @@ impl PlannedRestore {
         let view = self.old.clone().unwrap_or_else(|| ClusterView::without_members(self.new.cluster_id));
         let hosts: Vec<_> = self.new.list_pending().filter_map(|member| member.host.as_ref()).collect();
         let log_ends = if self.args.dry_run { Vec::new() } else { Box::pin(read_log_ends(ctx, &view, &hosts)).await };
-        let plan =
-            ChangePlan { resume_args: self.list_resume_args(ctx), log_ends, ..ChangePlan::new(operation, &view) };
+        let plan = ChangePlan {
+            resume_args: self.list_resume_args(ctx),
+            log_ends,
+            ..ChangePlan::new(RestoreCluster::SPEC.name, &view)
+        };
         let allow = self.list_allowed();
         let options = ChangeOptions { dry_run: self.args.dry_run, allow, wait: self.args.wait, yes: self.args.yes };
 
@@ -475,7 +474,11 @@ impl PlannedRestore {
 
         let allowed = self.list_allowed();
         refusals.retain(|refusal| !allowed.contains(&refusal.code));
-        if refusals.is_empty() { Ok(()) } else { Err(PlanRefused { operation: "restore cluster", refusals }.into()) }
+        if refusals.is_empty() {
+            Ok(())
+        } else {
+            Err(PlanRefused { operation: RestoreCluster::SPEC.name, refusals }.into())
+        }
     }
 
     /// Checks that a host can receive the data, and that its etcd version can read it.
@@ -496,7 +499,7 @@ impl PlannedRestore {
     }
 }
 
-/// Returns the state of the cluster to replace, for `--live` and `--hosts`. It is none if no member responds. The error
+/// Returns the state of the cluster to replace, for `--live` and `restore cluster`. It is none if no member responds. The error
 /// is set if too few members respond to know that the cluster is down.
 pub(super) async fn observe_old_cluster(
     ctx: &CallContext<'_>,
@@ -542,7 +545,7 @@ pub(super) fn create_staging_dir(dirs: &CallerDirs, members: usize, size: u64) -
     let staging = StagingDir::create_beside(&directory.join("made"))?;
     let help = "all data directories are first created in this staging directory; free up space, or replace it with \
                 a symbolic link to another disk";
-    check_free_space(&directory, members, size).map_err(|error| error.for_argument("hosts").with_help(help))?;
+    check_free_space(&directory, members, size).map_err(|error| error.for_argument("file").with_help(help))?;
     Ok(staging)
 }
 
@@ -849,7 +852,7 @@ mod tests {
         drop(staged);
         let Err(error) = create_staging_dir(&dirs, 3, u64::MAX) else { panic!("there is room") };
         assert_eq!(std::fs::read_dir(&disk).unwrap().count(), 0);
-        assert_eq!((error.code(), error.argument_name()), ("disk_full", Some("hosts")));
+        assert_eq!((error.code(), error.argument_name()), ("disk_full", Some("file")));
         assert!(error.help().unwrap().contains(" link "), "{error:?}");
     }
 

@@ -34,7 +34,7 @@ use crate::ops::prelude::*;
 const STAGING_NAME: &str = "members";
 
 etcdsh_base::code_subset! {
-    /// Checks of `snapshot restore plan` that the user can override.
+    /// Checks of a restore of all members that the user can override.
     pub enum RestoreRefusalCode {
         MemberAnswers = MEMBER_ANSWERS,
         ClusterServes = CLUSTER_SERVES,
@@ -56,7 +56,7 @@ etcdsh_base::code_subset! {
 }
 
 args! {
-    /// Parameters of `snapshot restore plan`.
+    /// Parameters of a restore of all members.
     pub struct Args(
         /// The snapshot, a backup location, or an archive on a member's host. The data directory of a stopped member
         /// works too, with `--skip-hash-check`. The WAL of an archive or a data directory is applied.
@@ -100,11 +100,10 @@ args! {
         dry_run: bool,
         /// Do not ask, although the profile has confirm = true.
         yes: bool,
-        // These two stay last: `restore cluster` has all others.
+        // These two stay last; see `RestoreArgs`.
         /// Create the data directories in this directory, each as NAME.etcd. It must be empty or not exist.
         data_dirs: Option<PathBuf>,
-        /// Restore on the members' hosts, with the host drivers in the profile: stop all members, rename the old data
-        /// directories, install the new ones, start all members, and compare them.
+        /// Set for `restore cluster`.
         hosts: bool,
     }
 }
@@ -197,20 +196,14 @@ impl Operation for SnapshotRestorePlan {
     const SPEC: OperationSpec = OperationSpec {
         name: "snapshot restore plan",
         summary: "Show the steps to restore a cluster by hand.",
-        details: "If the profile has `hosts`, prefer `restore cluster`, which does the same as `--hosts`.\n\n\
-                  By default nothing is changed: the result lists the members and the command to run on each host. \
-                  `--data-dirs` creates the data directories locally, and `--hosts` stops all members and restores the \
-                  cluster on its hosts.\n\n\
+        details: "If the profile has `hosts`, prefer `restore cluster`, which carries out these steps.\n\n\
+                  No member is stopped or changed: the result lists the members and the command to run on each host. \
+                  `--data-dirs` creates the data directories locally.\n\n\
                   The snapshot is checked as in `snapshot verify`, and must not be corrupt. The revision is raised \
                   above all revisions that clients may have seen, and older revisions are marked as compacted, so that \
-                  Kubernetes and other watchers resync.\n\n\
-                  With `--hosts`, members are stopped only after all data directories have been created on this host. \
-                  Old data directories are renamed, never deleted. If the cluster still serves clients, or unreachable \
-                  members have newer data, the restore requires `--allow`.\n\n\
-                  To resume an interrupted restore, run it again with its token. Members that are already restored \
-                  keep their data.",
+                  Kubernetes and other watchers resync.",
         search: &["etcdutl", "backup", "cluster", "manual"],
-        target: OperationTarget::ClusterIf(&["live", "hosts", RESET_ROOT_PASSWORD]),
+        target: OperationTarget::ClusterIf(&["live", RESET_ROOT_PASSWORD]),
         read_at: &["file"],
         reads_backup: true,
         examples: &[
@@ -227,33 +220,34 @@ impl Operation for SnapshotRestorePlan {
                     &["infra1=https://10.0.0.1:2380", "infra2=https://10.0.0.2:2380", "infra3=https://10.0.0.3:2380",],
                 data_dirs = "restored"
             ),
-            example!("Restore a cluster that has lost quorum, on all its hosts", file = "backup.db", hosts = true),
         ],
         value_names: &[("data_dirs", "DIR"), ("cluster", "ID")],
         ..changes(Capability::Restore)
     };
-    type Args = Args;
+    type Args = RestoreArgs<false>;
     type Report = RestorePlan;
 
     fn find_extra_capability(_dirs: &CallerDirs, args: &Record) -> Option<Capability> {
         find_reset_capability(args)
     }
 
-    async fn run(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
-        run_restore(ctx, Self::SPEC.name, args).await
+    async fn run(ctx: &CallContext<'_>, RestoreArgs(args): Self::Args) -> Result<RestorePlan> {
+        run_restore(ctx, args).await
     }
 }
 
-/// The parameters of `snapshot restore plan` without its last two, which choose what it does.
-pub struct ClusterArgs(Args);
+/// The parameters of one of the two commands. Users cannot set `hosts`, and a restore on the hosts has no `data_dirs`.
+pub struct RestoreArgs<const ON_HOSTS: bool>(Args);
 
-impl args::Args for ClusterArgs {
-    const PARAMS: &'static [Param] = Args::PARAMS.split_at(Args::PARAMS.len() - 2).0;
+impl<const ON_HOSTS: bool> args::Args for RestoreArgs<ON_HOSTS> {
+    const PARAMS: &'static [Param] = Args::PARAMS.split_at(Args::PARAMS.len() - if ON_HOSTS { 2 } else { 1 }).0;
 
     fn read(mut record: Record) -> Result<Self, BadArgument> {
-        record.insert("data_dirs", Value::Null);
-        record.insert("hosts", true);
-        Args::read(record).map(ClusterArgs)
+        if ON_HOSTS {
+            record.insert("data_dirs", Value::Null);
+        }
+        record.insert("hosts", ON_HOSTS);
+        Args::read(record).map(RestoreArgs)
     }
 
     fn fits(name: &str, value: Value) -> Result<(), BadArgument> {
@@ -286,15 +280,15 @@ impl Operation for RestoreCluster {
         value_names: &[("cluster", "ID")],
         ..SnapshotRestorePlan::SPEC
     };
-    type Args = ClusterArgs;
+    type Args = RestoreArgs<true>;
     type Report = RestorePlan;
 
     fn find_extra_capability(_dirs: &CallerDirs, args: &Record) -> Option<Capability> {
         find_reset_capability(args)
     }
 
-    async fn run(ctx: &CallContext<'_>, ClusterArgs(args): ClusterArgs) -> Result<RestorePlan> {
-        run_restore(ctx, Self::SPEC.name, args).await
+    async fn run(ctx: &CallContext<'_>, RestoreArgs(args): Self::Args) -> Result<RestorePlan> {
+        run_restore(ctx, args).await
     }
 }
 
@@ -317,11 +311,11 @@ pub(super) struct PlannedRestore {
     pub(super) new: ClusterRestore,
 }
 
-/// Runs a restore under the name of an operation. A refused dry run has the plan in its error.
-async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args) -> Result<RestorePlan> {
+/// Runs a restore. A refused dry run has the plan in its error.
+async fn run_restore(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
     // The plan of a refused dry run is made without the hosts, which know the current keys.
     let compared_keys = OnceCell::new();
-    let refusal = match Box::pin(attempt_restore(ctx, operation, args.clone(), &[], &compared_keys)).await {
+    let refusal = match Box::pin(attempt_restore(ctx, args.clone(), &[], &compared_keys)).await {
         Err(error) if args.dry_run && is_refusal(&error) => error,
         outcome => return outcome,
     };
@@ -329,7 +323,7 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
     warn_of_losses(ctx, &args.file).await;
     let waived = [RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers];
     let without_hosts = Args { hosts: false, data_dirs: None, ..args };
-    let Ok(plan) = Box::pin(attempt_restore(ctx, operation, without_hosts, &waived, &compared_keys)).await else {
+    let Ok(plan) = Box::pin(attempt_restore(ctx, without_hosts, &waived, &compared_keys)).await else {
         return Err(refusal.with_refused_plan(None));
     };
 
@@ -343,7 +337,6 @@ async fn run_restore(ctx: &CallContext<'_>, operation: &'static str, args: Args)
 /// attempt. The `waived` checks are skipped, but the plan's commands do not override them.
 async fn attempt_restore(
     ctx: &CallContext<'_>,
-    operation: &'static str,
     args: Args,
     waived: &[RestoreRefusalCode],
     compared_keys: &OnceCell<Vec<LeasedPrefix>>,
@@ -357,7 +350,7 @@ async fn attempt_restore(
         }
     }
 
-    let outcome = planned.carry_out(ctx, operation).await;
+    let outcome = planned.carry_out(ctx).await;
     if outcome.as_ref().is_err_and(|error| error.code() == RestoreRefusalCode::LeaderDiffers.word()) {
         compared_keys.get_or_init(|| planned.leased_keys.clone());
     }
@@ -376,11 +369,7 @@ async fn attempt_restore(
 
 /// Resumes a restore for `change resume`, which has the report of a change. Its summary ends with the failed checks and
 /// the advice.
-pub(crate) async fn resume_restore(
-    ctx: &CallContext<'_>,
-    operation: &'static str,
-    mut given: Record,
-) -> Result<ChangeReport> {
+pub(crate) async fn resume_restore(ctx: &CallContext<'_>, mut given: Record) -> Result<ChangeReport> {
     if let Some(Value::List(mut codes)) = given.remove("allow") {
         codes.retain(|code| RestoreRefusalCode::ALL.iter().any(|check| code.as_text() == Some(check.word())));
         given.insert("allow", Value::List(codes));
@@ -389,7 +378,7 @@ pub(crate) async fn resume_restore(
     let args = Args::read(args::complete_args(&[Args::PARAMS], given, &|path| ctx.caller_dirs().absolute_path(path))?)?;
 
     let mut planned = PlannedRestore::new(ctx, args).await?;
-    let report = planned.restore_on_hosts(ctx, operation).await?.with_summary(&ctx.name_source());
+    let report = planned.restore_on_hosts(ctx).await?.with_summary(&ctx.name_source());
     let result = planned.into_report(ctx, Instant::now()).await?;
 
     let failed = result.checks.iter().filter_map(ClusterCheck::describe_failure);
@@ -468,9 +457,9 @@ impl PlannedRestore {
         })
     }
 
-    async fn carry_out(&mut self, ctx: &CallContext<'_>, operation: &'static str) -> Result<()> {
+    async fn carry_out(&mut self, ctx: &CallContext<'_>) -> Result<()> {
         if self.args.hosts {
-            return self.restore_on_hosts(ctx, operation).await.map(drop);
+            return self.restore_on_hosts(ctx).await.map(drop);
         }
 
         self.check_leases(ctx, &[]).await?;
@@ -627,10 +616,6 @@ fn is_empty_dir(directory: &Path, own: &Path) -> bool {
 
 /// Checks that the arguments do not contradict each other.
 fn check_arguments(args: &Args) -> Result<(), BadArgument> {
-    if args.hosts && args.data_dirs.is_some() {
-        let help = "pass only one of the two options: `--hosts` creates the data directories in a temporary directory";
-        return Err(BadArgument::invalid("data_dirs", "cannot be combined with `--hosts`", help));
-    }
     if args.live && !args.initial_cluster.is_empty() {
         let help = "pass only one of the two options: both define the members";
         return Err(BadArgument::invalid("initial_cluster", "cannot be combined with `--live`", help));
