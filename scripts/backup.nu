@@ -31,7 +31,7 @@ def main [
     if $saved != null {
         print $saved.path
         print $"size ($saved.size), revision ($saved.revision), from ($saved.member)"
-        print $"sha256 ($saved.sha256)"
+        print $"sha256 ($saved.file_sha256)"
     }
     for row in $report.removed { print $"(if $dry_run { 'would be removed' } else { 'removed' }): ($row.path)" }
     for row in ($report.kept | where error != null) { print --stderr $"warning: ($row.path) is not counted as a backup: ($row.error)" }

@@ -18,7 +18,7 @@ let saved = report.saved;
 if saved != () {
     print(saved.path);
     print(`size ${saved.size}, revision ${saved.revision}, from ${saved.member}`);
-    print(`sha256 ${saved.sha256}`);
+    print(`sha256 ${saved.file_sha256}`);
 }
 for row in report.removed {
     print(`${if params.dry_run { "would be removed" } else { "removed" }}: ${row.path}`);

@@ -39,15 +39,6 @@ impl Typed for Severity {
     const KIND: Kind = Kind::Choice(&[Severity::Error.word(), Severity::Warning.word(), Severity::Info.word()]);
 }
 
-/// A severity in a column that was released with its words in the opposite order.
-#[derive(Debug, Clone, Copy, Serialize)]
-#[serde(transparent)]
-pub struct AscendingSeverity(pub Severity);
-
-impl Typed for AscendingSeverity {
-    const KIND: Kind = Kind::Choice(&[Severity::Info.word(), Severity::Warning.word(), Severity::Error.word()]);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,11 +46,10 @@ mod tests {
     #[test]
     fn columns_and_files_keep_their_released_words() {
         assert_eq!(Severity::KIND, Kind::Choice(&["error", "warning", "info"]));
-        assert_eq!(AscendingSeverity::KIND, Kind::Choice(&["info", "warning", "error"]));
 
         let stored = r#"["info","warning","error"]"#;
         let loaded: [Severity; 3] = serde_json::from_str(stored).unwrap();
         assert!(loaded.is_sorted());
-        assert_eq!(serde_json::to_string(&loaded.map(AscendingSeverity)).unwrap(), stored);
+        assert_eq!(serde_json::to_string(&loaded).unwrap(), stored);
     }
 }

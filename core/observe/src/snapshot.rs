@@ -31,9 +31,6 @@ record! {
         path: String,
         /// Size of the file.
         size: ByteSize,
-        /// The same as file_sha256.
-        #[role(Detail)]
-        sha256: String,
         /// The SHA-256 of the whole file, in hex, as sha256sum prints it.
         file_sha256: String,
         /// The SHA-256 of the data, in hex, which is also stored at the end of the file.
@@ -118,7 +115,6 @@ pub async fn save_to_file(
     let saved = SavedSnapshot {
         path: path.to_string_lossy().into_owned(),
         size: ByteSize::new(finished.size),
-        sha256: finished.sha256.clone(),
         file_sha256: finished.sha256.clone(),
         data_sha256: finished.data_sha256.clone(),
         revision: status.revision,

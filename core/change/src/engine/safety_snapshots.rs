@@ -128,7 +128,7 @@ async fn encrypt_file(path: &Path, recipients: Recipients) -> Result<Record> {
 
     let sum = Value::from(hash_file(&to).await.map_err(|source| FileWriteError::from_io("read", &to, source))?);
     let path = Value::from(&*to.to_string_lossy());
-    let fields = [("path", path), ("size", Value::Size(size.0)), ("sha256", sum.clone()), ("file_sha256", sum)];
+    let fields = [("path", path), ("size", Value::Size(size.0)), ("file_sha256", sum)];
     Ok(fields.into_iter().collect())
 }
 

@@ -44,10 +44,6 @@ args! {
         max_lag: i64 = 20000,
         /// Show which files would be deleted now, without recording or deleting anything.
         dry_run: bool,
-        /// Another name for `--base-every`.
-        fold_every: ElapsedTime = "1d",
-        /// Another name for `--merge-every`.
-        join_every: ElapsedTime = "1h",
     }
 }
 
@@ -185,28 +181,9 @@ fn parse_options(ctx: &CallContext<'_>, args: &Args) -> Result<FollowOptions, Ba
         compress: read_compress_flag(ctx, args.compress),
         keep_changes,
         keep_bases: has_rule.then_some(rules),
-        base_every: choose_period(
-            ("base_every", args.base_every),
-            ("fold_every", if_given("fold_every", args.fold_every)),
-        )?,
-        merge_every: choose_period(
-            ("merge_every", args.merge_every),
-            ("join_every", if_given("join_every", args.join_every)),
-        )?,
+        base_every: check_period("base_every", args.base_every)?,
+        merge_every: check_period("merge_every", args.merge_every)?,
         max_lag: args.max_lag,
         duration: check_period("duration", args.duration)?,
     })
-}
-
-/// Returns the period of an option that has two names.
-fn choose_period(
-    (name, given): (&str, Option<ElapsedTime>),
-    (old_name, old): (&str, Option<ElapsedTime>),
-) -> Result<Option<ElapsedTime>, BadArgument> {
-    let given = check_period(name, given)?;
-    let old = check_period(old_name, old)?;
-    if given.is_some() && old.is_some() {
-        return Err(BadArgument::invalid(old_name, "is given under both of its names", "pass only one of them"));
-    }
-    Ok(given.or(old))
 }

@@ -86,9 +86,6 @@ record! {
         etcd: Option<String>,
         /// The etcd version that the data is for.
         version: Option<String>,
-        /// The same as file_sha256.
-        #[role(Detail)]
-        sha256: Option<String>,
         /// The CRC-32C of its content, as in `etcdutl snapshot status`.
         hash: Option<u32>,
         /// True if the file is encrypted with age.
@@ -455,7 +452,6 @@ pub(super) fn build_row(backup: &BackupFile) -> BackupRow {
         member: Some(escape_word(&metadata.member)),
         etcd: Some(escape_word(&metadata.etcd)),
         version: Some(escape_word(&metadata.version)),
-        sha256: Some(escape_word(&metadata.sha256)),
         file_sha256: Some(escape_word(&metadata.sha256)),
         hash: Some(metadata.hash),
         restorable_to: None,

@@ -58,7 +58,7 @@ record! {
         /// The verified SHA-256 of the data, in hex; null if the file has none, in which case `snapshot restore` needs
         /// `--skip-hash-check`.
         #[role(Detail)]
-        sha256: Option<String>,
+        data_sha256: Option<String>,
         /// The revision of the snapshot.
         revision: Revision,
         /// The etcd version that ran.
@@ -132,8 +132,8 @@ impl Operation for SnapshotDrill {
         let stopping = StopOnDrop::default();
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
         let image = Arc::new(open_store(file, stopping.read_control())?);
-        let sha256 = image.hash_offset().map(|_| stats.sha256.clone());
-        if sha256.is_none() {
+        let data_sha256 = image.hash_offset().map(|_| stats.sha256.clone());
+        if data_sha256.is_none() {
             ctx.send_event(&warn_missing_hash(&args.file));
             file_source::warn_of_unapplied(ctx, &args.file).await;
         }
@@ -186,7 +186,7 @@ impl Operation for SnapshotDrill {
             ok: checks.iter().all(|check| check.ok == Some(true)),
             path: args.file.to_string_lossy().into_owned(),
             size: ByteSize::new(stats.size),
-            sha256,
+            data_sha256,
             revision: Revision(stats.revision),
             etcd: version,
             target_version: target.map(|target| target.to_string()),

@@ -127,7 +127,7 @@ record! {
         revision: Revision,
         /// The verified SHA-256 of the snapshot's data, in hex; null with `--skip-hash-check`.
         #[role(Detail)]
-        sha256: Option<String>,
+        data_sha256: Option<String>,
         /// The size of the database.
         size: ByteSize,
         /// The number of removed alarms.
@@ -419,7 +419,7 @@ fn build_report(spec: &RestoreSpec, restored: RestoredMember, user: Option<&str>
         moment: None,
         snapshot_revision: Revision(restored.revision_before),
         revision: Revision(restored.revision),
-        sha256: if spec.skip_hash_check { None } else { Some(restored.sha256) },
+        data_sha256: if spec.skip_hash_check { None } else { Some(restored.sha256) },
         size: ByteSize::new(restored.size),
         alarms_dropped: restored.alarms_dropped.try_into().unwrap_or(i64::MAX),
         advice,

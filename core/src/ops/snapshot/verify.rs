@@ -10,7 +10,7 @@ mod records;
 mod tests;
 
 use etcdsh_base::codes;
-use etcdsh_base::severity::{AscendingSeverity, Severity};
+use etcdsh_base::severity::Severity;
 use etcdsh_observe::diagnosis::finding::Finding;
 use etcdsh_observe::file_source::{find_snapshots, suggest_file};
 use etcdsh_storage::format::check::{self, FileCheckReport, check_file};
@@ -60,7 +60,7 @@ record! {
     pub struct SnapshotFindingRow {
         /// The severity: info, warning or error.
         #[role(Verdict)]
-        severity: AscendingSeverity,
+        severity: Severity,
         /// A stable code.
         code: String,
         /// The position in the file; empty for the whole file.
@@ -78,13 +78,7 @@ impl From<Finding> for SnapshotFindingRow {
     fn from(finding: Finding) -> Self {
         let Finding { severity, code, position, message, remedy, .. } = finding;
         let remedy = if remedy.is_empty() { None } else { Some(remedy) };
-        SnapshotFindingRow {
-            severity: AscendingSeverity(severity),
-            code: code.to_owned(),
-            r#where: position,
-            message,
-            remedy,
-        }
+        SnapshotFindingRow { severity, code: code.to_owned(), r#where: position, message, remedy }
     }
 }
 
@@ -102,9 +96,6 @@ record! {
         path: String,
         /// The size of the data; null if it cannot be determined.
         size: Option<ByteSize>,
-        /// The same as data_sha256.
-        #[role(Detail)]
-        sha256: Option<String>,
         /// The SHA-256 of the whole file, in hex, as sha256sum prints it.
         file_sha256: String,
         /// The SHA-256 of the data, in hex, as appended to a snapshot file.
@@ -294,8 +285,7 @@ fn build_report(file: &std::path::Path, checked: FileCheckReport, mut findings: 
         compact_revision: span.compacted_revision().map(Revision),
         total_keys: stats.keys.try_into().ok(),
         file_sha256,
-        data_sha256: Some(stats.sha256.clone()),
-        sha256: Some(stats.sha256),
+        data_sha256: Some(stats.sha256),
         version: escape_word(records.applied.detect_storage_version()),
         members: records.members.iter().map(Member::display_name).collect(),
         findings: findings.into_iter().map(SnapshotFindingRow::from).collect(),

@@ -275,19 +275,3 @@ fn screen_says_each_thing_once_and_keeps_text_as_text() {
     let grouped = show(vec![problem("a", "x"), problem("b", "y"), problem("c", "x")]);
     assert!(grouped.ends_with("error  a\nerror  c\n       Remedy: x\nerror  b\n       Remedy: y"), "{grouped}");
 }
-
-/// `sha256` is the sum of the file in some results, and that of the data in others.
-#[test]
-fn screens_show_file_sha256_instead_of_sha256() {
-    for entry in CATALOGUE {
-        for column in record_types(entry).into_iter().flatten().filter(|column| column.name == "sha256") {
-            assert_eq!(column.role, ColumnRole::Detail, "{}", entry.spec.name);
-        }
-    }
-
-    let sum = || Value::from("ab12");
-    let rows = Value::List(vec![record([("path", Value::from("a.db")), ("sha256", sum()), ("file_sha256", sum())])]);
-    let table = format_result(&rows, columns_of("backup list"), TextLayout::PLAIN);
-    let header: Vec<&str> = table.lines().next().unwrap().split_whitespace().collect();
-    assert_eq!(header, ["path", "file_sha256"]);
-}

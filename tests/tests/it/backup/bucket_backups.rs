@@ -134,7 +134,7 @@ fn backups_in_a_bucket_expire_unless_there_is_doubt() {
     assert_eq!(setup.list_paths("s3://bucket/prod"), [path_of(&report["saved"]), all[1].clone()]);
     assert_eq!(setup.list_paths("s3://bucket/prod-2 --check --at 2100-01-01"), [neighbour]);
     let saved = &report["saved"];
-    assert_eq!(json!(hash_file(&server.path_of(path_of(saved)))), saved["sha256"]);
+    assert_eq!(json!(hash_file(&server.path_of(path_of(saved)))), saved["file_sha256"]);
     // The cluster starts again without data, and passes its old revision with the same number of writes.
     cluster.kill(&["infra1"]);
     cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
@@ -221,7 +221,7 @@ fn copies_reach_other_locations_once() {
             .unwrap();
     }
     let report = setup.call("backup run local --also s3://bucket/also --also second");
-    assert_eq!(get_column(&report["copies"], "sha256"), [&report["saved"]["sha256"]; 2], "{report}");
+    assert_eq!(get_column(&report["copies"], "file_sha256"), [&report["saved"]["file_sha256"]; 2], "{report}");
     // A place that fails keeps the backup from no other.
     setup.check_failure("backup run local --also s3://missing/a --also second", &["s3://missing/a", "/second/"]);
     setup.check_failure("backup run s3://missing/a --also local", &["bucket_not_found", "/local/"]);
@@ -232,7 +232,7 @@ fn copies_reach_other_locations_once() {
     };
     assert_eq!([count("local s3://bucket/also --dry-run"), count("local s3://bucket/also")], [(3, 1); 2]);
     assert_eq!([count("local s3://bucket/also"), count("s3://bucket/also back")], [(0, 4), (4, 0)]);
-    let sums = |place: &str| json!(get_column(&setup.call(&format!("backup list {place} --check")), "sha256"));
+    let sums = |place: &str| json!(get_column(&setup.call(&format!("backup list {place} --check")), "file_sha256"));
     assert_eq!(sums("back"), sums("local"));
     // Encrypted on the way, and copied on without a key.
     assert_eq!(

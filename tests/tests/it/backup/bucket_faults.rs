@@ -227,7 +227,7 @@ fn saving_to_a_slow_or_fast_bucket_needs_bounded_memory() {
 fn continuous_backup_of_many_keys_needs_bounded_memory_by_the_clock() {
     let setup = start_with_many_keys();
     setup.cluster.run_etcdctl(&["compact", "500"]);
-    let line = "backup follow s3://bucket/a --fold-every 10s --join-every 10s --keep-changes 10s --keep-last 1";
+    let line = "backup follow s3://bucket/a --base-every 10s --merge-every 10s --keep-changes 10s --keep-last 1";
     // The duration ends the process only if the test fails.
     let mut child = start_command(&setup, &format!("{line} --duration 6min"));
     let id = Pid::from_child(&child);

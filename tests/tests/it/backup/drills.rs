@@ -144,7 +144,11 @@ fn a_drill_rejects_the_same_files_as_a_restore() {
     let whole = std::fs::read(&file).unwrap();
     let report = run_drill(&cluster, json!({ "file": file }));
     let verified = cluster.call("snapshot verify", json!({ "file": file })).unwrap();
-    assert_eq!((&report["sha256"], report["sha256"].is_string()), (&verified["sha256"], true), "{report}");
+    assert_eq!(
+        (&report["data_sha256"], report["data_sha256"].is_string()),
+        (&verified["data_sha256"], true),
+        "{report}"
+    );
     // The file has a byte less, and then a byte more.
     for bytes in [whole[..whole.len() - 1].to_vec(), [&whole[..], b"\n"].concat()] {
         std::fs::write(&file, &bytes).unwrap();
@@ -175,7 +179,7 @@ fn a_drill_rejects_the_same_files_as_a_restore() {
     let report =
         cluster.caller.call_for_value_with_events(&cluster.profile(), "snapshot drill", args, &events).unwrap();
     let report = etcdsh_tests::value_to_json(&report);
-    assert_eq!((&report["ok"], &report["sha256"]), (&json!(true), &Json::Null), "{report}");
+    assert_eq!((&report["ok"], &report["data_sha256"]), (&json!(true), &Json::Null), "{report}");
     let warnings = warnings.into_inner();
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
     assert!(warning.contains(file.to_str().unwrap()) && warning.contains("--skip-hash-check"), "{warning}");

@@ -278,7 +278,7 @@ fn cluster_restored_in_place_starts_a_new_history() {
 fn old_segments_are_merged_and_deleted() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     let setup = FollowSetup::for_dir(&cluster);
-    let flags = ["--fold-every", "6s", "--merge-every", "15s", "--keep-changes", "25s", "--keep-last", "1"];
+    let flags = ["--base-every", "6s", "--merge-every", "15s", "--keep-changes", "25s", "--keep-last", "1"];
     let follower = setup.start(&flags);
     follower.wait_for("saved the base", 1);
     let first = list_files(setup.address.as_ref()).into_iter().find(|path| path.extension() == Some("db".as_ref()));

@@ -93,7 +93,6 @@ fn save_and_verify_return_the_same_sha256() {
     for column in ["file_sha256", "data_sha256"] {
         assert_eq!(saved[column], verified[column], "{column}");
     }
-    assert_eq!((&saved["sha256"], &verified["sha256"]), (&saved["file_sha256"], &saved["data_sha256"]));
     let sum = run_command(Command::new("sha256sum").arg(&path), "").unwrap();
     assert_eq!(sum.split(' ').next(), saved["file_sha256"].as_str());
 }

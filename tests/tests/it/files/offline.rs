@@ -339,7 +339,7 @@ fn wal_entries_that_the_database_lacks_are_reported() {
             assert_eq!(restored.parse_json()["revision"], revision);
         }
         // The report has a SHA-256 only if it was checked.
-        let sum = |args: Json| cluster.call("snapshot restore", args).unwrap()["sha256"].clone();
+        let sum = |args: Json| cluster.call("snapshot restore", args).unwrap()["data_sha256"].clone();
         assert!(sum(restored(&file, "d")).is_null());
         let checked = json!({ "file": file, "data_dir": cluster.home().join("e"), "allow": ["member_answers"] });
         assert!(sum(checked).is_string());

@@ -43,7 +43,10 @@ fn saved_snapshot_is_valid_for_etcdutl(#[values("3.4", "3.5", "3.6", "3.7")] ver
     let file = std::fs::metadata(&path).unwrap();
     assert_eq!(list_names(home.path()), ["a.db"]);
     assert_eq!(file.permissions().mode() & 0o777, 0o600);
-    assert_eq!(json!([saved["path"], saved["size"], saved["sha256"]]), json!([path, file.len(), sha256sum(&path)]));
+    assert_eq!(
+        json!([saved["path"], saved["size"], saved["file_sha256"]]),
+        json!([path, file.len(), sha256sum(&path)])
+    );
     let theirs = etcdutl_status(&cluster, &path).unwrap();
     assert_eq!((&saved["revision"], &theirs["revision"]), (&json!(4), &json!(4)), "{theirs}");
     assert!(theirs["totalKey"].as_i64().unwrap() >= 3, "{theirs}");
@@ -69,9 +72,9 @@ fn saved_snapshot_is_valid_for_etcdutl(#[values("3.4", "3.5", "3.6", "3.7")] ver
     cluster.run_etcdctl(&["put", "one", "more"]);
     let error = save_snapshot(&cluster, json!({ "path": path })).unwrap_err();
     assert_eq!((error.code(), error.argument_name()), ("file_exists", Some("path")), "{error:?}");
-    assert_eq!(sha256sum(&path), saved["sha256"]);
+    assert_eq!(sha256sum(&path), saved["file_sha256"]);
     let forced = save_snapshot(&cluster, json!({ "path": path, "force": true })).unwrap();
-    assert_eq!((forced["revision"].as_i64(), forced["sha256"].as_str()), (Some(5), Some(&*sha256sum(&path))));
+    assert_eq!((forced["revision"].as_i64(), forced["file_sha256"].as_str()), (Some(5), Some(&*sha256sum(&path))));
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(etcdutl_status(&cluster, &path).unwrap()["revision"], 5);
     assert_eq!(list_names(home.path()), ["a.db", "b.db"]);
@@ -110,6 +113,6 @@ fn check_failed_snapshot(version: &str) {
     assert_eq!((error.code(), list_names(home.path())), ("no_quorum", vec![]), "{error:?}");
     let saved =
         cluster.call_with_profile(&profile, "snapshot save", json!({ "path": path, "member": leader })).unwrap();
-    assert_eq!((&saved["member"], saved["sha256"].as_str()), (&json!(leader), Some(&*sha256sum(&path))));
+    assert_eq!((&saved["member"], saved["file_sha256"].as_str()), (&json!(leader), Some(&*sha256sum(&path))));
     assert_eq!(list_names(home.path()), ["a.db"]);
 }

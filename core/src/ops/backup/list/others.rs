@@ -138,7 +138,6 @@ async fn read_checked_row(ctx: &CallContext<'_>, unread: BackupRow) -> Result<Ba
         raft_index: applied.consistent_index.and_then(|index| index.try_into().ok()),
         version: Some(escape_word(applied.detect_storage_version())),
         hash: Some(checked.stats.hash),
-        sha256: Some(checked.file_sha256.clone()),
         file_sha256: Some(checked.file_sha256),
         ..unread
     })

@@ -29,8 +29,7 @@ fn checked(buckets: &[(&str, FixtureRows)]) -> FileCheckReport {
 /// Formats findings without their messages and remedies, and marks those without a remedy.
 fn format_findings(findings: &[Finding]) -> String {
     let line = |finding: &Finding| {
-        let SnapshotFindingRow { severity: AscendingSeverity(severity), code, r#where, remedy, .. } =
-            SnapshotFindingRow::from(finding.clone());
+        let SnapshotFindingRow { severity, code, r#where, remedy, .. } = SnapshotFindingRow::from(finding.clone());
         let position = if r#where.is_empty() { String::new() } else { format!(" ({where})") };
         let remedy = if remedy.is_some() { "" } else { ", no remedy" };
         format!("{severity} {code}{position}{remedy}\n")
