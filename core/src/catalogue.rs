@@ -122,12 +122,8 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::sandbox::SandboxStart>(),
     make_entry::<ops::sandbox::SandboxList>(),
     make_entry::<ops::sandbox::SandboxStop>(),
-    make_entry::<ops::sandbox::SandboxKill>(),
-    make_entry::<ops::sandbox::SandboxPause>(),
     make_entry::<ops::sandbox::SandboxResume>(),
     make_entry::<ops::sandbox::SandboxRestart>(),
-    make_entry::<ops::sandbox::SandboxWipe>(),
-    make_entry::<ops::sandbox::SandboxJoin>(),
     make_entry::<ops::sandbox::SandboxBreak>(),
 ];
 

@@ -147,6 +147,19 @@ impl TestCluster {
         }
     }
 
+    /// Archives the data of a member that is down.
+    pub fn wipe(&self, name: &str) {
+        shared_runner().block_on(self.member(name).archive_data()).unwrap_or_else(|error| panic!("{error:?}"));
+    }
+
+    /// Starts an added member with the value of `ETCD_INITIAL_CLUSTER`, and returns its row once it is healthy.
+    pub fn join(&self, name: &str, initial_cluster: &serde_json::Value) -> serde_json::Value {
+        let initial_cluster = initial_cluster.as_str().expect("the initial cluster is a string");
+        let join = self.sandbox.join_member(name, initial_cluster, SandboxOptions::default().wait);
+        let row = shared_runner().block_on(join).unwrap_or_else(|error| panic!("{error:?}"));
+        serde_json::to_value(row).expect("a row is JSON")
+    }
+
     /// Kills a member, and waits until all others serve. If it was the leader, they report it as such for an election
     /// timeout, and are then degraded until they have elected another one.
     pub fn kill_and_wait_for_others(&self, name: &str) {

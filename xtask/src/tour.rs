@@ -16,7 +16,7 @@ use crate::workspace;
 const NU_GREETING: &str = "You are in Nushell, with the etcd plugin. Try:
 
   etcd status | select name role db_size      show the members
-  etcd sandbox kill infra1                    kill a member
+  etcd sandbox break infra1 --how killed      kill a member
   etcd doctor                                 find out what is wrong
   etcd cluster recover --dry-run              show the plan of the repair
   etcd cluster recover                        repair the cluster
@@ -24,12 +24,12 @@ const NU_GREETING: &str = "You are in Nushell, with the etcd plugin. Try:
 
 const ETCDSH_GREETING: &str = "You are in the shell of etcdsh. Try:
 
-  status                      show the members
-  sandbox kill infra1         kill a member
-  doctor                      find out what is wrong
-  cluster recover --dry-run   show the plan of the repair
-  cluster recover             repair the cluster
-  help                        list common tasks";
+  status                              show the members
+  sandbox break infra1 --how killed   kill a member
+  doctor                              find out what is wrong
+  cluster recover --dry-run           show the plan of the repair
+  cluster recover                     repair the cluster
+  help                                list common tasks";
 
 /// Hides the banner, shows in the prompt that this nu uses the sandbox, and keeps results brief.
 const NU_CONFIG: &str = "$env.config.show_banner = false; $env.PROMPT_COMMAND = {|| $'(pwd) (ansi yellow)sandbox' }

@@ -28,6 +28,10 @@ const OTHER_NAMES: &[(&str, Option<&str>)] = &[
     ("restore backup", Some("restore cluster")),
     ("role grant permission", Some("role grant")),
     ("role revoke permission", Some("role revoke")),
+    ("sandbox join", Some("member start")),
+    ("sandbox kill", Some("sandbox break")),
+    ("sandbox pause", Some("sandbox break")),
+    ("sandbox wipe", Some("sandbox break")),
     ("user grant role", Some("user grant")),
     ("user revoke role", Some("user revoke")),
     ("version", None),
@@ -235,6 +239,8 @@ mod tests {
     #[case("restart", Some("rolling-restart"))]
     #[case("restore", Some("restore cluster"))]
     #[case("rolling_restat", Some("rolling-restart"))]
+    #[case("sandbox join", Some("member start"))]
+    #[case("sandbox_kill", Some("sandbox break"))]
     #[case("sandbox remove", Some("sandbox stop"))]
     #[case("set", None)]
     #[case("snapshot svae", Some("snapshot save"))]

@@ -185,62 +185,12 @@ args! {
     }
 }
 
-pub(crate) struct SandboxKill;
-
-impl Operation for SandboxKill {
-    const SPEC: OperationSpec = OperationSpec {
-        name: "sandbox kill",
-        summary: "Kill a member of a test cluster with SIGKILL.",
-        details: "Prefer `sandbox break` with `--how killed`; that command simulates other failures too.\n\n\
-                  The kill simulates a power failure. The member's data is kept. To start the member again, use \
-                  `sandbox restart`.",
-        search: &["crash", "sigkill"],
-        examples: &[example!("Kill a member", member = "infra2")],
-        ..ON_SANDBOX
-    };
-    type Args = MemberArgs;
-    type Report = MemberRow;
-
-    async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
-        run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.kill().await).await
-    }
-
-    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
-        Some(describe_member("Killed", report))
-    }
-}
-
-pub(crate) struct SandboxPause;
-
-impl Operation for SandboxPause {
-    const SPEC: OperationSpec = OperationSpec {
-        name: "sandbox pause",
-        summary: "Suspend a member of a test cluster.",
-        details: "Prefer `sandbox break` with `--how frozen`; that command simulates other failures too.\n\n\
-                  A suspended member keeps its connections open but does not respond, like a member with a frozen disk \
-                  or virtual machine. To resume the member, use `sandbox resume`.",
-        search: &["freeze", "hang", "suspend", "sigstop"],
-        examples: &[example!("Suspend a member", member = "infra2")],
-        ..ON_SANDBOX
-    };
-    type Args = MemberArgs;
-    type Report = MemberRow;
-
-    async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<MemberRow> {
-        run_on_sandbox(ctx, &args.name, async |sandbox| sandbox.member(&args.member)?.pause().await).await
-    }
-
-    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
-        Some(describe_member("Paused", report))
-    }
-}
-
 pub(crate) struct SandboxResume;
 
 impl Operation for SandboxResume {
     const SPEC: OperationSpec = OperationSpec {
         name: "sandbox resume",
-        summary: "Resume a suspended member of a test cluster.",
+        summary: "Resume a frozen member of a test cluster.",
         search: &["continue", "unfreeze", "sigcont"],
         examples: &[example!("Resume a member", member = "infra2")],
         ..ON_SANDBOX
@@ -304,102 +254,6 @@ impl Operation for SandboxRestart {
     }
 }
 
-record! {
-    /// Old and new path of a data directory.
-    pub struct ArchivedDataDir {
-        /// Name of the test cluster.
-        sandbox: String,
-        /// Member name.
-        name: String,
-        /// Path of the member's data directory, which no longer exists.
-        data_dir: PathBuf,
-        /// Path of the archived data directory; null if there was none.
-        moved_to: Option<PathBuf>,
-    }
-}
-
-pub(crate) struct SandboxWipe;
-
-impl Operation for SandboxWipe {
-    const SPEC: OperationSpec = OperationSpec {
-        name: "sandbox wipe",
-        summary: "Archive the data of a member of a test cluster.",
-        details: "To simulate a lost disk, prefer `sandbox break` with `--how wiped`.\n\n\
-                  The member must be down, and has no data at its next start. Nothing is deleted: the old data \
-                  directory is kept next to the new one, with a timestamp in its name.",
-        search: &["data", "aside", "empty"],
-        examples: &[example!("Archive the data of a member that is down", member = "infra2")],
-        ..ON_SANDBOX
-    };
-    type Args = MemberArgs;
-    type Report = ArchivedDataDir;
-
-    async fn run(ctx: &CallContext<'_>, args: MemberArgs) -> Result<ArchivedDataDir> {
-        let member = open_sandbox(ctx, &args.name)?.member(&args.member)?;
-        let moved_to = member.archive_data().await?;
-        Ok(ArchivedDataDir {
-            sandbox: args.name.to_string(),
-            name: args.member.to_string(),
-            data_dir: member.data_dir(),
-            moved_to,
-        })
-    }
-
-    fn build_screen(report: &ArchivedDataDir, _cluster: &str) -> Option<ResultScreen> {
-        let archive = report.moved_to.iter().map(|path| format!("Old data: {}", path.display()));
-        Some(ResultScreen::new(format!("Wiped {} in {}.", report.name, report.sandbox)).with_lines(archive))
-    }
-}
-
-args! {
-    pub struct JoinArgs(
-        /// Member name, as passed to `member add`.
-        member: SandboxMemberName,
-    ) {
-        /// Value of ETCD_INITIAL_CLUSTER that `member add` returned.
-        initial_cluster: String,
-        /// Name of the test cluster.
-        name: SandboxName = "sandbox",
-        /// Time limit for the member to become healthy; pass 0sec to skip waiting.
-        wait: ElapsedTime = "60s",
-    }
-}
-
-pub(crate) struct SandboxJoin;
-
-impl Operation for SandboxJoin {
-    const SPEC: OperationSpec = OperationSpec {
-        name: "sandbox join",
-        summary: "Start a newly added member of a test cluster.",
-        details: "Prefer `member start`, which also works on real clusters.\n\n\
-                  After `member add`, the member is started with the initial cluster state set to existing. It can be \
-                  a new member, or one that was removed and added again. The peer URL of a new member must use \
-                  127.0.0.1.\n\n\
-                  The member must be down and have no data directory; use `sandbox wipe` to archive an old one.",
-        search: &["add", "existing", "initial-cluster", "start"],
-        examples: &[example!(
-            "Start a member that was removed, added again and wiped",
-            member = "infra2",
-            initial_cluster = "infra1=https://127.0.0.1:2380,infra2=https://127.0.0.1:2480"
-        )],
-        ..ON_SANDBOX
-    };
-    type Args = JoinArgs;
-    type Report = MemberRow;
-
-    async fn run(ctx: &CallContext<'_>, args: JoinArgs) -> Result<MemberRow> {
-        let JoinArgs { member, initial_cluster, name, wait } = args;
-        run_on_sandbox(ctx, &name, async |sandbox| {
-            sandbox.join_member(&member, &initial_cluster, wait.to_duration()).await
-        })
-        .await
-    }
-
-    fn build_screen(report: &MemberRow, _cluster: &str) -> Option<ResultScreen> {
-        Some(describe_member("Started", report))
-    }
-}
-
 args! {
     pub struct BreakArgs(
         /// Member name.
@@ -436,8 +290,7 @@ impl Operation for SandboxBreak {
                   pass `--leave-stopped`. Even then, stale-data must write its keys, so use stale-data before you \
                   break the quorum.\n\n\
                   `cluster recover` repairs the cluster. To replace a member by hand, run `member remove`, `member \
-                  add` with the same peer URL, `sandbox wipe`, `sandbox join` with the settings that `member add` \
-                  returned, and `member promote`.",
+                  archive`, `member add` with the same peer URL, `member start` and `member promote`.",
         search: &["corrupt", "damage", "disaster", "chaos", "rehearse", "inject", "fault"],
         value_names: &[("how", "FAILURE")],
         target: OperationTarget::Nothing,

@@ -71,14 +71,14 @@ fn errors_of_sandboxes_have_codes() {
     etcd_unusable (etcd): /s/dev 126
       help: 3.6
     sandbox_member_ended: /s/dev/infra2.log 1 9 infra2
-      help: `member add` `member promote` `member remove` `sandbox join` `sandbox wipe`
+      help: `cluster recover`
     sandbox_member_ended: /s/dev/infra2.log 1 2 9 infra2
-      help: `member add` `member promote` `member remove` `sandbox join` `sandbox wipe`
+      help: `cluster recover`
     sandbox_member_survived: 20 infra2
     sandbox_state (member): infra2
       help:
     sandbox_state (member): /s/dev infra2
-      help: `sandbox wipe`
+      help: `member archive infra2`
     no_quorum (member): 1 2 3 infra2
       help: `--leave-stopped`
     sandbox_busy (name): "dev"

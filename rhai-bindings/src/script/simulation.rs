@@ -18,6 +18,7 @@ use etcdsh_core::error::{Error, ErrorInfo, Result};
 use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::observe::call::script::{AssumedOutput, SimulatedPrograms};
 use etcdsh_core::rpc::AlarmKind;
+use etcdsh_core::sandbox::{Sandbox, SandboxOptions};
 use etcdsh_core::spec::{Capability, OperationSpec};
 use etcdsh_core::units::{ElapsedTime, UtcTimestamp, escape_text};
 use etcdsh_core::value::{Record, Value};
@@ -65,7 +66,7 @@ pub struct Simulation {
 struct AddedMember {
     cluster: DataSource,
     name: String,
-    initial_cluster: Value,
+    initial_cluster: String,
     earlier_runs: usize,
 }
 
@@ -137,7 +138,7 @@ impl Simulation {
             && result.get("executed") == Some(&Value::Bool(true))
             && let Some(start) = result.get("start").and_then(Value::as_record)
             && let Some(Value::Text(name)) = start.get("ETCD_NAME").cloned()
-            && let Some(initial_cluster) = start.get("ETCD_INITIAL_CLUSTER").cloned()
+            && let Some(Value::Text(initial_cluster)) = start.get("ETCD_INITIAL_CLUSTER").cloned()
         {
             self.added.lock().push(AddedMember { cluster, name, initial_cluster, earlier_runs: self.run_count() });
         }
@@ -156,17 +157,13 @@ impl Simulation {
                     replay_faults::start_added(&replay.select_recording(&path), &name);
                 }
                 (DataSource::Cluster(profile), None) => {
-                    let sandbox = profile.name.map_or(Value::Null, Value::Text);
-                    let args = [("name", sandbox), ("member", name.into()), ("initial_cluster", initial_cluster)];
-                    match run_on_sandbox(
-                        session,
-                        "sandbox join",
-                        args.into_iter().collect(),
-                        session.interrupt.stop_token(),
-                    ) {
+                    let sandbox = Sandbox::open(&session.setup.dirs, profile.name.as_deref().unwrap_or("sandbox"))?;
+                    let sandbox = sandbox.with_cancellation(&session.interrupt.stop_token());
+                    let join = sandbox.join_member(&name, &initial_cluster, SandboxOptions::default().wait);
+                    match session.driver()?.block_on(join) {
                         // It has been started in another way.
                         Err(error) if error.code() == codes::SANDBOX_STATE => {}
-                        joined => joined?,
+                        joined => drop(joined?),
                     }
                 }
                 _ => {}
@@ -337,10 +334,10 @@ const FUNCTIONS: &[SimulationFunction] = &[
         "assume_down",
         &["member: string"],
         "Marks a member as down in the recording, or kills it in the test's sandbox.",
-        |call| call.change_member("sandbox kill", replay_faults::stop_member),
+        |call| call.change_member("sandbox break", &[("how", "killed")], replay_faults::stop_member),
     ),
     ("assume_up", &["member: string"], "Restarts a member in the recording or in the test's sandbox.", |call| {
-        call.change_member("sandbox restart", replay_faults::start_member)
+        call.change_member("sandbox restart", &[], replay_faults::start_member)
     }),
     ("assume_cluster", &["name: string"], ASSUME_CLUSTER, add_cluster),
     ("assume_cluster", &["name: string", "recording: string"], ASSUME_CLUSTER, add_cluster),
@@ -456,10 +453,19 @@ impl SimulatedCall<'_> {
         Ok(AssumedFault::read(args)?)
     }
 
-    fn change_member(&self, on_sandbox: &str, on_replay: fn(&Replay, &str) -> Result<()>) -> Result<Value> {
+    fn change_member(
+        &self,
+        on_sandbox: &str,
+        options: &[(&'static str, &str)],
+        on_replay: fn(&Replay, &str) -> Result<()>,
+    ) -> Result<Value> {
         let done = match self.simulation.cluster {
             SimulatedCluster::Sandbox(_) => {
-                run_on_sandbox(self.session, on_sandbox, self.args.clone(), self.session.interrupt.stop_token())
+                let mut args = self.args.clone();
+                for &(name, value) in options {
+                    args.insert(name, value);
+                }
+                run_on_sandbox(self.session, on_sandbox, args, self.session.interrupt.stop_token())
             }
             _ => on_replay(self.require_replay()?, self.read_text("member")?),
         };

@@ -67,7 +67,7 @@ fn measure_pause<T>(cluster: &BenchCluster<'_>, change: impl FnOnce() -> Result<
 
 fn kill_follower(cluster: &BenchCluster<'_>) -> Result<String> {
     let name = cluster.find_cell("etcdsh status", ["role", "follower"], "name")?;
-    cluster.run(&format!("etcdsh sandbox kill {name}"))?;
+    cluster.run(&format!("etcdsh sandbox break {name} --how killed"))?;
     Ok(name)
 }
 
@@ -98,10 +98,9 @@ fn replace_with_etcdctl(cluster: &BenchCluster<'_>) -> Result<String> {
     let find_id = || cluster.bench.wait_until(|| cluster.find_cell("etcdsh member list", ["name", &name], "member_id"));
     let url = cluster.find_cell("etcdsh sandbox list", ["name", &name], "peer_url")?;
     repeat(format!("etcdctl member remove {}", find_id()?))?;
-    cluster.run(&format!("etcdsh sandbox wipe {name}"))?;
-    let added = repeat(format!("etcdctl member add {name} --learner --peer-urls {url}"))?;
-    let members = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-    let members = members.ok_or_else(|| Error::new(format!("etcdctl printed no initial cluster: {added}")))?;
-    cluster.run(&format!("etcdsh sandbox join {name} --initial-cluster {}", members.trim_matches('"')))?;
+    cluster.run(&format!("etcdsh sandbox break {name} --how wiped --leave-stopped"))?;
+    repeat(format!("etcdctl member add {name} --learner --peer-urls {url}"))?;
+    // etcdctl cannot start a process.
+    cluster.run(&format!("etcdsh member start {name}"))?;
     repeat(format!("etcdctl member promote {}", find_id()?))
 }

@@ -31,12 +31,12 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     cluster.run("etcdsh snapshot save recovery.db")?;
 
     cluster.run("etcdsh leader move infra1")?;
-    cluster.run("etcdsh sandbox kill infra3")?;
+    cluster.run("etcdsh sandbox break infra3 --how killed")?;
     let mut health = CommandCost::default();
     health.add_run(&mut cluster.command("etcdsh health"), UNHEALTHY)?;
     table.add_time("`health`, with a stopped member", health.median_time(), None);
     let (start, until_serving) = measure_start(&cluster, RECOVER, "infra3")?;
-    cluster.run("etcdsh sandbox kill infra3")?;
+    cluster.run("etcdsh sandbox break infra3 --how killed")?;
     let (unchecked, until_serving_alone) = measure_start(&cluster, "etcdsh sandbox restart infra3", "infra3")?;
     let costs = [&until_serving, &until_serving_alone];
     table.add_comparison("`cluster recover`, until that member serves", "the start alone", costs, None);
@@ -95,7 +95,7 @@ fn measure_start(cluster: &BenchCluster<'_>, line: &str, member: &str) -> Result
 /// Kills all members, and deletes the data of some.
 fn kill_and_wipe(cluster: &BenchCluster<'_>, wiped: &[&str]) -> Result<()> {
     for member in MEMBERS {
-        cluster.run(&format!("etcdsh sandbox kill {member}"))?;
+        cluster.run(&format!("etcdsh sandbox break {member} --how killed"))?;
     }
     for member in wiped {
         remove_if_exists(&Path::new(&read_setting(cluster, member, "data_dir")?).join("member"))?;

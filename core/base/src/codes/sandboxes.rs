@@ -45,7 +45,7 @@ declare_codes! {
     }
     SANDBOX_MEMBER_SURVIVED = "sandbox_member_survived" {
         meaning: "A member of the sandbox kept running although it should have exited.",
-        remedy: "Check it with `sandbox list`, and end it with `sandbox kill`.",
+        remedy: "Check it with `sandbox list`, and end it with `sandbox stop`.",
     }
     SANDBOX_NOT_FOUND = "sandbox_not_found" {
         meaning: "There is no sandbox with this name.",
@@ -53,6 +53,6 @@ declare_codes! {
     }
     SANDBOX_STATE = "sandbox_state" {
         meaning: "The process or the data of the sandbox member are not in the state that the command needs.",
-        remedy: "Check the member with `sandbox list`. Before it joins again, archive its data with `sandbox wipe`.",
+        remedy: "Check the member with `sandbox list`.",
     }
 }

@@ -41,10 +41,7 @@ pub enum SandboxError {
     EtcdUnusable { path: PathBuf, problem: String },
     #[error("{member} exited{}; last lines of its log {}:\n{}", format_exit_code(*exit_code), log.display(), lines.join("\n"))]
     #[info(code = "sandbox_member_ended", member)]
-    #[help(
-        "if the member's data is lost, replace the member by running, in this order: `member remove`, `member add`, `sandbox wipe`, `sandbox join`, \
-         `member promote`"
-    )]
+    #[help("if the member's data is lost, run `cluster recover` on the sandbox")]
     MemberExited { member: String, exit_code: Option<i64>, lines: Vec<String>, log: PathBuf },
     #[error("{member} kept running for {seconds} s although {how}")]
     #[info(code = "sandbox_member_survived", member)]
@@ -55,7 +52,7 @@ pub enum SandboxError {
     WrongMemberState { member: String, state: &'static str, help: &'static str },
     #[error("{member} already has a data directory: {}", path.display())]
     #[info(code = "sandbox_state", argument = "member", member)]
-    #[help("archive the data directory with `sandbox wipe`, then join again")]
+    #[help("archive the data directory with `member archive {member}`, then start the member")]
     DataDirExists { member: String, path: PathBuf },
     #[error("while {member} is down, {healthy} of {voters} voters would be healthy, but a quorum needs {quorum}")]
     #[info(code = "no_quorum", argument = "member", member)]

@@ -166,7 +166,7 @@ impl<'a> LockedSandbox<'a> {
 
     /// Checks that a member does not run, so that its files can be changed.
     pub(super) fn check_stopped(&self, name: &str) -> Result<(), SandboxError> {
-        let help = "stop the member first with `sandbox stop` or `sandbox kill`";
+        let help = "stop the member first with `sandbox stop`";
         self.check_state(name, &[ProcessState::Exited, ProcessState::Stopped], help)
     }
 

@@ -137,7 +137,7 @@ fn backups_in_a_bucket_expire_unless_there_is_doubt() {
     assert_eq!(json!(hash_file(&server.path_of(path_of(saved)))), saved["file_sha256"]);
     // The cluster starts again without data, and passes its old revision with the same number of writes.
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     wait_until("it serves", || cluster.call("quorum", json!({})).map_err(|error| error.to_single_line()));
     (0..3).for_each(|_| drop(cluster.run_etcdctl(&["put", "/counter", "other"])));

@@ -51,7 +51,7 @@ fn the_last_backup_before_a_data_loss_is_kept() {
     let rules = || json!({ "folder": directory, "keep_last": 1, "keep_daily": 7 });
     let good = run_backup(&cluster, &directory, rules())["saved"].clone();
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     wait_until("it serves", || cluster.call("quorum", json!({})).map_err(|error| error_text(&error)));
     let mut dry = rules();
@@ -95,7 +95,7 @@ fn a_compacted_backup_is_kept_if_the_same_keys_were_written_again() {
     let compacted = save();
     assert_eq!(compacted["removed"], json!([first["saved"]]), "{compacted}");
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     cluster.wait_for_leader();
     write(10, "new");

@@ -244,7 +244,7 @@ fn promote_waits_for_lagging_learner(#[values("3.4", "3.5", "3.6", "3.7")] versi
     call(&cluster, "member update", json!({ "member": "infra1", "peer_urls": [url] }));
     let added = call(&cluster, "member add", json!({ "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] }));
     let start = &added["start"]["ETCD_INITIAL_CLUSTER"];
-    call(&cluster, "sandbox join", json!({ "member": "infra4", "initial_cluster": start }));
+    cluster.join("infra4", start);
 
     proxy.arm_fault(FaultRepeat::Always, FaultDirection::ToClient, FaultTrigger::AfterBytes(0), FaultEffect::Stall);
     let connection = shared_runner().get_or_connect(cluster.profile_of_members(&["infra1"])).unwrap();

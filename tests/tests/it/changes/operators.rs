@@ -301,7 +301,7 @@ fn remove_planned_member(cluster: &TestCluster) {
         // The removed member ends by itself, and is not started again.
         after.insert(target.clone(), before[&target]);
         assert_eq!(before, after);
-        cluster.call("sandbox wipe", json!({ "member": target })).ok();
+        etcdsh_tests::shared_runner().block_on(cluster.member(&target).archive_data()).ok();
         if operation == "rolling-restart" {
             wait_until_within(Duration::from_secs(60), "the rest is healthy", || {
                 cluster.check_all_healthy(&cluster.profile(), 3)

@@ -215,7 +215,7 @@ fn member_not_started_by_the_closure_is_an_error() {
     let report = run_rhai(
         &cluster,
         &format!(
-            "etcd.change_resume(\"{id}\", |todo| if todo.task == \"start\" {{ etcd.sandbox_join(todo.name, #{{ initial_cluster: todo.start.ETCD_INITIAL_CLUSTER, wait: \"0s\" }}) }})"
+            "etcd.change_resume(\"{id}\", |todo| if todo.task == \"start\" {{ etcd.member_start(todo.name, #{{ allow: [\"change_under_way\"] }}) }})"
         ),
     );
     assert_eq!(report["ok"], true, "{report}");
@@ -233,8 +233,8 @@ fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
             "etcd member replace infra3 --host {|todo| with-env $todo.start {
                 match $todo.task {
                     stop => (etcd sandbox stop $todo.name)
-                    set_data_aside => (etcd sandbox wipe $todo.name)
-                    start => (etcd sandbox join $todo.name --initial-cluster $env.ETCD_INITIAL_CLUSTER --wait 0sec)
+                    set_data_aside => (etcd sandbox break $todo.name --how wiped --leave-stopped)
+                    start => (etcd member start $env.ETCD_NAME --allow change_under_way)
                 }
             } }",
         ),
@@ -242,8 +242,8 @@ fn closure_replaces_the_host_driver(#[values("nu", "rhai")] front_end: &str) {
             &cluster,
             "etcd.member_replace(\"infra3\", #{ host: |todo| switch todo.task {
                 \"stop\" => etcd.sandbox_stop(todo.name),
-                \"set_data_aside\" => etcd.sandbox_wipe(todo.name),
-                \"start\" => etcd.sandbox_join(todo.name, #{ initial_cluster: todo.start.ETCD_INITIAL_CLUSTER, wait: 0 }),
+                \"set_data_aside\" => etcd.sandbox_break(todo.name, #{ how: \"wiped\", leave_stopped: true }),
+                \"start\" => etcd.member_start(todo.start.ETCD_NAME, #{ allow: [\"change_under_way\"] }),
             } })",
         ),
     };

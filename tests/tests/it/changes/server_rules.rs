@@ -172,7 +172,7 @@ fn check_three_members(version: &str) {
     // A learner runs, and becomes the fourth voter.
     let added = cluster.call("member add", json!({ "name": "infra4", "peer_urls": [new] })).unwrap();
     let start = &added["start"]["ETCD_INITIAL_CLUSTER"];
-    cluster.call("sandbox join", json!({ "member": "infra4", "initial_cluster": start })).unwrap();
+    cluster.join("infra4", start);
     assert!(!check_prediction(cluster, &add_learner(&newer)) && !move_leader(cluster, "infra4"));
     assert!(promote_member(cluster, "infra4") && !promote_member(cluster, "infra4"));
     assert!(remove_member(cluster, "infra4"));

@@ -11,24 +11,19 @@ fn wiped_member_and_new_member_join(#[values("3.4", "3.6")] version: &str) {
     let call = |name: &str, args: Value| cluster.call(name, args).unwrap();
     let infra2 = call("sandbox break", json!({"member": "infra2", "how": "stale-data"}));
     assert_eq!((&infra2["state"], &infra2["exit_code"]), (&json!("exited"), &json!(2)), "{infra2}");
-    let has_data =
-        cluster.call("sandbox join", json!({"member": "infra2", "initial_cluster": "infra2=x"})).unwrap_err();
-    assert_eq!((has_data.code(), has_data.argument_name()), ("sandbox_state", Some("member")));
 
+    // The steps that the help of `sandbox break` lists.
     call("member remove", json!({"member": "infra2"}));
-    let wiped = call("sandbox wipe", json!({"member": "infra2"}));
-    assert!(std::path::Path::new(wiped["moved_to"].as_str().unwrap()).is_dir(), "{wiped}");
+    call("member archive", json!({"member": "infra2"}));
     let free = etcdsh_tests::find_free_port();
     for (name, url) in [("infra2", infra2["peer_url"].clone()), ("infra4", json!(format!("https://127.0.0.1:{free}")))]
     {
         let added = call("member add", json!({"name": name, "peer_urls": [url], "wait": "1min"}));
         let summary = added["summary"].as_str().unwrap();
         assert!(summary.contains("learner") && summary.contains(&format!("`member promote {name}`")), "{summary}");
-        let start = &added["start"]["ETCD_INITIAL_CLUSTER"];
-        let joined = call("sandbox join", json!({"member": name, "initial_cluster": start}));
-        assert_eq!((&joined["state"], &joined["peer_url"]), (&json!("running"), &url), "{joined}");
-        let again = cluster.call("sandbox join", json!({"member": name, "initial_cluster": start})).unwrap_err();
-        assert_eq!(again.code(), "sandbox_state");
+        call("member start", json!({"member": name}));
+        let joined = cluster.member(name).to_row().unwrap();
+        assert_eq!((joined.state.word(), json!(joined.peer_url)), ("running", url));
         call("member promote", json!({"member": added["member_id"]}));
     }
     let health = call("health", json!({}));
@@ -44,7 +39,7 @@ fn sandbox_outlives_the_command_that_started_it() {
     let etcd = cluster.tools.program("etcd");
     let script = format!(
         "etcd.sandbox_start(#{{ name: \"other\", members: 1, etcd: {etcd:?} }});
-         etcd.sandbox_pause(\"infra1\", #{{ name: \"other\" }});"
+         etcd.sandbox_break(\"infra1\", #{{ how: \"frozen\", name: \"other\" }});"
     );
     let output = cluster.etcdsh_command().arg("eval").arg(script).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

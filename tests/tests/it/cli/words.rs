@@ -195,7 +195,7 @@ fn results_fit_mails_pagers_and_spreadsheets() {
 fn backup_run_tells_of_lost_data_and_restore_cluster_brings_it_back() {
     let cluster = TestCluster::start("3.6", without_tls(1));
     run(&cluster, 0, "etcdsh put a 1 && etcdsh backup run b && cp b/*.db old.db");
-    run(&cluster, 0, "etcdsh sandbox kill infra1 && etcdsh sandbox wipe infra1 && etcdsh sandbox restart");
+    run(&cluster, 0, "etcdsh sandbox break infra1 --how wiped --leave-stopped && etcdsh sandbox restart");
     assert!(run(&cluster, 3, "etcdsh backup run b --quiet").stderr.contains("lost data"));
     run(&cluster, 3, "etcdsh put b 1 && etcdsh put b 2 && etcdsh backup run b --keep-last 1");
     let refused = run(&cluster, 4, "etcdsh restore cluster old.db --dry-run");

@@ -163,7 +163,7 @@ fn check_changes_as_root(cluster: &TestCluster) {
     };
     let added = call("member add", json!({ "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] }));
     let start = &added["start"]["ETCD_INITIAL_CLUSTER"];
-    call("sandbox join", json!({ "member": "infra4", "initial_cluster": start }));
+    cluster.join("infra4", start);
     let promoted = call("member promote", json!({ "member": "infra4" }));
     assert_eq!(promoted["after"]["healthy_voters"], 4, "{promoted}");
     let moved = call("leader move", json!({}));

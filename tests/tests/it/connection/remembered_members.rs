@@ -49,14 +49,14 @@ fn cluster_is_maintained_while_its_only_endpoint_is_unreachable() {
         // The replacement stops where the member at the endpoint has left the list.
         let program = find_program("etcdsh");
         let run_with_host = |words: &[&str], start: &str| {
-            let tasks = format!("stop) ;; start) {start};; *) $0 sandbox wipe {name};;");
+            let tasks = format!("stop) ;; start) {start};; *) $0 sandbox break {name} --how wiped --leave-stopped;;");
             let host = format!("sh -c 'case {{task}} in {tasks} esac' {}", program.display());
             ProgramOutput::run(cluster.command(program.clone()).args(["--profile", "one"]).args(words).arg(host))
         };
         let stopped = run_with_host(&["member", "replace", &name, "--host"], "exit 1");
         assert!(stopped.stderr.contains("change resume"), "{stopped:?}");
         let runs = cluster.run_etcdsh("change list -o json").parse_json();
-        let join = format!("$0 sandbox join {name} --initial-cluster $ETCD_INITIAL_CLUSTER");
+        let join = format!("$0 member start {name} --profile sandbox --allow change_under_way");
         let resumed = run_with_host(&["change", "resume", runs[0]["id"].as_str().unwrap()], &join);
         assert!(resumed.status.success(), "{resumed:?}");
         cluster.wait_until_healthy(3);

@@ -181,7 +181,7 @@ fn lost_cluster_ends_the_watch() {
     cluster.run_etcdctl(&["put", "/a", "2"]);
     assert!(rows.next().unwrap().is_ok());
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     cluster.call("sandbox restart", json!({})).unwrap();
     let error = rows.next().unwrap().unwrap_err();
     assert!(["revision_lost", "cluster_mismatch"].contains(&error.code()), "{}", error_text(&error));

@@ -49,7 +49,7 @@ fn check_each_kind_of_member(version: &str) {
 
     // A running learner is found by its name and its client URL too.
     let start = &added["start"]["ETCD_INITIAL_CLUSTER"];
-    let joined = cluster.call("sandbox join", json!({ "member": "infra4", "initial_cluster": start })).unwrap();
+    let joined = cluster.join("infra4", start);
     for learner in [id, &peer_url, &joined["client_url"], &json!("infra4")] {
         is("promote", learner, true, true, &[]);
         is("remove", learner, true, true, &[]);

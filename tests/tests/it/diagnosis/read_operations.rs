@@ -200,7 +200,7 @@ fn new_learner_is_unstarted_and_then_healthy(#[values("3.4", "3.5", "3.6", "3.7"
     assert_eq!(json!(facts.map(|column| &quorum[column])), json!(["degraded", 3, 3, 2, 1, 1, [id]]));
 
     let start = &added["start"]["ETCD_INITIAL_CLUSTER"];
-    let joined = cluster.call("sandbox join", json!({ "member": "infra4", "initial_cluster": start })).unwrap();
+    let joined = cluster.join("infra4", start);
     let health = call_operation(&cluster, "health");
     let learner = get_row(&health, "infra4");
     assert_eq!((&learner["member_id"], &learner["endpoint"]), (id, &joined["client_url"]));

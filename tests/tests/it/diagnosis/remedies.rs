@@ -157,7 +157,7 @@ fn stopped_member_is_started_or_replaced() {
         cluster.kill(&[&name]);
         let faults = Vec::from_iter(list_faults(&list_findings(&cluster, &only)));
         assert_eq!(faults, ["endpoint_unreachable", "member_unhealthy", "no_tolerance"]);
-        cluster.call("sandbox wipe", json!({ "member": name })).unwrap();
+        cluster.wipe(&name);
         prove_remedy(&cluster, "member_unhealthy", 0);
     });
 }
@@ -219,12 +219,7 @@ fn learners_and_peer_schemes_are_diagnosed_alike() {
         assert_has(&json!(run_cli(&cluster, &add("infra5")).stderr), &removal);
         assert_eq!(expect_exit(&cluster, "quorum", 3)["verdict"], "degraded");
         expect_exit(&cluster, "health", 3);
-        cluster
-            .call(
-                "sandbox join",
-                json!({ "member": "infra4", "initial_cluster": added["start"]["ETCD_INITIAL_CLUSTER"] }),
-            )
-            .unwrap();
+        cluster.join("infra4", &added["start"]["ETCD_INITIAL_CLUSTER"]);
         prove_remedy(&cluster, "learner_pending", 0);
     });
 }

@@ -168,7 +168,7 @@ fn learner_as_endpoint_supports_some_operations() {
         let add = json!({ "name": "infra4", "peer_urls": [cluster.find_free_peer_url()] });
         let added = cluster.call("member add", add).unwrap();
         let initial_cluster = &added["start"]["ETCD_INITIAL_CLUSTER"];
-        cluster.call("sandbox join", json!({ "member": "infra4", "initial_cluster": initial_cluster })).unwrap();
+        cluster.join("infra4", initial_cluster);
         let profile = Profile { hosts: None, ..cluster.profile_of_members(&["infra4"]) };
         let call = |name: &str, args: Json| cluster.call_with_profile(&profile, name, args);
         wait_until("the learner has the key", || {

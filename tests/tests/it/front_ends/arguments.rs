@@ -20,14 +20,6 @@ fn invalid_arguments_are_named_in_the_error() {
         ("can", json!({"action": "add", "member": "infra9"}), "infra9"),
         ("sandbox start", json!({"name": "other", "members": 10}), "1 to 9"),
         ("sandbox list", json!({"name": "../other"}), "../other"),
-        ("sandbox wipe", json!({"member": "infra1"}), "sandbox stop"),
-        ("sandbox join", json!({"member": "a/b", "initial_cluster": "a/b=http://127.0.0.1:1"}), ""),
-        ("sandbox join", json!({"member": "infra9", "initial_cluster": "infra1=http://127.0.0.1:1"}), "infra1"),
-        (
-            "sandbox join",
-            json!({"member": "infra9", "initial_cluster": "infra9=http://10.0.0.1:1"}),
-            "http://10.0.0.1:1",
-        ),
     ] {
         let error = expect_error(&cluster.caller, &cluster.profile(), name, args.clone());
         table.add_error(&format!("{name} {args}"), &error, data);
@@ -39,10 +31,6 @@ fn invalid_arguments_are_named_in_the_error() {
     can {"action":"add","member":"infra9"}: invalid_argument, argument member
     sandbox start {"members":10,"name":"other"}: invalid_argument, argument members
     sandbox list {"name":"../other"}: invalid_argument, argument name
-    sandbox wipe {"member":"infra1"}: sandbox_state, argument member
-    sandbox join {"initial_cluster":"a/b=http://127.0.0.1:1","member":"a/b"}: invalid_argument, argument member
-    sandbox join {"initial_cluster":"infra1=http://127.0.0.1:1","member":"infra9"}: invalid_argument, argument initial_cluster
-    sandbox join {"initial_cluster":"infra9=http://10.0.0.1:1","member":"infra9"}: invalid_argument, argument initial_cluster
     "#);
 }
 

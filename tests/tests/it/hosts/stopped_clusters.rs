@@ -87,7 +87,7 @@ fn member_without_its_data_is_not_started() {
     let cluster = TestCluster::start("3.6", without_tls(3));
     cluster.run_etcdctl(&["put", "k", "v"]);
     cluster.kill(&["infra1", "infra2", "infra3"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra3" })).unwrap();
+    cluster.wipe("infra3");
     let error = cluster.call("rolling-restart", json!({ "members": ["infra3"] })).unwrap_err();
     assert_eq!(error.code(), "data_missing", "{error:?}");
     // No member is started while a restore holds the lock of this host.

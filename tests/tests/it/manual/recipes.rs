@@ -15,10 +15,7 @@ const CONFIG: &str =
 fn prepare_cluster() -> TestCluster {
     let cluster = TestCluster::start("3.6", with_tls(3));
     add_etcdsh_to_path(&cluster);
-    cluster.write_file(
-        "bin/start-member",
-        "#!/bin/sh\netcdsh sandbox join $ETCD_NAME --initial-cluster $ETCD_INITIAL_CLUSTER",
-    );
+    cluster.write_file("bin/start-member", "#!/bin/sh\netcdsh member start $ETCD_NAME");
     std::fs::set_permissions(cluster.bin().join("start-member"), PermissionsExt::from_mode(0o700)).unwrap();
     cluster.write_file("app.password", "secret\n");
     let events: String = (0..12).map(|number| format!("put /registry/events/a/{number} e\n")).collect();

@@ -71,11 +71,11 @@ fn keys_users_and_items_of_lists_complete_by_the_clock() {
 fn sandboxes_and_their_members_complete() {
     let cluster = TestCluster::start("3.6", with_tls(3));
     let home: &TestHome = &cluster;
-    let members = complete_line(home, "", "etcd sandbox kill inf");
+    let members = complete_line(home, "", "etcd sandbox resume inf");
     assert_eq!(list_values(&members), ["infra1", "infra2", "infra3"]);
     assert_eq!(members[0]["description"], "running");
     assert_eq!(list_values(&complete_line(home, "", "etcd sandbox stop --name ")), ["sandbox"]);
-    assert_eq!(list_values(&complete_line(home, "", "etcd sandbox kill --name nope ")), Vec::<&str>::new());
+    assert_eq!(list_values(&complete_line(home, "", "etcd sandbox resume --name nope ")), Vec::<&str>::new());
 }
 
 /// Writes the journals of a finished and of an interrupted run, and returns their IDs.

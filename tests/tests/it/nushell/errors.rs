@@ -18,7 +18,7 @@ use rstest::rstest;
 #[case("etcd leader move --allow [bad_transfere]", "etcd::invalid_argument", "--allow [bad_transfere]")]
 #[case("etcd get /a --key none.pem", "etcd::tls_bad_file", "--key none.pem")]
 #[case("etcd get ''", "etcd::invalid_argument", "''")]
-#[case("etcd sandbox kill infra9", "etcd::sandbox_not_found", "etcd sandbox kill")]
+#[case("etcd sandbox resume infra9", "etcd::sandbox_not_found", "etcd sandbox resume")]
 fn error_has_a_code_and_points_at_its_cause(#[case] script: &str, #[case] code: &str, #[case] culprit: &str) {
     let caught = TestHome::new().catch_nu_error(script);
     assert_eq!((caught.code.as_str(), caught.marked_text.as_str()), (code, culprit), "{:#}", caught.details);
@@ -32,7 +32,7 @@ fn help_suggests_one_command_or_value() {
     for (script, suggestion, other) in [
         ("etcd healt", "etcd health", "etcd hash"),
         ("etcd endpoint status --endpoints 127.0.0.1:1", "etcd status", "etcd health"),
-        ("etcd sandbox remove trial", "etcd sandbox stop", "etcd sandbox wipe"),
+        ("etcd sandbox remove trial", "etcd sandbox stop", "etcd sandbox break"),
         ("etcd zzz", "etcd --help", "etcd health"),
         ("etcd can remov infra1 --endpoints 127.0.0.1:1", "remove", "promote"),
         ("etcd sandbox break infra1 --how stale", "stale-data", "bad-disk"),

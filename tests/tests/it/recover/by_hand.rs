@@ -32,9 +32,9 @@ fn steps_replace_a_corrupt_leader_and_clear_the_alarm() {
     for step in steps.lines().filter_map(|line| line.split_once(". ")).map(|(_, step)| step) {
         if step.starts_with("on infra1, run `systemctl stop etcd` and `mv ") {
             cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
-            cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+            cluster.wipe("infra1");
         } else if step.starts_with("on infra1, start etcd") {
-            cluster.call("sandbox join", json!({ "member": "infra1", "initial_cluster": start })).unwrap();
+            cluster.join("infra1", start);
         } else if let Some(quoted) = step.strip_prefix("here, run `") {
             let line = quoted.split('`').next().unwrap().trim_start_matches("etcdsh ");
             let output = run_without_hosts(cluster, line);

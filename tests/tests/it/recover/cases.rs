@@ -205,7 +205,7 @@ fn learner_does_not_keep_the_members_from_starting() {
     let cluster = &broken.cluster;
     cluster.call("member add", json!({ "name": "extra", "peer_urls": [cluster.find_free_peer_url()] })).unwrap();
     cluster.kill(&["infra2", "infra3"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra2" })).unwrap();
+    cluster.wipe("infra2");
     let report = broken.recover(json!({})).unwrap();
     assert!(report["ok"] == false && read_summary(&report).contains("only one learner"), "{report:#}");
     cluster.run_etcdctl_on("infra3", &["put", "k", "v"]);
@@ -217,7 +217,7 @@ fn learner_beside_a_diverged_member_is_not_promoted() {
     let cluster = &broken.cluster;
     let added = cluster.call("member add", json!({ "name": "extra", "peer_urls": [cluster.find_free_peer_url()] }));
     let start = &added.unwrap()["start"]["ETCD_INITIAL_CLUSTER"];
-    cluster.call("sandbox join", json!({ "member": "extra", "initial_cluster": start })).unwrap();
+    cluster.join("extra", start);
     damage_disk(cluster, (1, "infra2"), ChangedValue);
     let report = broken.recover(json!({})).unwrap();
     let summary = read_summary(&report);
@@ -601,7 +601,7 @@ fn member_that_restarted_empty_is_offered_the_backup_of_its_profile() {
     cluster.run_etcdctl(&["put", "/k", "saved"]);
     cluster.call_with_profile(&profile, "backup run", json!({})).unwrap();
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     cluster.call("sandbox restart", json!({})).unwrap();
     assert_eq!(cluster.run_etcdctl(&["get", "/k"]), "");
     let recover = |args| cluster.call_with_profile(&profile, "cluster recover", args);

@@ -82,7 +82,7 @@ fn add_voters(cluster: &TestCluster, names: &[&str]) {
         let added = cluster.call("member add", json!({ "name": name, "peer_urls": [peer_url] })).unwrap();
 
         let initial_cluster = &added["start"]["ETCD_INITIAL_CLUSTER"];
-        cluster.call("sandbox join", json!({ "member": name, "initial_cluster": initial_cluster })).unwrap();
+        cluster.join(name, initial_cluster);
         cluster.call("member promote", json!({ "member": name })).unwrap();
     }
 }

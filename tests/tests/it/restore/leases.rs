@@ -61,7 +61,7 @@ fn unknown_leader_of_patroni_is_refused_beforehand() {
     put_leased(&cluster, &[LEADER_KEY], "pg1");
     save_backup(&cluster);
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
 
     let made = cluster.home().join("made");
     let peer_urls = [cluster.find_free_peer_url()];

@@ -453,7 +453,7 @@ fn backup_and_plan_warn_of_a_row_that_the_member_has_lost() {
 
     // After a loss of all data, the remedy offers the complete backup, although it has the lowest revision.
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     cluster.wait_for_leader();
     let findings: Vec<Json> =

@@ -140,7 +140,7 @@ fn loss_that_a_recovery_has_kept_can_be_accepted() {
     cluster.run_etcdctl(&["put", "/k", "saved"]);
     call("backup run", json!({ "compress": true })).unwrap();
     cluster.kill(&["infra1"]);
-    call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     call("sandbox restart", json!({})).unwrap();
     assert_eq!(call("cluster recover", json!({})).unwrap_err().code(), "cluster_serves");
     call("cluster recover", json!({ "source": "infra1" })).unwrap();

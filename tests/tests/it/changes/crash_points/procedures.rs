@@ -430,8 +430,7 @@ pub(super) const PROMOTE: Procedure = Procedure {
         let add = ["member", "add", "infra2", "--learner", "--peer-urls", member.peer_url()];
         let added = wait_until("the member is added", || cluster.run_etcdctl_with_input(&add, ""));
         let start = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER=")).unwrap();
-        let join = json!({ "member": "infra2", "initial_cluster": start.trim_matches('"') });
-        cluster.call("sandbox join", join).unwrap();
+        cluster.join("infra2", &json!(start.trim_matches('"')));
         (json!({ "member": "infra2" }), Json::Null)
     },
     check: |cluster, _| {

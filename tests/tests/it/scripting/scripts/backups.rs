@@ -51,7 +51,7 @@ fn scripts_fail_after_a_loss_of_data(#[values("nu", "rhai")] language: &str) {
 
     std::fs::write(newest, content).unwrap();
     cluster.kill(&["infra1"]);
-    cluster.call("sandbox wipe", json!({ "member": "infra1" })).unwrap();
+    cluster.wipe("infra1");
     cluster.call("sandbox restart", json!({ "member": "infra1" })).unwrap();
     check("backup", 3);
 }
