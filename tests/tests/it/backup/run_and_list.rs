@@ -82,15 +82,13 @@ fn backups_are_saved_and_expired_by_the_rules() {
 fn check_metadata_file(saved: &Json) {
     let path = backup_path(saved);
     let note: Json = serde_json::from_slice(&std::fs::read(path.with_extension("json")).unwrap()).unwrap();
-    for column in
-        ["time", "revision", "raft_index", "cluster_id", "member_id", "member", "etcd", "sha256", "hash", "size"]
-    {
+    for column in ["time", "revision", "raft_index", "cluster_id", "member_id", "member", "etcd", "hash", "size"] {
         assert_eq!(note[column], saved[column], "{column}: {note}");
     }
     assert_eq!((&note["form"], &note["verified"]), (&json!(1), &json!(true)));
     let sum = run_command(Command::new("sha256sum").arg(&path), "").unwrap();
-    for column in ["file_sha256", "sha256"] {
-        assert_eq!(sum.split(' ').next(), saved[column].as_str(), "{column}");
+    for stated in [&saved["file_sha256"], &note["sha256"]] {
+        assert_eq!(sum.split(' ').next(), stated.as_str());
     }
 }
 

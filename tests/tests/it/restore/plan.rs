@@ -19,6 +19,10 @@ fn restore_cluster(cluster: &TestCluster, args: Json) -> Json {
     made.unwrap_or_else(|error| panic!("{}\n{:?}", error_text(&error), error.cause_messages()))
 }
 
+fn plan_restore(cluster: &TestCluster, args: Json) -> Json {
+    cluster.call("snapshot restore plan", args).unwrap_or_else(|error| panic!("{}", error_text(&error)))
+}
+
 fn list_texts(table: &Json, name: &str) -> Vec<String> {
     get_column(table, name).into_iter().map(|text| text.as_str().unwrap_or("null").to_owned()).collect()
 }
@@ -60,11 +64,11 @@ fn cluster_without_quorum_is_restored_on_its_hosts() {
         let file = save_snapshot(&cluster, "backup.db");
         cluster.run_etcdctl(&["put", "later", "1"]);
         let before = list_process_ids(&cluster);
-        let shown = restore_cluster(&cluster, json!({ "file": file }));
+        let shown = plan_restore(&cluster, json!({ "file": file }));
         assert_eq!((&shown["executed"], &shown["ok"], &shown["checks"]), (&json!(false), &Json::Null, &json!([])));
         assert_eq!(list_texts(&shown["members"], "name"), ["infra1", "infra2", "infra3"], "{shown}");
         let live =
-            restore_cluster(&cluster, json!({ "file": file, "live": true, "initial_cluster_token": shown["token"] }));
+            plan_restore(&cluster, json!({ "file": file, "live": true, "initial_cluster_token": shown["token"] }));
         assert_eq!(live["cluster_id"], shown["cluster_id"], "{live}");
         let error = cluster.call("restore cluster", json!({ "file": file })).unwrap_err();
         let id = cluster.call("quorum", json!({})).unwrap()["cluster_id"].as_str().unwrap().to_owned();
@@ -273,7 +277,7 @@ fn restored_data_dirs_start_a_cluster() {
     let before = std::fs::read_dir(cluster.home()).unwrap().count();
     let args =
         json!({ "file": file, "initial_cluster": list, "data_dirs": cluster.home().join("made"), "dry_run": true });
-    let dry = restore_cluster(&cluster, args);
+    let dry = plan_restore(&cluster, args);
     assert_eq!(
         (&dry["executed"], std::fs::read_dir(cluster.home()).unwrap().count()),
         (&json!(false), before),

@@ -17,7 +17,7 @@ const SERVER_COPY: &str = "/root/snapshot.db";
 
 impl PlannedRestore {
     /// Refuses to begin a restore on the hosts of such a platform.
-    pub(super) fn check_platform(&self, ctx: &CallContext<'_>, operation: &'static str) -> Result<(), PlanRefused> {
+    pub(super) fn check_platform(&self, ctx: &CallContext<'_>) -> Result<(), PlanRefused> {
         let Platform::Rancher(product) = ctx.platform() else { return Ok(()) };
         if self.allows(RestoreRefusalCode::PlatformUntested) || self.is_resumed() {
             return Ok(());
@@ -30,7 +30,7 @@ impl PlannedRestore {
         } else {
             refusal.code = RefusalCode::NoHost;
         }
-        Err(PlanRefused { operation, refusals: vec![refusal] })
+        Err(PlanRefused { operation: RestoreCluster::SPEC.name, refusals: vec![refusal] })
     }
 
     /// Returns the platform whose steps take the place of the commands for etcd. Other members mean a copy on plain
