@@ -25,7 +25,7 @@ use nu_plugin::{EngineInterface, EvaluatedCall, SimplePluginCommand};
 use nu_protocol::{Example, LabeledError, PipelineData, Signature, Span, SyntaxShape, Type, Value as NuValue, record};
 use parking_lot::Mutex;
 
-use crate::column_order::{is_answer, is_findings_table};
+use crate::columns::{is_answer, is_findings_table};
 use crate::error::qualify_code;
 use crate::progress_output::ProgressOutput;
 use crate::prompt::{CallPlace, find_last_input};

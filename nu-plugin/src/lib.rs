@@ -7,7 +7,7 @@
 //! then converted for Nushell.
 
 pub mod call;
-pub mod column_order;
+mod columns;
 pub mod command;
 pub mod complete;
 pub mod display;

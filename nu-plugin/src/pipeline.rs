@@ -15,9 +15,8 @@ use nu_protocol::{
 use rustix::process::{Signal, getppid, kill_process};
 
 use crate::call::ArgumentSpans;
-use crate::column_order::{ColumnOrder, TableStyle, arrange_result};
+use crate::columns::{ColumnOrder, arrange_result};
 use crate::error::to_labeled_error;
-use crate::progress_output::read_terminal_width;
 use crate::prompt::find_last_input;
 use crate::value::to_nu;
 use crate::wire::NushellVersion;
@@ -45,9 +44,8 @@ pub fn to_pipeline(
     held: (HandlerGuard, StandardStreams),
 ) -> Result<PipelineData> {
     let metadata = table_metadata(shape, spans.head_span());
-    let styles = TableStyle::list_for_terminal(read_terminal_width());
     let to_complete = |mut value| {
-        arrange_result(&mut value, shape.columns(), &styles);
+        arrange_result(&mut value, shape.columns());
         Ok(PipelineData::value(value, metadata.clone()))
     };
 
@@ -63,7 +61,7 @@ pub fn to_pipeline(
         return to_complete(NuValue::list(rows, spans.head_span()));
     }
 
-    let order = ColumnOrder::choose(&rows, shape.columns(), &styles);
+    let order = ColumnOrder::for_table(shape.columns());
     let is_interrupt_enough =
         nushell.ends_script_on_interrupt() || find_last_input(engine, spans.head_span()).is_some();
     let stop = if is_interrupt_enough { Signal::INT } else { Signal::TERM };

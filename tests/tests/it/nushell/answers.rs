@@ -42,7 +42,6 @@ fn columns_and_types_match_the_catalogue() {
             let row = row.as_array().unwrap();
             assert_eq!(row.len(), entry.shape.columns().len(), "{name}");
             for column in entry.shape.columns() {
-                // The order of the columns depends on their values.
                 let cell = row.iter().find(|cell| cell[0] == column.name).expect(column.name);
                 let described = cell[1].as_str().unwrap();
                 assert!(fits_column(column.kind, column.optional, described), "{name} {}: {described}", column.name);

@@ -53,7 +53,6 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
         }
     }
 
-    // In a terminal, the order is chosen for its width.
     for (width, style) in [(80, "table"), (120, "table --expand")] {
         let draw = |command: &str| {
             let script = format!("etcd {command} --profile sandbox | {style} | print; print 'the end'");
@@ -83,5 +82,24 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
         for table in draw_result(&cluster, &format!("etcd {command}")) {
             assert!(table.contains(word), "{command} lacks {word}:\n{table}");
         }
+    }
+}
+
+#[test]
+fn order_of_columns_depends_neither_on_the_width_nor_on_the_values() {
+    let cluster = TestCluster::start("3.6", with_tls(3));
+    let list_columns = |width| {
+        let script = "$env.ETCDSH_PROFILE = 'sandbox'
+            [(etcd health) (etcd status) (etcd member list) (etcd quorum)] | each { columns } | to json | save -f order.json
+            print 'the end'";
+        TestTerminal::start(&cluster.nu_command("nu_plugin_etcd", script), 40, width).wait_for_text("the end");
+        std::fs::read_to_string(cluster.home().join("order.json")).unwrap()
+    };
+    let healthy = list_columns(80);
+    assert!(healthy.contains("verdict"), "{healthy}");
+
+    cluster.kill_and_wait_for_others("infra3");
+    for width in [60, 80, 120, 200] {
+        assert_eq!(list_columns(width), healthy, "{width}");
     }
 }

@@ -9,7 +9,7 @@ use etcdsh_host::platform::{Platform, RancherProduct, rancher};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_storage::format::archive::DatabaseFile;
 
-use super::plan::{PlannedRestore, RestoreRefusalCode};
+use super::plan::{PlannedRestore, RestoreCluster, RestoreRefusalCode};
 use crate::ops::prelude::*;
 
 /// Where the steps put the snapshot on the server.
