@@ -26,8 +26,11 @@ mod error;
 mod etcd_user;
 mod inspect;
 mod join_urls;
+mod last_messages;
 mod last_run;
 mod local_copy;
+mod local_etcd;
+mod local_process;
 mod lock;
 pub mod log_errors;
 pub mod log_line;
@@ -69,11 +72,14 @@ pub use data_dirs::read_wal_owner;
 pub use disk_copy::{CopiedPart, DiskCopy};
 pub use docker::with_container_lookup;
 pub use driver::{DiskAccess, EtcdRunner, HostDriver, MemberLocation, ProcessControl, SafetyGuards, StopAndStart};
+pub use drivers::sandbox::forget_sandbox_member;
 pub use error::HostError;
 pub use etcd_user::{format_chown, guess_local_user};
 pub use etcdsh_client::profile::JoinMethod;
 pub use inspect::{DiskFacts, MachineFacts, OutageKind};
 pub use last_run::RecentLog;
+pub use local_etcd::LocalEtcdError;
+pub use local_process::{ProcessCondition, ProcessHandle};
 pub use lock::{HostLocks, LockSurvey};
 pub use log_signatures::{ExitCause, StartObstacle};
 pub use machine::{CommandOutput, ProgramInput, UserProgram};
@@ -112,7 +118,7 @@ use etcdsh_base::member::StartConfiguration;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::profile::{HostsConfig, ProcessManager, Profile};
 
-use crate::sandbox::{Sandbox, end_of_log};
+use crate::last_messages::last_messages;
 use data_dirs::MemberDirs;
 use etcd_user::choose_data_owner;
 use machine::HostMachine;
@@ -278,9 +284,7 @@ impl MemberDriver {
     pub fn list_in_profile(profile: &Profile, dirs: &CallerDirs) -> Result<Vec<MemberDriver>> {
         let names: Vec<String> = match &profile.hosts {
             None => Vec::new(),
-            Some(HostsConfig::Sandbox { name }) => {
-                Sandbox::open(dirs, name)?.members()?.iter().map(|member| member.name().to_owned()).collect()
-            }
+            Some(HostsConfig::Sandbox { name }) => drivers::sandbox::list_members(dirs, name)?,
             Some(HostsConfig::StatefulSet(set)) => set.list_replicas().map(|(name, _)| name.clone()).collect(),
             Some(HostsConfig::Members(members)) => members.keys().cloned().collect(),
         };
@@ -353,7 +357,7 @@ impl MemberDriver {
 
     /// Returns the last lines of the member's log, up to the one that names why it exited.
     pub async fn last_log(&self, ctx: &CallerContext<'_>) -> Result<Vec<String>> {
-        Ok(end_of_log(&self.read_log(ctx).await?, SHOWN_LOG_LINES))
+        Ok(last_messages(&self.read_log(ctx).await?, SHOWN_LOG_LINES))
     }
 
     /// Checks that the member can be replaced on its host: etcd would use a new start configuration, and the old data
@@ -614,7 +618,7 @@ async fn explain_failed_start(
         return error;
     }
 
-    let mut lines = end_of_log(&log, if obstacle.is_some() { 1 } else { SHOWN_LOG_LINES });
+    let mut lines = last_messages(&log, if obstacle.is_some() { 1 } else { SHOWN_LOG_LINES });
     lines.retain(|line| !line.contains("recognized and used environment variable"));
     let reason = match obstacle {
         Some(obstacle) => Some(format!("{}: {}", obstacle.problem, obstacle.repair)),

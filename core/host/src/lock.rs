@@ -15,8 +15,8 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::drivers::sandbox::locate_lock;
 use crate::machine::{DirectoryLock, HostMachine};
-use crate::sandbox::Sandbox;
 use crate::statefulset::lease::SetLease;
 
 /// The time after which a lock ends unless it is renewed.
@@ -89,8 +89,7 @@ fn list_locks(ctx: &CallerContext<'_>, profile: &Profile, has_ended: HasEndedFn)
     match &profile.hosts {
         None => {}
         Some(HostsConfig::Sandbox { name }) => {
-            if let Ok(sandbox) = Sandbox::open(dirs, name) {
-                let path = sandbox.directory().join("change-lock").to_string_lossy().into_owned();
+            if let Ok(path) = locate_lock(dirs, name) {
                 let machine = HostMachine::new(dirs, None, profile.limits);
                 add("the sandbox".to_owned(), Box::new(DirectoryLock::new(machine, path)));
             }

@@ -8,8 +8,8 @@ use etcdsh_base::version::Version;
 use itertools::Itertools;
 
 use crate::etcd_user::{UserEvidence, find_etcd_user};
+use crate::last_messages::find_exit_message;
 use crate::log_signatures::{ExitCause, match_exit_cause};
-use crate::sandbox::find_exit_message;
 use crate::{HostError, MemberDriver};
 
 /// The most characters of a log line that are quoted.

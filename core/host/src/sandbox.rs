@@ -7,7 +7,7 @@ mod breakage;
 mod ephemeral;
 mod error;
 mod ports;
-pub mod process;
+mod process;
 mod session;
 mod start;
 mod state;
@@ -28,15 +28,14 @@ use serde::Deserialize;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::sync::CancellationToken;
 
+use crate::local_etcd::find_etcd;
 use session::LockedSandbox;
 use state::SandboxState;
 
-pub(crate) use crate::log_signatures::START_MESSAGES;
 pub use breakage::Breakage;
 pub use ephemeral::EphemeralSandbox;
 pub use error::SandboxError;
 pub use ports::PortPool;
-pub(crate) use process::{find_etcd_path, find_exit_message, has_stop_message, last_messages as end_of_log};
 pub use session::{MemberHandle, MemberRow, ProcessState};
 
 const DEFAULT_NAME: &str = "sandbox";
@@ -112,7 +111,7 @@ impl Sandbox {
 
     /// Returns the version of the etcd that a sandbox would run with this option.
     pub fn version_of(dirs: &CallerDirs, etcd: Option<&str>) -> Result<String> {
-        Ok(process::find_etcd(etcd, dirs)?.version)
+        Ok(find_etcd(etcd, dirs)?.version)
     }
 
     /// Returns the sandbox's name, which is also the name of its profile.
@@ -222,7 +221,7 @@ impl Sandbox {
 
     /// Sets the etcd for the next start of one member, or of all.
     pub async fn set_etcd(&self, member: Option<&str>, wanted: &str) -> Result<()> {
-        let program = process::find_etcd(Some(wanted), &self.dirs)?;
+        let program = find_etcd(Some(wanted), &self.dirs)?;
         let mut session = self.lock_and_load().await?;
 
         let names = match member {

@@ -6,13 +6,14 @@ use chrono::{Offset, Utc};
 use etcdsh_base::units::{ByteSize, ElapsedTime, UtcTimestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::last_messages::{find_exit_message, has_stop_message, last_messages};
 use crate::log_errors::find_decisive_error;
+use crate::log_signatures::START_MESSAGES;
 use crate::log_signatures::SignatureKind;
 use crate::log_signatures::{READY_MESSAGES, matches_any};
 use crate::machine::READ_LOG_LINES;
 use crate::platform::ContainerStorage;
 use crate::process::{find_exit_cause, quote_log_line};
-use crate::sandbox::{START_MESSAGES, end_of_log, find_exit_message, has_stop_message};
 
 /// The fewest restarts that are a loop.
 const LOOP_RESTARTS: u64 = 3;
@@ -170,7 +171,7 @@ impl ProcessExit {
             _ => reported,
         };
 
-        let messages = end_of_log(log, log.len());
+        let messages = last_messages(log, log.len());
         let last_line = messages.iter().rfind(|message| !message.trim().is_empty());
 
         // What a process has logged before it was killed is not the reason for that.

@@ -13,8 +13,8 @@ use etcdsh_client::profile::TimeLimits;
 use crate::data_dirs::MemberDirs;
 use crate::docker::Container;
 use crate::drivers::systemd::parse_version;
+use crate::local_etcd::find_etcd;
 use crate::machine::HostMachine;
-use crate::sandbox::find_etcd_path;
 use crate::statefulset::EtcdPod;
 use crate::statefulset::runner::run_image;
 use crate::{HostError, MemberDriver};
@@ -181,7 +181,8 @@ impl ProgramSearch {
             }
         }
 
-        find_etcd_path(self.minor.as_deref(), &dirs).map(|path| self.build_program(&path.to_string_lossy()))
+        let etcd = find_etcd(self.minor.as_deref(), &dirs).ok()?;
+        Some(self.build_program(&etcd.path.to_string_lossy()))
     }
 }
 

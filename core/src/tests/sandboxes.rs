@@ -23,7 +23,7 @@ fn errors_of_sandboxes_have_codes() {
         suggestion: suggestion.map(str::to_owned),
         known: "infra1, infra2".to_owned(),
     };
-    let not_found = |wanted: Option<&str>, found: &[&str]| SandboxError::EtcdNotFound {
+    let not_found = |wanted: Option<&str>, found: &[&str]| etcdsh_host::LocalEtcdError::NotFound {
         wanted: wanted.map(str::to_owned),
         found: found.iter().map(|version| (*version).to_owned()).collect(),
     };
@@ -40,9 +40,6 @@ fn errors_of_sandboxes_have_codes() {
         unknown("dev1, dev2"),
         no_member(None),
         no_member(Some("infra2")),
-        not_found(None, &[]),
-        not_found(Some("3.9"), &["3.5.35", "3.6.16"]),
-        SandboxError::EtcdUnusable { path: path.clone(), problem: "it exited with code 126".to_owned() },
         ended(None),
         ended(Some(2)),
         SandboxError::MemberSurvived { member: member.clone(), how: "its data is gone", seconds: 20 },
@@ -54,7 +51,19 @@ fn errors_of_sandboxes_have_codes() {
         SandboxError::Certificate { source: rcgen::Error::CouldNotParseKeyPair },
         SandboxError::Unreadable { path, source: not_json },
     ];
-    insta::assert_snapshot!(summarize_errors(errors.map(Into::into)), @r#"
+    let of_binaries = [
+        not_found(None, &[]),
+        not_found(Some("3.9"), &["3.5.35", "3.6.16"]),
+        etcdsh_host::LocalEtcdError::Unusable { path: "/s/dev".into(), problem: "it exited with code 126".to_owned() },
+    ];
+    let errors = of_binaries.map(Into::into).into_iter().chain(errors.map(Into::into));
+    insta::assert_snapshot!(summarize_errors(errors), @r#"
+    etcd_not_found (etcd):
+      help: `cargo xtask setup`
+    etcd_not_found (etcd): 3.5.35 3.6.16 3.9
+      help: `cargo xtask setup`
+    etcd_unusable (etcd): /s/dev 126
+      help: 3.6
     sandbox_exists (name): "dev"
       help: `sandbox list --name dev` `sandbox restart --name dev` `sandbox stop --name dev`
     sandbox_not_found (name): "dve"
@@ -64,12 +73,6 @@ fn errors_of_sandboxes_have_codes() {
     member_not_found (member): "dev" "infra22" infra1 infra2
     member_not_found (member): "dev" "infra22" infra1 infra2
       help: infra2
-    etcd_not_found (etcd):
-      help: `cargo xtask setup`
-    etcd_not_found (etcd): 3.5.35 3.6.16 3.9
-      help: `cargo xtask setup`
-    etcd_unusable (etcd): /s/dev 126
-      help: 3.6
     sandbox_member_ended: /s/dev/infra2.log 1 9 infra2
       help: `cluster recover`
     sandbox_member_ended: /s/dev/infra2.log 1 2 9 infra2

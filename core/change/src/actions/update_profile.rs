@@ -8,7 +8,7 @@ use etcdsh_base::value::Value;
 use etcdsh_client::profile::{HostsConfig, MemberHost, Profile, StoredProfile};
 use etcdsh_client::rpc::Cluster;
 use etcdsh_host::discovery::list_routable;
-use etcdsh_host::sandbox::Sandbox;
+use etcdsh_host::forget_sandbox_member;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::inputs::RetiringMember;
 use etcdsh_observe::refusal::RefusalCode;
@@ -92,7 +92,7 @@ impl UpdateProfile {
         if let Some(HostsConfig::Sandbox { name }) = &profile.hosts {
             unstored = "the sandbox keeps it up to date";
             if let Some(retired) = &self.retired {
-                Sandbox::open(dirs, name)?.forget_member(&retired.name).await?;
+                forget_sandbox_member(dirs, name, &retired.name).await?;
             }
         }
         let Some(mut stored) = StoredProfile::find(profile, dirs)? else { return Ok(StepEffect::already(unstored)) };

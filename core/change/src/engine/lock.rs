@@ -18,7 +18,7 @@ use etcdsh_base::message::to_prose;
 use etcdsh_base::units::{ElapsedTime, KeyBytes, UtcTimestamp};
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until, sleep};
 use etcdsh_client::rpc::{Cluster, Node, ReadConsistency};
-use etcdsh_host::sandbox::process::{ProcessCondition, ProcessHandle};
+use etcdsh_host::{ProcessCondition, ProcessHandle};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::KeySelection;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};

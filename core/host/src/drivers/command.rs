@@ -25,9 +25,9 @@ use crate::data_dirs::ArchivedData;
 use crate::data_dirs::create_missing_dir;
 use crate::driver::StopAndStart;
 use crate::error::with_state_left;
+use crate::last_messages::last_messages;
 use crate::machine::{CommandOutput, EtcdProcess};
 use crate::releases::SettingOrigin;
-use crate::sandbox::end_of_log;
 use crate::setting_files::SettingSources;
 use crate::setting_files::env_file::EnvFile;
 use crate::setting_files::text::{EnvDialect, FileFormat, SettingsFile};
@@ -725,7 +725,7 @@ impl CommandDriver {
                 }
             } else if has_own_log && !lines.is_empty() {
                 // With a log of its own, the output is that of the command and not of etcd.
-                let stderr = end_of_log(&lines, SHOWN_LOG_LINES).join("\n");
+                let stderr = last_messages(&lines, SHOWN_LOG_LINES).join("\n");
                 let done = CommandOutput { code, stdout: Vec::new(), stderr };
                 return Err(machine.command_error(&prefix_words(&[], &words), &done).into());
             }

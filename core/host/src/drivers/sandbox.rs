@@ -23,6 +23,20 @@ use crate::{
     MemberLocation, MemberSite, ProcessControl, SafetyGuards, StartConfiguration,
 };
 
+pub(crate) fn list_members(dirs: &CallerDirs, sandbox: &str) -> Result<Vec<String>> {
+    Ok(Sandbox::open(dirs, sandbox)?.members()?.iter().map(|member| member.name().to_owned()).collect())
+}
+
+/// Returns the path of the one lock that stands for the hosts of all members.
+pub(crate) fn locate_lock(dirs: &CallerDirs, sandbox: &str) -> Result<String> {
+    Ok(Sandbox::open(dirs, sandbox)?.directory().join("change-lock").to_string_lossy().into_owned())
+}
+
+/// Takes a stopped member out of a sandbox and its profile.
+pub async fn forget_sandbox_member(dirs: &CallerDirs, sandbox: &str, member: &str) -> Result<()> {
+    Sandbox::open(dirs, sandbox)?.forget_member(member).await
+}
+
 /// The member need not exist yet: one with a new name can join.
 #[derive(Debug)]
 pub(crate) struct SandboxDriver {

@@ -27,18 +27,6 @@ pub enum SandboxError {
     #[info(code = "member_not_found", argument = "member", member)]
     #[help(if let Some(near) = suggestion, "did you mean {near}?")]
     MemberNotFound { sandbox: String, member: String, suggestion: Option<String>, known: String },
-    #[error("no etcd{} was found{}", wanted.as_ref().map(|w| format!(" {w}")).unwrap_or_default(), format_found_versions(found))]
-    #[info(code = "etcd_not_found", argument = "etcd")]
-    #[help("build etcd with `cargo xtask setup`, or set ETCDSH_ETCD_DIR to the directories that contain etcd binaries")]
-    EtcdNotFound { wanted: Option<String>, found: Vec<String> },
-    #[error("the argument etcd is empty")]
-    #[info(code = "invalid_argument", argument = "etcd")]
-    #[help("pass a version such as 3.6 or the path of an etcd binary, or omit the argument to use the default")]
-    EtcdEmpty,
-    #[error("{} cannot be used as etcd: {problem}", path.display())]
-    #[info(code = "etcd_unusable", argument = "etcd")]
-    #[help("pass a version such as 3.6, or the path of an etcd binary")]
-    EtcdUnusable { path: PathBuf, problem: String },
     #[error("{member} exited{}; last lines of its log {}:\n{}", format_exit_code(*exit_code), log.display(), lines.join("\n"))]
     #[info(code = "sandbox_member_ended", member)]
     #[help("if the member's data is lost, run `cluster recover` on the sandbox")]
@@ -95,10 +83,6 @@ fn format_exit_code(exit_code: Option<i64>) -> String {
 /// Without the option, commands use the default sandbox.
 fn format_name_option(name: &str) -> String {
     if name == super::DEFAULT_NAME { String::new() } else { format!(" --name {name}") }
-}
-
-fn format_found_versions(found: &[String]) -> String {
-    if found.is_empty() { String::new() } else { format!("; found {}", found.join(", ")) }
 }
 
 /// Converts an I/O error and names the operation, as in "cannot {what}".

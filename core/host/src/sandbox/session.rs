@@ -10,8 +10,10 @@ use rustix::process::Signal;
 
 use super::Sandbox;
 use super::error::{SandboxError, io_error, members_were, with_state_left};
-use super::process::{self, ProcessCondition, ProcessHandle};
+use super::process;
 use super::state::{self, SandboxLock, SandboxState, StoredMember, data_dir, log_path, open_log, rename_path};
+use crate::last_messages::last_messages;
+use crate::local_process::{ProcessCondition, ProcessHandle};
 
 /// The time to wait for another command's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -331,7 +333,7 @@ impl MemberHandle {
         if member.is_up() {
             pid = member.process.as_ref().map(|process| process.pid.into());
         } else {
-            last_log = process::last_messages(&process::read_log_lines(&self.log_path(), member.log_from), 1).pop();
+            last_log = last_messages(&process::read_log_lines(&self.log_path(), member.log_from), 1).pop();
         }
 
         Ok(MemberRow {

@@ -16,10 +16,12 @@ use itertools::Itertools;
 
 use super::error::{SandboxError, members_were, with_state_left};
 use super::ports::{ReservedPort, SANDBOX_PORTS};
-use super::process::{self, find_etcd};
+use super::process;
 use super::session::{LockedSandbox, ProcessState};
 use super::state::{self, SandboxLock, SandboxState, StoredMember, USER, data_dir, delete_path, log_path, make_dir};
 use super::{DataSeed, MemberOptions, MemberRow, Sandbox, SandboxOptions, SeedTarget};
+use crate::last_messages::last_messages;
+use crate::local_etcd::find_etcd;
 
 /// The number of start attempts. A port must be released before etcd can use it, and another process may take it
 /// meanwhile.
@@ -537,7 +539,7 @@ impl Sandbox {
     fn exited_error(&self, member: &state::StoredMember) -> SandboxError {
         let path = state::log_path(&self.directory, &member.name);
         let exit_code = if member.process.is_some() { member.read_exit_code() } else { None };
-        let lines = process::last_messages(&process::read_log_lines(&path, member.log_from), SHOWN_LOG_LINES);
+        let lines = last_messages(&process::read_log_lines(&path, member.log_from), SHOWN_LOG_LINES);
         SandboxError::MemberExited { member: member.name.clone(), exit_code, lines, log: path }
     }
 }

@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Sandbox;
 use super::error::{SandboxError, io_error};
-use super::process::{EtcdBinary, ProcessCondition, ProcessHandle};
+use crate::local_etcd::EtcdBinary;
+use crate::local_process::{ProcessCondition, ProcessHandle};
 
 pub(super) const STATE_FILE: &str = "state.json";
 

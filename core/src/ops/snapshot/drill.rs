@@ -572,7 +572,7 @@ mod tests {
             lines: vec!["fatal".to_owned()],
             log: "/s/infra1.log".into(),
         };
-        let kept = etcdsh_host::sandbox::SandboxError::EtcdNotFound { wanted: Some("3.4".to_owned()), found: vec![] };
+        let kept = etcdsh_host::LocalEtcdError::NotFound { wanted: Some("3.4".to_owned()), found: vec![] };
         let left = warn_sandbox_left("drill-1", &ended().into()).to_line();
         assert_eq!(extract_data(&left), "/s/infra1.log 1 `sandbox stop --name drill-1` drill-1 infra1");
         let unhashed = warn_missing_hash("/d/infra1".as_ref()).to_line();
