@@ -25,7 +25,7 @@ use etcdsh_client::profile::TimeLimits;
 use etcdsh_storage::format::wal::WalMetadata;
 use itertools::Itertools;
 
-use crate::data_dirs::MemberDirs;
+use crate::data::dirs::MemberDirs;
 use crate::docker::Container;
 use crate::settings::{CONFIG_FILE, EtcdSettings};
 use crate::{DataOwner, StoredState};

@@ -9,13 +9,13 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::member::StartConfiguration;
 
-use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
-use crate::etcd_user::choose_data_owner;
+use crate::data::dirs::{ArchivedData, MemberDirs, StagedData};
+use crate::data::etcd_user::choose_data_owner;
 use crate::machine::{CommandOutput, EtcdProcess, UserProgram};
-use crate::setting_files::SettingSources;
+use crate::process::supervisor::SupervisorReport;
 use crate::settings::EtcdSettings;
-use crate::start_files::StartFile;
-use crate::supervisor::SupervisorReport;
+use crate::settings::files::SettingSources;
+use crate::settings::start_files::StartFile;
 use crate::tls_files::TlsSource;
 use crate::{
     BootChange, DATA_KEPT, DataOwner, EtcdProgram, HostProcessState, HostWork, JoinMethod, KeptSettings, MemberSite,

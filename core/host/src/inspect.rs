@@ -13,10 +13,10 @@ use etcdsh_base::units::{ByteSize, UtcTimestamp};
 use etcdsh_storage::format::wal::parse_name;
 use itertools::Itertools;
 
-use crate::data_dirs::MemberDirs;
-use crate::last_run::is_about_others;
-use crate::log_errors::LoggedError;
-use crate::log_signatures::{ExitCause, SignatureKind, find_signature};
+use crate::data::dirs::MemberDirs;
+use crate::logs::errors::LoggedError;
+use crate::logs::last_run::is_about_others;
+use crate::logs::signatures::{ExitCause, SignatureKind, find_signature};
 use crate::machine::{HostMachine, io_error, split_path};
 use crate::process::quote_log_line;
 use crate::releases::SettingOrigin;

@@ -13,101 +13,77 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
-mod address_settings;
-mod boot;
-pub mod client_traffic;
-mod data_dirs;
+mod data;
 pub mod discovery;
-mod disk_copy;
 mod docker;
 mod driver;
 mod drivers;
 mod error;
-mod etcd_user;
 mod inspect;
-mod join_urls;
-mod last_messages;
-mod last_run;
-mod local_copy;
-mod local_etcd;
-mod local_process;
+mod local;
 mod lock;
-pub mod log_errors;
-pub mod log_line;
-pub mod log_signatures;
-pub mod log_summary;
+pub mod logs;
 mod machine;
-mod member_log;
-mod metrics_port;
-mod next_start;
 pub mod platform;
-mod port_probe;
-mod preparation;
-mod process;
-pub mod process_load;
+pub mod ports;
+pub mod process;
 pub mod releases;
 pub mod sandbox;
-mod setting_files;
 mod settings;
-mod start_files;
 pub mod statefulset;
-mod stored_state;
-mod supervisor;
-mod switch;
 pub mod tls_files;
-mod wal_tail;
 
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-pub use address_settings::AddressSetting;
-pub use boot::{BootPhase, HostBoot, read_own_boot_id};
-pub use data_dirs::ArchivedData;
-pub use data_dirs::StagedData;
-pub use data_dirs::mounts::UnmountedDisk;
-pub use data_dirs::put_back::WalChecksum;
-pub use data_dirs::read_wal_owner;
-pub use disk_copy::{CopiedPart, DiskCopy};
+pub use data::dirs::ArchivedData;
+pub use data::dirs::StagedData;
+pub use data::dirs::mounts::UnmountedDisk;
+pub use data::dirs::put_back::WalChecksum;
+pub use data::dirs::read_wal_owner;
+pub use data::disk_copy::{CopiedPart, DiskCopy};
+pub use data::etcd_user::{format_chown, guess_local_user};
+pub use data::stored_state::{DiskSummary, StoredState};
+pub use data::wal_tail::EtcdProgram;
 pub use docker::with_container_lookup;
 pub use driver::{DiskAccess, EtcdRunner, HostDriver, MemberLocation, ProcessControl, SafetyGuards, StopAndStart};
 pub use drivers::sandbox::forget_sandbox_member;
 pub use error::HostError;
-pub use etcd_user::{format_chown, guess_local_user};
 pub use etcdsh_client::profile::JoinMethod;
 pub use inspect::{DiskFacts, MachineFacts, OutageKind};
-pub use last_run::RecentLog;
-pub use local_etcd::LocalEtcdError;
-pub use local_process::{ProcessCondition, ProcessHandle};
+pub use local::etcd::LocalEtcdError;
+pub use local::process::{ProcessCondition, ProcessHandle};
 pub use lock::{HostLocks, LockSurvey};
-pub use log_signatures::{ExitCause, StartObstacle};
+pub use logs::last_run::RecentLog;
+pub use logs::signatures::{ExitCause, StartObstacle};
+pub use machine::boot::{BootPhase, HostBoot, read_own_boot_id};
 pub use machine::{CommandOutput, ProgramInput, UserProgram};
-pub use metrics_port::MetricsRoute;
-pub use next_start::{MemberSettings, is_applied_by_restart};
-pub use port_probe::PortReach;
-pub use preparation::{HostIdentity, HostPreparation, NewFile};
+pub use ports::metrics::MetricsRoute;
+pub use ports::probe::PortReach;
 pub use process::DataAccess;
-pub use setting_files::text::{EnvDialect, FileFormat};
-pub use setting_files::{
-    EditPlan, FixedSettings, SettingChange, SettingEdit, SettingFiles, SettingPlace, suggest_setting_commands,
-};
+pub use process::supervisor::{ExitTimes, PodReadiness, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};
+pub use process::switch::ProcessSwitch;
+pub use settings::addresses::AddressSetting;
 pub use settings::cleanup::KeptSettings;
 pub use settings::command_line::parse_command_line;
+pub use settings::files::text::{EnvDialect, FileFormat};
+pub use settings::files::{
+    EditPlan, FixedSettings, SettingChange, SettingEdit, SettingFiles, SettingPlace, suggest_setting_commands,
+};
 pub use settings::known::{
     KNOWN_SETTINGS, KnownSetting, NumberUnit, QUOTA_SETTING, SettingKind, find_exact_setting, find_known_setting,
     find_similar_setting, is_same_setting, mask_setting_value, parse_setting_name,
 };
+pub use settings::next_start::{MemberSettings, is_applied_by_restart};
+pub use settings::preparation::{HostIdentity, HostPreparation, NewFile};
 pub use settings::validation::SettingProblem;
 pub use settings::values::{
     convert_setting_value, is_same_value, normalize_setting_value, parse_feature_gates, resolve_quota,
 };
 pub use settings::{EtcdSettings, StartSetting, defragment_flag, variable_for_flag};
 pub use statefulset::prepare_with_hosts;
-pub use stored_state::{DiskSummary, StoredState};
-pub use supervisor::{ExitTimes, PodReadiness, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};
-pub use switch::ProcessSwitch;
-pub use wal_tail::EtcdProgram;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::caller_dirs::CallerDirs;
@@ -118,9 +94,9 @@ use etcdsh_base::member::StartConfiguration;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::profile::{HostsConfig, ProcessManager, Profile};
 
-use crate::last_messages::last_messages;
-use data_dirs::MemberDirs;
-use etcd_user::choose_data_owner;
+use crate::logs::last_messages::last_messages;
+use data::dirs::MemberDirs;
+use data::etcd_user::choose_data_owner;
 use machine::HostMachine;
 use settings::{DEFRAGMENT_THRESHOLD, PEER_URLS};
 use statefulset::session::SetSession;

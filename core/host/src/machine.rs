@@ -4,8 +4,10 @@
 //! Login scripts and sudo may print anything. So a command runs between two marks of our own, and only its exit code
 //! and the standard output between the marks count. Its error output is for messages.
 
+pub(crate) mod boot;
 mod compressor;
 mod files;
+pub(crate) mod local_copy;
 mod lock;
 mod pod_shell;
 mod processes;

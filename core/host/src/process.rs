@@ -1,5 +1,9 @@
 //! What a member's process is doing, and why it last exited.
 
+pub mod load;
+pub(crate) mod supervisor;
+pub(crate) mod switch;
+
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 use etcdsh_base::message::to_prose;
@@ -7,9 +11,9 @@ use etcdsh_base::units::escape_text;
 use etcdsh_base::version::Version;
 use itertools::Itertools;
 
-use crate::etcd_user::{UserEvidence, find_etcd_user};
-use crate::last_messages::find_exit_message;
-use crate::log_signatures::{ExitCause, match_exit_cause};
+use crate::data::etcd_user::{UserEvidence, find_etcd_user};
+use crate::logs::last_messages::find_exit_message;
+use crate::logs::signatures::{ExitCause, match_exit_cause};
 use crate::{HostError, MemberDriver};
 
 /// The most characters of a log line that are quoted.
@@ -180,7 +184,7 @@ mod tests {
 
     #[test]
     fn warning_of_a_killed_process_is_no_cause() {
-        let texts = crate::log_signatures::list_signatures().flat_map(|row| row.exit_patterns);
+        let texts = crate::logs::signatures::list_signatures().flat_map(|row| row.exit_patterns);
         for text in texts.filter(|text| !text.contains("flags")) {
             let json = format!(r#"{{"level":"warn","msg":"failed to apply request","error":"{text}"}}"#);
             for line in [json, format!("12:00 W | etcdserver: {text}"), format!("WARNING: grpc: {text}")] {

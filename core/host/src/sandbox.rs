@@ -28,7 +28,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::sync::CancellationToken;
 
-use crate::local_etcd::find_etcd;
+use crate::local::etcd::find_etcd;
 use session::LockedSandbox;
 use state::SandboxState;
 

@@ -1,13 +1,19 @@
 //! The settings of one etcd: its flags, its environment variables and its config file. etcd exits at a setting that is
 //! both a flag and a variable, and with a config file it ignores both.
 
+pub(crate) mod addresses;
 pub(crate) mod cleanup;
 pub(crate) mod command_line;
+pub(crate) mod files;
+pub(crate) mod join_urls;
 pub(crate) mod known;
 mod lookup;
 pub(crate) mod manifest;
+pub(crate) mod next_start;
 pub(crate) mod own_flags;
+pub(crate) mod preparation;
 pub(crate) mod shell;
+pub(crate) mod start_files;
 mod start_values;
 pub(crate) mod unit_command;
 pub(crate) mod validation;
@@ -21,7 +27,7 @@ use itertools::Itertools;
 
 use crate::machine::HostMachine;
 use crate::releases::SettingOrigin;
-use crate::setting_files::config_file::ConfigFile;
+use crate::settings::files::config_file::ConfigFile;
 pub(crate) use command_line::find_flag;
 use command_line::{CommandMistake, WordSource, parse_flags};
 pub(crate) use start_values::{set_in_config_file, set_in_env_file, with_flag_in_config_file};

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use etcdsh_base::reading::{ClusterReading, ReadingFinding};
 use etcdsh_base::severity::Severity;
-use etcdsh_host::log_summary::read_saved_log;
+use etcdsh_host::logs::summary::read_saved_log;
 use etcdsh_observe::diagnosis::saved_logs::{LogFinding, diagnose_saved_logs};
 use etcdsh_observe::diagnosis::{DoctorRow, FindingCode};
 use itertools::Itertools;

@@ -1,6 +1,6 @@
 //! Generates `docs/reference/start-failures.md` from the table of log signatures.
 
-use etcdsh_core::host::log_signatures::{LogSignature, list_signatures};
+use etcdsh_core::host::logs::signatures::{LogSignature, list_signatures};
 use etcdsh_core::observe::diagnosis::FindingCode;
 use etcdsh_tests::pages::compare_page;
 

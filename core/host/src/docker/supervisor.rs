@@ -8,8 +8,8 @@ use serde_json::Value as Json;
 
 use super::Container;
 use crate::machine::{HostMachine, READ_LOG_LINES};
+use crate::process::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport, parse_time};
 use crate::statefulset::objects::{get_text, get_value};
-use crate::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport, parse_time};
 
 /// Half of Docker's shortest pause before a restart. The last lines of a process may be stamped after its end.
 const LOG_DELAY: Duration = Duration::from_millis(50);

@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 use super::obstacles::ContainerObstacle;
 use super::*;
 use crate::platform::ContainerStorage;
-use crate::supervisor::{ProcessEnding, parse_time};
+use crate::process::supervisor::{ProcessEnding, parse_time};
 
 /// The fields that matter of what Docker 20.10 prints for tests/machines/compose/single.yml.
 const INSPECTION: &str = r#"[{

@@ -21,22 +21,22 @@ use etcdsh_base::units::escape_word;
 use etcdsh_base::wait::{WaitStatus, poll_until};
 use etcdsh_client::profile::{CommandLine, MemberCommands};
 
-use crate::data_dirs::ArchivedData;
-use crate::data_dirs::create_missing_dir;
+use crate::data::dirs::ArchivedData;
+use crate::data::dirs::create_missing_dir;
 use crate::driver::StopAndStart;
 use crate::error::with_state_left;
-use crate::last_messages::last_messages;
+use crate::logs::last_messages::last_messages;
 use crate::machine::{CommandOutput, EtcdProcess};
+use crate::process::supervisor::{ProcessEnding, ProcessExit, SupervisorReport};
 use crate::releases::SettingOrigin;
-use crate::setting_files::SettingSources;
-use crate::setting_files::env_file::EnvFile;
-use crate::setting_files::text::{EnvDialect, FileFormat, SettingsFile};
 use crate::settings::cleanup::{SettingsFormat, clean_file};
+use crate::settings::files::SettingSources;
+use crate::settings::files::env_file::EnvFile;
+use crate::settings::files::text::{EnvDialect, FileFormat, SettingsFile};
 use crate::settings::{
     CLUSTER_STATE, CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, find_flag, flag_for_variable, is_container_engine,
     join_only_variable, set_in_config_file, set_in_env_file, variable_for_flag, with_flag_in_config_file,
 };
-use crate::supervisor::{ProcessEnding, ProcessExit, SupervisorReport};
 use crate::tls_files::TlsSource;
 use crate::{
     DataOwner, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings, MemberLocation,

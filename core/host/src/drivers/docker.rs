@@ -14,17 +14,17 @@ use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::wait::{WaitStatus, poll_until};
 
-use crate::data_dirs::{ArchivedData, MemberDirs, StagedData, create_missing_dir};
+use crate::data::dirs::{ArchivedData, MemberDirs, StagedData, create_missing_dir};
 use crate::docker::obstacles::ContainerObstacle;
 use crate::docker::readings::STATE_AGE;
 use crate::docker::{Container, inspect_container};
 use crate::driver::StopAndStart;
 use crate::error::with_state_left;
 use crate::machine::{EtcdProcess, READ_LOG_LINES};
+use crate::process::supervisor::SupervisorReport;
 use crate::releases::{SettingOrigin, parse_image_version};
-use crate::setting_files::{FixedSettings, SettingSources};
+use crate::settings::files::{FixedSettings, SettingSources};
 use crate::settings::{EtcdSettings, PEER_URLS};
-use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
     DataOwner, DiskAccess, EtcdProgram, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings,

@@ -9,14 +9,14 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::error::Result;
 use etcdsh_client::profile::TimeLimits;
 
-use crate::data_dirs::{ArchivedData, MemberDirs, StagedData, read_local_owner};
+use crate::data::dirs::{ArchivedData, MemberDirs, StagedData, read_local_owner};
 use crate::driver::StopAndStart;
 use crate::machine::{EtcdProcess, HostMachine};
+use crate::process::supervisor::{ProcessEnding, ProcessExit, SupervisorReport};
 use crate::sandbox::{MemberHandle, MemberRow, ProcessState, Sandbox};
-use crate::setting_files::SettingSources;
-use crate::setting_files::text::{FileFormat, SettingsFile};
+use crate::settings::files::SettingSources;
+use crate::settings::files::text::{FileFormat, SettingsFile};
 use crate::settings::{DEFRAGMENT_THRESHOLD, EtcdSettings};
-use crate::supervisor::{ProcessEnding, ProcessExit, SupervisorReport};
 use crate::tls_files::TlsSource;
 use crate::{
     BootChange, DataOwner, DiskAccess, EtcdRunner, HostProcessState, HostWork, JoinMethod, KeptSettings,

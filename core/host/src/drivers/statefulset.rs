@@ -13,17 +13,17 @@ use etcdsh_base::error::{CallInterrupted, Result};
 use etcdsh_base::wait::{WaitStatus, poll_until, sleep};
 use etcdsh_client::profile::{MemberPod, StatefulSetHosts};
 
-use crate::data_dirs::{ArchivedData, MemberDirs, StagedData};
+use crate::data::dirs::{ArchivedData, MemberDirs, StagedData};
 use crate::driver::StopAndStart;
 use crate::error::with_state_left;
 use crate::machine::{CommandOutput, EtcdProcess, HostMachine, READ_LOG_LINES, UserProgram, split_path};
-use crate::setting_files::{FixedSettings, SettingSources};
+use crate::process::supervisor::SupervisorReport;
 use crate::settings::EtcdSettings;
+use crate::settings::files::{FixedSettings, SettingSources};
 use crate::statefulset::obstacles::SetObstacle;
 use crate::statefulset::readiness::HOLD_REQUESTS;
 use crate::statefulset::session::{READ_INTERVAL, SetSession};
 use crate::statefulset::{EtcdPod, SetObjects, bitnami};
-use crate::supervisor::SupervisorReport;
 use crate::tls_files::{TlsOwner, TlsSource};
 use crate::{
     DATA_KEPT, DataOwner, DiskAccess, EtcdProgram, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod,

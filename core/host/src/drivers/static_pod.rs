@@ -21,15 +21,15 @@ use etcdsh_base::error::Result;
 use etcdsh_base::event::OperationEvent;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
 
-use crate::data_dirs::{ArchivedData, MemberDirs};
+use crate::data::dirs::{ArchivedData, MemberDirs};
 use crate::driver::StopAndStart;
 use crate::error::with_state_left;
 use crate::machine::{EtcdProcess, current_timestamp};
-use crate::setting_files::text::{FileFormat, SettingsFile};
-use crate::setting_files::{FixedSettings, SettingSources};
+use crate::process::supervisor::SupervisorReport;
+use crate::settings::files::text::{FileFormat, SettingsFile};
+use crate::settings::files::{FixedSettings, SettingSources};
 use crate::settings::manifest::Manifest;
 use crate::settings::{CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, join_only_variable, set_in_config_file};
-use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
     DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings, MemberLocation,

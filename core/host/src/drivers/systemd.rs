@@ -26,14 +26,14 @@ use etcdsh_base::wait::{WaitStatus, poll_until};
 use crate::driver::StopAndStart;
 use crate::error::with_state_left;
 use crate::machine::{EtcdProcess, READ_LOG_LINES};
-use crate::setting_files::SettingSources;
-use crate::setting_files::text::EnvDialect;
+use crate::process::supervisor::SupervisorReport;
+use crate::settings::files::SettingSources;
+use crate::settings::files::text::EnvDialect;
+use crate::settings::start_files::StartFile;
 use crate::settings::{
     DEFRAGMENT_THRESHOLD, EtcdSettings, etcd_command, is_container_engine, join_only_variable, set_in_config_file,
     set_in_env_file, variable_for_flag, with_flag_in_config_file,
 };
-use crate::start_files::StartFile;
-use crate::supervisor::SupervisorReport;
 use crate::tls_files::TlsSource;
 use crate::{
     BootChange, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings,

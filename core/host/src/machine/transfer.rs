@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use super::compressor::HostCompressor;
 use super::{FINISH_FACTOR, HostMachine, SUDO, make_dir};
 use crate::HostError;
-use crate::local_copy::copy_local_file;
+use crate::machine::local_copy::copy_local_file;
 
 /// The name of the scripts that only read.
 pub(crate) const READING: &str = "etcdsh-read";

@@ -4,7 +4,7 @@ use etcdsh_base::units::{escape_word, quote_argument};
 
 use super::{Recreation, ResourceLimit};
 use crate::ExitCause;
-use crate::supervisor::{ProcessEnding, SIGTERM, SupervisorKind, SupervisorReport};
+use crate::process::supervisor::{ProcessEnding, SIGTERM, SupervisorKind, SupervisorReport};
 
 /// Why a member would stay down after a reboot.
 pub struct BootProblem {

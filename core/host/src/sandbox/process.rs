@@ -9,7 +9,7 @@ use etcdsh_base::program::ProgramEnvironment;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use super::error::{SandboxError, io_error};
-use crate::local_process::ProcessHandle;
+use crate::local::process::ProcessHandle;
 
 impl ProcessHandle {
     /// Starts a program with only these variables, and its output in a file. It gets its own process group. A
@@ -114,7 +114,7 @@ fn read_log_text(path: &Path, from: u64) -> std::io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local_process::ProcessCondition;
+    use crate::local::process::ProcessCondition;
 
     fn sleeper() -> ProcessHandle {
         let log = tempfile::tempfile().unwrap();

@@ -12,8 +12,8 @@ use super::Sandbox;
 use super::error::{SandboxError, io_error, members_were, with_state_left};
 use super::process;
 use super::state::{self, SandboxLock, SandboxState, StoredMember, data_dir, log_path, open_log, rename_path};
-use crate::last_messages::last_messages;
-use crate::local_process::{ProcessCondition, ProcessHandle};
+use crate::local::process::{ProcessCondition, ProcessHandle};
+use crate::logs::last_messages::last_messages;
 
 /// The time to wait for another command's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15);

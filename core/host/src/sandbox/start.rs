@@ -20,8 +20,8 @@ use super::process;
 use super::session::{LockedSandbox, ProcessState};
 use super::state::{self, SandboxLock, SandboxState, StoredMember, USER, data_dir, delete_path, log_path, make_dir};
 use super::{DataSeed, MemberOptions, MemberRow, Sandbox, SandboxOptions, SeedTarget};
-use crate::last_messages::last_messages;
-use crate::local_etcd::find_etcd;
+use crate::local::etcd::find_etcd;
+use crate::logs::last_messages::last_messages;
 
 /// The number of start attempts. A port must be released before etcd can use it, and another process may take it
 /// meanwhile.

@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Sandbox;
 use super::error::{SandboxError, io_error};
-use crate::local_etcd::EtcdBinary;
-use crate::local_process::{ProcessCondition, ProcessHandle};
+use crate::local::etcd::EtcdBinary;
+use crate::local::process::{ProcessCondition, ProcessHandle};
 
 pub(super) const STATE_FILE: &str = "state.json";
 

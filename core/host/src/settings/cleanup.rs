@@ -11,8 +11,8 @@ use super::{
     CLUSTER_STATE, EtcdSettings, PEER_URLS, START_FLAGS, set_in_config_file, set_in_env_file, variable_for_flag,
 };
 use crate::machine::HostMachine;
-use crate::setting_files::env_file::EnvFile;
-use crate::setting_files::text::EnvDialect;
+use crate::settings::files::env_file::EnvFile;
+use crate::settings::files::text::EnvDialect;
 
 /// The start settings that were made permanent.
 #[derive(Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::StartSetting;
 use super::known::{SettingKind, find_exact_setting};
 use super::values::parse_typed_switch;
 use crate::releases::SettingOrigin;
-use crate::setting_files::text::QUOTES;
+use crate::settings::files::text::QUOTES;
 
 /// How much is known about the words of a command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use super::command_line::WordSource;
 use super::known::{find_exact_setting, is_same_setting};
 use super::{EtcdSettings, StartSetting, file_name};
 use crate::releases::SettingOrigin;
-use crate::setting_files::config_file::replace_setting;
+use crate::settings::files::config_file::replace_setting;
 
 impl EtcdSettings {
     /// Builds the settings of an etcd from its command line, its variables, and the text of its config file. If the line

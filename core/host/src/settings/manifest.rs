@@ -6,7 +6,7 @@ use super::command_line::{WordSource, list_flags};
 use super::yaml::{YamlFile, YamlNode};
 use super::{EtcdSettings, file_name, find_setting_name, variable_for_flag};
 use crate::releases::SettingOrigin;
-use crate::setting_files::text::{Definition, QUOTES, Splice, ValueSyntax, insert_lines, slice, widen_to_lines};
+use crate::settings::files::text::{Definition, QUOTES, Splice, ValueSyntax, insert_lines, slice, widen_to_lines};
 
 pub(crate) struct Manifest<'t> {
     text: &'t str,

@@ -14,8 +14,8 @@ use std::iter::Peekable;
 use std::ops::Range;
 use std::str::CharIndices;
 
-use crate::setting_files::env_file::EnvAssignment;
-use crate::setting_files::text::{slice, widen_to_lines};
+use crate::settings::files::env_file::EnvAssignment;
+use crate::settings::files::text::{slice, widen_to_lines};
 
 const OPERATORS: [char; 6] = ['\n', ';', '&', '|', '(', ')'];
 /// The reserved words that another command may follow.

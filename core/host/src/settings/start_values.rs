@@ -6,9 +6,9 @@ use etcdsh_base::error::Result;
 
 use super::{DEFRAGMENT_THRESHOLD, find_flag, flag_for_variable};
 use crate::machine::HostMachine;
-use crate::setting_files::config_file::{ConfigFile, replace_setting};
-use crate::setting_files::env_file::EnvFile;
-use crate::setting_files::text::{EnvDialect, Splice, split_lines};
+use crate::settings::files::config_file::{ConfigFile, replace_setting};
+use crate::settings::files::env_file::EnvFile;
+use crate::settings::files::text::{EnvDialect, Splice, split_lines};
 
 /// The comment above the settings that etcdsh writes. Later runs recognize it by its exact text.
 pub(super) const MARK: &str = "# Written by etcdsh; etcd reads it only while it has no data.";

@@ -4,8 +4,8 @@ use rstest::rstest;
 use super::command_line::parse_command_line;
 use super::start_values::MARK;
 use super::*;
-use crate::setting_files::env_file::EnvFile;
-use crate::setting_files::text::EnvDialect::{Shell, Systemd};
+use crate::settings::files::env_file::EnvFile;
+use crate::settings::files::text::EnvDialect::{Shell, Systemd};
 
 fn shown(settings: &[StartSetting]) -> Vec<String> {
     settings.iter().map(|setting| format!("{:?} {}={}", setting.origin, setting.name, setting.value)).collect()

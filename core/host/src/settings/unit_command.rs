@@ -4,8 +4,8 @@ use super::command_line::{WordSource, list_other_words};
 use super::own_flags::find_own_words;
 use super::{EtcdSettings, etcd_command, file_name, split_assignments};
 use crate::releases::SettingOrigin;
-use crate::setting_files::split_command;
-use crate::setting_files::text::QUOTES;
+use crate::settings::files::split_command;
+use crate::settings::files::text::QUOTES;
 
 /// Returns the position of etcd in a command that runs it without a shell or a wrapper, other than `env NAME=VALUE`.
 pub(crate) fn find_direct_program(line: &[&str]) -> Option<usize> {

@@ -19,8 +19,8 @@ use super::{CONFIG_FILE, EtcdSettings, StartSetting, variable_for_flag};
 use crate::releases::{
     GATES_OF_FLAGS, OTHER_GATES, ReleaseRange, SettingEffect, SettingOrigin, find_unsupported, predates_setting,
 };
-use crate::setting_files::config_file::{ConfigFile, PEER_TABLE, find_config_key};
-use crate::setting_files::text::QUOTES;
+use crate::settings::files::config_file::{ConfigFile, PEER_TABLE, find_config_key};
+use crate::settings::files::text::QUOTES;
 use crate::{SettingEdit, SettingPlace};
 
 /// The releases that the rules were compared with. A later one may have more settings.

@@ -6,7 +6,7 @@ use itertools::Itertools;
 use super::known::{NumberUnit, QUOTA_SETTING, SettingKind, find_known_setting};
 use super::yaml::{YamlNode, YamlValue};
 use crate::releases::SettingOrigin;
-use crate::setting_files::text::QUOTES;
+use crate::settings::files::text::QUOTES;
 
 const DEFAULT_QUOTA: u64 = 2 << 30;
 const MILLISECOND: i64 = 1_000_000;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, StrInput, StructureStyle};
 
-use crate::setting_files::text::{BOM, slice};
+use crate::settings::files::text::{BOM, slice};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct YamlNode {

@@ -8,7 +8,7 @@ use etcdsh_base::error::Result;
 use super::EtcdPod;
 use super::objects::{get_list, get_named, get_value};
 use super::variables::ROOT_PASSWORD;
-use crate::data_dirs::MemberDirs;
+use crate::data::dirs::MemberDirs;
 use crate::machine::{current_timestamp, split_path};
 
 /// The user of its images.

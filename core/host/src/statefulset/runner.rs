@@ -11,8 +11,8 @@ use super::EtcdPod;
 use super::manifests::SideContainer;
 use super::objects::get_value;
 use super::session::{READ_INTERVAL, SetSession};
+use crate::data::wal_tail::{COPY_FLAGS, READY_MESSAGE};
 use crate::process::quote_log_line;
-use crate::wal_tail::{COPY_FLAGS, READY_MESSAGE};
 
 /// Lets etcd apply the WAL of `DIRECTORY/data`, and stops it.
 pub(crate) async fn run_image(

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use super::EtcdPod;
 use super::objects::{get_text, get_value};
 use crate::machine::READ_LOG_LINES;
-use crate::supervisor::{
+use crate::process::supervisor::{
     ExitTimes, PodReadiness, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport, parse_time,
 };
 

@@ -7,9 +7,9 @@ use etcdsh_base::screen::format_count;
 use etcdsh_base::severity::Severity;
 use etcdsh_base::units::{UtcTimestamp, format_seconds};
 use etcdsh_base::value::Value;
-use etcdsh_host::log_errors::{LogErrors, LoggedError};
-use etcdsh_host::log_signatures::SignatureKind;
-use etcdsh_host::log_summary::{LogSummary, SavedLog};
+use etcdsh_host::logs::errors::{LogErrors, LoggedError};
+use etcdsh_host::logs::signatures::SignatureKind;
+use etcdsh_host::logs::summary::{LogSummary, SavedLog};
 use itertools::Itertools;
 
 use super::finding::{ClusterFinding, FindingCode};
@@ -262,7 +262,7 @@ fn to_integer(count: impl TryInto<i64>) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use etcdsh_host::log_summary::read_saved_log;
+    use etcdsh_host::logs::summary::read_saved_log;
     use rstest::rstest;
     use serde_json::json;
 

@@ -3,7 +3,7 @@
 use etcdsh_base::masking::{mask_secrets, mask_value};
 use etcdsh_base::value::to_value;
 use etcdsh_host::MemberDriver;
-use etcdsh_host::log_line::{LogLevel, LogLine};
+use etcdsh_host::logs::line::{LogLevel, LogLine};
 use futures_util::future::join_all;
 use itertools::Itertools;
 use serde_json::Value as Json;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use etcdsh_base::screen::ScreenTable;
 use etcdsh_base::wait::{await_response, sleep_cancellable};
-use etcdsh_host::client_traffic::ClientTraffic;
+use etcdsh_host::ports::client_traffic::ClientTraffic;
 use etcdsh_observe::diagnosis::facts::Fact;
 use etcdsh_observe::diagnosis::facts::host_load::HostLoadSampling;
 use etcdsh_observe::unreachable_cluster::observe_with_hosts;

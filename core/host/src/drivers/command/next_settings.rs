@@ -5,8 +5,8 @@ use itertools::Itertools;
 
 use super::start_script::split_words;
 use crate::releases::SettingOrigin;
-use crate::setting_files::env_file::EnvFile;
-use crate::setting_files::text::EnvDialect;
+use crate::settings::files::env_file::EnvFile;
+use crate::settings::files::text::EnvDialect;
 use crate::settings::own_flags::find_own_words;
 use crate::settings::{EtcdSettings, StartSetting, etcd_command, find_flag, format_unknown_value, variable_for_flag};
 

@@ -4,7 +4,7 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 
 use super::{POD_LOGS, StaticPodDriver, parse_number, split_path};
-use crate::log_line::split_log_prefix;
+use crate::logs::line::split_log_prefix;
 use crate::settings::manifest::Manifest;
 
 impl StaticPodDriver {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::releases::SettingOrigin;
-use crate::setting_files::text::{Splice, insert_lines, measure_column, slice, widen_to_lines};
+use crate::settings::files::text::{Splice, insert_lines, measure_column, slice, widen_to_lines};
 use crate::settings::manifest::Manifest;
 use crate::settings::{EtcdSettings, flag_for_variable};
 

@@ -16,7 +16,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::wait::{WaitStatus, WaitTimedOut, poll_until};
 
 use super::{KUBELET_DELAY, RESTART_KUBELET, StaticPodDriver};
-use crate::last_messages::find_exit_message;
+use crate::logs::last_messages::find_exit_message;
 use crate::{ProcessControl, StartProgress, wait_until_stable};
 
 /// The longest time that a cut-off kubelet gets to start a pod. It watches its directory, so it normally needs 2 s.

@@ -9,7 +9,7 @@ use etcdsh_base::units::quote_argument;
 
 use super::{StaticPodDriver, split_path};
 use crate::drivers::systemd::UnitState;
-use crate::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport, parse_time};
+use crate::process::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport, parse_time};
 use crate::{DataOwner, DiskAccess, HostError, ProcessControl};
 
 impl StaticPodDriver {

@@ -224,5 +224,5 @@ fn force_new_cluster_is_found_in_a_manifest() {
 #[case("{\"msg\":\"a b\"}", "{\"msg\":\"a b\"}")]
 #[case("panic: tocommit(9) is out of range", "panic: tocommit(9) is out of range")]
 fn runtime_prefix_is_removed_from_log_lines(#[case] line: &str, #[case] expected: &str) {
-    assert_eq!(crate::log_line::split_log_prefix(line).1, expected);
+    assert_eq!(crate::logs::line::split_log_prefix(line).1, expected);
 }

@@ -7,8 +7,8 @@ use etcdsh_base::error::Result;
 use super::{
     DEFRAGMENT_FILE, JOIN_FILES, JOIN_WAL_FILE, KEPT_FILES, RESTORE_FILE, START_FILES, SystemdDriver, UnitState,
 };
-use crate::setting_files::text::EnvDialect;
 use crate::settings::cleanup::{KeptSettings, SettingsFormat, clean_file, mark_as_kept};
+use crate::settings::files::text::EnvDialect;
 use crate::settings::{EtcdSettings, file_name, join_only_variable, set_in_env_file};
 
 impl SystemdDriver {

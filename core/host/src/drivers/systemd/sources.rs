@@ -5,8 +5,8 @@ use etcdsh_base::error::Result;
 
 use super::{JOIN_FILES, KEPT_FILES, START_FILES, SystemdDriver, UnitState};
 use crate::machine::split_path;
-use crate::setting_files::text::{EnvDialect, FileFormat, FileRole, SettingsFile};
-use crate::setting_files::{FixedSettings, SettingSources, unit_file};
+use crate::settings::files::text::{EnvDialect, FileFormat, FileRole, SettingsFile};
+use crate::settings::files::{FixedSettings, SettingSources, unit_file};
 use crate::settings::own_flags::find_own_program;
 use crate::settings::unit_command::find_direct_program;
 use crate::settings::{

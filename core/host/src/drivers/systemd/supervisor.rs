@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::{SystemdDriver, UnitState};
 use crate::ProcessControl;
 use crate::machine::HostMachine;
-use crate::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};
+use crate::process::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};
 
 const PROPERTIES: &str = "LoadState,ActiveState,MainPID,InvocationID,NRestarts,Result,ExecMainCode,ExecMainStatus,\
                           UnitFileState,WantedBy,RequiredBy,BoundBy,TriggeredBy";

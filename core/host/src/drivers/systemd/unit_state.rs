@@ -3,9 +3,9 @@
 use itertools::Itertools;
 
 use crate::HostProcessState;
-use crate::setting_files::env_file::EnvFile;
-use crate::setting_files::text::EnvDialect;
 use crate::settings::command_line::WordSource;
+use crate::settings::files::env_file::EnvFile;
+use crate::settings::files::text::EnvDialect;
 use crate::settings::unit_command::{expand_variables, find_direct_program, read_unit_command};
 use crate::settings::{CONFIG_FILE, EtcdSettings, is_container_engine, split_assignments};
 

@@ -7,7 +7,7 @@ mod main_load;
 pub(super) mod readers;
 
 use etcdsh_base::units::ByteSize;
-use etcdsh_host::log_summary::SlowRequests;
+use etcdsh_host::logs::summary::SlowRequests;
 
 use self::hot_keys::{check_hot_keys, explain_growth};
 use self::large_reads::{check_logged_reads, check_reads};

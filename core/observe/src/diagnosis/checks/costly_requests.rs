@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcdsh_base::severity::Severity::Warning;
 use etcdsh_base::units::escape_word;
-use etcdsh_host::log_summary::SlowRequests;
+use etcdsh_host::logs::summary::SlowRequests;
 
 use super::clients::readers::{KeyReader, suggest_for_reader};
 use super::clients::{is_victim, list_current_requests};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcdsh_base::screen::{format_count, join_with_and};
 use etcdsh_base::severity::Severity::{Info, Warning};
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
-use etcdsh_host::log_summary::{DiskStall, LoggedElection};
+use etcdsh_host::logs::summary::{DiskStall, LoggedElection};
 
 use super::cpu::is_throttled;
 use super::network::count_reported_elections;

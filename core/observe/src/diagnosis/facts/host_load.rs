@@ -6,9 +6,9 @@ use etcdsh_base::error::Result;
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 use etcdsh_base::wait::sleep;
 use etcdsh_host::MemberDriver;
-use etcdsh_host::client_traffic::{ClientTraffic, TrafficMeter};
-use etcdsh_host::log_summary::LogSummary;
-use etcdsh_host::process_load::{ProcessLoad, ProcessMeter};
+use etcdsh_host::logs::summary::LogSummary;
+use etcdsh_host::ports::client_traffic::{ClientTraffic, TrafficMeter};
+use etcdsh_host::process::load::{ProcessLoad, ProcessMeter};
 use futures_util::future::{join, join3};
 use tokio::time::timeout;
 

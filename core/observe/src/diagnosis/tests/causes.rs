@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use etcdsh_base::units::KeyBytes;
-use etcdsh_host::client_traffic::ClientTraffic;
-use etcdsh_host::log_summary::{DiskStall, LogSummary, LoggedElection, PeerDisconnect, SlowRequests};
-use etcdsh_host::process_load::ProcessLoad;
+use etcdsh_host::logs::summary::{DiskStall, LogSummary, LoggedElection, PeerDisconnect, SlowRequests};
+use etcdsh_host::ports::client_traffic::ClientTraffic;
+use etcdsh_host::process::load::ProcessLoad;
 
 use super::*;
 use crate::diagnosis::cause::{CauseKind, find_main_cause};

@@ -3,7 +3,7 @@
 use etcdsh_base::screen::format_count;
 use etcdsh_base::severity::Severity::Warning;
 use etcdsh_base::units::{ByteSize, escape_word};
-use etcdsh_host::log_summary::SlowRequests;
+use etcdsh_host::logs::summary::SlowRequests;
 
 use super::readers::{KeyReader, list_readers, suggest_for_reader};
 use super::{REVISION_OVERHEAD, format_rate, is_victim, list_current_requests};

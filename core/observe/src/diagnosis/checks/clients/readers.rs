@@ -1,8 +1,8 @@
 //! Who reads from a member. Under Kubernetes that is the API server, which only passes on what its own clients ask for.
 
 use etcdsh_base::units::escape_word;
-use etcdsh_host::client_traffic::ClientTraffic;
-use etcdsh_host::log_summary::SlowRequests;
+use etcdsh_host::logs::summary::SlowRequests;
+use etcdsh_host::ports::client_traffic::ClientTraffic;
 use etcdsh_storage::kube::kind_names::is_built_in_resource;
 use etcdsh_storage::kube::storage_key::KNOWN_PREFIXES;
 

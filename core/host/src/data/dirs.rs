@@ -17,8 +17,8 @@ use etcdsh_base::wait::PROGRESS_INTERVAL;
 use etcdsh_storage::format::wal::{WalMetadata, find_metadata, parse_name};
 use etcdsh_storage::restore::WAL_SIZE;
 
-use crate::etcd_user::choose_data_owner;
-use crate::local_copy::link_files;
+use crate::data::etcd_user::choose_data_owner;
+use crate::machine::local_copy::link_files;
 use crate::machine::{EtcdProcess, HostMachine, current_timestamp, split_path};
 use crate::{DataOwner, HostError, ProcessControl};
 

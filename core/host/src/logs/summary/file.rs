@@ -9,8 +9,8 @@ use etcdsh_base::units::UtcTimestamp;
 use flate2::read::MultiGzDecoder;
 
 use super::{EDGE_LINES, LogSummarizer, LogSummary, shorten_line};
-use crate::log_errors::{ErrorScanner, LogErrors};
-use crate::log_line::{escape_name, find_container, split_log_prefix};
+use crate::logs::errors::{ErrorScanner, LogErrors};
+use crate::logs::line::{escape_name, find_container, split_log_prefix};
 
 const GZIP_START: [u8; 2] = [0x1f, 0x8b];
 /// The number of containers that are told apart in one file.

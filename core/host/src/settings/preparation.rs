@@ -10,10 +10,10 @@ use etcdsh_base::version::Version;
 use itertools::Itertools;
 use zeroize::Zeroizing;
 
-use crate::etcd_user::{UserEvidence, find_etcd_user};
+use crate::data::etcd_user::{UserEvidence, find_etcd_user};
 use crate::machine::{current_timestamp, split_path};
-use crate::setting_files::config_file::ConfigFile;
 use crate::settings::CONFIG_FILE;
+use crate::settings::files::config_file::ConfigFile;
 use crate::{EditPlan, HostWork, MemberDriver, SettingEdit, StartSetting, find_known_setting};
 
 /// The names by which a host is known.

@@ -4,8 +4,8 @@ use chrono::{Offset, Utc};
 use etcdsh_base::masking::mask_secrets;
 use serde_json::Value as Json;
 
-use crate::log_line::{LogLevel, LogLine, is_go_crash};
-use crate::log_signatures::{START_MESSAGES, STOP_MESSAGES, is_flag_error};
+use crate::logs::line::{LogLevel, LogLine, is_go_crash};
+use crate::logs::signatures::{START_MESSAGES, STOP_MESSAGES, is_flag_error};
 
 /// Returns the messages of the last log lines. After a fatal error or panic, they end with the line that names the
 /// cause, without the stack trace.

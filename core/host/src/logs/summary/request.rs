@@ -9,7 +9,7 @@ use etcdsh_base::value::{Value, parse_elapsed};
 use serde_json::Value as Json;
 
 use super::request_text::{RequestText, parse_leading_number, split_quoted};
-use crate::log_line::{LogLevel, LogLine, parse_zoned_time};
+use crate::logs::line::{LogLevel, LogLine, parse_zoned_time};
 
 /// Stands for the prefix of a range without bounds.
 pub(super) const ALL_KEYS: &str = "(all keys)";

@@ -6,8 +6,8 @@ use std::time::Duration;
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
 
-use crate::boot::REBOOT;
 use crate::driver::StopAndStart;
+use crate::machine::boot::REBOOT;
 use crate::{HostError, HostProcessState, MemberDriver, SettingChange};
 
 /// A shell reports a signal as this number plus that of the signal.

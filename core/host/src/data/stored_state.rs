@@ -22,7 +22,7 @@ use etcdsh_storage::format::schema::ClusterRecords;
 use etcdsh_storage::format::storage_error::{self, StorageError};
 use etcdsh_storage::format::wal;
 
-use crate::data_dirs::MemberDirs;
+use crate::data::dirs::MemberDirs;
 use crate::inspect::{list_numbered_files, list_segments_after};
 use crate::machine::HostMachine;
 use crate::{HostError, MemberDriver};

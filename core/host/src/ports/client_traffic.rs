@@ -14,9 +14,9 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::HostError;
-use crate::log_line::escape_name;
+use crate::logs::line::escape_name;
 use crate::machine::HostMachine;
-use crate::process_load::MeasuredProcess;
+use crate::process::load::MeasuredProcess;
 
 const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 

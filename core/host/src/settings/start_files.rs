@@ -5,7 +5,7 @@ use etcdsh_base::error::{ErrorInfo, Result, SendState};
 use etcdsh_base::units::escape_word;
 
 use crate::MemberDriver;
-use crate::etcd_user::FileAccess;
+use crate::data::etcd_user::FileAccess;
 use crate::machine::split_path;
 
 /// A file without which etcd does not start, by its path on the host.

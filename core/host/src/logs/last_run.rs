@@ -11,13 +11,13 @@ use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 use etcdsh_base::wait::sleep_cancellable;
 use serde_json::Value as Json;
 
-use crate::last_messages::{find_exit_message, has_stop_message};
-use crate::log_errors::{LoggedError, list_errors};
-use crate::log_line::split_log_prefix;
-use crate::log_signatures::{READY_MESSAGES, START_MESSAGES, SignatureKind};
-use crate::log_summary::find_first_time;
+use crate::logs::errors::{LoggedError, list_errors};
+use crate::logs::last_messages::{find_exit_message, has_stop_message};
+use crate::logs::line::split_log_prefix;
+use crate::logs::signatures::{READY_MESSAGES, START_MESSAGES, SignatureKind};
+use crate::logs::summary::find_first_time;
 use crate::process::find_exit_cause;
-use crate::supervisor::STEADY_TIME;
+use crate::process::supervisor::STEADY_TIME;
 use crate::{ExitCause, MemberDriver, ProcessEnding, SupervisorReport};
 
 /// Enough for several runs that end with a stack trace.

@@ -10,10 +10,10 @@ use etcdsh_base::file::FileWriteError;
 use etcdsh_base::version::Version;
 use etcdsh_client::profile::TimeLimits;
 
-use crate::data_dirs::MemberDirs;
+use crate::data::dirs::MemberDirs;
 use crate::docker::Container;
 use crate::drivers::systemd::parse_version;
-use crate::local_etcd::find_etcd;
+use crate::local::etcd::find_etcd;
 use crate::machine::HostMachine;
 use crate::statefulset::EtcdPod;
 use crate::statefulset::runner::run_image;

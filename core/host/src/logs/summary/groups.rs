@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::SlowRequests;
 use super::request::{LoggedRequest, OTHER_OPERATION, RequestStage, list_directory_ends};
-use crate::log_line::escape_name;
+use crate::logs::line::escape_name;
 
 /// The most requests that wait for their next line, and the time for which they do.
 const MAX_OPEN_REQUESTS: usize = 1024;

@@ -9,7 +9,7 @@ use etcdsh_base::file::FileWriteError;
 use etcdsh_base::units::ByteSize;
 use etcdsh_base::wait::PROGRESS_INTERVAL;
 
-use crate::data_dirs::throttle;
+use crate::data::dirs::throttle;
 use crate::inspect::list_numbered_files;
 use crate::{HostError, MemberDriver};
 

@@ -6,7 +6,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::units::UtcTimestamp;
 use serde_json::Value as Json;
 
-use crate::log_line::{LogLevel, LogLine, find_go_crash, parse_zoned_time, strip_label};
+use crate::logs::line::{LogLevel, LogLine, find_go_crash, parse_zoned_time, strip_label};
 
 /// The fields that complete the message of a structured line.
 const DETAILS: [&str; 7] = ["error", "environment-variable", "alarm", "reason", "output", "panic", "took"];

@@ -11,7 +11,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 
 pub(crate) use self::scanner::ErrorScanner;
-use crate::log_signatures::{LogSignature, SignatureKind, list_signatures};
+use crate::logs::signatures::{LogSignature, SignatureKind, list_signatures};
 
 /// The lines of a log that have one signature, or else the same message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

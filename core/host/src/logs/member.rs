@@ -5,8 +5,8 @@ use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::{Error, Result};
 use etcdsh_base::units::{UtcTimestamp, escape_word};
 
-use crate::log_line::LogLine;
-use crate::log_summary::{LogSummarizer, LogSummary, find_first_time};
+use crate::logs::line::LogLine;
+use crate::logs::summary::{LogSummarizer, LogSummary, find_first_time};
 use crate::{HostError, MemberDriver, MemberSite};
 
 /// The number of lines that are read grows tenfold between these, until they reach back to a point in time.

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 pub use self::file::{SavedLog, read_saved_log, summarize_log_file};
 use self::groups::RequestGroups;
 use self::request::{LoggedRequest, parse_go_duration};
-use crate::log_line::{LogLevel, LogLine, find_go_crash, is_partial_line, split_log_prefix};
-use crate::log_signatures::is_flag_error;
+use crate::logs::line::{LogLevel, LogLine, find_go_crash, is_partial_line, split_log_prefix};
+use crate::logs::signatures::is_flag_error;
 
 /// The number of events of each kind that a summary lists.
 const MAX_EVENTS: usize = 100;

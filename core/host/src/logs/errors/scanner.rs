@@ -9,8 +9,8 @@ use etcdsh_base::units::UtcTimestamp;
 
 use super::message::LogMessage;
 use super::{LogErrors, LoggedError};
-use crate::log_line::LogLevel;
-use crate::log_signatures::{
+use crate::logs::line::LogLevel;
+use crate::logs::signatures::{
     ANY_NUMBER, LogSignature, READY_MESSAGES, START_MESSAGES, STOP_MESSAGES, SignatureKind, find_signature,
     is_flag_error, matches_any,
 };

@@ -6,11 +6,11 @@ use chrono::{Offset, Utc};
 use etcdsh_base::units::{ByteSize, ElapsedTime, UtcTimestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::last_messages::{find_exit_message, has_stop_message, last_messages};
-use crate::log_errors::find_decisive_error;
-use crate::log_signatures::START_MESSAGES;
-use crate::log_signatures::SignatureKind;
-use crate::log_signatures::{READY_MESSAGES, matches_any};
+use crate::logs::errors::find_decisive_error;
+use crate::logs::last_messages::{find_exit_message, has_stop_message, last_messages};
+use crate::logs::signatures::START_MESSAGES;
+use crate::logs::signatures::SignatureKind;
+use crate::logs::signatures::{READY_MESSAGES, matches_any};
 use crate::machine::READ_LOG_LINES;
 use crate::platform::ContainerStorage;
 use crate::process::{find_exit_cause, quote_log_line};

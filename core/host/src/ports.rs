@@ -1,0 +1,5 @@
+//! A member's ports, as its own host sees them.
+
+pub mod client_traffic;
+pub(crate) mod metrics;
+pub(crate) mod probe;
