@@ -2,7 +2,7 @@
 
 use etcdsh_base::report::{Column, Row};
 use etcdsh_change::ChangeOperation;
-use etcdsh_change::hosts::{HostTask, RestartTask};
+use etcdsh_change::plan::hosts::{HostTask, RestartTask};
 use etcdsh_observe::call::operation::{CatalogueEntry, OperationList, make_entry};
 
 use crate::ops;

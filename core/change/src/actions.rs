@@ -67,7 +67,7 @@ use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::view::{ClusterView, MemberView, PeerEvidence};
 
 use crate::engine::{Executor, RunningStep, StepEffect};
-use crate::hosts::{ClosureCall, HostClosures};
+use crate::plan::hosts::{ClosureCall, HostClosures};
 use crate::report::ChangeReport;
 
 /// Declares [`ChangeAction`]. Journals store the words, so these never change.

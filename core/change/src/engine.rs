@@ -41,10 +41,10 @@ use crate::engine::journal::{JournalEntry, RunJournal};
 use crate::engine::lock::{LockRequest, write_while};
 use crate::engine::shared_lock::RunLock;
 use crate::gate::GateState;
-use crate::guard::{self, ApprovedPlan};
-use crate::hosts::HostClosures;
+use crate::plan::guard::{self, ApprovedPlan};
+use crate::plan::hosts::HostClosures;
+use crate::plan::resume::{find_completion, has_begun_replacement};
 use crate::report::{ChangeReport, ChangeStopped, QuorumReport, StepReport};
-use crate::resume::{find_completion, has_begun_replacement};
 use crate::{ChangeOptions, ChangePlan, PlanStep, report_dry_run};
 use step::StepResult;
 
@@ -102,7 +102,7 @@ pub async fn run_on_hosts(
     restore: Option<&ClusterRestore>,
 ) -> Result<ChangeReport> {
     if options.dry_run {
-        crate::preview::warn_of_running_change(ctx, before).await;
+        crate::simulate::preview::warn_of_running_change(ctx, before).await;
         return Ok(report_dry_run(plan, before, &options.allow));
     }
 
@@ -124,7 +124,7 @@ pub(crate) async fn execute_plan(
     restore: Option<&ClusterRestore>,
 ) -> Result<ChangeReport> {
     if let Some(replay) = ctx.replay() {
-        return crate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
+        return crate::simulate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
     }
 
     let plan = approved.plan();

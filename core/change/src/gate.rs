@@ -17,6 +17,7 @@ mod group_stop;
 pub mod host_checks;
 pub mod mount_checks;
 mod ready_pods;
+pub(crate) mod reboot;
 pub mod replaced_data;
 pub mod stale_plan;
 pub(crate) mod wait;
@@ -34,7 +35,7 @@ pub(crate) use self::group_stop::StopScope;
 use self::ready_pods::PodHistory;
 use self::stale_plan::DisksChanged;
 use crate::engine::RunningStep;
-use crate::hosts::require_driver;
+use crate::plan::hosts::require_driver;
 
 /// What the gate remembers during a run.
 #[derive(Default)]

@@ -9,32 +9,13 @@
     reason = "stdout carries the plugin protocol; only front ends print"
 )]
 
-pub mod access;
 pub mod actions;
-pub mod cluster_facts;
 pub mod engine;
 pub mod gate;
-pub mod guard;
-pub mod hosts;
-pub mod member_hosts;
-pub mod observe_keys;
-pub mod own_procedure;
-pub mod pending_steps;
-mod planned_stops;
-mod predicted_steps;
-pub mod preview;
-mod reboot;
+pub mod plan;
 pub mod recovery;
-pub mod refusals;
-mod rejected_writes;
-pub mod repair;
-pub mod replay;
-pub mod replay_faults;
 pub mod report;
-pub mod resume;
-pub mod root_password;
-pub mod step_words;
-pub mod summary;
+pub mod simulate;
 #[cfg(test)]
 mod tests;
 pub mod unfinished;
@@ -73,15 +54,15 @@ use crate::actions::{ActionTraits, find_reason_to_skip, predict_after};
 use crate::engine::ClusterChanged;
 use crate::gate::data_checks::{StartIntent, open_disks_for_starts};
 use crate::gate::stale_plan::ServingQuorum;
-use crate::hosts::observe_member_hosts;
-use crate::pending_steps::PendingSteps;
+use crate::plan::hosts::observe_member_hosts;
 use crate::report::QuorumReport;
+use crate::simulate::pending_steps::PendingSteps;
 
 pub use actions::ChangeAction;
 pub use actions::access::PasswordRequest;
-pub use hosts::HostClosures;
-pub use predicted_steps::{PredictedKeys, has_predicted_write};
+pub use plan::hosts::HostClosures;
 pub use report::ChangeReport;
+pub use simulate::predicted_steps::{PredictedKeys, has_predicted_write};
 
 etcdsh_base::args! {
     /// The options of all changes.
@@ -229,7 +210,7 @@ impl PlanStep {
     fn describe_in_words(&self, view: &ClusterView) -> String {
         self.action
             .announce()
-            .unwrap_or_else(|| step_words::describe_step(self.action.word(), &self.action.target_label(view)))
+            .unwrap_or_else(|| report::step_words::describe_step(self.action.word(), &self.action.target_label(view)))
     }
 }
 
@@ -308,7 +289,7 @@ impl<A> ChangeArgs<A> {
         let mut plan = C::plan(&view, inputs)?;
         complete_plan(&mut plan, &view, given, &options);
 
-        hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
+        plan::hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
         engine::run_on_hosts(ctx, plan, &view, &options, None).await
     }
 
@@ -410,7 +391,7 @@ impl<C: ClusterChange> Operation for ChangeOperation<C> {
 /// Returns whether an error may be due to an effect of a script that its dry run cannot predict.
 fn may_follow_from_dry_run(ctx: &CallContext<'_>, error: &Error) -> bool {
     if error.code() == codes::KEYS_CHANGED {
-        return predicted_steps::follows_writes(ctx);
+        return simulate::predicted_steps::follows_writes(ctx);
     }
     ctx.follows_dry_run && (MISSING_INPUT_CODES.contains(&error.code()) || error.argument_name() == Some("lease"))
 }
@@ -440,7 +421,7 @@ async fn run_change<C: ClusterChange>(
     let password = C::password_request(&args);
     let inputs = ctx.run_cancellable(C::read_inputs(ctx, &mut view, args)).await.map_err(Error::mark_not_sent)?;
     let planned = plan_change::<C>(&view, inputs, given.clone(), &options, ctx.resume_state(), ctx.caller_dirs());
-    let plan = match planned.map_err(|error| own_procedure::explain_missing_driver(ctx, error)) {
+    let plan = match planned.map_err(|error| plan::own_procedure::explain_missing_driver(ctx, error)) {
         Err(error) if options.dry_run && error.code() == RefusalCode::NoHost.word() => {
             return report_without_hosts::<C>(ctx, view, given, &options, &error).await;
         }
@@ -521,12 +502,12 @@ pub async fn carry_out(
         PasswordRequest::check_endpoints(ctx)?;
     }
 
-    let diagnosed = refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
+    let diagnosed = plan::refusals::add_refusals(ctx, &view, &mut plan, options.dry_run);
     ctx.run_cancellable(diagnosed).await.map_err(Error::mark_not_sent)?;
     if !options.dry_run {
         open_disks_for_starts(ctx, &view, &plan);
     }
-    hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
+    plan::hosts::check_hosts_ready(ctx, &view, &mut plan, &options.allow).await?;
     plan.repeats_checks = true;
     if options.dry_run {
         return complete_dry_run(ctx, plan, &view, &options, password).await;
@@ -534,7 +515,7 @@ pub async fn carry_out(
 
     let operation = plan.operation;
     let needs_lock = plan.has_step(|traits| traits.needs_lock) && !options.allow.contains(&RefusalCode::ChangeUnderWay);
-    let approved = match guard::approve_after_catch_up(plan, &view, &options.allow) {
+    let approved = match plan::guard::approve_after_catch_up(plan, &view, &options.allow) {
         // Another change may have taken the member down, so its progress matters more than the refusal.
         Err(refused) if needs_lock && refused.refusals.iter().any(|refusal| refusal.code.is_temporary()) => {
             let running = Box::pin(engine::lock::find_running_change(ctx, &view)).await;
@@ -563,9 +544,9 @@ async fn complete_dry_run(
     options: &ChangeOptions,
     password: Option<PasswordRequest>,
 ) -> Result<ChangeReport> {
-    let rejections = ctx.run_cancellable(rejected_writes::predict_rejections(ctx, view, &plan)).await?;
+    let rejections = ctx.run_cancellable(simulate::rejected_writes::predict_rejections(ctx, view, &plan)).await?;
     plan.refusals.extend(rejections);
-    Box::pin(preview::add_preview(ctx, view, &mut plan, options.wait.to_duration())).await;
+    Box::pin(simulate::preview::add_preview(ctx, view, &mut plan, options.wait.to_duration())).await;
 
     // The dry run of a script has not written its files.
     if let Some(request @ PasswordRequest { file: Some(_), .. }) = password
@@ -582,7 +563,7 @@ async fn complete_dry_run(
     });
     let pending = Box::pin(PendingSteps::read(ctx, &plan, view)).await;
     let report = pending.put_into(report_dry_run(plan.clone(), view, &options.allow), view);
-    let member_id = if report.ok { predicted_steps::record_plan(ctx, &plan, view)? } else { None };
+    let member_id = if report.ok { simulate::predicted_steps::record_plan(ctx, &plan, view)? } else { None };
     Ok(ChangeReport { start, member_id, diff: plan.diff, ..report })
 }
 
@@ -607,9 +588,9 @@ async fn report_without_hosts<C: ClusterChange>(
 
 /// Adds what the interrupted run did to the inputs of planning.
 pub fn add_resume_inputs(view: &mut ClusterView, resumed: Option<&ResumeState>) {
-    view.inputs.taken_down = resumed.and_then(|state| resume::find_stopped_member(state, view));
-    view.inputs.retiring = resumed.and_then(resume::find_retiring);
-    view.inputs.removed = resumed.map(resume::list_removed).unwrap_or_default();
+    view.inputs.taken_down = resumed.and_then(|state| plan::resume::find_stopped_member(state, view));
+    view.inputs.retiring = resumed.and_then(plan::resume::find_retiring);
+    view.inputs.removed = resumed.map(plan::resume::list_removed).unwrap_or_default();
 }
 
 /// Waits up to five seconds for members that are still starting or have no leader. An interrupted run may have just
@@ -645,7 +626,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn report_dry_run(plan: ChangePlan, view: &ClusterView, allow: &[RefusalCode]) -> ChangeReport {
     let report = PendingSteps::find(&plan, view).put_into(ChangeReport::new(&plan, view, None), view);
     let after = predict_view(&plan, view);
-    let refusals = guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
+    let refusals =
+        plan::guard::approve_plan(plan, view, allow).err().map(|refused| refused.refusals).unwrap_or_default();
     ChangeReport { ok: refusals.is_empty(), refusals, after: QuorumReport::from_view(&after), ..report }
 }
 
@@ -662,14 +644,14 @@ pub fn plan_change<C: ClusterChange>(
     resumed: Option<&ResumeState>,
     dirs: &CallerDirs,
 ) -> Result<ChangePlan> {
-    let completed = resumed.and_then(|state| resume::find_completed_plan(state, C::SPEC.name, view));
+    let completed = resumed.and_then(|state| plan::resume::find_completed_plan(state, C::SPEC.name, view));
     let mut plan = match completed {
         Some(plan) => plan,
         None => C::plan(view, inputs)?,
     };
     if let Some(resumed) = resumed {
         plan.skip_needless_transfers(resumed);
-        resume::finish_begun_member_first(&mut plan, resumed, view);
+        plan::resume::finish_begun_member_first(&mut plan, resumed, view);
     }
 
     complete_plan(&mut plan, view, given, options);

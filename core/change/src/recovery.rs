@@ -15,6 +15,7 @@ mod old_data;
 pub mod planner;
 pub mod refusal;
 mod remedies;
+pub mod repair;
 pub mod replicas;
 mod request;
 pub(crate) mod safe_start;

@@ -1,5 +1,8 @@
 //! Reports of changes: real, as a dry run, or in the error of one that stopped early.
 
+pub mod step_words;
+pub mod summary;
+
 use std::path::Path;
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use crate::actions::{
     AddMember, CancelDowngrade, PromoteMember, ProveWrite, RemoveMember, UpdatePeerUrls, find_reason_to_skip,
     predict_after,
 };
-use crate::guard::{approve_after_catch_up, approve_plan, check_action};
+use crate::plan::guard::{approve_after_catch_up, approve_plan, check_action};
 use crate::{ChangeAction, ChangePlan};
 
 /// Three healthy voters, and further members.
@@ -143,7 +143,8 @@ fn cluster_can_move_to_tls_member_by_member() {
 fn lag_is_temporary(#[case] state: TestMemberState, #[case] lag: i64, #[case] good: [bool; 2]) {
     let view = three_and([build_member(9, state, true, Some(1), lag)]);
     let plan = || ChangePlan::new("member promote", &view).with_step(PromoteMember { who: MemberId(9).into() }, "");
-    let code = |approved: Result<_, crate::guard::PlanRefused>| approved.map(drop).map_err(|refused| refused.code());
+    let code =
+        |approved: Result<_, crate::plan::guard::PlanRefused>| approved.map(drop).map_err(|refused| refused.code());
     let expected = |good: bool| if good { Ok(()) } else { Err("learner_lagging") };
     assert_eq!(code(approve_plan(plan(), &view, &[])), expected(good[0]));
     assert_eq!(code(approve_after_catch_up(plan(), &view, &[])), expected(good[1]));

@@ -19,8 +19,8 @@ use crate::actions::recover_cluster::RecoveryStep;
 use crate::actions::restart_hook::HOOK_PARAMS;
 use crate::actions::restore_cluster::RestoreStep;
 use crate::actions::{AwaitHealthy, ChangeAction, MemberSelector, PromoteMember, RemoveMember};
+use crate::plan::resume::list_begun;
 use crate::report::SAME_CLOSURE;
-use crate::resume::list_begun;
 
 /// An open run whose work the cluster shows.
 #[derive(Debug, Clone)]

@@ -169,7 +169,7 @@ pub(crate) fn check_quota(quota: Option<ByteSize>) -> Result<(), BadArgument> {
 mod tests {
     use etcdsh_base::error::Error;
     use etcdsh_base::test_errors::summarize_errors;
-    use etcdsh_change::guard::approve_plan;
+    use etcdsh_change::plan::guard::approve_plan;
     use etcdsh_observe::fixtures::{TestMemberState, build_member, build_view};
 
     use super::*;

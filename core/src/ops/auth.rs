@@ -1,6 +1,6 @@
 //! Operations on authentication.
 
-use etcdsh_change::access::{
+use etcdsh_change::plan::access::{
     add_access_inputs, add_lockout_inputs, check_login, refuse_api_server_lockout, refuse_certificate, refuse_lockout,
 };
 use etcdsh_client::rpc::AccessChange;

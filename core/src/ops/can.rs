@@ -4,12 +4,12 @@ use etcdsh_change::HostClosures;
 use etcdsh_change::actions::{MemberDowntime, RestartMember, predict_after};
 use etcdsh_change::engine::lock::find_running_change;
 use etcdsh_change::engine::shutdowns::{ShutdownTiming, list_shutdowns};
-use etcdsh_change::guard::approve_plan;
-use etcdsh_change::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
-use etcdsh_change::pending_steps::PendingSteps;
+use etcdsh_change::plan::guard::approve_plan;
+use etcdsh_change::plan::hosts::{check_hosts_ready, observe_member_hosts, to_refusal};
+use etcdsh_change::plan::refusals::add_refusals;
 use etcdsh_change::recovery::add_diagnosis;
-use etcdsh_change::refusals::add_refusals;
 use etcdsh_change::report::PlannedStep;
+use etcdsh_change::simulate::pending_steps::PendingSteps;
 use etcdsh_observe::diagnosis::facts::links::BrokenLinks;
 use etcdsh_observe::members::compare_statuses;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
@@ -138,7 +138,7 @@ impl Operation for CanOperation {
     }
 
     fn build_screen(report: &ChangeCheck, cluster: &str) -> Option<ResultScreen> {
-        let change = format!("{} {}", report.action, etcdsh_change::step_words::shorten_target(&report.member));
+        let change = format!("{} {}", report.action, etcdsh_change::report::step_words::shorten_target(&report.member));
         let answer = if report.allowed {
             let tolerance = match report.min_tolerance {
                 Some(..=0) => "tolerates no failure meanwhile".to_owned(),
@@ -155,7 +155,7 @@ impl Operation for CanOperation {
         if refusals.iter().any(|refusal| refusal.code == RefusalCode::ChangeUnderWay) {
             refusals.retain(|refusal| !refusal.code.is_temporary());
         }
-        Some(ResultScreen::new(answer).with_problems(etcdsh_change::summary::list_refusals(&refusals)))
+        Some(ResultScreen::new(answer).with_problems(etcdsh_change::report::summary::list_refusals(&refusals)))
     }
 }
 

@@ -271,7 +271,7 @@ impl<L: OperationList> Operation for ChangeResume<L> {
     fn find_extra_capability(dirs: &CallerDirs, args: &Record) -> Option<Capability> {
         let run = find_last_resume(&dirs.state, find_run(&dirs.state, args.get("id")?.as_text()?).ok()?);
         let first_args = run.resume_args.into_iter().map(|(name, field)| (name, convert_json(field)));
-        etcdsh_change::root_password::find_reset_capability(&first_args.collect())
+        etcdsh_change::plan::root_password::find_reset_capability(&first_args.collect())
     }
 
     async fn run(ctx: &CallContext<'_>, ChangeArgs { args, options, .. }: Self::Args) -> Result<Self::Report> {

@@ -3,7 +3,7 @@
 use etcdsh_base::file::{NewFile, StagingDir};
 use etcdsh_base::units::quote_argument;
 use etcdsh_base::value::to_value;
-use etcdsh_change::repair::{APPLY_TIMEOUT, LaterEntries, SnapshotParts, save_with_later_entries};
+use etcdsh_change::recovery::repair::{APPLY_TIMEOUT, LaterEntries, SnapshotParts, save_with_later_entries};
 use etcdsh_host::EtcdProgram;
 use etcdsh_observe::call::data_source::split_point_in_time;
 use etcdsh_observe::revision_samples::record_restore;

@@ -5,7 +5,7 @@ pub(super) mod rule;
 use etcdsh_base::wait::sleep_cancellable;
 use etcdsh_change::actions::defragment::find_skip_reason;
 use etcdsh_change::actions::{DefragmentMember, RestartMember};
-use etcdsh_change::hosts::NoHostDriver;
+use etcdsh_change::plan::hosts::NoHostDriver;
 use etcdsh_change::{HostClosures, HostRequirements};
 use etcdsh_host::defragment_flag;
 use etcdsh_observe::local_history::runs::list_runs_without_twins;

@@ -4,7 +4,7 @@ use etcdsh_base::key_rows::{KeyRow, RowGroup, RowInput};
 use etcdsh_base::text_file::decode_text;
 use etcdsh_change::actions::DeleteKeys;
 use etcdsh_change::actions::write_keys::check_mod_revision;
-use etcdsh_change::observe_keys::{
+use etcdsh_change::plan::keys::{
     mark_events, observe_list, refuse_kubernetes_key, refuse_unexpected_count, select_keys,
 };
 use etcdsh_observe::call::context::ResumeState;
@@ -286,7 +286,7 @@ struct TooMuchAtOnce {
 
 #[cfg(test)]
 mod tests {
-    use etcdsh_change::guard::approve_plan;
+    use etcdsh_change::plan::guard::approve_plan;
     use etcdsh_observe::fixtures::{build_view, build_voters};
     use etcdsh_observe::refusal::RefusalCode;
 

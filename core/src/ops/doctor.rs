@@ -216,7 +216,7 @@ async fn examine_with_focus(
 
     let location = if focus == SampleFocus::Health { settings.backups.as_deref() } else { None };
     let read_own_backups = async |view: &ClusterView| read_backups(ctx, location, view).await;
-    let gathered = etcdsh_change::cluster_facts::gather_facts(ctx, sample, focus, read_own_backups).await;
+    let gathered = etcdsh_change::plan::cluster_facts::gather_facts(ctx, sample, focus, read_own_backups).await;
 
     let cluster = ctx.require_cluster()?;
     let is_slow = Box::pin(is_only_slow(cluster, &gathered)).await;

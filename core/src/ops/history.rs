@@ -19,7 +19,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::codes;
 use etcdsh_base::stream::PageSender;
 use etcdsh_base::units::format_minutes;
-use etcdsh_change::observe_keys::select_keys;
+use etcdsh_change::plan::keys::select_keys;
 use etcdsh_client::rpc::KeyChange;
 use etcdsh_observe::call::data_source::{DbFile, split_point_in_time};
 use etcdsh_observe::keys::{ChangeSink, KeyScan};

@@ -5,7 +5,7 @@ use etcdsh_change::PredictedKeys;
 use etcdsh_change::actions::edit_keys::{MAX_GUARDS, list_keys};
 use etcdsh_change::actions::write_keys::{check_mod_revision, read_revision};
 use etcdsh_change::engine::lock::LOCK_KEY;
-use etcdsh_change::observe_keys::{
+use etcdsh_change::plan::keys::{
     find_kubernetes_use, find_storage_prefixes, find_use_below, find_use_by_value, refuse_kubernetes_key,
     refuse_unexpected_count,
 };

@@ -20,7 +20,7 @@ use etcdsh_change::actions::disarm_alarm::plan_disarming;
 use etcdsh_change::actions::{
     AddMember, MoveLeader, PrepareHost, PromoteMember, RecordPeerUrls, RemoveMember, UpdatePeerUrls,
 };
-use etcdsh_change::member_hosts::find_unstarted;
+use etcdsh_change::plan::member_hosts::find_unstarted;
 use etcdsh_change::{ChangeOptions, HostRequirements};
 use etcdsh_client::profile::Profile;
 use etcdsh_host::platform::HostChange;

@@ -22,7 +22,7 @@ pub(crate) use etcdsh_base::value::{Record, Value};
 pub(crate) use etcdsh_base::version::{Version, VersionSpec};
 pub(crate) use etcdsh_base::{args, choice, record};
 pub(crate) use etcdsh_change::actions::SaveSnapshot;
-pub(crate) use etcdsh_change::observe_keys::observe_keys;
+pub(crate) use etcdsh_change::plan::keys::observe_keys;
 pub(crate) use etcdsh_change::{ChangeAction, ChangePlan, ClusterChange};
 pub(crate) use etcdsh_client::rpc::{
     Cluster, KeySink, KeyValue, Node, RangeQuery, ReadConsistency, find_reader, read_keys,

@@ -6,7 +6,7 @@ use std::io::Read;
 use etcdsh_change::actions::PutKey;
 use etcdsh_change::actions::write_keys::{check_mod_revision, refuse_large_value};
 use etcdsh_change::has_predicted_write;
-use etcdsh_change::observe_keys::{is_kubernetes_value, refuse_kubernetes_key};
+use etcdsh_change::plan::keys::{is_kubernetes_value, refuse_kubernetes_key};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::keys::{KubernetesUse, NewValue};
 

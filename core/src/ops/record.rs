@@ -2,10 +2,10 @@
 
 use etcdsh_backup::recorded::record_backups;
 use etcdsh_base::file::NewFile;
-use etcdsh_change::access::{USERS_AND_ROLES, observe_access, observe_lockout};
 use etcdsh_change::actions::{DefragmentMember, RestartMember, StartMember, StopMember};
-use etcdsh_change::cluster_facts::gather_facts;
-use etcdsh_change::replay::name_host_check;
+use etcdsh_change::plan::access::{USERS_AND_ROLES, observe_access, observe_lockout};
+use etcdsh_change::plan::cluster_facts::gather_facts;
+use etcdsh_change::simulate::replay::name_host_check;
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::diagnosis::DoctorRow;

@@ -20,9 +20,9 @@ mod round;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_change::engine::lock::find_host_holder;
-use etcdsh_change::hosts::run_on_all;
+use etcdsh_change::plan::hosts::run_on_all;
+use etcdsh_change::plan::root_password::find_reset_capability;
 use etcdsh_change::recovery::planner::KnownState;
-use etcdsh_change::root_password::find_reset_capability;
 use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::serving_pods::open_unless_serving;

@@ -1,6 +1,6 @@
 //! Operations on roles.
 
-use etcdsh_change::access::{add_access_inputs, add_lockout_inputs};
+use etcdsh_change::plan::access::{add_access_inputs, add_lockout_inputs};
 use etcdsh_client::rpc::{AccessChange, prefix_end};
 use etcdsh_storage::format::schema::{self, KeyAccess, PermissionRecord};
 use futures_util::future::try_join_all;

@@ -383,7 +383,7 @@ fn prefix_of_key(item: &KeyValue) -> String {
 mod tests {
     use etcdsh_base::id::MemberId;
     use etcdsh_base::test_errors::summarize_errors;
-    use etcdsh_change::guard::approve_plan;
+    use etcdsh_change::plan::guard::approve_plan;
     use etcdsh_client::rpc::Alarm;
     use etcdsh_observe::fixtures::{build_view, build_voters};
 

@@ -4,7 +4,7 @@ mod clauses;
 
 use etcdsh_change::ChangeOptions;
 use etcdsh_change::actions::{ApplyTransaction, EditKeys};
-use etcdsh_change::observe_keys::{find_use_by_value, refuse_kubernetes_key, refuse_unexpected_count};
+use etcdsh_change::plan::keys::{find_use_by_value, refuse_kubernetes_key, refuse_unexpected_count};
 use etcdsh_client::profile::Profile;
 use etcdsh_client::rpc::{KeyEdit, KeyTransaction};
 use etcdsh_observe::keys::{NAMED_KEYS, ObservedKeys, PARALLEL_READS, label_key};

@@ -6,7 +6,7 @@ use etcdsh_backup::hints::{EarlierBackups, find_backup, find_earlier_backups};
 use etcdsh_backup::point_in_time::describe_point_in_time;
 use etcdsh_base::codes;
 use etcdsh_change::actions::RestoreKeys;
-use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
+use etcdsh_change::plan::keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key, select_keys};
 use etcdsh_client::rpc::KeyChange;
 use etcdsh_observe::keys::{
     ChangeSink, DeletionSummary, KeyScan, NAMED_KEYS, ObservedKeys, ValueSource, count_missing_keys, read_listed_keys,

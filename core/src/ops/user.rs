@@ -2,8 +2,10 @@
 
 use etcdsh_base::units::quote_argument;
 use etcdsh_change::PasswordRequest;
-use etcdsh_change::access::{UserExists, UserWithoutPassword, add_access_inputs, add_lockout_inputs, lacks_password};
 use etcdsh_change::actions::access::SecretFile;
+use etcdsh_change::plan::access::{
+    UserExists, UserWithoutPassword, add_access_inputs, add_lockout_inputs, lacks_password,
+};
 use etcdsh_client::rpc::AccessChange;
 use etcdsh_observe::access::ROOT;
 use futures_util::future::try_join_all;
@@ -373,7 +375,7 @@ pub(crate) mod tests {
     use etcdsh_base::error::{Error, Result};
     use etcdsh_base::test_errors::summarize_errors;
     use etcdsh_change::ChangePlan;
-    use etcdsh_change::guard::approve_plan;
+    use etcdsh_change::plan::guard::approve_plan;
     use etcdsh_observe::ClusterView;
     use etcdsh_observe::access::AccessView;
     use etcdsh_observe::fixtures::{build_view, build_voters};

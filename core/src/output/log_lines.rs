@@ -3,7 +3,7 @@
 use etcdsh_base::screen::{ResultScreen, ScreenPart};
 use etcdsh_base::value::Value;
 use etcdsh_change::ChangePlan;
-use etcdsh_change::step_words::describe_step;
+use etcdsh_change::report::step_words::describe_step;
 use etcdsh_observe::call::spec::{Capability, OperationEffect, OperationSpec};
 use itertools::Itertools;
 

@@ -9,7 +9,7 @@ use etcdsh_base::test_errors::{format_errors, summarize_errors};
 use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RemoveMember, StopMember, UpdatePeerUrls};
 use etcdsh_change::engine::journal::RunJournal;
 use etcdsh_change::engine::{AlreadyResumed, ClusterChanged, NoHealthyVoter, OutcomeUnknown};
-use etcdsh_change::guard::check_action;
+use etcdsh_change::plan::guard::check_action;
 use etcdsh_change::report::ChangeStopped;
 use etcdsh_change::{ChangeAction, ClusterChange};
 use etcdsh_client::rpc::{Alarm, AlarmKind};
@@ -297,7 +297,7 @@ fn errors_of_steps_have_codes() {
     use etcdsh_change::actions::restart_member::RestartNotSeen;
     use etcdsh_change::actions::save_snapshot::{SnapshotFailed, SnapshotFileExists};
     use etcdsh_change::actions::start_member::StartNotSeen;
-    use etcdsh_change::hosts::{MemberExited, NoHostDriver};
+    use etcdsh_change::plan::hosts::{MemberExited, NoHostDriver};
     let full = || etcdsh_observe::view::MemberFailure {
         code: "wait_timeout",
         message: "waited 5s until every database is below nine tenths of its quota".to_owned(),

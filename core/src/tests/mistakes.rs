@@ -5,7 +5,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::test_errors::{format_errors, summarize_errors};
 use etcdsh_base::units::{ByteSize, ElapsedTime};
 use etcdsh_change::actions::{RemoveMember, StopMember};
-use etcdsh_change::guard::{approve_plan, check_action};
+use etcdsh_change::plan::guard::{approve_plan, check_action};
 use etcdsh_change::{ChangeAction, ClusterChange};
 use etcdsh_host::{DataOwner, HostProcessState};
 use etcdsh_observe::fixtures::{TestMemberState, build_member};
@@ -99,7 +99,7 @@ fn another_members_process_is_not_stopped() {
     let stop = |id: u64| ChangeAction::from(StopMember { id: MemberId(id), name: "infra2".to_owned() });
     assert!(check_action(&stop(2), &view).is_empty());
     let refusals = check_action(&stop(9), &view).into_iter().map(|refusal| {
-        Error::from(etcdsh_change::guard::PlanRefused { operation: "member replace", refusals: vec![refusal] })
+        Error::from(etcdsh_change::plan::guard::PlanRefused { operation: "member replace", refusals: vec![refusal] })
     });
     insta::assert_snapshot!(format_errors(refusals), @"
     data_in_use: member replace was refused: the host of infra2 runs the member infra2 (2), not 9
@@ -124,7 +124,7 @@ fn missing_quorum_is_explained() {
     let refused = |view: &ClusterView| {
         let refusals =
             check_action(&remove, view).into_iter().filter(|refusal| refusal.code == RefusalCode::NoQuorum).collect();
-        Error::from(etcdsh_change::guard::PlanRefused { operation: "member remove", refusals })
+        Error::from(etcdsh_change::plan::guard::PlanRefused { operation: "member remove", refusals })
     };
     let unconfirmed = ClusterView { confirmed: false, ..three_members() };
     let mut down = with_second_member(
@@ -302,7 +302,7 @@ fn invalid_numbers_are_refused() {
 #[test]
 fn stale_plan_and_alarms_have_codes() {
     use etcdsh_change::actions::checks::MemberHasAlarm;
-    use etcdsh_change::guard::PlanRefused;
+    use etcdsh_change::plan::guard::PlanRefused;
     use etcdsh_client::rpc::AlarmKind;
     let alarmed = |alarm| MemberHasAlarm { member: "infra2".to_owned(), alarm };
     let errors: [Error; 3] = [

@@ -9,7 +9,7 @@ use etcdsh_change::actions::{
     ArchiveData, DefragmentMember, DisarmAlarm, EnableDowngrade, MemberSelector, PromoteMember, RestartMember,
     StartMember,
 };
-use etcdsh_change::guard::{approve_plan, check_action};
+use etcdsh_change::plan::guard::{approve_plan, check_action};
 use etcdsh_change::{ChangeAction, ClusterChange};
 use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::{DataOwner, HostProcessState};

@@ -6,7 +6,7 @@ use etcdsh_change::actions::check_space::refuse_full_database;
 use etcdsh_change::actions::{
     AddMember, ArchiveData, DefragmentMember, EnableDowngrade, RemoveMember, RestartMember, StartMember, StopMember,
 };
-use etcdsh_change::guard::{approve_plan, check_action};
+use etcdsh_change::plan::guard::{approve_plan, check_action};
 use etcdsh_change::{ChangeAction, ChangePlan, ClusterChange};
 use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::{DataOwner, HostProcessState};

@@ -6,7 +6,7 @@ use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::id::MemberId;
 use etcdsh_change::ChangeAction;
 use etcdsh_change::actions::{CancelDowngrade, StopMember, predict_after};
-use etcdsh_change::guard::approve_after_catch_up;
+use etcdsh_change::plan::guard::approve_after_catch_up;
 use etcdsh_client::rpc::{Alarm, AlarmKind, StatusResponse};
 use etcdsh_host::{DataOwner, HostProcessState};
 use etcdsh_observe::call::spec::OperationEffect;

@@ -2,7 +2,7 @@
 //! them, and a replaced field is always part of one word.
 
 use etcdsh_core::args::BadArgument;
-use etcdsh_core::change::hosts::{HostTask, RestartTask};
+use etcdsh_core::change::plan::hosts::{HostTask, RestartTask};
 use etcdsh_core::error::Result;
 use etcdsh_core::masking::mask_secrets;
 use etcdsh_core::profile::{CommandLine, find_shell_operator};

@@ -10,7 +10,7 @@ use etcdsh_core::Replay;
 use etcdsh_core::args::{Args, BadArgument};
 use etcdsh_core::backup::recorded::set_backup_age;
 use etcdsh_core::catalogue::{CATALOGUE, find_entry};
-use etcdsh_core::change::replay_faults;
+use etcdsh_core::change::simulate::replay_faults;
 use etcdsh_core::codes;
 use etcdsh_core::context::CancelToken;
 use etcdsh_core::data_source::DataSource;

@@ -16,9 +16,9 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::ClusterView;
 
-use crate::access::observe_access;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, RunningStep, StepEffect, assess_shown};
+use crate::plan::access::observe_access;
 
 #[async_trait(?Send)]
 impl Action for AccessChange {

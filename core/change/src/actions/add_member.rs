@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::actions::start_member::build_start_config;
 use crate::actions::{Action, ActionTraits, ServerRejection, check_proposal, has_started, is_connected, predict_after};
 use crate::engine::{Executor, RunningStep, StepEffect};
-use crate::guard::check_no_version_change;
+use crate::plan::guard::check_no_version_change;
 use crate::report::ChangeReport;
 
 /// The first versions in which a member can be added while another one is down, if a quorum of the new size is

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use super::write_keys::describe_undo;
 use crate::actions::{Action, ActionTraits, EditKeys};
 use crate::engine::{Executor, RunningStep, StepEffect};
-use crate::observe_keys::observe_keys;
-use crate::predicted_steps::follows_writes;
+use crate::plan::keys::observe_keys;
 use crate::report::ChangeReport;
+use crate::simulate::predicted_steps::follows_writes;
 
 const SUCCEEDED: &str = "succeeded";
 

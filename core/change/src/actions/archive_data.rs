@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::Action;
 use crate::engine::{RunningStep, StepEffect};
-use crate::hosts::{ClosureCall, HostClosures, find_foreign_data, require_driver};
+use crate::plan::hosts::{ClosureCall, HostClosures, find_foreign_data, require_driver};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveData {

@@ -20,8 +20,9 @@ use crate::actions::recover_cluster::predict_quorum;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect, assess_shown, execute_plan};
 use crate::gate::wait::{StartWait, is_rejected_login};
-use crate::hosts::{check_hosts_ready, find_foreign_data, require_driver};
-use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, guard, refusals, report_dry_run};
+use crate::plan::hosts::{check_hosts_ready, find_foreign_data, require_driver};
+use crate::plan::{guard, refusals};
+use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, report_dry_run};
 
 /// The time for which a restarted member must serve, as in `rolling-restart`.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -42,7 +43,7 @@ pub async fn run_replacements(
 
     check_hosts_ready(ctx, view, &mut plan, &options.allow).await?;
     if options.dry_run {
-        crate::preview::warn_of_running_change(ctx, view).await;
+        crate::simulate::preview::warn_of_running_change(ctx, view).await;
         return Ok(report_dry_run(plan, view, &options.allow).with_summary(&ctx.name_source()));
     }
 

@@ -23,7 +23,7 @@ use crate::actions::{Action, ActionTraits, ChangeAction, RestartMember, StartMem
 use crate::engine::{Executor, RunningStep, StepEffect};
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::wait::StartWait;
-use crate::hosts::{check_data_present, check_host_identity, require_driver};
+use crate::plan::hosts::{check_data_present, check_host_identity, require_driver};
 
 pub const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
 /// The field of a step's result with the settings that neither the metrics nor the process show.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect};
-use crate::observe_keys::find_kubernetes_use;
+use crate::plan::keys::find_kubernetes_use;
 
 /// The longest time that members need to report their new sizes after a defragmentation.
 const SIZE_REPORT_DELAY: std::time::Duration = std::time::Duration::from_secs(5);

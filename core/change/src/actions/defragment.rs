@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, MemberDowntime, ServerRejection, find_reason_to_skip};
 use crate::engine::{Executor, RunningStep, StepEffect, assess_serving};
-use crate::guard::{PlanRefused, check_no_version_change, check_others_available};
-use crate::hosts::to_refusal;
+use crate::plan::guard::{PlanRefused, check_no_version_change, check_others_available};
+use crate::plan::hosts::to_refusal;
 
 /// The first versions in which applying a raft snapshot during a defragmentation does not corrupt data (etcd pull
 /// requests 20650 and 20653).

@@ -16,8 +16,8 @@ use crate::actions::{Action, ActionTraits, RestartMember};
 use crate::engine::left_stopped::LeftStopped;
 use crate::engine::{RunningStep, StepEffect};
 use crate::gate::MemberGate;
-use crate::hosts::require_driver;
-use crate::reboot::{check_reboot, wait_for_new_boot};
+use crate::gate::reboot::{check_reboot, wait_for_new_boot};
+use crate::plan::hosts::require_driver;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ChangePlan;
 use crate::actions::{Action, ActionTraits, ChangeAction, ServerRejection};
 use crate::engine::{RunningStep, StepEffect};
-use crate::resume::find_completion;
+use crate::plan::resume::find_completion;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveLeader {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect};
 use crate::gate::host_checks::{PlannedStart, check_startable};
-use crate::hosts::require_driver;
+use crate::plan::hosts::require_driver;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrepareHost {

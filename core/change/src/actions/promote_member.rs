@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, MemberSelector, ServerRejection, check_proposal, has_started};
 use crate::engine::{Executor, NoHealthyVoter, RunningStep, StepEffect};
-use crate::guard::check_no_version_change;
+use crate::plan::guard::check_no_version_change;
 
 /// The share of the leader's log that a learner needs for its promotion.
 const PROMOTION_LOG_SHARE: f64 = 0.9;

@@ -33,10 +33,10 @@ use crate::gate::StopScope;
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::stale_plan::DisksChanged;
 use crate::gate::wait::{StartWait, is_rejected_login};
-use crate::guard::PlanRefused;
-use crate::hosts::{require_driver, run_on_all};
+use crate::plan::guard::PlanRefused;
+use crate::plan::hosts::{require_driver, run_on_all};
 use crate::recovery::planner::{KnownState, NewData, RecoveryRequest, ReplacedData, plan_recovery};
-use crate::repair::{LaterEntries, SnapshotParts, find_complete_base, save_with_later_entries};
+use crate::recovery::repair::{LaterEntries, SnapshotParts, find_complete_base, save_with_later_entries};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case")]

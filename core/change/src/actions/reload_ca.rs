@@ -27,7 +27,7 @@ use crate::actions::start_without_quorum::StartWithoutQuorum;
 use crate::actions::{Action, ActionTraits, ChangeAction, RestartMember, StartMember};
 use crate::engine::{RunningStep, StepEffect};
 use crate::gate::wait::StartWait;
-use crate::hosts::{check_data_present, check_host_identity};
+use crate::plan::hosts::{check_data_present, check_host_identity};
 
 /// The time after which members without a leader are not just electing one.
 const ELECTION_TIME: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use crate::actions::{
     Action, ActionTraits, MemberDowntime, ServerRejection, check_proposal, has_started, is_connected, require_member,
 };
 use crate::engine::{RunningStep, StepEffect};
-use crate::guard::{check_no_version_change, check_quorum_not_corrupt};
+use crate::plan::guard::{check_no_version_change, check_quorum_not_corrupt};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveMember {

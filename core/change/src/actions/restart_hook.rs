@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, ChangeAction, RestartMember};
 use crate::engine::{RunningStep, StepEffect, assess_serving};
-use crate::guard::check_action;
-use crate::hosts::NoHostDriver;
+use crate::plan::guard::check_action;
+use crate::plan::hosts::NoHostDriver;
 
 /// The parameters that take a hook. A journal stores them as true.
 pub const HOOK_PARAMS: [&str; 3] = ["before", "while_stopped", "after"];

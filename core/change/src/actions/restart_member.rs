@@ -27,8 +27,10 @@ use crate::actions::{Action, ActionTraits, DefragmentMember, MemberDowntime};
 use crate::engine::{RunningStep, StepEffect, describe_wait};
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::wait::StartWait;
-use crate::guard::{check_others_available, check_version_skew};
-use crate::hosts::{ClosureCall, HostClosures, NoHostDriver, RestartTask, check_data_present, check_host_identity};
+use crate::plan::guard::{check_others_available, check_version_skew};
+use crate::plan::hosts::{
+    ClosureCall, HostClosures, NoHostDriver, RestartTask, check_data_present, check_host_identity,
+};
 
 /// The field of a step's result that says that the member was not seen going down.
 pub(crate) const NOT_RESTARTED: &str = "not_restarted";

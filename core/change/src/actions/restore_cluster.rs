@@ -44,7 +44,7 @@ use crate::engine::{RunningStep, StepEffect};
 use crate::gate::StopScope;
 use crate::gate::replaced_data::ReplacedDisks;
 use crate::gate::wait::{StartWait, is_rejected_login};
-use crate::hosts::run_on_all;
+use crate::plan::hosts::run_on_all;
 
 /// The beginning of the token of `cluster recover`, which resumes from its journal and not by the token.
 pub const RECOVERY_TOKEN: &str = "etcdsh.recovered-";

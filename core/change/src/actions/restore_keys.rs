@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use crate::actions::write_keys::{explain_denial, find_no_keys, is_too_large, read_revision};
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, NoHealthyVoter, OutcomeUnknown, RunningStep, StepEffect, WritePermit};
-use crate::observe_keys::{is_kubernetes_value, refuse_kubernetes_value};
+use crate::plan::keys::{is_kubernetes_value, refuse_kubernetes_value};
 use crate::report::ChangeReport;
 
 /// The number of keys in a transaction. It is etcd's default limit, `--max-txn-ops`.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::actions::{Action, ActionTraits};
 use crate::engine::lock::LOCK_KEY;
 use crate::engine::{RunningStep, StepEffect};
-use crate::observe_keys::find_kubernetes_use;
+use crate::plan::keys::find_kubernetes_use;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeLease {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{RunningStep, StepEffect};
-use crate::hosts::require_driver;
+use crate::plan::hosts::require_driver;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunProgram {

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::ChangePlan;
 use crate::actions::{Action, ActionTraits, ChangeAction};
 use crate::engine::{Executor, RunningStep, StepEffect};
+use crate::plan::resume::list_begun;
 use crate::report::ChangeReport;
-use crate::resume::list_begun;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SaveSnapshot {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, RunningStep, StepEffect};
-use crate::hosts::require_driver;
+use crate::plan::hosts::require_driver;
 
 const TRAITS: ActionTraits = ActionTraits { leaves_no_trace: true, ..ActionTraits::CONFIRMED_BY_RESPONSE };
 

@@ -20,7 +20,7 @@ use crate::actions::{Action, ActionTraits, RemoveMember};
 use crate::engine::{Executor, RunningStep, StepEffect, assess_serving};
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::wait::StartWait;
-use crate::hosts::{ClosureCall, HostClosures, check_data_present, find_foreign_data, require_driver};
+use crate::plan::hosts::{ClosureCall, HostClosures, check_data_present, find_foreign_data, require_driver};
 
 const LOST_HOST_ADVICE: &str = "if the host is permanently lost, replace the member on another host: \
      `member replace MEMBER --name NEW_NAME --peer-urls URL`";

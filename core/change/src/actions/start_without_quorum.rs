@@ -23,8 +23,8 @@ use crate::gate::data_checks::StartIntent;
 use crate::gate::host_checks::{PlannedStart, check_startable};
 use crate::gate::mount_checks::explain_by_mounts;
 use crate::gate::wait::StartWait;
-use crate::guard::check_action;
-use crate::hosts::{check_hosts_ready, require_driver};
+use crate::plan::guard::check_action;
+use crate::plan::hosts::{check_hosts_ready, require_driver};
 use crate::report::ChangeReport;
 use crate::{ChangeOptions, ChangePlan, complete_plan};
 

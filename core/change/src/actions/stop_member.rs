@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::actions::{Action, ActionTraits, MemberDowntime};
 use crate::engine::shutdowns::check_no_other_shutdown;
 use crate::engine::{Executor, RunningStep, StepEffect};
-use crate::guard::check_quorum_not_corrupt;
-use crate::hosts::{ClosureCall, HostClosures, check_host_identity};
+use crate::plan::guard::check_quorum_not_corrupt;
+use crate::plan::hosts::{ClosureCall, HostClosures, check_host_identity};
 use crate::report::ChangeReport;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

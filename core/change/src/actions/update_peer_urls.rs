@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::actions::add_member::{check_local_urls, check_peer_url_scheme, check_peer_urls_free, check_urls_free};
 use crate::actions::{Action, ActionTraits, ServerRejection, check_proposal, predict_after, require_member};
 use crate::engine::{RunningStep, StepEffect};
-use crate::guard::check_no_version_change;
+use crate::plan::guard::check_no_version_change;
 
 /// The first versions in which a learner stays a learner when its peer URLs are updated. Before, it silently becomes a
 /// voter (etcd pull requests 21736 and 21737).

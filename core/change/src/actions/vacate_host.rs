@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, ArchiveData};
 use crate::engine::{Executor, RunningStep, StepEffect};
-use crate::guard::PlanRefused;
-use crate::hosts::require_driver;
+use crate::plan::guard::PlanRefused;
+use crate::plan::hosts::require_driver;
 
 /// The revision of a store that has never had a key.
 const FIRST_REVISION: Revision = Revision(1);

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::{Action, ActionTraits, ArchiveData};
 use crate::engine::{RunningStep, StepEffect};
-use crate::hosts::require_driver;
+use crate::plan::hosts::require_driver;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteJoinWal {

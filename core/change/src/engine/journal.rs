@@ -189,7 +189,7 @@ mod tests {
     use crate::ChangeAction;
     use crate::actions::save_snapshot::may_have_saved;
     use crate::actions::{DefragmentMember, ProveWrite, RemoveMember};
-    use crate::resume::{find_completed_plan, has_done};
+    use crate::plan::resume::{find_completed_plan, has_done};
 
     /// Writes a journal: the line of its plan, then these lines.
     fn journal(state: &Path, id: &str, resumes: &str, lines: &[&str]) {

@@ -10,9 +10,9 @@ use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::view::ClusterView;
 
 use crate::engine::Executor;
-use crate::guard::PlanRefused;
-use crate::hosts::check_hosts_ready;
-use crate::refusals::{add_refusals, refuse_by_findings};
+use crate::plan::guard::PlanRefused;
+use crate::plan::hosts::check_hosts_ready;
+use crate::plan::refusals::{add_refusals, refuse_by_findings};
 use crate::{ChangePlan, PlanStep};
 
 impl Executor<'_> {

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use super::left_stopped::{LeftStopped, suggest_start};
 use super::{Executor, describe_health};
-use crate::hosts::require_driver;
+use crate::plan::hosts::require_driver;
 
 /// The time limit for a host to tell the state of its member, which an operator may wait for after Ctrl-C.
 const HOST_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);

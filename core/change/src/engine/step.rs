@@ -24,7 +24,7 @@ use crate::actions::restart_hook::{RestartHook, SKIP_REASON};
 use crate::actions::{ChangeAction, MemberDowntime, find_reason_to_skip};
 use crate::engine::journal::{JournalEntry, RunJournal};
 use crate::engine::{ClusterChanged, Executor, NoHealthyVoter};
-use crate::guard::PlanRefused;
+use crate::plan::guard::PlanRefused;
 
 /// The codes with which a server refuses changes for some seconds after another one, until all connections have
 /// settled.

@@ -21,10 +21,10 @@ use etcdsh_observe::view::ClusterView;
 use futures_util::future::join;
 
 use super::mount_checks::UnmountedMember;
-use crate::hosts::require_driver;
+use crate::plan::hosts::require_driver;
+use crate::plan::refusals::refuse_futile_starts;
 use crate::recovery::safe_start::{refuse_outdated_quorum, refuse_unchecked, refuse_unfit_data};
 use crate::recovery::warnings::warn_of_unstarted_restore;
-use crate::refusals::refuse_futile_starts;
 use crate::{ChangeAction, ChangePlan};
 
 /// What the starts of a plan mean to the operator. Those that complete a quorum are checked in each case.

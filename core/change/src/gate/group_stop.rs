@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 
 use super::MemberGate;
 use crate::engine::RunningStep;
-use crate::hosts::run_on_all;
+use crate::plan::hosts::run_on_all;
 
 /// The timeout of a connection to a client port.
 const CONNECT_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(1);

@@ -14,7 +14,7 @@ use etcdsh_observe::view::{ClusterView, MemberView};
 
 use crate::ChangeAction;
 use crate::engine::Executor;
-use crate::guard::PlanRefused;
+use crate::plan::guard::PlanRefused;
 
 const READ_PAUSE: Duration = Duration::from_secs(2);
 

@@ -22,8 +22,8 @@ use futures_util::future::join_all;
 use super::StopScope;
 use crate::actions::restore_cluster::{ClusterRestore, RestoreMember};
 use crate::engine::{Executor, RunningStep};
-use crate::hosts::run_on_all;
-use crate::resume::has_begun_replacement;
+use crate::plan::hosts::run_on_all;
+use crate::plan::resume::has_begun_replacement;
 
 /// What a run knows of the data that it replaces, by the names of their members.
 #[derive(Default)]

@@ -14,8 +14,8 @@ use futures_util::future::{join, join_all};
 use crate::ChangePlan;
 use crate::actions::predict_after;
 use crate::engine::Executor;
-use crate::guard::PlanRefused;
-use crate::hosts::require_driver;
+use crate::plan::guard::PlanRefused;
+use crate::plan::hosts::require_driver;
 
 /// A quorum that was seen serving.
 #[derive(Debug, Clone, PartialEq, Eq)]

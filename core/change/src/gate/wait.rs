@@ -14,7 +14,7 @@ use etcdsh_observe::members::{ObserveDepth, observe_cluster};
 use etcdsh_observe::view::ClusterView;
 
 use crate::engine::{Executor, RunningStep, describe_health};
-use crate::hosts::{MemberExited, run_on_all};
+use crate::plan::hosts::{MemberExited, run_on_all};
 
 /// The interval between checks of the hosts.
 const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(1);

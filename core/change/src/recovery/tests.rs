@@ -21,7 +21,7 @@ use rstest::rstest;
 use super::planner::{BackupCopy, NewData, RecoveryRequest, plan_recovery};
 use crate::actions::MemberSelector;
 use crate::actions::recover_cluster::RecoveryStep;
-use crate::guard::approve_plan;
+use crate::plan::guard::approve_plan;
 use crate::{ChangeAction, ChangePlan};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

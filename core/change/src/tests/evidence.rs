@@ -11,8 +11,8 @@ use etcdsh_observe::view::{HostAccess, HostObservation, MemberVerdict};
 use rstest::rstest;
 
 use crate::actions::{AddMember, ProveWrite, RemoveMember, RestartMember, StopMember};
-use crate::guard::check_action;
-use crate::refusals::refuse_by_findings;
+use crate::plan::guard::check_action;
+use crate::plan::refusals::refuse_by_findings;
 use crate::{ChangeAction, ChangePlan};
 
 /// infra1 responds at its own URL.

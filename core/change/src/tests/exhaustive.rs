@@ -10,7 +10,7 @@ use rstest::rstest;
 
 use crate::ChangeAction;
 use crate::actions::{MoveLeader, PromoteMember, RemoveMember, StopMember, find_reason_to_skip, predict_after};
-use crate::guard::check_action;
+use crate::plan::guard::check_action;
 
 /// What the tests without servers need from each action. It is independent of the prediction and the guards, which it
 /// checks.
@@ -163,7 +163,7 @@ fn every_action_survives_the_journal() {
 #[test]
 fn every_action_has_its_words() {
     for action in ChangeAction::list_samples(&build_view(build_voters(1))) {
-        assert!(crate::step_words::find_words(action.word()).is_some(), "{}", action.word());
+        assert!(crate::report::step_words::find_words(action.word()).is_some(), "{}", action.word());
     }
 }
 

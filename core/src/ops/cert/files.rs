@@ -3,7 +3,7 @@
 use etcdsh_change::actions::certificates::find_tls_host;
 use etcdsh_change::actions::{CheckCertificates, ReplaceCertificate};
 use etcdsh_change::engine::ClusterChanged;
-use etcdsh_change::hosts::NoHostDriver;
+use etcdsh_change::plan::hosts::NoHostDriver;
 use etcdsh_change::{PlanStep, add_resume_inputs};
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_host::tls_files::{HostTlsFile, TlsFiles, TlsHost, TlsRole, TlsSource};

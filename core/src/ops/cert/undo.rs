@@ -2,7 +2,7 @@
 
 use etcdsh_change::actions::certificates::run_replacements;
 use etcdsh_change::engine::ClusterChanged;
-use etcdsh_change::refusals::refuse_by_tls_files;
+use etcdsh_change::plan::refusals::refuse_by_tls_files;
 use etcdsh_change::{ChangeOptions, ChangeReport, complete_plan};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::refusal::{RefusalCode, refusal};

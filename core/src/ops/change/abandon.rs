@@ -4,7 +4,7 @@ use etcdsh_change::actions::ArchiveData;
 use etcdsh_change::actions::restore_cluster::{NEWEST_ARCHIVE, RestoreStep, suggest_way_back};
 use etcdsh_change::engine::journal::{JournalEntry, RunJournal};
 use etcdsh_change::engine::safety_snapshots::encrypt_closed_snapshots;
-use etcdsh_change::resume::list_begun;
+use etcdsh_change::plan::resume::list_begun;
 use etcdsh_change::unfinished::{RunProgress, describe_members, list_joining, parse_actions};
 use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::{RunName, RunRecord, find_last_resume, find_run};

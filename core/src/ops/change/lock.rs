@@ -6,7 +6,7 @@ use etcdsh_change::engine::left_stopped::LeftStopped;
 use etcdsh_change::engine::lock::LockRequest;
 use etcdsh_change::engine::observe_at_end;
 use etcdsh_change::engine::shared_lock::RunLock;
-use etcdsh_change::preview::warn_of_running_change;
+use etcdsh_change::simulate::preview::warn_of_running_change;
 use etcdsh_observe::call::context::ClosureStop;
 use etcdsh_observe::replaced_cluster::check_not_replaced;
 

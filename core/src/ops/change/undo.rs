@@ -7,7 +7,7 @@ use etcdsh_change::actions::{ApplyTransaction, DeleteKeys, EditKeys, PutKey, Res
 use etcdsh_change::engine::ClusterChanged;
 use etcdsh_change::engine::journal::{JournalEntry, RunJournal};
 use etcdsh_change::engine::safety_snapshots::encrypt_closed_snapshots;
-use etcdsh_change::observe_keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
+use etcdsh_change::plan::keys::{add_older_use, find_kubernetes_use, refuse_kubernetes_key};
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeReport};
 use etcdsh_client::rpc::KeyEdit;
 use etcdsh_observe::call::context::ResumeState;

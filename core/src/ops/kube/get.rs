@@ -4,7 +4,7 @@ mod search;
 
 use etcdsh_backup::point_in_time::is_backup_location;
 use etcdsh_base::report::VariableRecord;
-use etcdsh_change::observe_keys::suggest_for_encrypted;
+use etcdsh_change::plan::keys::suggest_for_encrypted;
 use etcdsh_client::rpc::{ignore_denial, name_revision_argument};
 use etcdsh_observe::call::data_source::{DbFile, split_point_in_time};
 use etcdsh_observe::keys::{ValueSource, label_key};

@@ -2,7 +2,7 @@
 
 use etcdsh_base::codes;
 use etcdsh_change::actions::{CheckObject, DeleteKeys, PutKey};
-use etcdsh_change::observe_keys::{select_keys, suggest_for_encrypted};
+use etcdsh_change::plan::keys::{select_keys, suggest_for_encrypted};
 use etcdsh_observe::keys::{NewValue, ObservedKeys, ValueSource, read_stored_key};
 use etcdsh_storage::kube::kind_names::name_of_resource;
 use etcdsh_storage::kube::storage_key::{DEFAULT_PREFIX, KubernetesKey};

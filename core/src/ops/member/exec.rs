@@ -14,7 +14,7 @@ use etcdsh_change::ChangeOptions;
 use etcdsh_change::actions::RunProgram;
 use etcdsh_change::engine::run_on_hosts;
 use etcdsh_change::engine::shared_lock::check_outer_lock;
-use etcdsh_change::member_hosts::find_host_name;
+use etcdsh_change::plan::member_hosts::find_host_name;
 use etcdsh_host::ProgramInput;
 use etcdsh_observe::call::script::AssumedOutput;
 use itertools::Itertools;

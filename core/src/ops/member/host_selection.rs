@@ -1,6 +1,6 @@
 //! Finds the host of a member for commands that work without the cluster.
 
-use etcdsh_change::member_hosts::find_host_name;
+use etcdsh_change::plan::member_hosts::find_host_name;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::unreachable_cluster::observe_with_hosts;
 

@@ -11,8 +11,8 @@ use etcdsh_change::actions::{
     AddMember, AwaitHealthy, CompareHashes, EnableAtBoot, MemberSelector, PrepareHost, RecordPeerUrls, UpdateProfile,
     VacateHost,
 };
-use etcdsh_change::guard::check_action;
-use etcdsh_change::hosts::NoHostDriver;
+use etcdsh_change::plan::guard::check_action;
+use etcdsh_change::plan::hosts::NoHostDriver;
 use etcdsh_client::profile::{HostsConfig, MemberHost, Profile, StoredProfile, check_ssh_destination};
 use etcdsh_host::discovery::{DiscoveryError, EtcdStarter, NodeEtcds, list_routable};
 use etcdsh_host::platform::HostChange;

@@ -2,7 +2,7 @@
 
 use etcdsh_base::codes;
 use etcdsh_base::wait::{WaitStatus, poll_until};
-use etcdsh_change::member_hosts::name_unstarted;
+use etcdsh_change::plan::member_hosts::name_unstarted;
 
 use crate::ops::prelude::*;
 

@@ -6,7 +6,7 @@ mod renaming;
 mod settings;
 
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_change::hosts::NoHostDriver;
+use etcdsh_change::plan::hosts::NoHostDriver;
 use etcdsh_client::profile::{HostsConfig, ProcessManager, Profile};
 use etcdsh_host::discovery::FoundEtcd;
 use etcdsh_host::{HostPreparation, MemberDriver, SettingEdit, StartSetting, find_known_setting, is_same_setting};

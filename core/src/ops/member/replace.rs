@@ -12,7 +12,7 @@ use etcdsh_change::actions::{
     AddMember, ArchiveData, AwaitHealthy, CompareHashes, MemberSelector, MoveLeader, PromoteMember, RecordPeerUrls,
     RemoveMember, StartMember, StopMember, WriteJoinWal,
 };
-use etcdsh_change::hosts::{NoHostDriver, observe_member_hosts};
+use etcdsh_change::plan::hosts::{NoHostDriver, observe_member_hosts};
 use etcdsh_change::recovery::{refuse_last_copy, refuse_uncompared};
 use etcdsh_change::{ChangeOptions, HostClosures, HostRequirements, PlanStep};
 use etcdsh_client::profile::Profile;

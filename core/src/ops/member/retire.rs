@@ -6,8 +6,8 @@ use etcdsh_change::PlanStep;
 use etcdsh_change::actions::{
     ArchiveData, DisableAtBoot, EnableAtBoot, RemoveMember, StopMember, UpdateProfile, predict_after,
 };
-use etcdsh_change::hosts::NoHostDriver;
-use etcdsh_change::member_hosts::observe_host_of;
+use etcdsh_change::plan::hosts::NoHostDriver;
+use etcdsh_change::plan::member_hosts::observe_host_of;
 use etcdsh_change::recovery::refuse_last_copy;
 use etcdsh_host::DataOwner;
 use etcdsh_observe::HostAccess;

@@ -2,8 +2,8 @@
 
 use etcdsh_base::codes;
 use etcdsh_change::actions::MoveLeader;
-use etcdsh_change::hosts::NoHostDriver;
-use etcdsh_change::member_hosts::observe_host_of;
+use etcdsh_change::plan::hosts::NoHostDriver;
+use etcdsh_change::plan::member_hosts::observe_host_of;
 use etcdsh_change::{HostRequirements, PlanStep};
 use etcdsh_host::{DataOwner, MemberDriver};
 use etcdsh_observe::hosts::find_driver;

@@ -3,7 +3,7 @@
 use etcdsh_base::member::Member;
 use etcdsh_base::severity::Severity;
 use etcdsh_change::actions::recover_cluster::RecoveryStep;
-use etcdsh_change::refusals::refuse_futile_starts;
+use etcdsh_change::plan::refusals::refuse_futile_starts;
 use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::diagnosis::checks::check_tls;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;

@@ -5,6 +5,7 @@ use etcdsh_base::codes;
 use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_base::units::quote_argument;
 use etcdsh_change::actions::restore_cluster::{ClusterCheck, ClusterRestore};
+use etcdsh_change::plan::root_password::{PASSWORD_RESET_COST, advise_on_old_tokens};
 use etcdsh_change::recovery::by_hand::{format_steps, list_endpoint_steps, list_steps_by_hand};
 use etcdsh_change::recovery::host_advice::{FOLLOW_STEPS, suggest_hosts_or, suggest_new_node};
 use etcdsh_change::recovery::planner::NewData;
@@ -13,7 +14,6 @@ use etcdsh_change::recovery::replicas::list_set_faults;
 use etcdsh_change::recovery::warnings::{describe_outsiders, warn_of_old_peer_urls, warn_of_other_clusters};
 use etcdsh_change::recovery::{advise_on_member, endpoints};
 use etcdsh_change::report::PlannedStep;
-use etcdsh_change::root_password::{PASSWORD_RESET_COST, advise_on_old_tokens};
 use etcdsh_change::unfinished::UnfinishedChange;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
 use etcdsh_client::rpc::AlarmKind;
@@ -122,7 +122,7 @@ impl RecoveryRun {
         lines.extend(report.list_kept_files());
         lines.extend(warn_of_lost(&request.left_out));
         lines.extend(describe_new_nodes(round));
-        if has_changed && let Some(advice) = etcdsh_change::hosts::advise_on_kubernetes(ctx) {
+        if has_changed && let Some(advice) = etcdsh_change::plan::hosts::advise_on_kubernetes(ctx) {
             lines.push(advice);
         }
         Ok(ChangeReport { summary: lines.join("\n"), ..report })

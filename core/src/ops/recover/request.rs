@@ -3,7 +3,7 @@
 use etcdsh_base::file::StagingDir;
 use etcdsh_change::recovery::endpoints::find_lone_member;
 use etcdsh_change::recovery::planner::{RecoveryRequest, RepairableDisk};
-use etcdsh_change::repair::find_complete_base;
+use etcdsh_change::recovery::repair::find_complete_base;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::{ClusterEvidence, MemberEvidence};

@@ -1,9 +1,9 @@
 //! Decides whether `--reset-root-password` takes a rebuild.
 
 use etcdsh_base::codes;
-use etcdsh_change::access::observe_access;
 use etcdsh_change::actions::restore_cluster::connect_any_cluster;
-use etcdsh_change::root_password::require_root_login;
+use etcdsh_change::plan::access::observe_access;
+use etcdsh_change::plan::root_password::require_root_login;
 use etcdsh_client::profile::Profile;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::access::AccessView;

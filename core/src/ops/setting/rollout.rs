@@ -4,10 +4,10 @@
 use etcdsh_base::codes;
 use etcdsh_base::screen::join_with_and;
 use etcdsh_change::actions::change_settings::{MemberEdit, RunningValues, SettingsStep, UNVERIFIED, ValueChange};
-use etcdsh_change::hosts::{NoHostDriver, to_refusal};
+use etcdsh_change::plan::hosts::{NoHostDriver, to_refusal};
+use etcdsh_change::plan::resume::list_begun;
 use etcdsh_change::report::ChangeStopped;
-use etcdsh_change::resume::list_begun;
-use etcdsh_change::step_words::shorten_target;
+use etcdsh_change::report::step_words::shorten_target;
 use etcdsh_change::unfinished::parse_actions;
 use etcdsh_change::{
     ChangeOptions, ChangeReport, HostClosures, PlanStep, carry_out, complete_plan, observe_cluster_or_hosts,
@@ -410,7 +410,7 @@ fn describe_unverified(report: &ChangeReport) -> Option<String> {
 mod tests {
     use etcdsh_change::actions::RestartMember;
     use etcdsh_change::actions::change_settings::ValueChange;
-    use etcdsh_change::guard::approve_plan;
+    use etcdsh_change::plan::guard::approve_plan;
     use etcdsh_host::{DataOwner, SettingChange};
     use etcdsh_observe::fixtures::{TestMemberState, build_member};
     use rstest::rstest;

@@ -3,7 +3,7 @@
 use etcdsh_base::args::{Kind, Typed};
 use etcdsh_change::actions::RestartMember;
 use etcdsh_change::actions::change_settings::{MemberEdit, ValueChange};
-use etcdsh_change::hosts::{NoHostDriver, run_on_all};
+use etcdsh_change::plan::hosts::{NoHostDriver, run_on_all};
 use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
 use etcdsh_host::platform::{Platform, RancherProduct};
 use etcdsh_host::releases::SettingOrigin;

@@ -23,7 +23,7 @@ use etcdsh_backup::hints::{RestoreSource, warn_of_losses};
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::units::{format_with_local_time, quote_argument};
 use etcdsh_change::actions::restore_cluster::check_urls_free;
-use etcdsh_change::root_password::{
+use etcdsh_change::plan::root_password::{
     RESET_ROOT_PASSWORD, describe_old_tokens, find_reset_capability, hash_root_password,
 };
 use etcdsh_observe::call::context::PointInTime;

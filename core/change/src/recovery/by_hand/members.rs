@@ -12,7 +12,7 @@ use etcdsh_observe::view::{ClusterView, PeerEvidence};
 
 use super::quorum::{describe_force_flag, describe_foreign_disk};
 use crate::actions::{ChangeAction, StopMember, predict_after};
-use crate::guard::check_quorum_kept;
+use crate::plan::guard::check_quorum_kept;
 use crate::recovery::host_advice::HostProblem;
 use crate::recovery::misplaced;
 use crate::recovery::planner::Members;

@@ -4,7 +4,7 @@
 use etcdsh_host::platform::Platform;
 
 use super::{Planner, RecoveryPlan};
-use crate::own_procedure::replaces_member;
+use crate::plan::own_procedure::replaces_member;
 use crate::recovery::refusal::RecoveryRefusal;
 
 impl<'d> Planner<'d> {

@@ -10,8 +10,9 @@ use etcdsh_observe::state::lineage::Successor;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMember, MemberState};
 use itertools::Itertools;
 
-use crate::guard::refuse_not_reached;
-use crate::own_procedure::refuse_untested;
+use crate::plan::guard::refuse_not_reached;
+use crate::plan::own_procedure::refuse_untested;
+use crate::plan::root_password::PASSWORD_RESET_COST;
 use crate::recovery::advice::{describe_holdings, describe_successor, suggest_for_unknown, suggest_for_unread_disk};
 use crate::recovery::command::{RESTORE_ELSEWHERE, RecoverCommand, format_lost, format_restore, format_source};
 use crate::recovery::failed_start::suggest_repair;
@@ -20,7 +21,6 @@ use crate::recovery::host_advice::{
 };
 use crate::recovery::misplaced;
 use crate::recovery::planner::{BackupCopy, KnownState, NewData, RecoveryRequest};
-use crate::root_password::PASSWORD_RESET_COST;
 
 pub(super) fn render_conflict(
     diagnosis: &ClusterDiagnosis<'_>,

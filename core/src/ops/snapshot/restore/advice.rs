@@ -147,7 +147,7 @@ impl PlannedRestore {
             );
         }
         if self.args.hosts && self.is_executed() {
-            advice.extend(etcdsh_change::hosts::advise_on_kubernetes(ctx));
+            advice.extend(etcdsh_change::plan::hosts::advise_on_kubernetes(ctx));
         }
 
         let new = self.new.cluster_id;

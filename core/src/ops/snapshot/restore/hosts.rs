@@ -20,10 +20,10 @@ use etcdsh_change::actions::restore_cluster::{
 use etcdsh_change::engine::run_on_hosts;
 use etcdsh_change::engine::shared_lock::lock_for_restore;
 use etcdsh_change::gate::host_checks::{PlannedStart, check_startable};
-use etcdsh_change::guard::PlanRefused;
-use etcdsh_change::hosts::run_on_all;
-use etcdsh_change::refusals::refuse_futile_starts;
-use etcdsh_change::root_password::RESET_ROOT_PASSWORD;
+use etcdsh_change::plan::guard::PlanRefused;
+use etcdsh_change::plan::hosts::run_on_all;
+use etcdsh_change::plan::refusals::refuse_futile_starts;
+use etcdsh_change::plan::root_password::RESET_ROOT_PASSWORD;
 use etcdsh_change::unfinished::later_writes::{check_no_later_writes, read_log_ends};
 use etcdsh_change::{ChangeOptions, ChangePlan, ChangeReport};
 use etcdsh_host::releases::FIRST_WITHOUT_V2_API;

@@ -13,7 +13,7 @@ use etcdsh_change::ChangeReport;
 use etcdsh_change::actions::restore_cluster::{
     ClusterCheck, ClusterRestore, RestoreMember, RestoreProgress, check_urls_free,
 };
-use etcdsh_change::root_password::{RESET_ROOT_PASSWORD, find_reset_capability, hash_root_password};
+use etcdsh_change::plan::root_password::{RESET_ROOT_PASSWORD, find_reset_capability, hash_root_password};
 use etcdsh_host::{DataOwner, HostView, MemberDriver};
 use etcdsh_observe::hosts::find_driver;
 use etcdsh_observe::view::same_urls;

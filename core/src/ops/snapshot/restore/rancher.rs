@@ -3,8 +3,8 @@
 use etcdsh_base::caller_dirs::is_bucket_url;
 use etcdsh_base::file::INPUT_COPY;
 use etcdsh_base::units::quote_argument;
-use etcdsh_change::guard::PlanRefused;
-use etcdsh_change::own_procedure::refuse_untested;
+use etcdsh_change::plan::guard::PlanRefused;
+use etcdsh_change::plan::own_procedure::refuse_untested;
 use etcdsh_host::platform::{Platform, RancherProduct, rancher};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_storage::format::archive::DatabaseFile;

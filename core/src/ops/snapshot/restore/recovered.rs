@@ -6,8 +6,8 @@ use etcdsh_base::args::{Args as _, complete_args};
 use etcdsh_base::file::random_suffix;
 use etcdsh_change::actions::restore_cluster::{ClusterRestore, RECOVERY_TOKEN, RestoreProgress};
 use etcdsh_change::gate::host_checks::{PlannedStart, check_startable};
-use etcdsh_change::hosts::run_on_all;
-use etcdsh_change::root_password::RESET_ROOT_PASSWORD;
+use etcdsh_change::plan::hosts::run_on_all;
+use etcdsh_change::plan::root_password::RESET_ROOT_PASSWORD;
 use etcdsh_observe::refusal::RefusalCode;
 
 use super::hosts::create_staging_dir;

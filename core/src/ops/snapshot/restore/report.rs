@@ -8,7 +8,7 @@ use etcdsh_base::member::StartConfiguration;
 use etcdsh_base::units::format_with_local_time;
 use etcdsh_base::value::Value;
 use etcdsh_change::actions::restore_cluster::RestoreMember;
-use etcdsh_change::root_password::advise_on_old_tokens;
+use etcdsh_change::plan::root_password::advise_on_old_tokens;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::file_source;

@@ -5,7 +5,7 @@ use std::fs::File;
 
 use etcdsh_base::file::{FileWriteError, StagingDir};
 use etcdsh_base::units::quote_argument;
-use etcdsh_change::repair::{
+use etcdsh_change::recovery::repair::{
     APPLY_TIMEOUT, CompleteBase, LaterEntries, SnapshotParts, save_with_later_entries, survey_disk,
 };
 use etcdsh_host::{DiskCopy, EtcdProgram, MemberDriver};

@@ -21,7 +21,7 @@ use crate::actions::add_member::{MAX_LEARNERS, depends_on_settings};
 use crate::actions::{
     AddMember, MemberDowntime, RemoveMember, RestartMember, UpdatePeerUrls, find_reason_to_skip, predict_after,
 };
-use crate::guard::{refuse_as_server, refuse_not_reached};
+use crate::plan::guard::{refuse_as_server, refuse_not_reached};
 use crate::{ChangeAction, ChangePlan};
 
 /// The argument of a plan that names the version with which its members restart.

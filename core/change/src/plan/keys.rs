@@ -25,7 +25,7 @@ use etcdsh_storage::kube::stored_value::StoredValue;
 use futures_util::future::try_join_all;
 
 use crate::engine::lock::LOCK_KEY;
-use crate::predicted_steps::predict_keys;
+use crate::simulate::predicted_steps::predict_keys;
 
 /// The beginnings of values that Kubernetes writes: protobuf, and encrypted data. Its keys can have any prefix.
 const KUBERNETES_VALUES: [&[u8]; 2] = [b"k8s\0", b"k8s:enc:"];

@@ -87,7 +87,8 @@ pub async fn find_host_name(ctx: &CallContext<'_>, view: &ClusterView, wanted: &
         Ok(listed) if listed.member.has_started() => return Ok(listed.member.name.clone()),
         Ok(listed) => {
             let name = name_unstarted(ctx, view, &listed.member).await?;
-            return name.ok_or_else(|| crate::hosts::NoHostDriver { member: listed.member.display_name() }.into());
+            return name
+                .ok_or_else(|| crate::plan::hosts::NoHostDriver { member: listed.member.display_name() }.into());
         }
         Err(error) if error.code() == codes::MEMBER_NOT_FOUND => error,
         Err(error) => return Err(error),

@@ -210,9 +210,9 @@ pub async fn check_hosts_ready(
         return Ok(());
     }
 
-    crate::planned_stops::announce_stops(ctx, view, plan, allow);
-    plan.refusals.extend(crate::own_procedure::refuse_replacement(ctx, plan));
-    let removal = Box::pin(crate::own_procedure::refuse_running_removal(ctx, view, plan)).await;
+    crate::plan::stops::announce_stops(ctx, view, plan, allow);
+    plan.refusals.extend(crate::plan::own_procedure::refuse_replacement(ctx, plan));
+    let removal = Box::pin(crate::plan::own_procedure::refuse_running_removal(ctx, view, plan)).await;
     plan.refusals.extend(removal);
     ctx.run_cancellable(Box::pin(check_started_data(ctx, view, plan, allow))).await.map_err(Error::mark_not_sent)?;
 
@@ -226,7 +226,7 @@ pub async fn check_hosts_ready(
     });
 
     let check = async |action: &ChangeAction| match ctx.replay() {
-        Some(replay) => crate::replay::check_host(replay, view, action, allow),
+        Some(replay) => crate::simulate::replay::check_host(replay, view, action, allow),
         None => action.check_host(ctx, view, allow).await,
     };
 

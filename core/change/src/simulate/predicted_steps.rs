@@ -13,7 +13,7 @@ use etcdsh_observe::view::{ClusterView, to_i64};
 
 use crate::ChangePlan;
 use crate::actions::{ApplyTransaction, ChangeAction, StartMember, find_reason_to_skip, simulate_step};
-use crate::replay::simulate_with_election;
+use crate::simulate::replay::simulate_with_election;
 
 /// Records an approved plan, if the real run of the script would execute it. Returns the ID of the member that it adds.
 pub(crate) fn record_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &ClusterView) -> Result<Option<MemberId>> {

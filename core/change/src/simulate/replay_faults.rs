@@ -10,7 +10,7 @@ use etcdsh_observe::replay::Replay;
 use etcdsh_observe::view::{MemberFailure, MemberView};
 
 use crate::actions::{Action, RestartMember, StartMember, StopMember};
-use crate::replay::{apply_step, replace_view};
+use crate::simulate::replay::{apply_step, replace_view};
 
 fn select_member(replay: &Replay, member: &str) -> Result<Member> {
     Ok(replay.lock().facts.view.select_member(&MemberRef(member.to_owned()))?.member.clone())

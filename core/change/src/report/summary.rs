@@ -17,8 +17,8 @@ use crate::actions::{
     AddMember, ArchiveData, CompactHistory, DeleteKeys, DisableAtBoot, EditKeys, GrantLease, MoveLeader, PutKey,
     RemoveMember, ReplaceCertificate, RestoreKeys, SaveSnapshot, StartMember, StopMember, VacateHost,
 };
+use crate::report::step_words::{describe_step, find_words, shorten_target};
 use crate::report::{ChangeReport, StepReport};
-use crate::step_words::{describe_step, find_words, shorten_target};
 
 /// The width within which the sentence about a single key names it.
 const LINE_WIDTH: usize = 80;

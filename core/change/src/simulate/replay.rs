@@ -18,7 +18,7 @@ use crate::ChangePlan;
 use crate::actions::restart_hook::SKIP_REASON;
 use crate::actions::start_member::build_start_config;
 use crate::actions::{AddMember, ChangeAction, RestartMember, find_reason_to_skip, simulate_step};
-use crate::hosts::HostClosures;
+use crate::plan::hosts::HostClosures;
 use crate::report::{ChangeReport, QuorumReport, StepReport};
 
 /// Applies a step as the planner predicts it.
@@ -250,7 +250,7 @@ pub(crate) fn apply_plan(
 
     let mut recording = replay.lock();
     if let Some(access) = recording.facts.view.inputs.access.take() {
-        recording.store(crate::access::USERS_AND_ROLES, Ok(access));
+        recording.store(crate::plan::access::USERS_AND_ROLES, Ok(access));
     }
 
     report.executed = true;

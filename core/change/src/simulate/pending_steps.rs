@@ -5,8 +5,8 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::view::{ClusterView, MemberView};
 
 use crate::actions::{ChangeAction, MemberDowntime, find_reason_to_skip, predict_after};
+use crate::plan::resume::find_completion;
 use crate::report::{ChangeReport, PlannedStep, build_plan_table};
-use crate::resume::find_completion;
 use crate::{ChangePlan, PlanStep};
 
 #[derive(Default)]

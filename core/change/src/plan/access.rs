@@ -24,7 +24,7 @@ use futures_util::future::{try_join, try_join_all};
 
 use crate::ChangePlan;
 use crate::actions::ChangeAction;
-use crate::observe_keys::find_storage_prefixes;
+use crate::plan::keys::find_storage_prefixes;
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("the user {user:?} already exists")]

@@ -8,7 +8,7 @@ use etcdsh_observe::view::ClusterView;
 use crate::ChangePlan;
 use crate::actions::ChangeAction;
 use crate::actions::recover_cluster::RecoveryStep;
-use crate::guard::approve_after_catch_up;
+use crate::plan::guard::approve_after_catch_up;
 
 pub(crate) fn announce_stops(ctx: &CallContext<'_>, view: &ClusterView, plan: &ChangePlan, allow: &[RefusalCode]) {
     if ctx.cluster.as_ref().is_none_or(|cluster| cluster.profile().statefulset().is_none()) {
