@@ -92,25 +92,36 @@ fn modules_of_core_form_no_import_cycle() {
 }
 
 #[rstest::rstest]
-#[case("core/host/src", &["log_line", "log_signatures", "releases", "sandbox"], &[])]
+#[case("core/host/src", &["local", "logs/last_messages", "logs/line", "logs/signatures", "releases", "sandbox"], &[])]
 #[case("core/observe/src", &["call", "file_source", "local_history"], &["replay in core/observe/src/call/context.rs"])]
 fn lowest_modules_of_a_crate_import_no_others(
     #[case] sources: &str,
     #[case] lowest: &[&str],
     #[case] exceptions: &[&str],
 ) {
+    let is_lowest_module = |name: &str| lowest.iter().any(|path| path.split('/').next() == Some(name));
+    let is_lowest_file = |file: &&String| lowest.iter().any(|path| file.starts_with(&format!("{sources}/{path}")));
     let imports = read_imports(sources);
+    assert!(imports.values().flat_map(BTreeMap::keys).any(|name| is_lowest_module(name)), "the imports were not found");
+
     let mut found = Vec::new();
-    assert!(
-        imports.values().flat_map(BTreeMap::keys).any(|name| lowest.contains(&name.as_str())),
-        "the imports were not found"
-    );
-    for (other, files) in lowest.iter().filter_map(|module| imports.get(*module)).flatten() {
-        if !lowest.contains(&other.as_str()) {
-            found.extend(files.iter().map(|file| format!("{other} in {file}")));
-        }
+    for (other, files) in imports.values().flatten().filter(|(other, _)| !is_lowest_module(other)) {
+        found.extend(files.iter().filter(is_lowest_file).map(|file| format!("{other} in {file}")));
     }
     assert_eq!(found, exceptions);
+}
+
+#[test]
+fn only_its_driver_imports_the_sandbox() {
+    let imports = read_imports("core/host/src");
+    let importers: Vec<_> = imports.values().filter_map(|imported| imported.get("sandbox")).flatten().collect();
+    assert_eq!(importers, ["core/host/src/drivers/sandbox.rs"]);
+
+    for sources in ["core/observe/src", "core/change/src", "core/backup/src"] {
+        for (path, text) in read_sources(sources) {
+            assert!(!text.contains("etcdsh_host::sandbox"), "{}", path.display());
+        }
+    }
 }
 
 #[test]

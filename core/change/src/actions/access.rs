@@ -1,4 +1,4 @@
-//! Changes users, roles or authentication. `../access.rs` has the refusals, which check a plan as a whole.
+//! Changes users, roles or authentication. `plan/access.rs` has the refusals, which check a plan as a whole.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
