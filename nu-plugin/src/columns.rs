@@ -6,7 +6,7 @@ use etcdsh_core::args::{Column, ColumnRole, Kind};
 use nu_protocol::Value;
 
 /// Orders the columns of a table, or the fields of a record and the columns of the tables in it.
-pub fn arrange_result(value: &mut Value, columns: &'static [Column]) {
+pub(crate) fn arrange_result(value: &mut Value, columns: &'static [Column]) {
     match value {
         Value::List { vals, .. } => {
             let order = ColumnOrder::for_table(columns);
@@ -30,11 +30,11 @@ pub fn arrange_result(value: &mut Value, columns: &'static [Column]) {
 }
 
 /// Column names in their order. Columns of the same rank stay as they are declared.
-pub struct ColumnOrder(Vec<&'static str>);
+pub(crate) struct ColumnOrder(Vec<&'static str>);
 
 impl ColumnOrder {
     /// `doctor` has `severity member code remedy message …`, and `health` has `name role verdict error latency …`.
-    pub fn for_table(columns: &'static [Column]) -> Self {
+    pub(crate) fn for_table(columns: &'static [Column]) -> Self {
         let is_findings = is_findings_table(columns);
 
         Self::by_rank(columns, |column| {
@@ -70,7 +70,7 @@ impl ColumnOrder {
     }
 
     /// Puts the fields of a row into this order.
-    pub fn apply(&self, row: &mut Value) {
+    pub(crate) fn apply(&self, row: &mut Value) {
         let Value::Record { val, .. } = row else { return };
         if val.columns().map(String::as_str).eq(self.0.iter().copied()) {
             return;
@@ -101,14 +101,14 @@ enum RecordRank {
 }
 
 /// Returns whether these are the columns of `doctor`, whose code and remedy matter most.
-pub fn is_findings_table(columns: &[Column]) -> bool {
+pub(crate) fn is_findings_table(columns: &[Column]) -> bool {
     ["severity", "code", "member", "message", "remedy", "evidence"]
         .iter()
         .all(|name| columns.iter().any(|column| column.name == *name))
 }
 
 /// Returns whether a column says by itself how a call has ended.
-pub fn is_answer(column: &Column) -> bool {
+pub(crate) fn is_answer(column: &Column) -> bool {
     let is_single_verdict = column.role == ColumnRole::Verdict && !matches!(column.kind, Kind::List(_));
     column.name == "summary" || is_single_verdict
 }

@@ -10,7 +10,7 @@ use etcdsh_change::plan::keys::{
     refuse_unexpected_count,
 };
 use etcdsh_client::rpc::{KeyComparison, KeyEdit};
-use etcdsh_observe::edits::{DifferenceBuilder, EditFile, EditWriter};
+use etcdsh_observe::edits::{DifferenceBuilder, EditFile, EditWriter, KeyDifference};
 use etcdsh_observe::keys::{KubernetesUse, ObservedKeys, ValueSource, label_key, read_listed_keys, read_stored_keys};
 use etcdsh_observe::refusal::{RefusalCode, refusal};
 

@@ -17,9 +17,7 @@ use etcdsh_base::codes;
 use etcdsh_base::endpoint::parse_peer_urls;
 use etcdsh_base::member::check_member_name;
 use etcdsh_change::actions::disarm_alarm::plan_disarming;
-use etcdsh_change::actions::{
-    AddMember, MoveLeader, PrepareHost, PromoteMember, RecordPeerUrls, RemoveMember, UpdatePeerUrls,
-};
+use etcdsh_change::actions::{AddMember, MoveLeader, PromoteMember, RecordPeerUrls, RemoveMember, UpdatePeerUrls};
 use etcdsh_change::plan::member_hosts::find_unstarted;
 use etcdsh_change::{ChangeOptions, HostRequirements};
 use etcdsh_client::profile::Profile;

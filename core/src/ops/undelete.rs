@@ -235,7 +235,7 @@ async fn find_state_before_deletion(
         return Err(NoDeletionFound { keys: keys.clone(), compacted, backups }.into());
     };
 
-    let KeySelection::Prefix(prefix) = keys else { return Ok(Revision(last.0 - 1)) };
+    let KeySelection::Prefix(prefix) = keys else { return Ok((Revision(last.0 - 1), None)) };
 
     // A long list of keys is deleted in several transactions.
     let run = find_bulk_write(ctx.caller_dirs(), view.cluster_id, last, &prefix.0);

@@ -6,7 +6,7 @@ use super::report::{BenchTable, format_time};
 use super::run::{BenchRun, ensure, read_column, read_trimmed};
 use super::servers::{BenchCluster, compute_rate};
 use crate::cluster::NAME;
-use crate::error::{Error, Result};
+use crate::error::Result;
 
 const RATE: u32 = 400;
 const RESTART: &str = "etcdsh rolling-restart --settle 2s";

@@ -477,7 +477,7 @@ impl<'r> MaintenanceRun<'r> {
     /// Runs `snapshot verify` in place of a drill that this error has prevented.
     async fn verify_without_drill(&self, args: Record, error: &Error) -> Result<StoredBackupState> {
         let report = self.call_operation::<SnapshotVerify>(None, args).await?;
-        if let Some(corruption) = report.findings.into_iter().find(|finding| finding.severity.0 == Severity::Error) {
+        if let Some(corruption) = report.findings.into_iter().find(|finding| finding.severity == Severity::Error) {
             return Ok(StoredBackupState::Corrupt(corruption.message));
         }
         Ok(StoredBackupState::Valid(format!("`snapshot verify` found no corruption; the drill was skipped: {error}")))

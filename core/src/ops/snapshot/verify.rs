@@ -210,7 +210,7 @@ impl Operation for SnapshotVerify {
             if !finding.r#where.is_empty() {
                 text += &format!(" ({})", finding.r#where);
             }
-            let item = ScreenItem::new(&[finding.severity.0.word()], text);
+            let item = ScreenItem::new(&[finding.severity.word()], text);
             problems.push((item, finding.remedy.clone().unwrap_or_default()));
         }
 

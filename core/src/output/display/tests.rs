@@ -1,6 +1,6 @@
 use super::*;
-use crate::catalogue::{CATALOGUE, find_entry};
-use etcdsh_base::report::{Column, ColumnRole};
+use crate::catalogue::find_entry;
+use etcdsh_base::report::Column;
 
 const MEMBER: &str = "8e9e05c52164694d";
 

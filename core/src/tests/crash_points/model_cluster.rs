@@ -14,7 +14,7 @@ use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::{DataOwner, HostProcessState, HostView};
 use etcdsh_observe::fixtures::{TestMemberState, build_member};
 use etcdsh_observe::inputs::LeaseView;
-use etcdsh_observe::keys::{NewValue, ObservedKeys};
+use etcdsh_observe::keys::ObservedKeys;
 use etcdsh_observe::view::{ClusterView, HostAccess, HostObservation, MemberVerdict, MemberView};
 
 use crate::ops::user::tests::view_with_users;

@@ -34,7 +34,7 @@ fn steps_replace_a_corrupt_leader_and_clear_the_alarm() {
             cluster.call("sandbox stop", json!({ "member": "infra1" })).unwrap();
             cluster.wipe("infra1");
         } else if step.starts_with("on infra1, start etcd") {
-            cluster.join("infra1", start);
+            cluster.join("infra1", &start);
         } else if let Some(quoted) = step.strip_prefix("here, run `") {
             let line = quoted.split('`').next().unwrap().trim_start_matches("etcdsh ");
             let output = run_without_hosts(cluster, line);

@@ -29,6 +29,7 @@ use etcdsh_change::{ChangeOptions, ChangePlan, ChangeReport};
 use etcdsh_host::releases::FIRST_WITHOUT_V2_API;
 use etcdsh_host::{DataOwner, HostProcessState, HostView, MemberDriver};
 use etcdsh_observe::call::context::{CallContext, ResumeState};
+use etcdsh_observe::call::operation::Operation;
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
 use etcdsh_observe::diagnosis::facts::inspection::has_v2_data;
 use etcdsh_observe::local_history::runs::{RunRecord, list_runs_without_twins};
