@@ -16,7 +16,7 @@ pub(super) const UNIT_DIR: &str = "usr/lib/systemd/system";
 pub(super) const ZSH_DIR: &str = "usr/share/zsh/site-functions";
 
 /// Files and directories of the checkout, and their paths in a system.
-const FROM_CHECKOUT: [(&str, &str); 12] = [
+const FROM_CHECKOUT: [(&str, &str); 13] = [
     ("packaging/config.toml", CONFIG_FILE),
     ("packaging/systemd", UNIT_DIR),
     ("packaging/prometheus", "usr/share/etcdsh/prometheus"),
@@ -26,8 +26,9 @@ const FROM_CHECKOUT: [(&str, &str); 12] = [
     ("README.md", "usr/share/etcdsh/README.md"),
     ("CHANGELOG.md", "usr/share/etcdsh/CHANGELOG.md"),
     ("SECURITY.md", "usr/share/etcdsh/SECURITY.md"),
-    // The manual links to these two.
+    // The manual links to these three.
     ("ARCHITECTURE.md", "usr/share/etcdsh/ARCHITECTURE.md"),
+    ("core/README.md", "usr/share/etcdsh/core/README.md"),
     ("CONTRIBUTING.md", "usr/share/etcdsh/CONTRIBUTING.md"),
     ("LICENSE-MIT", "usr/share/doc/etcdsh/copyright"),
     ("LICENSE-APACHE", "usr/share/doc/etcdsh/LICENSE-APACHE"),

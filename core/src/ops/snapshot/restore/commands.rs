@@ -239,10 +239,10 @@ mod tests {
             },
         ];
         insta::assert_snapshot!(specs.map(|spec| shown(&spec)).join("\n"), @r#"
-        etcdutl snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --mark-compacted --skip-hash-check
-        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --wal-dir /wal --bump-revision 7 --mark-compacted --skip-hash-check
-        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --target-version 3.6 --mark-compacted --skip-hash-check
-        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b=http://a:1,c=http://c:1' --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --rewrite --scrub-alarms
+        etcdutl snapshot restore /b.db --name 'a b' --initial-cluster 'a b'=http://a:1,c=http://c:1 --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b'=http://a:1,c=http://c:1 --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --wal-dir /wal --bump-revision 7 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b'=http://a:1,c=http://c:1 --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --bump-revision 7 --target-version 3.6 --mark-compacted --skip-hash-check
+        etcdsh snapshot restore /b.db --name 'a b' --initial-cluster 'a b'=http://a:1,c=http://c:1 --initial-cluster-token 'it'\''s' --initial-advertise-peer-urls http://a:1 --data-dir /data --rewrite --scrub-alarms
         "#);
     }
 }
