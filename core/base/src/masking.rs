@@ -13,8 +13,9 @@
 //! | authorization | `Bearer t`, `Authorization: Basic t` | `Bearer ***`, `Authorization: Basic ***` |
 //! | etcd's tokens, known by their shape | `eyJh.eyJz.sig`, `token AbcdefghIjklmnop.12` | `***`, `token ***` |
 //!
-//! A name is secret by its ending, see [`SECRET_ENDINGS`]. A secret ends at its closing quotation mark, or else at
-//! whitespace. Where the caller knows the end, as for the words of a command, it may contain anything.
+//! A name is secret by its ending, see [`SECRET_ENDINGS`], unless that is one of the [`PUBLIC_ENDINGS`], as in
+//! `ETCD_INITIAL_CLUSTER_TOKEN`. A secret ends at its closing quotation mark, or else at whitespace. Where the caller
+//! knows the end, as for the words of a command, it may contain anything.
 //!
 //! Some texts look similar and stay as they are: a path or a key (`/app/token=1`), a colon in a sentence
 //! (`root.password: no such file`), and the placeholder of a help text (`--user NAME:PASSWORD`).

@@ -19,13 +19,16 @@
 //!
 //! | [`StopProgress`] | the log has a restart, as above | it has none |
 //! | --- | --- | --- |
-//! | `Done` | writes after the restart are later: 6 | no write is later |
-//! | `Begun` | writes after the plan are later: 3 and 6 | no write is later |
-//! | `Outlasted` | writes after the plan are later: 3 and 6 | writes after the plan are later |
+//! | `Done`: the journal has its end | writes after the restart are later: 6 | no write is later |
+//! | `Begun`: it has only its beginning, and the WAL ends soon after | writes after the plan are later: 3 and 6 | no write is later |
+//! | `Outlasted`: the stop has not begun, or the member went on | writes after the plan are later: 3 and 6 | writes after the plan are later |
 //!
 //! One later write on one member refuses the resumption, unless it is only to [`OWN_KEYS`], or the `--source` of a
 //! recovery has later writes of that cluster too. A WAL that no longer reaches back to the plan counts as having one.
-//! If a WAL cannot be read, it counts whether the cluster serves, or was seen serving after the run.
+//!
+//! Without a WAL to read, a sign of service takes its place: the resumption is refused if the cluster serves now, or was
+//! seen serving after the run. That holds for an unreadable WAL, and for the disks of lost members. A host that cannot
+//! say whose data it has is skipped here; the gate reads it again before it replaces those data.
 
 use etcdsh_base::error::{Error, ErrorInfo, Result, SendState};
 use etcdsh_base::id::ClusterId;

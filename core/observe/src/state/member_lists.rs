@@ -18,8 +18,9 @@
 //!
 //! # Which list counts
 //!
-//! If no quorum confirms a list, it is that of the disk with the highest index, unless other disks are apart from it.
-//! Then the indexes of the two sides say nothing about each other, and these questions decide, in this order:
+//! If no quorum confirms a list, it is that of the newest disk: one with data, and among those the highest index. If
+//! other disks are apart from it, the indexes of the two sides say nothing about each other, and these questions decide,
+//! in this order:
 //!
 //! 1. Does the list have the member that the operator has chosen with `--source`?
 //! 2. Does its disk hold any data?
@@ -30,6 +31,9 @@
 //! For example, `a` ran with `--force-new-cluster`, and has the list `a` at index 900. `b` and `c` have `a b c` at
 //! index 500, and are apart from it. `a b c` counts because it has more voters, and `a` gets `has_own_quorum`. With
 //! `--source a`, the list is the same, because both have `a`: the source chooses the data, and removes no member.
+//!
+//! One exception: a source without a WAL keeps its own list if the chosen one lacks its ID, and has never lost a member.
+//! The source was then not removed, but may be of another cluster, whose indexes cannot be compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,8 +165,6 @@ pub(super) fn choose_member_list(
     };
     let chosen = select_apart(&lists, &list_voters(&newest.members)).into_iter().chain([newest]).max_by_key(rank)?;
 
-    // One exception: a source without a WAL keeps its own list if the chosen one lacks its ID, and has never lost a
-    // member. The source was then not removed, but may be of another cluster, whose indexes cannot be compared.
     let is_left_out = |source: &&StoredList<'_>| {
         let own = source.members.iter().find(|listed| Some(&*listed.name) == name);
         source.owner.is_none()

@@ -13,6 +13,8 @@
 //! | was declared lost | removed |
 //! | cannot start, has no host, or awaits its disk | left alone |
 //!
+//! A host outside the list joins only on request, or if it seems to be a missing voter; see `is_replaced`.
+//!
 //! Three rules protect the data:
 //!
 //! - **No quorum forms without the newest writes.** The member that has them starts in the first group. If it cannot
@@ -34,7 +36,7 @@
 //! ```
 //!
 //! The cluster is *cut off* if enough members run for a quorum and still have none, as in a network partition. A repair
-//! then only starts the stopped members, which may reach enough of the others, and replaces nobody.
+//! then ends after the stops and the starts, and replaces nobody. The started members may reach enough of the others.
 
 use etcdsh_base::id::MemberId;
 use etcdsh_client::rpc::AlarmKind;
