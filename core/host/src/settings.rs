@@ -12,6 +12,7 @@ pub(crate) mod manifest;
 pub(crate) mod next_start;
 pub(crate) mod own_flags;
 pub(crate) mod preparation;
+pub(crate) mod scripts;
 pub(crate) mod shell;
 pub(crate) mod start_files;
 mod start_values;

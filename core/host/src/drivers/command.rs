@@ -33,6 +33,7 @@ use crate::settings::cleanup::{SettingsFormat, clean_file};
 use crate::settings::files::SettingSources;
 use crate::settings::files::env_file::EnvFile;
 use crate::settings::files::text::{EnvDialect, FileFormat, SettingsFile};
+use crate::settings::scripts::{append_scripts, split_words};
 use crate::settings::{
     CLUSTER_STATE, CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, find_flag, flag_for_variable, is_container_engine,
     join_only_variable, set_in_config_file, set_in_env_file, variable_for_flag, with_flag_in_config_file,
@@ -43,7 +44,7 @@ use crate::{
     MemberSite, ProcessControl, SHOWN_LOG_LINES, START_IGNORED, SafetyGuards, StagedData, StartConfiguration,
     StartProgress, wait_until_stable,
 };
-use start_script::{find_launcher, find_other_name, find_script_problem, has_own_flag, split_words};
+use start_script::{find_launcher, find_other_name, find_script_problem, has_own_flag};
 
 /// The file in the data directory that gets the output of `start`.
 const OUTPUT_FILE: &str = "etcdsh-start.log";
@@ -572,28 +573,13 @@ impl CommandDriver {
 
     /// Returns the start command with the text of its scripts, and of the files that these read with `.` or `source`.
     async fn read_start_script(&self, ctx: &CallerContext<'_>) -> Result<String> {
-        let machine = &self.site.machine;
         let words = self.fill(&self.commands.start, "start", &[]);
         let program = self.locate_program(ctx, words.first().map_or("", String::as_str)).await?;
 
-        let mut text = words.join(" ");
-        for path in program.iter().chain(words.iter().skip(1).filter(|word| word.starts_with('/'))) {
-            let head = machine.read_head(ctx, path).await?;
-            if head.starts_with("#!") || path.ends_with(".sh") {
-                text = format!("{text}\n{head}");
-            }
-        }
-
-        let mut sourced = String::new();
-        for pair in split_words(&text).windows(2) {
-            if let ["." | "source", path] = *pair
-                && path.starts_with('/')
-                && self.commands.env_file.as_deref() != Some(path)
-            {
-                sourced = format!("{sourced}\n{}", machine.read_head(ctx, path).await?);
-            }
-        }
-        Ok(text + &sourced)
+        let arguments = words.iter().skip(1).filter(|word| word.starts_with('/'));
+        let paths: Vec<_> = program.iter().chain(arguments).map(String::as_str).collect();
+        let env_file = self.commands.env_file.as_deref();
+        append_scripts(ctx, &self.site.machine, words.join(" "), &paths, env_file.as_slice()).await
     }
 
     /// Finds out which program reads the environment file.

@@ -344,7 +344,8 @@ impl EtcdRunner for SystemdDriver {
         let program = state.command_line().first().and_then(|program| state.host_path(program));
 
         let mut files = Vec::from_iter(program.map(StartFile::Program));
-        files.extend(state.required_env_files().map(|file| StartFile::Environment(file.to_owned())));
+        let binary = state.env_texts.iter().filter(|(_, text)| text.contains('\0')).map(|(path, _)| path.as_str());
+        files.extend(state.required_env_files().chain(binary).map(|file| StartFile::Environment(file.to_owned())));
         if !self.is_k3s {
             files.extend(settings.config_file.map(StartFile::Config));
         }

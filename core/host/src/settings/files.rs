@@ -315,8 +315,11 @@ impl SettingSources {
         }
 
         let words = split_script(&self.script);
-        let assignment = format!("{}=", variable_for_flag(name));
-        let is_assigned = |word: &&str| word.contains(&assignment) && !word.contains('$');
+        let variable = variable_for_flag(name);
+        let assignment = format!("{variable}=");
+        // `A=${A:-3}` passes on a value from elsewhere.
+        let is_assigned =
+            |word: &&str| word.split_once(&assignment).is_some_and(|(_, value)| !value.contains(&variable));
         let has_flag = |flag| find_flag(etcd_command(&words), flag).is_some();
         let has_config_file = has_flag(CONFIG_FILE) || words.iter().any(|word| word.starts_with("ETCD_CONFIG_FILE="));
         (has_flag(name) || has_config_file || words.iter().any(is_assigned)).then(|| self.launcher())

@@ -85,6 +85,7 @@ fn machine_is_not_stopped_without_the_files_of_its_next_start() {
         (3, "/usr/local/bin/etcd", "true"),
         (3, "/usr/local/bin/etcd", "install -m 644 $FILE.saved $FILE"),
         (1, "/etc/etcd/etcd.env", "true"),
+        (1, "/etc/etcd/etcd.env", "iconv -t utf16 $FILE.saved > $FILE"),
         (2, "/etc/etcd/etcd.yaml", "install -m 600 $FILE.saved $FILE"),
     ] {
         machines.run_shell(machine, &format!("FILE={file}; mv $FILE $FILE.saved; {fault}"));

@@ -100,3 +100,22 @@ fn machines_get_their_old_settings_back_and_a_typo_is_repaired() {
     });
     check_running(machines, 4 << 30, "0s");
 }
+
+#[test]
+#[ignore = "slow"]
+fn machine_is_not_restarted_for_a_variable_that_its_script_overrides() {
+    let machines = RealMachines::boot("3.6");
+    machines.run_shell(1, "echo 'export ETCD_MAX_WALS=$((1+2))' > /etc/etcd/own.env");
+    machines.run_shell(1, "(cat /etc/etcd/own.env; echo exec /usr/local/bin/etcd) > /etc/etcd/start.sh");
+
+    for command in ["/bin/sh /etc/etcd/start.sh", r#"/bin/sh -c ". /etc/etcd/own.env; exec /usr/local/bin/etcd""#] {
+        let edit = format!("sed -i 's|^ExecStart=.*|ExecStart={command}|' {}", FILES[2]);
+        machines.run_shell(1, &format!("{edit}; systemctl daemon-reload; systemctl restart etcd"));
+        machines.wait_for_one_cluster();
+
+        let refused = machines.run_etcdsh("setting set max-wals=7 --members infra1 --dry-run");
+        assert!(refused.stderr.contains("cannot be edited") && refused.stderr.contains("script"), "{refused:?}");
+        let other = machines.run_etcdsh("setting set max-snapshots=7 --members infra1 --dry-run");
+        assert_eq!(other.parse_json()["ok"], true, "{command}");
+    }
+}

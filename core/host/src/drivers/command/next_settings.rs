@@ -3,11 +3,11 @@
 
 use itertools::Itertools;
 
-use super::start_script::split_words;
 use crate::releases::SettingOrigin;
 use crate::settings::files::env_file::EnvFile;
 use crate::settings::files::text::EnvDialect;
 use crate::settings::own_flags::find_own_words;
+use crate::settings::scripts::split_words;
 use crate::settings::{EtcdSettings, StartSetting, etcd_command, find_flag, format_unknown_value, variable_for_flag};
 
 /// etcdsh passes none of these to a start. If the process has one from elsewhere than the environment file, more variables

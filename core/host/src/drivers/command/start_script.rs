@@ -4,6 +4,7 @@
 use etcdsh_client::profile::MemberCommands;
 use itertools::Itertools;
 
+use crate::settings::scripts::split_words;
 use crate::settings::{
     CONFIG_FILE, START_FLAGS, etcd_command, file_name, find_fixed_variable, find_flag, is_container_engine,
     split_script, variable_for_flag,
@@ -103,11 +104,6 @@ fn has_variable(script: &str, flag: &str) -> bool {
 fn has_word(script: &str, text: &str) -> bool {
     let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     split_script(script).iter().any(|word| word.split(text).skip(1).any(|rest| !rest.starts_with(is_name)))
-}
-
-pub(super) fn split_words(script: &str) -> Vec<&str> {
-    let words = split_script(script).into_iter().map(|word| word.trim_matches(['"', '\'', '(', ';']));
-    words.filter(|word| *word != "\\").collect()
 }
 
 #[cfg(test)]

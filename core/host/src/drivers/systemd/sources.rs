@@ -8,6 +8,7 @@ use crate::machine::split_path;
 use crate::settings::files::text::{EnvDialect, FileFormat, FileRole, SettingsFile};
 use crate::settings::files::{FixedSettings, SettingSources, unit_file};
 use crate::settings::own_flags::find_own_program;
+use crate::settings::scripts::append_scripts;
 use crate::settings::unit_command::find_direct_program;
 use crate::settings::{
     CONFIG_FILE, EtcdSettings, etcd_command, file_name, find_flag, is_container_engine, split_script,
@@ -77,15 +78,7 @@ impl SystemdDriver {
 
         let machine = &self.site.machine;
         let (state, settings) = self.read_setup(ctx).await?;
-        let line = state.command_line();
-        let mut script = self.read_start_script(ctx, &line).await?;
-        if line.first().is_some_and(|program| is_container_engine(program)) {
-            // etcd's own flags are edited in the unit.
-            script = line.split_at(line.len() - etcd_command(&line).len()).0.join(" ");
-        } else if script.is_empty() {
-            // The words before etcd may assign variables, or read a file.
-            script = line.split_at(find_own_program(&line).unwrap_or_default()).0.join(" ");
-        }
+        let script = self.read_launcher(ctx, &state).await?;
 
         let words = split_script(&script);
         let is_container = words.iter().any(|word| is_container_engine(word));
@@ -115,6 +108,30 @@ impl SystemdDriver {
 
         let needs_reload = state.get("NeedDaemonReload") == "yes";
         Ok(SettingSources { files, script, is_container, needs_reload, ..SettingSources::default() })
+    }
+
+    /// Returns all that may give etcd settings beside its own flags: scripts, or the options of a container engine.
+    async fn read_launcher(&self, ctx: &CallerContext<'_>, state: &UnitState) -> Result<String> {
+        let line = state.command_line();
+        if line.first().is_some_and(|program| is_container_engine(program)) {
+            // etcd's own flags are edited in the unit.
+            return Ok(line.split_at(line.len() - etcd_command(&line).len()).0.join(" "));
+        }
+
+        let mut text = self.read_start_script(ctx, &line).await?;
+        let mut scripts = Vec::new();
+        if text.is_empty() {
+            match find_own_program(&line) {
+                // The words before etcd may assign variables, or read a file.
+                Some(program) => text = line.split_at(program).0.join(" "),
+                // As in `sh start.sh`.
+                None => scripts.extend(line.iter().skip(1).find(|word| word.starts_with('/')).copied()),
+            }
+        }
+
+        let of_unit = state.env_texts.iter().map(|(path, _)| path.as_str());
+        let env_files: Vec<_> = of_unit.chain(self.env_file.as_deref()).collect();
+        append_scripts(ctx, &self.site.machine, text, &scripts, &env_files).await
     }
 
     /// Reads the unit and its drop-ins in systemd's order. Our own is among them, even if it does not exist yet.

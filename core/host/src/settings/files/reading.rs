@@ -26,7 +26,9 @@ impl FileReading {
     pub(super) fn of(files: &[SettingsFile]) -> Result<Self, String> {
         for SettingsFile { path, format, text, is_utf8, .. } in files {
             if !is_utf8 {
-                return Err(format!("{path} is in UTF-16, or in another encoding than UTF-8"));
+                return Err(format!(
+                    "{path} has a NUL byte or another encoding than UTF-8, such as UTF-16; save it as UTF-8"
+                ));
             }
             let obstacle = match format {
                 FileFormat::Config => ConfigFile::parse(text).find_obstacle(),

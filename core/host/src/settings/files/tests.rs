@@ -249,6 +249,8 @@ fn unsafe_edit_is_refused(#[case] format: FileFormat, #[case] text: &str, #[case
 #[rstest]
 #[case("#!/bin/sh\nexec etcd --max-wals=3", Some(FixedSettings::Script))]
 #[case("#!/bin/sh\nexport ETCD_MAX_WALS=3\nexec etcd", Some(FixedSettings::Script))]
+#[case("#!/bin/sh\nexport ETCD_MAX_WALS=$((1+2))\nexec etcd", Some(FixedSettings::Script))]
+#[case("#!/bin/sh\nexport ETCD_MAX_WALS=${ETCD_MAX_WALS:-3}\nexec etcd", None)]
 #[case("#!/bin/sh\nexec etcd --config-file /c", Some(FixedSettings::Script))]
 #[case("#!/bin/sh\nexport ETCD_CONFIG_FILE=$D/c\nexec etcd", Some(FixedSettings::Script))]
 #[case("#!/bin/sh\n# --max-wals=3\ndocker run --env-file=/0 img /bin/etcd", None)]

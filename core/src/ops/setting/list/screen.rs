@@ -64,7 +64,10 @@ fn summarize(rows: &[SettingRow], cluster: &str, different: usize, pending: usiz
 
     let is_next_known = rows.iter().any(|row| row.next.is_some() || row.pending.is_some());
     let restart = match pending {
-        0 if !is_next_known => "; only `hosts` in the profile can show those of the next start".to_owned(),
+        0 if !is_next_known => {
+            "; those of the next start are unknown, because the profile has no `hosts` or no readable file has them"
+                .to_owned()
+        }
         0 if rows.iter().any(|row| row.error.is_some()) => ", and none is known to wait for a restart".to_owned(),
         0 => ", and none waits for a restart".to_owned(),
         1 => ", and 1 waits for a restart".to_owned(),
