@@ -228,10 +228,13 @@ impl DataSource {
 }
 
 /// Refuses a cluster that is named by nothing, as by an unset variable. The call would go to the default cluster.
+/// A file may be null: it is only read, and that is how a script passes on its optional `--db`.
 fn check_named_cluster(flags: &Record) -> Result<(), BadArgument> {
     let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
-    let names = ["profile", "endpoints", "discovery_srv", "db", "replay", "profiles", "label"];
-    let given: Vec<_> = names.into_iter().filter_map(|name| Some((name, flags.get(name)?))).collect();
+    let names = ["profile", "endpoints", "discovery_srv", "profiles", "label"];
+    let mut given: Vec<_> = names.into_iter().filter_map(|name| Some((name, flags.get(name)?))).collect();
+    let files = ["db", "replay"].into_iter().filter_map(|name| Some((name, flags.get(name)?)));
+    given.extend(files.filter(|(_, value)| !is_empty(value)));
 
     match given.first() {
         Some((name, _)) if given.iter().all(|(_, value)| is_empty(value)) => {

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use super::{Cluster, ClusterHandleState};
 use crate::script::session::ScriptSession;
 
-const NAMING_SETTINGS: [&str; 7] = ["profile", "profiles", "label", "endpoints", "discovery_srv", "db", "replay"];
+const CLUSTER_SETTINGS: [&str; 5] = ["profile", "profiles", "label", "endpoints", "discovery_srv"];
+const FILE_SETTINGS: [&str; 2] = ["db", "replay"];
 
 /// The handle in `etcd`. The reference is weak, because a handle holds its session.
 #[derive(Default)]
@@ -68,8 +69,9 @@ pub(super) fn check_unchanged(before: &DataSource, after: &DataSource) -> Result
 }
 
 pub(super) fn names_source(settings: &Record) -> bool {
-    // A setting without a value is an error, which the caller must get.
-    NAMING_SETTINGS.iter().any(|name| settings.get(name).is_some())
+    // A cluster without a value is an error, which the caller must get.
+    CLUSTER_SETTINGS.iter().any(|name| settings.get(name).is_some())
+        || FILE_SETTINGS.iter().filter_map(|name| settings.get(name)).any(is_set)
 }
 
 pub(super) fn is_set(value: &Value) -> bool {
