@@ -38,8 +38,10 @@ impl ColumnOrder {
         let is_findings = is_findings_table(columns);
 
         Self::by_rank(columns, |column| {
-            let is_long =
-                matches!(column.kind, Kind::Message | Kind::Path | Kind::List(_) | Kind::Record(_) | Kind::Map);
+            // These identify a row only if the table begins with them.
+            let is_leading = columns.iter().take(2).any(|first| first.name == column.name);
+            let is_long = (["endpoint", "member_id"].contains(&column.name) && !is_leading)
+                || matches!(column.kind, Kind::Message | Kind::Path | Kind::List(_) | Kind::Record(_) | Kind::Map);
             match column.role {
                 ColumnRole::Detail if is_long || column.kind == Kind::Text => TableRank::LongDetail,
                 ColumnRole::Detail => TableRank::ShortDetail,
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[rstest]
-    #[case("health", "name role verdict error latency")]
+    #[case("health", "name role verdict error latency state")]
     #[case("doctor", "severity member code remedy message")]
     #[case("keys", "key value")]
     #[case("member list", "name member_id status is_leader is_learner reachable")]
