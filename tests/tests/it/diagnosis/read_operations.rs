@@ -254,7 +254,13 @@ fn nospace_alarm_is_reported(#[values("3.4", "3.5", "3.6", "3.7")] version: &str
     let health = call_operation(&cluster, "health");
     for row in health.as_array().unwrap() {
         let ill = ours.contains(&(text(&row["member_id"]), "nospace".to_owned()));
-        let expected = if ill { json!(["degraded", ["nospace"], true]) } else { json!(["healthy", [], false]) };
+        // The database of a member without an alarm may be full too.
+        let is_full = row["error"].as_str().is_some_and(|error| error.contains("of its 4.2 MB quota"));
+        let expected = match (ill, is_full) {
+            (true, _) => json!(["degraded", ["nospace"], true]),
+            (false, true) => json!(["degraded", [], true]),
+            (false, false) => json!(["healthy", [], false]),
+        };
         assert_eq!(json!([row["verdict"], row["alarms"], row["error"].is_string()]), expected, "{row}");
         assert_eq!(row["linearizable"], true);
         assert_eq!(find_alarm_name(&alarms, &row["member_id"]), ill.then(|| row["name"].clone()));

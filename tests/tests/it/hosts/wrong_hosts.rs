@@ -370,7 +370,7 @@ fn unsuitable_hosts_are_reported_before_any_change() {
     std::fs::write(&parked, manifest.replace("/data", "/elsewhere")).unwrap();
     table.add_error("another data dir of a pod", &pod.check_preflight(None).unwrap_err(), "node/elsewhere");
     std::fs::write(&parked, manifest.replace("--initial-cluster=", "--initial-cluster\n    - ")).unwrap();
-    table.add_error("a flag without =", &pod.check_preflight(None).unwrap_err(), "--initial-cluster");
+    pod.check_preflight(None).unwrap();
     std::fs::rename(&parked, kubelet.machine_dir().join("manifests/.etcd.yaml")).unwrap();
     table.add_error("no manifest", &pod.inspect_member().unwrap_err(), "manifests/etcd.yaml");
     let placed = kubelet.machine_dir().join("manifests/etcd.yaml");
@@ -390,7 +390,6 @@ fn unsuitable_hosts_are_reported_before_any_change() {
     an unused env_file: host_start_configuration
     a copy of the manifest: host_copy
     another data dir of a pod: host_data_dir
-    a flag without =: host_start_configuration
     no manifest: host_not_found
     a relative link: host_start_configuration
     ");

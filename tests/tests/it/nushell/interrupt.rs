@@ -141,9 +141,12 @@ fn empty_list_of_members_is_refused() {
 
 #[test]
 fn warnings_are_shown_without_a_terminal() {
-    let cluster = TestCluster::start("3.6", with_tls(3));
+    let cluster = TestCluster::start("3.6", etcdsh_tests::without_tls(3));
     cluster.raise_alarm(AlarmType::Nospace, "infra2");
-    let output = cluster.run_nu("etcd rolling-restart --profile sandbox --members [infra2] --settle 0sec | get ok");
+
+    // Neither etcd nor a host can hold the lock.
+    let url = cluster.member("infra1").client_url().to_string();
+    let output = cluster.run_nu(&format!("etcd defrag --endpoints [{url}] | get ok"));
     assert!(output.status.success() && output.stdout.contains("true"), "{output:?}");
     let has_warning = output.stderr.lines().any(|line| line.starts_with("warning") && line.contains("NOSPACE"));
     assert!(has_warning, "{output:?}");

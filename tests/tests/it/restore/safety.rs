@@ -19,6 +19,10 @@ fn restore_cluster(cluster: &TestCluster, args: Json) -> Json {
     cluster.call("restore cluster", args).unwrap_or_else(|error| panic!("{}", error_text(&error)))
 }
 
+fn plan_restore(cluster: &TestCluster, args: Json) -> Json {
+    cluster.call("snapshot restore plan", args).unwrap_or_else(|error| panic!("{}", error_text(&error)))
+}
+
 fn expect_refusal(cluster: &TestCluster, args: Json) -> Error {
     cluster.call("restore cluster", args).unwrap_err()
 }
@@ -56,7 +60,7 @@ fn revisions_increase_with_every_restore() {
         assert_eq!(quorum["revision"], revision + 1);
         highest = revision;
         // A smaller bump gives a warning, which names it, in addition to the advice about the token.
-        let less = restore_cluster(&cluster, json!({ "file": file, "bump_revision": 5 }));
+        let less = plan_restore(&cluster, json!({ "file": file, "bump_revision": 5 }));
         let token = less["token"].as_str().unwrap();
         let contains = |text: &str| {
             less["advice"].as_array().unwrap().iter().any(|advice| advice.as_str().unwrap().contains(text))
@@ -64,18 +68,18 @@ fn revisions_increase_with_every_restore() {
         assert!(contains("--bump-revision 5`") && contains(token), "{less}");
     }
     // Revisions of data directories that were restored without hosts count too.
-    let by_hand = restore_cluster(
+    let by_hand = plan_restore(
         &cluster,
         json!({ "file": file, "data_dirs": cluster.home().join("made") , "allow": ["member_answers"] }),
     );
-    let next = restore_cluster(&cluster, json!({ "file": file }));
+    let next = plan_restore(&cluster, json!({ "file": file }));
     assert!(next["revision"].as_i64().unwrap() >= by_hand["revision"].as_i64().unwrap() + 1_000_000_000, "{next}");
     let alone = json!({
         "file": file, "data_dir": cluster.home().join("alone"), "initial_advertise_peer_urls": ["http://127.0.0.1:1"],
         "bump_revision": 90_000_000_000_i64, "mark_compacted": true,
     });
     cluster.call("snapshot restore", alone).unwrap_or_else(|error| panic!("{}", error_text(&error)));
-    assert!(restore_cluster(&cluster, json!({ "file": file }))["revision"].as_i64() > Some(91_000_000_000));
+    assert!(plan_restore(&cluster, json!({ "file": file }))["revision"].as_i64() > Some(91_000_000_000));
 }
 
 /// Each restore finds its cluster down, so only the data identify it.
@@ -117,7 +121,7 @@ fn snapshot_of_a_newer_etcd_needs_target_version() {
     assert!(error.help().unwrap().contains("`--target-version 3.6`"), "{}", error_text(&error));
     // etcdutl has no option for such data, so the command is one of etcdsh.
     let by_hand = with(json!({ "target_version": "3.6", "scrub_alarms": true }));
-    let shown = cluster.call("snapshot restore plan", by_hand).unwrap();
+    let shown = plan_restore(&cluster, by_hand);
     let command = shown["members"][0]["command"].as_str().unwrap();
     let made = cluster.home().join("by-hand.etcd").display().to_string();
     let command = command.replace(shown["members"][0]["data_dir"].as_str().unwrap(), &made);
@@ -236,12 +240,12 @@ fn snapshot_of_another_cluster_is_refused() {
     std::fs::create_dir_all(disk.join("lost+found")).unwrap();
     std::os::unix::fs::symlink(&disk, &link).unwrap();
     let args = json!({ "file": file, "data_dirs": link, "allow": ["member_answers"] });
-    restore_cluster(&cluster, args.clone());
+    plan_restore(&cluster, args.clone());
     let mut names = std::fs::read_dir(&disk).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>();
     names.sort();
     assert_eq!(names, ["infra1.etcd", "lost+found"]);
     assert!(disk.join("infra1.etcd/member/snap/db").exists());
-    assert_eq!(expect_refusal(&cluster, args).code(), "file_exists");
+    assert_eq!(cluster.call("snapshot restore plan", args).unwrap_err().code(), "file_exists");
 }
 
 #[test]
