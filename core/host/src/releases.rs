@@ -479,7 +479,8 @@ pub(crate) const OTHER_GATES: [&str; 5] =
 
 /// The settings that came with patch releases, according to etcd's tags, with the first release of each minor version.
 /// [`SETTINGS`] leaves that out, because the target of an upgrade is a minor version.
-const BACKPORTED_SETTINGS: [(&[&str], &[Version]); 5] = [
+const BACKPORTED_SETTINGS: [(&[&str], &[Version]); 6] = [
+    (&["next-cluster-version-compatible"], &[release(3, 4, 32)]),
     (&["max-concurrent-streams"], &[release(3, 4, 20), release(3, 5, 5)]),
     (&["experimental-compact-hash-check-enabled", "experimental-compact-hash-check-time"], &[release(3, 5, 5)]),
     (&["listen-client-http-urls", "tls-max-version", "tls-min-version"], &[release(3, 5, 8)]),

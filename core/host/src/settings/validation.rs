@@ -133,6 +133,13 @@ impl StartSetting {
     }
 }
 
+/// Returns true for a key that etcd does not parse, although it has such a flag.
+fn is_skipped_key(name: &str, version: Version) -> bool {
+    let is_discovery =
+        name.strip_prefix("discovery-").is_some_and(|rest| !["proxy", "srv", "srv-name"].contains(&rest));
+    name == CONFIG_FILE || (is_discovery && version >= Version::new(3, 6, 0))
+}
+
 fn spell_name(name: &str, origin: SettingOrigin) -> String {
     match origin {
         SettingOrigin::Flag => format!("--{name}"),
@@ -405,6 +412,7 @@ impl EtcdSettings {
         }
 
         let is_readable = match origin {
+            SettingOrigin::File if is_skipped_key(name, version) => return None,
             SettingOrigin::File => {
                 let entries = config.list_entries();
                 is_readable_node(name, &entries.iter().rfind(|found| found.is_read && found.name == *name)?.entry.node)

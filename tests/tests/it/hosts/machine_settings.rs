@@ -114,7 +114,7 @@ fn machine_is_not_restarted_for_a_variable_that_its_script_overrides() {
         machines.wait_for_one_cluster();
 
         let refused = machines.run_etcdsh("setting set max-wals=7 --members infra1 --dry-run");
-        assert!(refused.stderr.contains("cannot be edited") && refused.stderr.contains("script"), "{refused:?}");
+        assert!(refused.stderr.contains("cannot be edited") && refused.stderr.contains("start command"), "{refused:?}");
         let other = machines.run_etcdsh("setting set max-snapshots=7 --members infra1 --dry-run");
         assert_eq!(other.parse_json()["ok"], true, "{command}");
     }

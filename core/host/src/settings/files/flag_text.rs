@@ -87,8 +87,10 @@ pub(super) fn list_flags(text: &str, words: &[LineWord], is_unit: bool) -> Vec<D
         let whole = first.span.start..last.span.end;
         let inner = strip_quotes(text, whole.clone());
         let name_end = slice(text, inner.clone()).find(flag.name).map(|at| inner.start + at + flag.name.len());
+        // The range would take the closing quote of a name with its own quotes, as in `'--max-wals' 3`.
+        let is_name_quoted = slice(text, inner.clone()).starts_with(QUOTES);
         definitions.push(Definition {
-            value: name_end.map(|start| start..inner.end),
+            value: name_end.filter(|_| !is_name_quoted).map(|start| start..inner.end),
             syntax: ValueSyntax::Word { prefix: "=", is_unit },
             removal: Some(widen_by_gap(text, words, whole)),
             ..Definition::new(flag.name.to_owned(), SettingOrigin::Flag)

@@ -228,6 +228,7 @@ fn unset_ends_the_problem_of_a_variable_beside_a_config_file() {
 
 #[rstest]
 #[case(ENV, "E\0T\0", "max-wals", "UTF-16")]
+#[case(FileFormat::Unit, "[Service]\nExecStart=/bin/etcd '--max-wals' 3\n", "max-wals=7", "no safe edit")]
 #[case(ENV, "A=\"open\n", "max-wals=7", "quotes")]
 #[case(Variables(Shell), "export ETCD_MAX_WALS=3 ETCD_NAME=a\n", "max-wals", "no safe edit")]
 #[case(Variables(Shell), "if true; then\n ETCD_MAX_WALS=3\nfi\n", "max-wals", "no safe edit")]
