@@ -23,6 +23,7 @@ use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::KeySelection;
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use etcdsh_observe::view::ClusterView;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
@@ -48,6 +49,10 @@ const REJECTED_WRITES: [&str; 4] = [codes::NOSPACE, codes::CORRUPT, codes::TOO_L
 
 const OVERRIDE_ADVICE: &str = "the lock of a killed run ends within a minute; only if that change hangs and cannot be \
                                ended, add `--allow change_under_way`";
+
+/// The runs of this process that could not revoke their lease when they ended. A cluster that rejects writes keeps their
+/// key, and a shell or a plugin lives on.
+static UNRELEASED_RUNS: Mutex<Vec<LockHolder>> = Mutex::new(Vec::new());
 
 /// The holder of the lock, as stored in the key and on the hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,7 +150,8 @@ impl LockHolder {
         if self.machine != read_hostname() || self.place != read_process_scope() {
             return None;
         }
-        Some(!matches!(self.process.as_ref()?.condition(), ProcessCondition::Ended(_)))
+        let has_ended = matches!(self.process.as_ref()?.condition(), ProcessCondition::Ended(_));
+        Some(!has_ended && !UNRELEASED_RUNS.lock().contains(self))
     }
 }
 
@@ -162,6 +168,7 @@ fn read_process_scope() -> String {
 
 /// A lock that is held until it is released or its holder dies.
 pub(crate) struct ChangeLock {
+    holder: LockHolder,
     voters: LockEndpoints,
     lease: Option<LeaseId>,
     renewing: Option<JoinHandle<()>>,
@@ -173,7 +180,8 @@ impl ChangeLock {
     /// # Errors
     /// Another change still holds the lock, or the cluster did not respond.
     pub(crate) async fn acquire(ctx: &CallContext<'_>, view: &ClusterView, request: &LockRequest<'_>) -> Result<Self> {
-        let value = serde_json::to_vec(&LockHolder::from_request(request)).map_err(Error::internal)?;
+        let holder = LockHolder::from_request(request);
+        let value = serde_json::to_vec(&holder).map_err(Error::internal)?;
         let voters = LockEndpoints::from_view(ctx, view)?;
 
         let mut rejection = None;
@@ -196,14 +204,14 @@ impl ChangeLock {
         };
         let lease = wait_for_lock(ctx, request, true, attempt).await?.flatten();
 
-        let mut lock = ChangeLock::keep_alive(voters, lease);
+        let mut lock = ChangeLock::keep_alive(holder, voters, lease);
         lock.rejection = rejection;
         Ok(lock)
     }
 
-    fn keep_alive(voters: LockEndpoints, lease: Option<LeaseId>) -> Self {
+    fn keep_alive(holder: LockHolder, voters: LockEndpoints, lease: Option<LeaseId>) -> Self {
         let renewing = lease.map(|lease| tokio::spawn(renew_lease(voters.clone(), lease)));
-        ChangeLock { voters, lease, renewing, rejection: None }
+        ChangeLock { holder, voters, lease, renewing, rejection: None }
     }
 
     /// Returns false if the cluster refused to write it, or its holder is ignored.
@@ -219,6 +227,7 @@ impl ChangeLock {
             return;
         }
 
+        UNRELEASED_RUNS.lock().push(self.holder.clone());
         let voters = self.voters.clone();
         let end = Instant::now() + LOCK_TTL;
         tokio::spawn(async move {

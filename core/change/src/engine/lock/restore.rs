@@ -22,7 +22,8 @@ impl ChangeLock {
         request: &LockRequest<'_>,
         may_write: bool,
     ) -> Result<Self> {
-        let value = serde_json::to_vec(&LockHolder::from_request(request)).map_err(Error::internal)?;
+        let holder = LockHolder::from_request(request);
+        let value = serde_json::to_vec(&holder).map_err(Error::internal)?;
         let voters = LockEndpoints::from_view(ctx, view)?;
 
         let attempt = async || {
@@ -38,6 +39,6 @@ impl ChangeLock {
         };
 
         let lease = wait_for_lock(ctx, request, true, attempt).await?.flatten();
-        Ok(ChangeLock::keep_alive(voters, lease))
+        Ok(ChangeLock::keep_alive(holder, voters, lease))
     }
 }
