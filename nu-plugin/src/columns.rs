@@ -33,18 +33,18 @@ pub(crate) fn arrange_result(value: &mut Value, columns: &'static [Column]) {
 pub(crate) struct ColumnOrder(Vec<&'static str>);
 
 impl ColumnOrder {
-    /// `doctor` has `severity member code remedy message …`, and `health` has `name role verdict error latency …`.
+    /// `doctor` has `severity member remedy code message …`, and `health` has `name role verdict error latency …`.
     pub(crate) fn for_table(columns: &'static [Column]) -> Self {
         let is_findings = is_findings_table(columns);
 
         Self::by_rank(columns, |column| {
-            // These identify a row only if the table begins with them.
-            let is_leading = columns.iter().take(2).any(|first| first.name == column.name);
-            let is_long = (["endpoint", "member_id"].contains(&column.name) && !is_leading)
+            let is_long = column.name == "endpoint"
                 || matches!(column.kind, Kind::Message | Kind::Path | Kind::List(_) | Kind::Record(_) | Kind::Map);
             match column.role {
                 ColumnRole::Detail if is_long || column.kind == Kind::Text => TableRank::LongDetail,
                 ColumnRole::Detail => TableRank::ShortDetail,
+                // If Nushell has room for one more letter after the remedy, it should not be that of a long text.
+                _ if column.name == "code" && is_findings => TableRank::AfterRemedy,
                 // The cause is a part of the answer.
                 _ if column.name == "error" || !is_long => TableRank::Answer,
                 _ if column.name == "remedy" && is_findings => TableRank::Remedy,
@@ -89,6 +89,7 @@ enum TableRank {
     Answer,
     ShortDetail,
     Remedy,
+    AfterRemedy,
     Long,
     LongDetail,
 }
@@ -127,8 +128,8 @@ mod tests {
     }
 
     #[rstest]
-    #[case("health", "name role verdict error latency state")]
-    #[case("doctor", "severity member code remedy message")]
+    #[case("health", "name role verdict error latency member_id")]
+    #[case("doctor", "severity member remedy code message")]
     #[case("keys", "key value")]
     #[case("member list", "name member_id status is_leader is_learner reachable")]
     fn table_begins_with_its_answer(#[case] operation: &str, #[case] expected: &str) {

@@ -192,8 +192,8 @@ impl RecentResults {
     }
 }
 
-/// Prints the messages of findings on a terminal without the hook. Nushell draws only one column of long text, which is
-/// the remedy.
+/// Prints the messages and codes of findings on a terminal without the hook. Nushell draws no column after a long
+/// text, which is the remedy.
 fn print_findings(result: &NuValue, shape: ReportShape) {
     let Ok(rows) = result.as_list() else { return };
     if !is_findings_table(shape.columns()) || !std::io::stderr().is_terminal() {
@@ -202,10 +202,10 @@ fn print_findings(result: &NuValue, shape: ReportShape) {
 
     for row in rows {
         let text = |name| row.as_record().ok()?.get(name)?.as_str().ok();
-        if let (Some(severity), Some(message)) = (text("severity"), text("message")) {
+        if let (Some(severity), Some(message), Some(code)) = (text("severity"), text("message"), text("code")) {
             let subject: String =
                 ["cluster", "member"].into_iter().filter_map(text).map(|name| [name, ": "].concat()).collect();
-            let _ = writeln!(std::io::stderr(), "{}", escape_text(&format!("{severity}: {subject}{message}")));
+            let _ = writeln!(std::io::stderr(), "{}", escape_text(&format!("{severity}: {subject}{message} [{code}]")));
         }
     }
 }

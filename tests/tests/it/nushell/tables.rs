@@ -7,9 +7,10 @@ use crate::fixtures::terminal::TestTerminal;
 /// The ways in which Nushell draws a result: by default it expands nested values from 100 columns on.
 const STYLES: [&str; 3] = ["table --width 80", "table --width 120", "table --expand --width 120"];
 
-/// Returns the lines of a drawn table that have cells, without the header.
+/// Returns the first line of each row, which has its index. Nushell may wrap the last column that it draws.
 fn list_row_lines(table: &str) -> Vec<&str> {
-    table.lines().filter(|line| line.starts_with('│')).skip(1).collect()
+    let has_index = |line: &&str| line.split('│').nth(1).is_some_and(|cell| cell.trim().parse::<usize>().is_ok());
+    table.lines().filter(has_index).collect()
 }
 
 fn has_narrow_column(table: &str) -> bool {
@@ -24,7 +25,7 @@ fn draw_result(cluster: &TestCluster, command: &str) -> Vec<String> {
     serde_json::from_value(cluster.run_nu(&script).parse_json()).unwrap()
 }
 
-fn check_one_line_a_row(cluster: &TestCluster, command: &str, rows: usize, words: &[&str]) {
+fn check_answer_in_one_line(cluster: &TestCluster, command: &str, rows: usize, words: &[&str]) {
     for table in draw_result(cluster, command) {
         let lines = list_row_lines(&table);
         assert_eq!(lines.len(), rows, "{command}:\n{table}");
@@ -36,21 +37,24 @@ fn check_one_line_a_row(cluster: &TestCluster, command: &str, rows: usize, words
 #[test]
 fn tables_say_who_and_what_is_wrong_in_one_line() {
     let cluster = TestCluster::start("3.6", with_tls(3));
-    check_one_line_a_row(&cluster, "etcd health", 3, &["infra1", "healthy"]);
-    check_one_line_a_row(&cluster, "etcd status", 3, &["infra1"]);
+    check_answer_in_one_line(&cluster, "etcd health", 3, &["infra1", "healthy"]);
+    check_answer_in_one_line(&cluster, "etcd status", 3, &["infra1"]);
     cluster.kill_and_wait_for_others("infra3");
-    check_one_line_a_row(&cluster, "etcd health", 3, &["infra3", "down", "refused"]);
-    check_one_line_a_row(&cluster, "etcd status", 3, &["infra3", "refused"]);
-    check_one_line_a_row(&cluster, "etcd member list", 3, &["infra3", "false"]);
+    check_answer_in_one_line(&cluster, "etcd health", 3, &["infra3", "down", "refused"]);
+    check_answer_in_one_line(&cluster, "etcd status", 3, &["infra3", "refused"]);
+    check_answer_in_one_line(&cluster, "etcd member list", 3, &["infra3", "false"]);
 
     // Records name the member and the cause also where their lists are folded, and no column is a letter wide.
-    for (command, word) in
-        [("quorum", "infra3"), ("can restart infra1", "infra3"), ("hash", "infra3"), ("doctor", "infra3")]
-    {
+    for (command, word) in [("quorum", "infra3"), ("can restart infra1", "infra3"), ("hash", "infra3")] {
         for table in draw_result(&cluster, &format!("etcd {command}")) {
             assert!(table.contains(word), "{command} lacks {word}:\n{table}");
             assert!(!has_narrow_column(&table), "{command}:\n{table}");
         }
+    }
+
+    for table in draw_result(&cluster, "etcd doctor") {
+        let has_remedy = |line: &&str| line.contains("infra3") && line.contains("cluster recover");
+        assert!(list_row_lines(&table).iter().any(has_remedy), "{table}");
     }
 
     for (width, style) in [(80, "table"), (120, "table --expand")] {
