@@ -36,18 +36,21 @@ impl ColumnOrder {
     /// `doctor` has `severity member remedy code message …`, and `health` has `name role verdict error latency …`.
     pub(crate) fn for_table(columns: &'static [Column]) -> Self {
         let is_findings = is_findings_table(columns);
+        let is_refusals = columns.first().is_some_and(|first| first.name == "code")
+            && columns.iter().any(|column| column.name == "remedy");
 
         Self::by_rank(columns, |column| {
             let is_long = column.name == "endpoint"
                 || matches!(column.kind, Kind::Message | Kind::Path | Kind::List(_) | Kind::Record(_) | Kind::Map);
             match column.role {
+                _ if column.name == "remedy" && is_findings => TableRank::FirstText,
+                _ if column.name == "code" && is_findings => TableRank::BetweenTexts,
+                _ if column.name == "message" && is_refusals => TableRank::FirstText,
+                _ if column.kind == Kind::Bool && is_refusals => TableRank::BetweenTexts,
                 ColumnRole::Detail if is_long || column.kind == Kind::Text => TableRank::LongDetail,
                 ColumnRole::Detail => TableRank::ShortDetail,
-                // If Nushell has room for one more letter after the remedy, it should not be that of a long text.
-                _ if column.name == "code" && is_findings => TableRank::AfterRemedy,
                 // The cause is a part of the answer.
                 _ if column.name == "error" || !is_long => TableRank::Answer,
-                _ if column.name == "remedy" && is_findings => TableRank::Remedy,
                 _ => TableRank::Long,
             }
         })
@@ -88,8 +91,10 @@ impl ColumnOrder {
 enum TableRank {
     Answer,
     ShortDetail,
-    Remedy,
-    AfterRemedy,
+    FirstText,
+    /// If the first text leaves room for a letter or two, Nushell squeezes the next column into it. That must be a short
+    /// one.
+    BetweenTexts,
     Long,
     LongDetail,
 }

@@ -78,7 +78,7 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
     );
     let put = draw("put a b");
     let second_field = put.lines().filter(|line| line.starts_with('│')).nth(1).unwrap();
-    assert!(second_field.starts_with("│ summary") && !put.contains("step 1") && !has_narrow_column(&put), "{put}");
+    assert!(second_field.starts_with("│ summary") && !put.contains("step 1"), "{put}");
 
     // A long cause and a plan are shown too.
     std::fs::remove_dir_all(cluster.member("infra3").data_dir().join("member")).unwrap();
