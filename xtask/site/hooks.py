@@ -12,7 +12,7 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 INDEX = "docs/README.md"
 
 # The files keep their paths, so that relative links work unchanged.
-SOURCES = ["*.md", "docs/**/*.*", "scripts/**/*.*"]
+SOURCES = ["*.md", "core/README.md", "docs/**/*.*", "scripts/**/*.*"]
 
 # Weights in the search, by the start of a path. Long lists of names should not hide the page that explains one.
 BOOSTS = {
