@@ -2,7 +2,7 @@
 //! where the Raft logs ended, and the WALs show what has followed.
 //!
 //! With a restore, the operator gives up all writes until the members stop. If the run is interrupted, the old cluster
-//! may go on serving, or be started again. Nobody has given up the writes of that time, so the run must not resume.
+//! may go on serving, or be started again. The writes of that time were not given up, so the run must not resume.
 //! The task is to find the border between the two in the WAL of each member:
 //!
 //! ```text

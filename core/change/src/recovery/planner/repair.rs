@@ -19,9 +19,9 @@
 //!
 //! - **No quorum forms without the newest writes.** The member that has them starts in the first group. If it cannot
 //!   start, the plan is refused.
-//! - **No new member copies doubtful data.** The hashes are compared before a member joins. Nobody is removed or
+//! - **No new member copies doubtful data.** The hashes are compared before a member joins. No member is removed or
 //!   replaced while the serving members may differ.
-//! - **Nobody is removed who could not join again.** etcd adds no member while a voter is down or beside another
+//! - **No member is removed that could not join again.** etcd adds no member while a voter is down or beside another
 //!   learner, so the replacements wait until such a member is repaired.
 //!
 //! For example, five voters are down, and a quorum is three. `a` has the Raft log up to index 120, `b`, `c` and `d` up
@@ -36,7 +36,7 @@
 //! ```
 //!
 //! The cluster is *cut off* if enough members run for a quorum and still have none, as in a network partition. A repair
-//! then ends after the stops and the starts, and replaces nobody. The started members may reach enough of the others.
+//! then ends after the stops and the starts, and replaces no member. Those started may reach enough of the others.
 
 use etcdsh_base::id::MemberId;
 use etcdsh_client::rpc::AlarmKind;
