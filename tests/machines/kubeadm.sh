@@ -1,5 +1,6 @@
 #!/bin/bash
 # Makes a machine of nodes.sh a control plane node: node1 runs `kubeadm init`, and the others join it. It runs on that machine.
+# With the argument `standalone`, it only starts a kubelet, for static pods.
 #
 # The images are built from local programs. Pods have a network on their own node, but there is no DNS and no kube-proxy.
 set -euo pipefail
@@ -63,7 +64,31 @@ systemctl --quiet enable containerd kubelet
 systemctl start containerd
 
 import_image pause '["busybox", "sleep", "99999999"]' /bin/busybox
-import_image etcd '["etcd"]' "$kit"/etcd*
+import_image etcd '["etcd"]' "$kit"/etcd{,ctl,utl}
+print_kubelet_config() {
+    cat <<END
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+cgroupDriver: cgroupfs
+volumePluginDir: /var/lib/flex
+oomScoreAdj: 0
+maxOpenFiles: $(ulimit -Hn)
+protectKernelDefaults: true
+END
+}
+
+if [ "${1:-}" = standalone ]; then
+    find_image etcd >"$kit/image"
+    mkdir -p /etc/kubernetes/manifests /var/lib/kubelet
+    {
+        print_kubelet_config
+        printf '%s\n' 'staticPodPath: /etc/kubernetes/manifests' 'fileCheckFrequency: 2s' 'enableServer: false' \
+            'authentication: {webhook: {enabled: false}}' 'authorization: {mode: AlwaysAllow}' 'failSwapOn: false'
+    } >/var/lib/kubelet/config.yaml
+    sed -i -e 's/ --kubeconfig.*//' -e '/--bootstrap-kubeconfig/d' $units/kubelet.service
+    systemctl daemon-reload
+    exec systemctl start kubelet
+fi
 for program in kube-{apiserver,controller-manager,scheduler}; do import_image "$program" '[]' "/usr/local/bin/$program"; done
 
 cat >kubeadm.yaml <<END
@@ -95,12 +120,6 @@ controllerManager: {extraArgs: [{name: flex-volume-plugin-dir, value: /var/lib/f
 dns: {disabled: true}
 proxy: {disabled: true}
 ---
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-cgroupDriver: cgroupfs
-volumePluginDir: /var/lib/flex
-oomScoreAdj: 0
-maxOpenFiles: $(ulimit -Hn)
-protectKernelDefaults: true
+$(print_kubelet_config)
 END
 exec kubeadm init --config kubeadm.yaml --upload-certs

@@ -2,6 +2,7 @@
 #![expect(clippy::panic, clippy::expect_used, clippy::indexing_slicing, reason = "a fixture that fails ends the test")]
 #![expect(clippy::disallowed_methods, reason = "tests are a front end: they read the environment and hand it to core")]
 
+pub mod advice;
 mod background;
 mod caller;
 pub mod certs;

@@ -1,5 +1,6 @@
 //! Outages of real kubeadm clusters. The operator runs the commands that etcdsh prints, and kubectl checks the result.
 
+mod advice;
 mod kubelet;
 mod member_steps;
 mod settings;

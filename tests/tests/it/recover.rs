@@ -1,6 +1,7 @@
 //! `cluster recover` on real etcd. The faults are injected by signals and by changing files, and etcdctl checks the
 //! result.
 
+mod advice;
 mod by_hand;
 mod cases;
 mod failed_starts;
