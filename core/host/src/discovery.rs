@@ -410,16 +410,10 @@ impl FoundEtcd {
     /// Returns the members of `--initial-cluster`, or else only this one. They have no IDs. Those on other hosts are
     /// assumed to have the same client port as this one.
     pub fn initial_members(&self) -> Vec<Member> {
-        let mut entries = Vec::new();
-        for entry in self.get("initial-cluster").unwrap_or_default().split(',') {
-            if let Some((name, url)) = entry.split_once('=')
-                && let Ok(peer) = Endpoint::parse(url, false)
-            {
-                entries.push((name.trim(), peer));
-            }
-        }
-        if entries.iter().all(|(name, _)| *name != self.name()) {
-            entries.extend(self.peer_urls().into_iter().map(|url| (self.name(), url)));
+        let mut entries = self.list_initial_entries();
+        let own_name = self.find_initial_name();
+        if entries.iter().all(|(name, _)| *name != own_name) {
+            entries.extend(self.peer_urls().into_iter().map(|url| (own_name.clone(), url)));
         }
 
         let own_client_url = self.client_urls().into_iter().find(is_routable);
@@ -433,13 +427,37 @@ impl FoundEtcd {
             let client_url = own_client_url.as_ref().and_then(|url| replace_host(url, peer.host()));
             members.push(Member {
                 id: MemberId(0),
-                name: name.to_owned(),
+                name,
                 peer_urls: vec![peer.to_string()],
                 client_urls: client_url.iter().map(Endpoint::to_string).collect(),
                 is_learner: false,
             });
         }
         members
+    }
+
+    /// Parses `--initial-cluster`. If its only name is for more hosts than this member advertises, it was meant for several
+    /// members, which get a number each.
+    fn list_initial_entries(&self) -> Vec<(String, Endpoint)> {
+        let entries = self.get("initial-cluster").unwrap_or_default().split(',').filter_map(|it| it.split_once('='));
+        let parse = |(name, url): (&str, &str)| Some((name.trim().to_owned(), Endpoint::parse(url, false).ok()?));
+        let mut entries: Vec<_> = entries.filter_map(parse).collect();
+
+        let hosts = entries.iter().map(|(_, url)| url.host()).unique().count();
+        if entries.iter().map(|(name, _)| name).all_equal() && hosts > self.peer_urls().len() {
+            for (number, (name, _)) in (1..).zip(&mut entries) {
+                *name = format!("{name}{number}");
+            }
+        }
+        entries
+    }
+
+    /// Returns its name, unless `--initial-cluster` lacks that, and has another one for its peer URL.
+    fn find_initial_name(&self) -> String {
+        let entries = self.list_initial_entries();
+        let by_name = entries.iter().find(|(name, _)| name == self.name());
+        let entry = by_name.or_else(|| entries.iter().find(|(_, url)| self.peer_urls().contains(url)));
+        entry.map_or(self.name(), |(name, _)| name).to_owned()
     }
 
     fn member_dirs(&self) -> Option<MemberDirs> {

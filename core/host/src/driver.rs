@@ -19,7 +19,7 @@ use crate::settings::start_files::StartFile;
 use crate::tls_files::TlsSource;
 use crate::{
     BootChange, DATA_KEPT, DataOwner, EtcdProgram, HostProcessState, HostWork, JoinMethod, KeptSettings, MemberSite,
-    find_owner_of_missing_dir,
+    StartObstacle, find_owner_of_missing_dir,
 };
 
 /// The way in which one member is run.
@@ -164,6 +164,16 @@ pub trait ProcessControl: MemberLocation {
 
     /// Reads what the member's supervisor reports. What the driver cannot tell stays unknown.
     async fn read_supervisor(&self, ctx: &CallerContext<'_>) -> Result<SupervisorReport>;
+
+    /// Lists the obstacles that only this kind of supervisor has, including those for which the driver refuses a start.
+    async fn list_driver_obstacles(&self, _: &CallerContext<'_>) -> Result<Vec<StartObstacle>> {
+        Ok(Vec::new())
+    }
+
+    /// Returns whether etcd has the addresses and the ports of its host.
+    async fn uses_host_network(&self, _: &CallerContext<'_>) -> bool {
+        true
+    }
 
     /// Sets whether the member starts when its host boots.
     async fn set_start_at_boot(&self, _: &CallerContext<'_>, _starts: bool) -> Result<BootChange> {

@@ -16,7 +16,7 @@ use itertools::Itertools;
 use crate::data::dirs::MemberDirs;
 use crate::logs::errors::LoggedError;
 use crate::logs::last_run::is_about_others;
-use crate::logs::signatures::{ExitCause, SignatureKind, find_signature};
+use crate::logs::signatures::{ExitCause, LogSignature, SignatureKind, find_signature};
 use crate::machine::{HostMachine, io_error, split_path};
 use crate::process::quote_log_line;
 use crate::releases::SettingOrigin;
@@ -83,7 +83,7 @@ impl OutageKind {
         let exit = error.signature.filter(|_| error.is_exit);
         match exit.and_then(|signature| signature.exit_cause) {
             Some(ExitCause::LostEntries(_) | ExitCause::OldDatabase) => Self::LostData,
-            Some(cause) if cause.obstacle().is_some() => Self::FailedStart,
+            _ if exit.is_some_and(LogSignature::is_obstacle) => Self::FailedStart,
             _ if error.is_exit => Self::Exit(error.quote),
             _ if kind == Some(SignatureKind::PeerCertificate) => Self::RejectedCertificate,
             _ if kind.is_some_and(is_about_others) => Self::PeersMissing,

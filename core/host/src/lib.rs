@@ -24,6 +24,7 @@ mod local;
 mod lock;
 pub mod logs;
 mod machine;
+mod obstacles;
 pub mod platform;
 pub mod ports;
 pub mod process;
@@ -57,12 +58,13 @@ pub use local::etcd::LocalEtcdError;
 pub use local::process::{ProcessCondition, ProcessHandle};
 pub use lock::{HostLocks, LockSurvey};
 pub use logs::last_run::RecentLog;
-pub use logs::signatures::{ExitCause, StartObstacle};
+pub use logs::signatures::ExitCause;
 pub use machine::boot::{BootPhase, HostBoot, read_own_boot_id};
 pub use machine::{CommandOutput, ProgramInput, UserProgram};
+pub use obstacles::addresses::{ComparedMember, MemberAddresses, compare_addresses};
+pub use obstacles::{FailedStart, StartObstacle, StartVerdict, correct_listeners, merge_obstacles};
 pub use ports::metrics::MetricsRoute;
 pub use ports::probe::PortReach;
-pub use process::DataAccess;
 pub use process::supervisor::{ExitTimes, PodReadiness, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};
 pub use process::switch::ProcessSwitch;
 pub use settings::addresses::AddressSetting;
@@ -584,7 +586,7 @@ async fn explain_failed_start(
     timed_out: Option<Error>,
 ) -> Error {
     let log = driver.read_log(ctx).await.unwrap_or_default();
-    let obstacle = process::find_exit_cause(&log).and_then(|(cause, _)| cause.obstacle());
+    let obstacle = process::find_exit_cause(&log).and_then(|(cause, _)| cause.find_obstacle());
     let supervisor = driver.read_supervisor(ctx).await.unwrap_or_default();
 
     // The process of a pod can exit before it is ever seen.
@@ -597,7 +599,7 @@ async fn explain_failed_start(
     let mut lines = last_messages(&log, if obstacle.is_some() { 1 } else { SHOWN_LOG_LINES });
     lines.retain(|line| !line.contains("recognized and used environment variable"));
     let reason = match obstacle {
-        Some(obstacle) => Some(format!("{}: {}", obstacle.problem, obstacle.repair)),
+        Some(obstacle) => Some(format!("{}: {}", obstacle.cause, obstacle.remedy)),
         None => inspect::find_exit_reason(&lines).map(|(_, reason)| reason).or(supervisor.problem),
     };
 

@@ -7,6 +7,7 @@ mod limits;
 mod member_steps;
 pub mod rancher;
 mod recreation;
+mod repairs;
 mod settings;
 mod supervisors;
 #[cfg(test)]
@@ -19,7 +20,7 @@ pub use etcdsh_storage::kube::rancher::RancherProduct;
 
 pub use self::host_changes::HostChange;
 pub use self::limits::ResourceLimit;
-pub use self::recreation::{CREATE_MISSING, ContainerStorage, MOVE_DATA, Recreation};
+pub use self::recreation::{CREATE_MISSING, ComposeService, ContainerStorage, MOVE_DATA, Recreation};
 pub use self::supervisors::BootProblem;
 use crate::tls_files::TlsOwner;
 

@@ -9,9 +9,7 @@ use etcdsh_base::error::Result;
 use etcdsh_base::message::to_prose;
 use etcdsh_base::units::escape_text;
 use etcdsh_base::version::Version;
-use itertools::Itertools;
 
-use crate::data::etcd_user::{UserEvidence, find_etcd_user};
 use crate::logs::last_messages::find_exit_message;
 use crate::logs::signatures::{ExitCause, match_exit_cause};
 use crate::{HostError, MemberDriver};
@@ -60,16 +58,6 @@ pub(crate) fn quote_log_line(line: &str) -> String {
     escape_text(&to_prose(&quote))
 }
 
-/// The directories that etcd may not access.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct DataAccess {
-    pub directories: Vec<String>,
-    /// The users that own them and their files. There are none if etcd could not create them.
-    pub owners: Vec<String>,
-    /// The user that etcd runs as, if anything shows it.
-    pub user: Option<String>,
-}
-
 impl MemberDriver {
     /// Reads the activity of a process. Returns none if the host does not tell.
     pub async fn read_activity(&self, ctx: &CallerContext<'_>, pid: &str) -> Option<ProcessActivity> {
@@ -104,24 +92,6 @@ impl MemberDriver {
 
         // For a moment after a snapshot from the leader, it has both.
         is_mapped("/member/snap/db (deleted)") && !is_mapped("/member/snap/db")
-    }
-
-    /// Reads who owns the member's data. Returns none if the host does not tell.
-    pub async fn read_data_access(&self, ctx: &CallerContext<'_>) -> Option<DataAccess> {
-        let dirs = self.resolve_dirs(ctx).await.ok()?;
-        let directories: Vec<_> = [dirs.data.clone()].into_iter().chain(dirs.wal.clone()).collect();
-
-        let mut words = vec!["find", "-H"];
-        words.extend(directories.iter().map(String::as_str));
-        words.extend(["-maxdepth", "3", "-printf", "%u\\n"]);
-        let found = dirs.machine.run_query(ctx, &words).await.ok()?.stdout_text();
-
-        let owners: Vec<_> = found.lines().map(escape_text).sorted().dedup().collect();
-
-        // etcd was denied, so it is not the user that owns everything.
-        let user = find_etcd_user(&**self, ctx).await.ok().flatten();
-        let user = user.filter(|user| user.evidence != UserEvidence::Data || owners.len() > 1).map(|user| user.owner);
-        Some(DataAccess { directories, owners, user })
     }
 
     /// Returns true if a disk of the member is shown to have no room for another file.

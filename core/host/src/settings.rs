@@ -35,7 +35,7 @@ pub(crate) use start_values::{set_in_config_file, set_in_env_file, with_flag_in_
 
 /// The flags of a start configuration.
 pub(crate) const START_FLAGS: [&str; 4] = ["name", INITIAL_CLUSTER, PEER_URLS, CLUSTER_STATE];
-const INITIAL_CLUSTER: &str = "initial-cluster";
+pub(crate) const INITIAL_CLUSTER: &str = "initial-cluster";
 pub(crate) const PEER_URLS: &str = "initial-advertise-peer-urls";
 pub(crate) const CLUSTER_STATE: &str = "initial-cluster-state";
 /// The flag that makes etcd ignore all other flags and variables.

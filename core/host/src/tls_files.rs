@@ -51,6 +51,10 @@ impl TlsRole {
         matches!(self, Self::Server | Self::Peer | Self::PeerClient | Self::Gateway | Self::Client)
     }
 
+    pub fn is_of_member(self) -> bool {
+        !matches!(self, Self::Client | Self::Kubernetes)
+    }
+
     pub fn is_ca(self) -> bool {
         matches!(self, Self::ClientCa | Self::PeerCa)
     }
@@ -72,6 +76,9 @@ pub struct HostTlsFile {
     pub revoked: Option<RevocationList>,
     /// Why etcd cannot use it or its key.
     pub fault: Option<String>,
+    /// The step that repairs that fault, if a command can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<String>,
     /// Why etcdsh cannot read it, although etcd may.
     pub unread: Option<String>,
     /// True if it is a mount point, which a rename does not reach.

@@ -22,6 +22,7 @@ mod process_state;
 pub mod read_copy;
 mod read_facts;
 pub mod read_host;
+mod read_start;
 pub mod rebuilds;
 pub mod small_cluster;
 pub mod states;

@@ -140,7 +140,9 @@ impl Operation for DoctorOperation {
                 show_running_change(ctx, &holder, &mut screen);
             }
         }
-        ctx.show(add_profile_step(ctx, facts.as_ref(), screen));
+        let screen = add_profile_step(ctx, facts.as_ref(), screen);
+        let next = screen.next.clone();
+        ctx.show(screen);
         if let Some(facts) = &facts
             && let Some(times) = facts.backups.find_recovery_window()
         {
@@ -159,7 +161,11 @@ impl Operation for DoctorOperation {
         }
         ctx.send_event(&OperationEvent::Reading(reading));
 
-        Ok(build_rows(findings, members))
+        let mut rows = build_rows(findings, members);
+        if let Some(first) = rows.first_mut() {
+            first.next = next;
+        }
+        Ok(rows)
     }
 }
 

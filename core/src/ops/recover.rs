@@ -20,14 +20,16 @@ mod round;
 
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_change::engine::lock::find_host_holder;
-use etcdsh_change::plan::hosts::run_on_all;
 use etcdsh_change::plan::root_password::find_reset_capability;
 use etcdsh_change::recovery::planner::KnownState;
 use etcdsh_change::{ChangeArgs, ChangeOptions, ChangeReport};
+use etcdsh_host::{MemberDriver, StartObstacle};
 use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::serving_pods::open_unless_serving;
 use etcdsh_observe::state::cluster_choice::JoiningMember;
 use etcdsh_observe::state::gather::EvidenceDepth;
+use futures_util::future::join_all;
+use itertools::Itertools;
 
 pub use self::arguments::check_source_usable;
 use super::prelude::*;
@@ -134,22 +136,7 @@ impl Operation for ClusterRecover {
             }
         }
 
-        let mut hosts =
-            etcdsh_host::MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
-        hosts.retain(|host| args.lost.iter().all(|lost| lost != host.member_name()));
-        let check_host = async |host: &etcdsh_host::MemberDriver| {
-            open_unless_serving(ctx, host).await;
-            host.check_recoverable(ctx).await
-        };
-        if let Err(error) = run_on_all(&hosts, &check_host).await {
-            let serving = Box::pin(list_serving_containers(ctx)).await;
-            if serving.is_empty() {
-                return Err(error.mark_not_sent());
-            }
-
-            hosts.retain(|host| serving.iter().all(|name| name != host.member_name()));
-            run_on_all(&hosts, &check_host).await.map_err(Error::mark_not_sent)?;
-        }
+        check_some_recoverable(ctx, &args.lost).await.map_err(Error::mark_not_sent)?;
 
         // No comparison follows a dry run, and a source is chosen because the members differ.
         let compares_first = options.dry_run || args.source.is_some();
@@ -166,6 +153,7 @@ impl Operation for ClusterRecover {
             plans: Vec::new(),
             joining: Vec::new(),
             missing: Vec::new(),
+            obstacles: Vec::new(),
             loops: restart_loops::RestartLoops::default(),
             depth: if compares_first { EvidenceDepth::Full } else { EvidenceDepth::BeforeStart },
         };
@@ -208,6 +196,8 @@ struct RecoveryRun {
     joining: Vec<JoiningMember>,
     /// What the cluster has lacked in the last round. The writes of a repair can hide that from the next one.
     missing: Vec<KnownState>,
+    /// What has kept a plan from starting a member, by its name. The next one goes on without it.
+    obstacles: Vec<(String, StartObstacle)>,
     /// True if the first plan was outdated before it ran.
     has_dropped_plan: bool,
     loops: restart_loops::RestartLoops,
@@ -215,8 +205,30 @@ struct RecoveryRun {
     depth: EvidenceDepth,
 }
 
-/// Lists the members in containers that serve in a quorum. Their limits do not prevent the repair of another member,
-/// and a plan checks each host that it changes.
+/// Fails only if no member that needs a repair could get one. A plan checks each host that it changes.
+async fn check_some_recoverable(ctx: &CallContext<'_>, lost: &[String]) -> Result<()> {
+    let mut hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
+    hosts.retain(|host| lost.iter().all(|lost| lost != host.member_name()));
+
+    let check = async |host: &MemberDriver| {
+        open_unless_serving(ctx, host).await;
+        host.check_recoverable(ctx).await
+    };
+    let results = join_all(hosts.iter().map(check)).await;
+    if results.iter().all(Result::is_ok) {
+        return Ok(());
+    }
+
+    let serving = Box::pin(list_serving_containers(ctx)).await;
+    let others = hosts.iter().zip(results).filter(|(host, _)| serving.iter().all(|name| name != host.member_name()));
+    let (fit, errors): (Vec<()>, Vec<Error>) = others.map(|(_, result)| result).partition_result();
+
+    // The pods of a StatefulSet have their obstacles in common.
+    let is_shared = ctx.require_settings()?.statefulset().is_some();
+    errors.into_iter().next().filter(|_| fit.is_empty() || is_shared).map_or(Ok(()), Err)
+}
+
+/// Lists the members in containers that serve in a quorum.
 async fn list_serving_containers(ctx: &CallContext<'_>) -> Vec<String> {
     let containers = ctx.require_settings().map(etcdsh_host::platform::list_member_containers).unwrap_or_default();
     if containers.is_empty() {

@@ -193,6 +193,10 @@ record! {
         /// True if the member serves linearizable reads; always false for a learner.
         #[role(Detail)]
         linearizable: bool,
+        /// The next step for the whole cluster, in the first row; otherwise null.
+        #[role(Detail)]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        next: Option<String>,
     }
 }
 
@@ -284,13 +288,14 @@ impl HealthOperation {
         let findings = run_checks(&facts);
         let mut screen = add_profile_step(ctx, Some(&facts), explain_health(&ctx.name_source(), &facts, &findings));
 
-        if let Some(holder) = &running {
-            let line = show_running_change(ctx, holder, &mut screen);
-            ctx.show(screen);
-            ctx.inform(line);
-        } else {
+        let line = running.as_ref().map(|holder| show_running_change(ctx, holder, &mut screen));
+        if line.is_none() {
             warn_of_unfinished(ctx, &view, &mut screen);
-            ctx.show(screen);
+        }
+        let next = screen.next.clone();
+        ctx.show(screen);
+        if let Some(line) = line {
+            ctx.inform(line);
         }
 
         let mut rows: Vec<_> = facts
@@ -298,6 +303,9 @@ impl HealthOperation {
             .map(|(member, known)| build_health_row(&view, member, &findings, Some(known)))
             .collect();
         rows.sort_by_key(|row| row.verdict == MemberVerdict::Healthy);
+        if let Some(first) = rows.first_mut() {
+            first.next = next;
+        }
         if let Some(holder) = running.filter(LockHolder::takes_members_down) {
             for row in rows.iter_mut().filter(|row| row.verdict != MemberVerdict::Healthy) {
                 row.error = row.error.take().map(|problem| defer_repairs(problem, &view, row.member_id, &holder));
@@ -460,6 +468,7 @@ fn build_health_row(
         alarms: view.list_member_alarms(member),
         latency: member.latency.map(ElapsedTime::from),
         error: describe_health_error(view, member, findings, known),
+        next: None,
     }
 }
 

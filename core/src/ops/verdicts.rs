@@ -18,6 +18,13 @@ use super::prelude::*;
 
 /// The findings that the verdict and the rows of the members stand for.
 const OUTAGE: [FindingCode; 3] = [FindingCode::NO_QUORUM, FindingCode::MEMBER_UNHEALTHY, FindingCode::MEMBER_WAITING];
+/// The findings that the row of a member that cannot start stands for.
+const OBSTACLES: [FindingCode; 4] = [
+    FindingCode::RESTART_LOOP,
+    FindingCode::CERT_FILE_INVALID,
+    FindingCode::SETTING_INVALID,
+    FindingCode::UNIT_CHANGED,
+];
 /// The findings that can wait until the end of an outage, whatever their severity.
 const CAN_WAIT: [FindingCode; 5] = [
     FindingCode::VERSION_FAULTY,
@@ -26,10 +33,11 @@ const CAN_WAIT: [FindingCode; 5] = [
     FindingCode::CLIENT_PORT_OPEN,
     FindingCode::TRAFFIC_UNENCRYPTED,
 ];
-/// The warnings that are shown in full even without a quorum.
-const ABOUT_OUTAGES: [FindingCode; 4] = [
+/// The warnings that are shown in full even in an outage.
+const ABOUT_OUTAGES: [FindingCode; 5] = [
     FindingCode::REVISION_LOST,
-    FindingCode::NO_START_AT_BOOT,
+    FindingCode::POD_NOT_MEMBER,
+    FindingCode::REPAIR_BLOCKED,
     FindingCode::CHANGE_LEFTOVER,
     FindingCode::SETTINGS_UNFIT,
 ];
@@ -42,7 +50,8 @@ const BEFORE_LOAD: [FindingCode; 5] = [
     FindingCode::PEER_LINK_DOWN,
 ];
 /// The findings that have an answer of their own, besides those of an outage.
-const DISRUPTIONS: [FindingCode; 5] = [
+const DISRUPTIONS: [FindingCode; 6] = [
+    FindingCode::SUPERVISOR_UNHEALTHY,
     FindingCode::SECOND_CLUSTER,
     FindingCode::ALARM_RAISED,
     FindingCode::ORPHAN_ALARM,
@@ -60,6 +69,8 @@ const SIGNS_OF_LOAD: [FindingCode; 8] = [
     FindingCode::CLIENTS_NEAR_LIMIT,
     FindingCode::MEMORY_SHORT,
 ];
+
+const READ_OTHER_HOSTS: &str = "run `profile init`, and then `doctor`, which then also reads the other members' hosts";
 
 /// Says in one sentence whether a cluster works.
 pub(super) fn describe_cluster(name: &str, view: &ClusterView, quorum: &QuorumReport) -> String {
@@ -220,8 +231,8 @@ fn shorten_repeated(items: Vec<ScreenItem>) -> Vec<ScreenItem> {
 
 /// Chooses the remedy that has to come first.
 fn choose_next_step(view: &ClusterView, faulty: &[&MemberView], findings: &[ClusterFinding]) -> Option<String> {
-    if let Some(blocked) = faulty.iter().find(|member| view.member_state(member).is_blocked()) {
-        return Some(view.suggest_recovery(Some(blocked.member.id)));
+    if let Some(steps) = view.find_host_steps() {
+        return Some(steps);
     }
 
     let causes: Vec<_> = faulty.iter().flat_map(|member| list_own_causes(member, findings)).collect();
@@ -273,8 +284,7 @@ pub(super) fn explain_findings(
     let lacks_quorum = findings.iter().any(|found| found.code == FindingCode::NO_QUORUM);
 
     let remaining = findings.iter().filter(|found| !explained.contains(found));
-    let FindingGroups { shown, minor, unchecked } =
-        Triage { is_urgent, lacks_quorum, shows_all }.group_findings(remaining);
+    let FindingGroups { shown, minor, unchecked } = Triage { is_urgent, shows_all }.group_findings(remaining);
 
     let members = facts.map_or(0, |facts| facts.members.len());
     let rows = build_rows(shown, members);
@@ -296,6 +306,8 @@ pub(super) fn explain_findings(
         };
     }
 
+    let first_error = rows.iter().find(|row| row.severity == Severity::Error && !row.remedy.is_empty());
+    screen.next = screen.next.or_else(|| Some(first_error?.remedy.clone()));
     screen = screen.with_problems(list_problems(rows.into_iter().map(|row| Finding {
         member: row.member,
         ..Finding::new(row.severity, row.code.word(), row.message, row.remedy)
@@ -361,7 +373,6 @@ pub(super) fn explain_load(name: &str, facts: Option<&ClusterFacts>, findings: &
 struct Triage {
     /// True during an outage, or while processes keep ending.
     is_urgent: bool,
-    lacks_quorum: bool,
     shows_all: bool,
 }
 
@@ -400,7 +411,7 @@ impl Triage {
 
         match finding.severity {
             Severity::Error => false,
-            Severity::Warning => self.lacks_quorum && !ABOUT_OUTAGES.contains(&finding.code),
+            Severity::Warning => self.is_urgent && !ABOUT_OUTAGES.contains(&finding.code),
             Severity::Info => true,
         }
     }
@@ -413,9 +424,21 @@ pub(super) fn add_profile_step(
     mut screen: ResultScreen,
 ) -> ResultScreen {
     let is_discovered = ctx.require_settings().is_ok_and(|profile| profile.has_discovered_host());
-    let needs_repair =
-        facts.is_some_and(|facts| !QuorumReport::from_view(&facts.view).healthy || !facts.view.alarms.is_empty());
-    if !is_discovered || !needs_repair {
+    let Some(facts) = facts.filter(|_| is_discovered) else { return screen };
+    let view = &facts.view;
+    let needs_repair = !QuorumReport::from_view(view).healthy || !view.alarms.is_empty();
+
+    // Any step would be chosen without the hosts that matter.
+    let is_unread = |member: &MemberView| {
+        let is_concerned = !member.is_serving() && (needs_repair || screen.next.is_some());
+        is_concerned && view.hosting.find_host(&member.member.name).is_none()
+    };
+    let is_alone = view.members.iter().any(|member| describe_wrong_cluster(view, member).is_some());
+    if is_alone || view.members.iter().any(is_unread) {
+        screen.next = Some(READ_OTHER_HOSTS.to_owned());
+        return screen;
+    }
+    if !needs_repair {
         return screen;
     }
 
@@ -441,9 +464,11 @@ fn list_explained<'f>(
         // A cause with another remedy keeps its own lines.
         explained.extend(list_causes(member, findings).into_iter().filter(|cause| Some(&cause.remedy) == next));
 
+        let own = findings.iter().filter(|found| found.member_id == Some(member.member.id));
         let has_problem = view.find_diagnosis(member).is_some_and(|advice| advice.has_supervisor_problem);
-        if has_problem && !view.is_waiting_for_quorum(member) && !view.is_not_reached(member) {
-            let own = findings.iter().filter(|found| found.member_id == Some(member.member.id));
+        if view.member_state(member).is_blocked() {
+            explained.extend(own.filter(|found| OBSTACLES.contains(&found.code)));
+        } else if has_problem && !view.is_waiting_for_quorum(member) && !view.is_not_reached(member) {
             explained.extend(own.filter(|found| found.code == FindingCode::RESTART_LOOP));
         }
     }
@@ -456,6 +481,10 @@ fn describe_failing_processes(name: &str, findings: &[ClusterFinding]) -> Option
     let members: Vec<_> = loops.filter_map(|found| found.member.clone()).collect();
     if !members.is_empty() {
         return Some(format!("{name} is unstable: etcd keeps restarting on {}.", join_with_and(&members)));
+    }
+
+    if let Some(found) = findings.iter().find(|found| found.code == FindingCode::SUPERVISOR_UNHEALTHY) {
+        return Some(format!("{name} serves, but counts as unhealthy on {}.", found.member.as_deref()?));
     }
 
     let has_outsiders = findings.iter().any(|found| found.code == FindingCode::POD_NOT_MEMBER);

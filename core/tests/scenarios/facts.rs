@@ -5,7 +5,7 @@ use etcdsh_base::member::Member;
 use etcdsh_client::profile::SetLayout;
 use etcdsh_client::rpc::{Alarm, AlarmKind};
 use etcdsh_host::platform::{ContainerStorage, Platform, RancherProduct};
-use etcdsh_host::{DataOwner, ExitCause, HostProcessState, HostView};
+use etcdsh_host::{DataOwner, ExitCause, FailedStart, HostProcessState, HostView, StartObstacle};
 use etcdsh_observe::fixtures::{TestMemberState, build_member};
 use etcdsh_observe::state::data_copy::{DataCopy, DatabaseFacts};
 use etcdsh_observe::state::evidence::{MemberEvidence, ProcessFact};
@@ -38,7 +38,8 @@ pub(crate) fn build_facts(lines: &[ScenarioLine<'_>]) -> RecoveryFacts {
         is_tls: false,
         layout: select_lines(lines, "statefulset").last().map(build_layout),
         setup: ClusterSetup {
-            lacks_backups: false,
+            lacks_backups: first.has("no_backups"),
+            has_history: !last_members.is_empty(),
             platform: parse_platform(lines),
             containers: names
                 .iter()
@@ -46,6 +47,7 @@ pub(crate) fn build_facts(lines: &[ScenarioLine<'_>]) -> RecoveryFacts {
                 .collect(),
             init_command: Some(if names.is_empty() { "profile init" } else { "profile init prod --force" }.to_owned()),
         },
+        initial_members: first.get_list("initial", parse_member),
         all_members: [last_members.clone(), first.get_list("seen_before", parse_member)].concat(),
         last_members,
         has_larger_backup: first.has("larger_backup"),
@@ -159,11 +161,14 @@ impl FactBuilder<'_, '_> {
             Some(_) => ContainerStorage::AnonymousVolume { dir: "/data".to_owned() },
             None => ContainerStorage::Lasting,
         };
-        reading.details.access = line.has("denied").then(|| etcdsh_host::DataAccess {
-            directories: vec!["/srv/data".to_owned()],
-            owners: Vec::new(),
-            user: Some("1001".to_owned()),
-        });
+        let failed = reading.exit.clone().and_then(|(cause, quote)| FailedStart::from_cause(cause, quote));
+        reading.details.obstacles.extend(failed.map(|failed| failed.to_obstacle()));
+        if line.has("denied") {
+            let obstacle =
+                StartObstacle::new(Some(ExitCause::Permissions), "it is denied", "run `chown -R 1001 /srv/data`");
+            reading.details.obstacles.push(obstacle);
+        }
+        reading.details.has_served = line.has("has_served");
         if line.has("no_kubelet") {
             reading.details.supervisor.is_running = Some(false);
         }

@@ -81,7 +81,12 @@ pub(super) static FAULTS: &[Fault] = &[
         has_data: NEW,
         ..ANY
     },
-    Fault { name: "listed_at_other_network", inject: "put initial-cluster $(list_members 10.99.1)", has_data: NEW, ..ANY },
+    Fault {
+        name: "listed_at_other_network",
+        inject: "put initial-cluster $(list_members 10.99.1)",
+        has_data: NEW,
+        ..ANY
+    },
     Fault {
         name: "one_name_for_all",
         inject: "put name node; put initial-cluster $(list_members $net node)",

@@ -89,7 +89,9 @@ impl AdviceLab {
         self.run_on_all(&healthy, "start_etcd");
         if let Some(first) = healthy.first() {
             for key in 0..KEYS {
-                wait_until("the cluster serves", || self.ask(*first, &format!("put /key/{key} v")).ok_or(String::new()));
+                wait_until("the cluster serves", || {
+                    self.ask(*first, &format!("put /key/{key} v")).ok_or(String::new())
+                });
             }
         }
 

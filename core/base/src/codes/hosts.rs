@@ -184,7 +184,7 @@ declare_codes! {
         allow: Offered(&[&["member replace", "member remove", "member stop"]]),
     }
     REPAIR_BLOCKED = "repair_blocked" {
-        meaning: "Something in Kubernetes can keep etcdsh from replacing a member or restoring the cluster.",
+        meaning: "Something on a host or in Kubernetes can keep etcdsh from starting, replacing or restoring a member.",
         remedy: "Remove the obstacle before an outage, and run `doctor` again.",
     }
     RESTART_LOOP = "restart_loop" {
@@ -232,6 +232,10 @@ declare_codes! {
     SUPERVISOR_DOWN = "supervisor_down" {
         meaning: "The kubelet is not running, so nothing would start etcd again.",
         remedy: "Start the kubelet on the member's host.",
+    }
+    SUPERVISOR_UNHEALTHY = "supervisor_unhealthy" {
+        meaning: "etcd serves, but the health check of its container fails, or its unit is still activating.",
+        remedy: "Correct the health check or the unit. Otherwise services that depend on etcd do not start, and systemd stops it.",
     }
     UNIT_CHANGED = "unit_changed" {
         meaning: "The systemd unit was edited but not reloaded, so a start would use the old settings.",

@@ -10,7 +10,8 @@ use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberSta
 use itertools::Itertools;
 
 use super::command::{RecoverCommand, format_lost, format_rejoin};
-use super::failed_start::{suggest_for_exits, suggest_repair};
+use super::exits::suggest_for_exits;
+use super::next_step::{needs_repair, suggest_repairs};
 use super::planner::{NewData, RecoveryPlan, RecoveryRequest};
 use super::unmounted::suggest_mounts;
 use super::{host_advice, misplaced};
@@ -134,8 +135,8 @@ pub fn advise_on_member(
         return format!("it is not a member: stop it, or archive its data and let it join with {rejoin}");
     }
 
-    if matches!(member.state, MemberState::DiskFull | MemberState::CannotStart) {
-        return suggest_repair(member);
+    if needs_repair(member) {
+        return suggest_repairs(diagnosis, &[member]);
     }
     if let Some(remedy) = suggest_for_exits(diagnosis, member) {
         return remedy;

@@ -1,19 +1,21 @@
 //! The states and the remedies that checks show. Everything here is pure.
 
 use etcdsh_base::id::ClusterId;
+use etcdsh_base::member::Member;
 use etcdsh_base::screen::join_with_and;
 use etcdsh_base::units::quote_argument;
 use etcdsh_observe::state::evidence::{ClusterEvidence, ProcessFact};
 use etcdsh_observe::state::facts::RecoveryFacts;
 use etcdsh_observe::state::inference::infer_intended;
-use etcdsh_observe::state::small_cluster::{is_bootstrapped_alone, is_restored, lacks_members};
+use etcdsh_observe::state::small_cluster::{has_first_members, is_bootstrapped_alone, is_restored, lacks_members};
 use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice, DiagnosedMember, MemberState};
 use etcdsh_observe::state::{ClusterAdvice, MemberAdvice, RECOVER_ADVICE};
 
 use super::advice::{STEPS_BY_HAND, advise_on_member, describe_plan, describe_successor, suggest_from_log};
 use super::by_hand::needs_steps_by_hand;
-use super::failed_start::{prefer_empty_disk_repair, suggest_for_exits, suggest_for_only_exits, suggest_repair};
+use super::exits::{suggest_for_exits, suggest_for_only_exits};
 use super::host_advice::{HostProblem, suggest_access};
+use super::next_step::{needs_repair, suggest_host_steps, suggest_old_volume};
 use super::old_data::explain_old_data;
 use super::planner::{LoneMember, RecoveryPlan, RecoveryRequest, plan_recovery};
 use super::refusal::RecoveryRefusal;
@@ -47,14 +49,12 @@ pub fn advise_on_cluster(
         None => suggest_for_member(&diagnosis, &plan, &request, member, whole.as_deref()),
     };
 
-    let mut remedy = suggest_for_only_exits(&diagnosis).or(whole.clone());
-    if let Some(repair) = diagnosis.members.iter().find_map(|member| find_other_repair(evidence, member)) {
-        remedy = Some(repair);
-    }
-    let listed: Vec<_> = diagnosis.members.iter().filter(|member| member.may_be_member()).collect();
-    if let Some(mounts) = suggest_mounts(&listed, &request) {
-        remedy = Some(mounts);
-    }
+    // A rollout, or the installation of a StatefulSet, would undo a repair by hand.
+    let other_repair = diagnosis.members.iter().find_map(|member| find_other_repair(evidence, member));
+    let host_steps = suggest_host_steps(&diagnosis, &request).filter(|_| wrong.is_none());
+    let has_host_steps = host_steps.is_some();
+
+    let mut remedy = other_repair.or(host_steps).or_else(|| suggest_for_only_exits(&diagnosis)).or(whole.clone());
     if remedy.is_none() && !started.is_empty() {
         remedy = Some(suggest_starts(&diagnosis, &started));
     }
@@ -104,7 +104,8 @@ pub fn advise_on_cluster(
 
     let remedy = remedy.unwrap_or_else(|| describe_plan(&diagnosis, &plan, None));
     let has_compared_data = evidence.has_compared_voters();
-    (ClusterAdvice { members, remedy, is_down: is_down(&diagnosis), set_faults, has_compared_data }, warning)
+    let is_down = is_down(&diagnosis);
+    (ClusterAdvice { members, remedy, is_down, has_host_steps, set_faults, has_compared_data }, warning)
 }
 
 /// Lists the positions of the members that `member stop` has stopped, if the cluster has no other fault. Without a
@@ -118,6 +119,7 @@ fn list_awaiting_start(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>
     let mut stopped = Vec::new();
     for member in diagnosis.members.iter().filter(|member| member.view.is_some() && !member.is_serving) {
         let has_other_fault = member.exit.is_some()
+            || needs_repair(member)
             || member.details.supervisor.describe_problem().is_some()
             || find_other_repair(evidence, member).is_some();
         if member.state != MemberState::Stopped || !member.details.is_stopped_on_request || has_other_fault {
@@ -155,8 +157,10 @@ fn suggest_for_member(
     if let Some(remedy) = suggest_mounts(&[member], request) {
         return remedy;
     }
-    if member.state.is_blocked() {
-        return suggest_repair(member);
+    if needs_repair(member)
+        && let Some(remedy) = suggest_host_steps(diagnosis, request)
+    {
+        return remedy;
     }
     if let Some(scale) = whole
         && matches!(plan.refusals[..], [RecoveryRefusal::ScaledDown { .. }])
@@ -254,7 +258,10 @@ fn suggest_for_whole(
         }
     };
 
-    Some(if matches!(refusal, RecoveryRefusal::NoCopy) { prefer_empty_disk_repair(diagnosis, remedy) } else { remedy })
+    match suggest_old_volume(diagnosis).filter(|_| matches!(refusal, RecoveryRefusal::NoCopy)) {
+        Some(first) => Some(format!("{first}. Otherwise {remedy}")),
+        None => Some(remedy),
+    }
 }
 
 /// Lists the voters that are running, or may be.
@@ -305,6 +312,15 @@ fn find_wrong_cluster(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Opti
         let reason = format!(
             "it may serve a cluster of its own: its member list lacks {}, and nothing shows a removal",
             others.join(" and ")
+        );
+        return Some((MemberState::OtherCluster, reason));
+    }
+
+    let intended = &facts.profile.initial_members;
+    if evidence.view.members.len() == 1 && intended.len() > 1 && has_first_members(&evidence.view) {
+        let reason = format!(
+            "it serves a cluster of its own: its initial-cluster lists {}, but etcd reads that only at its first start",
+            join_with_and(&intended.iter().map(Member::display_name).collect::<Vec<_>>())
         );
         return Some((MemberState::OtherCluster, reason));
     }

@@ -11,8 +11,8 @@ use etcdsh_observe::state::states::{ClusterDiagnosis, DataConflict, DiagnosedMem
 
 use super::by_hand::list_steps_after_refusal;
 use super::command::RecoverCommand;
-use super::failed_start::prefer_empty_disk_repair;
 use super::last_copy::{refuse_uncompared, refuse_unproven_quorum};
+use super::next_step::prefer_empty_disk_repair;
 use super::planner::{BackupCopy, LoneMember, Members, NewData, RecoveryPlan, RecoveryRequest};
 use super::replicas::{render_remaining_claims, render_scaled_down};
 use super::unmounted::render_unmounted;
@@ -182,12 +182,12 @@ impl RecoveryRefusal<'_> {
             Self::Unmounted(members) => render_unmounted(members, request),
             Self::NoCopy => {
                 let refused = texts::render_no_copy(diagnosis, request);
-                StepRefusal { remedy: prefer_empty_disk_repair(diagnosis, refused.remedy), ..refused }
+                StepRefusal { remedy: prefer_empty_disk_repair(diagnosis, request, refused.remedy), ..refused }
             }
             Self::Serving(data) => texts::render_serving(data, diagnosis, request),
             Self::PasswordReset => texts::render_password_reset(request),
             Self::Blocked(members) => texts::render_blocked(diagnosis, members, request),
-            Self::BestBlocked { best, next } => texts::render_without_best(best, next, request),
+            Self::BestBlocked { best, next } => texts::render_without_best(diagnosis, best, next, request),
             Self::V2Data { members, data } => texts::render_v2_data(members, data, request),
         };
 

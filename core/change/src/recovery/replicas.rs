@@ -142,7 +142,7 @@ fn check_outside_pods(layout: &SetLayout, diagnosis: &ClusterDiagnosis<'_>) -> O
             let repair = suggest_for_pod(diagnosis.evidence, &host.name)?;
             format!("{repair}. When the pod has a node, run {}", format_rejoin(diagnosis, &[host]))
         }
-        _ => format!("run {}", format_rejoin(diagnosis, &startable)),
+        _ => suggest_rejoin(layout, diagnosis, &startable),
     };
 
     let rest = layout.replicas.saturating_sub(pods.len());
@@ -151,6 +151,24 @@ fn check_outside_pods(layout: &SetLayout, diagnosis: &ClusterDiagnosis<'_>) -> O
         remedy += &format!(". To keep the cluster at its present size instead, run {}", layout.format_scale(rest));
     }
     Some(SetFault { kind: SetFaultKind::OutsidePods, message, remedy })
+}
+
+/// Says how pods become members: with a recovery, unless that would be refused.
+fn suggest_rejoin(layout: &SetLayout, diagnosis: &ClusterDiagnosis<'_>, pods: &[&DiagnosedMember<'_>]) -> String {
+    let rollback = pods.iter().find_map(|host| layout.rollbacks.get(&host.name));
+    if let Some(repair) = layout.other_repair.as_ref().or(rollback) {
+        return repair.clone();
+    }
+    let Some(obstacle) = &layout.hold_obstacle else { return format!("run {}", format_rejoin(diagnosis, pods)) };
+
+    let first = pods.first().and_then(|host| locate(layout, host));
+    let step = match first.filter(|position| may_delete_claims(layout, diagnosis.evidence, *position)) {
+        Some(position) => {
+            format!("give one pod at a time an empty volume, with {}", layout.format_deletion(&[position]))
+        }
+        None => "move the files on the volume of one pod at a time aside, and delete that pod".to_owned(),
+    };
+    format!("{step}; unless its script then adds it, use `member add`. etcdsh cannot do that, because {obstacle}")
 }
 
 fn is_unscheduled(layout: &SetLayout, host: &MemberEvidence) -> bool {

@@ -241,7 +241,8 @@ impl ModelCluster {
             let own = view.members.iter().find(|it| it.member.name == name_host(at));
             let is_read = host.fault != Fault::HostUnreachable;
             let copy = host.disk.as_ref().filter(|_| is_read).map(build_copy);
-            MemberEvidence {
+            let failed = host.exit.and_then(|cause| etcdsh_host::FailedStart::from_cause(cause, String::new()));
+            let mut member = MemberEvidence {
                 peer_urls: vec![format!("http://10.0.0.{at}:2380")],
                 has_host: true,
                 is_serving: own.is_some_and(|own| own.is_serving()),
@@ -250,7 +251,9 @@ impl ModelCluster {
                 disk: if is_read { Ok(copy) } else { Err(String::new()) },
                 exit: host.exit.map(|cause| (cause, String::new())),
                 ..MemberEvidence::without_host(name_host(at), own)
-            }
+            };
+            member.details.obstacles.extend(failed.map(|failed| failed.to_obstacle()));
+            member
         };
         let read = |(at, host): (usize, &ModelHost)| {
             let is_compared =

@@ -29,6 +29,8 @@ pub struct SetLayout {
     pub unscheduled: BTreeSet<usize>,
     /// What to do instead, if the way in which it is installed rules out every repair.
     pub other_repair: Option<String>,
+    /// Why etcdsh may not give a pod other data.
+    pub hold_obstacle: Option<String>,
 }
 
 /// The claim that has the data directory of a member.

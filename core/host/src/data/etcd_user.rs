@@ -12,7 +12,7 @@ use etcdsh_client::profile::TimeLimits;
 use itertools::Itertools;
 
 use crate::machine::{HostMachine, READING};
-use crate::{MemberDriver, ProcessControl};
+use crate::{ExitCause, MemberDriver, ProcessControl, StartObstacle};
 
 /// The bit of `CAP_DAC_OVERRIDE`, with which a process may use any file.
 const ANY_FILE: u64 = 1 << 1;
@@ -198,8 +198,16 @@ pub(crate) enum FileAccess {
 impl MemberDriver {
     /// Checks, as etcd's user, that it may write to its data directory, and to the data there if it keeps them.
     pub async fn check_data_access(&self, ctx: &CallerContext<'_>, keeps_data: bool) -> Result<()> {
+        self.find_denied_data(ctx, keeps_data).await?.map_or(Ok(()), |denied| Err(Error::from(denied)))
+    }
+
+    pub(crate) async fn find_denied_data(
+        &self,
+        ctx: &CallerContext<'_>,
+        keeps_data: bool,
+    ) -> Result<Option<DataDenied>> {
         if !self.has_own_mounts() {
-            return Ok(());
+            return Ok(None);
         }
 
         let dirs = self.resolve_dirs(ctx).await?;
@@ -207,16 +215,39 @@ impl MemberDriver {
         if keeps_data {
             places.extend([(dirs.member_dir(), ". snap snap/db"), (dirs.wal_dir(), ". *.wal")]);
         }
-        let Some((user, path)) = self.find_denied(ctx, FileAccess::Write, &places).await? else { return Ok(()) };
+        let Some((user, path)) = self.find_denied(ctx, FileAccess::Write, &places).await? else { return Ok(None) };
 
         let directories: Vec<_> = [dirs.data.clone()].into_iter().chain(dirs.wal.clone()).collect();
-        Err(Error::from(DataDenied {
+        Ok(Some(DataDenied {
             member: self.member_name().to_owned(),
             user: escape_word(&user),
             path: escape_word(&path),
             place: self.machine_name(),
             chown: format_chown(&user, &directories),
         }))
+    }
+
+    /// Returns true if commands run as root, who can take on the rights of etcd's user.
+    pub(crate) async fn can_check_access(&self, ctx: &CallerContext<'_>) -> bool {
+        let machine = &self.site().machine;
+        self.has_own_mounts() && machine.read_output(ctx, &["id", "-u"]).await.is_ok_and(|id| id.trim() == "0")
+    }
+
+    /// Reads who owns the member's data. Returns none if the host does not tell.
+    pub(crate) async fn read_data_access(&self, ctx: &CallerContext<'_>) -> Option<DataAccess> {
+        let dirs = self.resolve_dirs(ctx).await.ok()?;
+        let directories: Vec<_> = [dirs.data.clone()].into_iter().chain(dirs.wal.clone()).collect();
+
+        let mut words = vec!["find", "-H"];
+        words.extend(directories.iter().map(String::as_str));
+        words.extend(["-maxdepth", "3", "-printf", "%u\\n"]);
+        let found = dirs.machine.run_query(ctx, &words).await.ok()?.stdout_text();
+        let owners: Vec<_> = found.lines().map(escape_word).sorted().dedup().collect();
+
+        // etcd was denied, so it is not the user that owns everything.
+        let user = find_etcd_user(&**self, ctx).await.ok().flatten();
+        let user = user.filter(|user| user.evidence != UserEvidence::Data || owners.len() > 1);
+        Some(DataAccess { directories, owners, user })
     }
 
     /// Returns etcd's user, and the first path to which it lacks the access. Each place is a directory, with patterns of
@@ -249,16 +280,46 @@ impl MemberDriver {
     }
 }
 
+/// The directories that etcd may not access.
+pub(crate) struct DataAccess {
+    directories: Vec<String>,
+    /// The users that own them and their files. There are none if etcd could not create them.
+    pub(crate) owners: Vec<String>,
+    pub(crate) user: Option<EtcdUser>,
+}
+
+impl DataAccess {
+    pub(crate) fn suggest_chown(&self) -> String {
+        let chown = format_chown(self.user.as_ref().map_or("USER", |user| &user.owner), &self.directories);
+        let paths = self.directories.iter().map(|path| quote_argument(path)).join(" ");
+        let create = if self.owners.is_empty() { format!("mkdir -p {paths} && ") } else { String::new() };
+
+        let unknown = match &self.user {
+            Some(_) => String::new(),
+            None if self.owners.is_empty() => "find etcd's USER in what starts it, and ".to_owned(),
+            None => format!("find etcd's USER in what starts it (the owner is {}), and ", self.owners.join(" and ")),
+        };
+        format!("{unknown}run `{create}{chown}`")
+    }
+}
+
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{member} would not start: etcd's user {user} may not write to {path} on {place}")]
 #[info(code = "host_data_dir", member, sent = SendState::Never)]
 #[help("on {place}, run `{chown}`, and check that the disk is not mounted read-only")]
-struct DataDenied {
+pub(crate) struct DataDenied {
     member: String,
     user: String,
     path: String,
     place: String,
     chown: String,
+}
+
+impl DataDenied {
+    pub(crate) fn into_obstacle(self) -> StartObstacle {
+        let problem = format!("etcd's user {} may not write to {}", self.user, self.path);
+        StartObstacle::with_command(ExitCause::Permissions, problem, &self.chown)
+    }
 }
 
 #[cfg(test)]

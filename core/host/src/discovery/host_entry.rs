@@ -72,9 +72,15 @@ impl FoundEtcd {
         let Some(Ok(host)) = settings.as_deref().map(MemberHost::from_settings) else { return Ok(None) };
         Ok(Some(ReadOnlyHosts {
             origin: HostOrigin::Discovery,
-            members: [(self.name().to_owned(), host)].into(),
+            members: [(self.find_member_name(ctx).await, host)].into(),
             initial_members: self.initial_members(),
         }))
+    }
+
+    /// Returns the name that its member has, or will have. With data, etcd ignores `--initial-cluster`.
+    pub async fn find_member_name(&self, ctx: &CallerContext<'_>) -> String {
+        let initial = self.find_initial_name();
+        if initial == self.name() || self.read_stored(ctx).await.is_some() { self.name().to_owned() } else { initial }
     }
 
     fn add_directories<'s>(

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value as Json;
 
 use crate::discovery::files::FileView;
+use crate::platform::ComposeService;
 use crate::settings::split_assignments;
 use crate::statefulset::objects::{get_list, get_text, get_value};
 
@@ -39,6 +40,25 @@ impl Container {
 
     pub(crate) fn name(&self) -> &str {
         self.text("/Name").trim_start_matches('/')
+    }
+
+    /// Podman answers to `docker` with the package podman-docker.
+    pub(super) fn is_of_podman(&self) -> bool {
+        !self.text("/StaticDir").is_empty()
+    }
+
+    /// Compose 1 names its files as they were typed.
+    pub(super) fn find_service(&self) -> Option<ComposeService> {
+        let label = |name: &str| self.label(&format!("com.docker.compose.{name}"));
+        let directory = Path::new(label("project.working_dir")?);
+        let files = label("project.config_files")?.split(',').map(|file| directory.join(file).display().to_string());
+
+        Some(ComposeService {
+            name: label("service")?.to_owned(),
+            project: label("project")?.to_owned(),
+            files: files.collect(),
+            is_standalone: label("version")?.starts_with("1."),
+        })
     }
 
     pub(crate) fn image(&self) -> &str {

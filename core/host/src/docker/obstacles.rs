@@ -4,12 +4,13 @@ use std::path::{Component, Path};
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::endpoint::Endpoint;
-use etcdsh_base::error::{ErrorInfo, Result};
+use etcdsh_base::error::{Error, ErrorInfo, Result};
 use etcdsh_base::units::escape_word;
 use itertools::Itertools;
 use serde_json::Value as Json;
 
 use super::Container;
+use crate::StartObstacle;
 use crate::machine::{HostMachine, split_path};
 use crate::platform::{ContainerStorage, MOVE_DATA, Recreation};
 use crate::settings::EtcdSettings;
@@ -54,13 +55,28 @@ pub(crate) enum ContainerObstacle {
     DirUnknown { name: String },
     #[error("the start script of the container {name} can delete its data directory")]
     #[help("{steps}")]
-    DeletingScript { name: String, steps: String },
+    DeletingScript { name: String, edit: String, steps: String },
     #[error("the container {name} was created with --rm, so Docker deletes it when it stops")]
     #[help("create the container again without --rm. Unless it has a named volume or a bind mount, first {MOVE_DATA}")]
     RemovedAtStop { name: String },
     #[error("{manager} manages the container {name}, and would replace it when it stops")]
     #[help("stop and start it through {manager}; for a static pod, use the driver static_pod")]
     Managed { name: String, manager: &'static str },
+    #[error("`docker` is Podman, which runs the container {name}, and which etcdsh does not drive")]
+    #[help("for repairs, give the member custom commands such as `podman start {name}`; see docs/guides/hosts.md")]
+    Podman { name: String },
+}
+
+impl ContainerObstacle {
+    pub(crate) fn into_start_obstacle(self) -> StartObstacle {
+        let problem = self.to_string();
+        match self {
+            Self::DeletingScript { edit, .. } => {
+                StartObstacle { edits_container: true, ..StartObstacle::new(None, problem, edit) }
+            }
+            other => StartObstacle::new(None, problem, Error::from(other).help().unwrap_or_default()),
+        }
+    }
 }
 
 impl Container {
@@ -68,6 +84,8 @@ impl Container {
     /// read counts as present.
     pub(crate) async fn has_local_daemon(&self, ctx: &CallerContext<'_>, machine: &HostMachine) -> Result<bool> {
         let directory = match self.text("/HostnamePath") {
+            // Podman has that file only until a reboot.
+            _ if self.is_of_podman() => self.text("/StaticDir").to_owned(),
             // It has never run.
             "" => {
                 let words = ["docker", "info", "--format", "{{.DockerRootDir}}"];
@@ -144,8 +162,10 @@ impl Container {
     pub(crate) async fn locate_dir(&self, ctx: &CallerContext<'_>, machine: &HostMachine, dir: &str) -> Result<String> {
         let volume = match self.find_volume(dir) {
             Some((name, _)) => {
-                let words = ["docker", "volume", "inspect", "--format", "{{json .}}", "--", name];
-                serde_json::from_str(&self.query_definition(ctx, machine, &words).await?.stdout_text())
+                let listed = self.query_definition(ctx, machine, &["docker", "volume", "inspect", "--", name]).await?;
+                serde_json::from_slice::<Vec<Json>>(&listed.stdout)
+                    .ok()
+                    .and_then(|mut list| list.pop())
                     .unwrap_or_default()
             }
             None => Json::Null,
@@ -177,16 +197,23 @@ impl Container {
     }
 
     /// Checks that the container stays as it is when it stops, and keeps its data when it starts.
-    pub(crate) async fn check_can_restart(&self, ctx: &CallerContext<'_>, machine: &HostMachine) -> Result<()> {
+    pub(crate) async fn find_lifecycle_obstacle(
+        &self,
+        ctx: &CallerContext<'_>,
+        machine: &HostMachine,
+    ) -> Result<Option<ContainerObstacle>> {
         let script = self.read_start_script(ctx, machine).await?;
         let settings = self.read_settings(ctx, machine).await?;
-        Ok(self.check_lifecycle(&settings, &script)?)
+        Ok(self.check_lifecycle(&settings, &script).err())
     }
 
     pub(super) fn check_lifecycle(&self, settings: &EtcdSettings, script: &[String]) -> Result<(), ContainerObstacle> {
         let name = self.name().to_owned();
         if let Some((_, manager)) = MANAGER_LABELS.into_iter().find(|(label, _)| self.label(label).is_some()) {
             return Err(ContainerObstacle::Managed { name, manager });
+        }
+        if self.is_of_podman() {
+            return Err(ContainerObstacle::Podman { name });
         }
         if self.is_set("/HostConfig/AutoRemove") {
             return Err(ContainerObstacle::RemovedAtStop { name });
@@ -200,7 +227,7 @@ impl Container {
                 escape_word(&dir)
             );
             let steps = self.find_storage(settings).describe_recreation(&edit, Recreation::Compose);
-            return Err(ContainerObstacle::DeletingScript { name, steps });
+            return Err(ContainerObstacle::DeletingScript { name, edit, steps });
         }
         Ok(())
     }

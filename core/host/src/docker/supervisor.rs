@@ -4,12 +4,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
+use etcdsh_base::masking::mask_secrets;
 use serde_json::Value as Json;
 
 use super::Container;
 use crate::machine::{HostMachine, READ_LOG_LINES};
+use crate::process::quote_log_line;
 use crate::process::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport, parse_time};
-use crate::statefulset::objects::{get_text, get_value};
+use crate::statefulset::objects::{get_list, get_text, get_value};
 
 /// Half of Docker's shortest pause before a restart. The last lines of a process may be stamped after its end.
 const LOG_DELAY: Duration = Duration::from_millis(50);
@@ -87,7 +89,7 @@ impl Container {
         let problem = match self.text("/State/Error") {
             _ if self.is_set("/State/Paused") => Some(format!("its container is paused; run `docker unpause {name}`")),
             error if error.is_empty() || self.pid().is_some() => None,
-            error => Some(format!("Docker cannot start its container: {}", crate::process::quote_log_line(error))),
+            error => Some(format!("Docker cannot start its container: {}", quote_log_line(error))),
         };
 
         SupervisorReport {
@@ -98,9 +100,28 @@ impl Container {
             restarts: self.restart_count().filter(|_| self.is_running()),
             uptime: self.find_uptime(now),
             memory_limit: get_value(&self.0, "/HostConfig/Memory").as_i64().filter(|limit| *limit > 0),
+            service: self.find_service(),
             problem,
+            doubt: self.describe_failing_check(),
             ..SupervisorReport::default()
         }
+    }
+
+    fn describe_failing_check(&self) -> Option<(String, String)> {
+        // Podman has another field before 4.
+        let health = ["/State/Health", "/State/Healthcheck"].map(|field| get_value(&self.0, field));
+        let health = health.into_iter().find(|health| get_text(health, "/Status") == "unhealthy")?;
+        self.pid()?;
+
+        let words: Vec<_> = self.list_texts("/Config/Healthcheck/Test").collect();
+        let quote = |text: &str| quote_log_line(&mask_secrets(text.trim()));
+        let output = get_list(health, "/Log").last().map_or("", |last| get_text(last, "/Output"));
+        let output = output.lines().last().map(|line| format!(": {}", quote(line))).unwrap_or_default();
+
+        let doubt = format!("the health check of its container fails ({}{output})", quote(&words.join(" ")));
+        let remedy = "correct that check, because services that depend on it do not start; CMD-SHELL needs a shell, \
+                      which etcd's own image lacks";
+        Some((doubt, remedy.to_owned()))
     }
 
     /// Returns how the last process has ended, unless `docker stop` or Docker itself has ended it. A new process

@@ -28,8 +28,8 @@ use crate::settings::{EtcdSettings, PEER_URLS};
 use crate::tls_files::TlsSource;
 use crate::{
     DataOwner, DiskAccess, EtcdProgram, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings,
-    MemberLocation, MemberSite, ProcessControl, SafetyGuards, StartConfiguration, StartProgress, StartSetting,
-    wait_until_stable,
+    MemberLocation, MemberSite, ProcessControl, SafetyGuards, StartConfiguration, StartObstacle, StartProgress,
+    StartSetting, wait_until_stable,
 };
 
 const FIXED_SETTINGS: &str = "a container gets its settings when it is created";
@@ -238,6 +238,16 @@ impl ProcessControl for DockerDriver {
         }
         Ok(report)
     }
+
+    async fn list_driver_obstacles(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartObstacle>> {
+        let (container, _) = self.read_definition(ctx).await?;
+        let found = container.find_lifecycle_obstacle(ctx, &self.site.machine).await?;
+        Ok(found.into_iter().map(ContainerObstacle::into_start_obstacle).collect())
+    }
+
+    async fn uses_host_network(&self, ctx: &CallerContext<'_>) -> bool {
+        self.read_definition(ctx).await.is_ok_and(|(container, _)| container.uses_host_network())
+    }
 }
 
 #[async_trait(?Send)]
@@ -420,7 +430,8 @@ impl DockerDriver {
     /// Checks that the member's data can be reached, and outlast a stop and a start.
     async fn check_can_change(&self, ctx: &CallerContext<'_>) -> Result<()> {
         self.resolve_dirs(ctx).await?;
-        Box::pin(self.read_container(ctx).await?.check_can_restart(ctx, &self.site.machine)).await
+        let container = self.read_container(ctx).await?;
+        Box::pin(container.find_lifecycle_obstacle(ctx, &self.site.machine)).await?.map_or(Ok(()), |it| Err(it.into()))
     }
 
     /// Finds the etcd that the first process of the container has started. Its settings are those that it really has,

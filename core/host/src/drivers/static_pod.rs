@@ -5,6 +5,7 @@
 //! A kubelet that has reached no API server since its start stops no pod, and starts no changed manifest. Then the
 //! driver ends etcd itself, and restarts the kubelet.
 
+mod copies;
 mod logs;
 mod manifest_text;
 mod pod_manifest;
@@ -33,7 +34,7 @@ use crate::settings::{CONFIG_FILE, DEFRAGMENT_THRESHOLD, EtcdSettings, join_only
 use crate::tls_files::TlsSource;
 use crate::{
     DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings, MemberLocation,
-    MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration,
+    MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StagedData, StartConfiguration, StartObstacle,
 };
 use manifest_text::{
     extend_startup_probe, find_manifest_problem, image_version, parse_settings, set_flag, set_start_flags,
@@ -299,6 +300,10 @@ impl ProcessControl for StaticPodDriver {
         self.read_report(ctx).await
     }
 
+    async fn list_driver_obstacles(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartObstacle>> {
+        self.list_copy_obstacles(ctx).await
+    }
+
     async fn find_parked_manifest(&self, ctx: &CallerContext<'_>) -> Result<Option<String>> {
         let is_placed = self.find_manifests(ctx).await?.placed;
         Ok(if is_placed { None } else { Some(self.parked_path()) })
@@ -373,21 +378,8 @@ impl SafetyGuards for StaticPodDriver {
     /// the copy as soon as the manifest is moved. With an empty data directory and `--initial-cluster-state=new`, that
     /// would start a new cluster.
     async fn check_stays_stopped(&self, ctx: &CallerContext<'_>) -> Result<()> {
-        let (directory, own) = split_path(&self.manifest);
-        let names = self.site.machine.list_dir(ctx, directory).await??.unwrap_or_default();
-        let own_dir = &self.resolve_dirs(ctx).await?.data;
-
-        for name in names.iter().filter(|name| *name != own && !name.starts_with('.')) {
-            let path = format!("{directory}/{name}");
-            // Something unreadable, such as a directory, is not a manifest.
-            let text = self.site.machine.run_query(ctx, &["cat", "--", &path]).await?.stdout_text();
-            if self.read_host_settings(ctx, &text).await.find_dir("data-dir") == Some(own_dir) {
-                let member = self.site.member.clone();
-                let by = self.site.about.clone();
-                return Err(HostError::DuplicateManifest { member, by, path }.into());
-            }
-        }
-        Ok(())
+        let Some((path, _)) = self.list_copies(ctx).await?.into_iter().next() else { return Ok(()) };
+        Err(HostError::DuplicateManifest { member: self.site.member.clone(), by: self.site.about.clone(), path }.into())
     }
 
     async fn find_setting_problem(&self, ctx: &CallerContext<'_>, flag: &str) -> Result<Option<String>> {

@@ -11,6 +11,7 @@ mod boot;
 mod cleanup;
 mod join;
 mod k3s;
+mod obstacles;
 mod overrides;
 mod sources;
 mod supervisor;
@@ -37,14 +38,14 @@ use crate::settings::{
 use crate::tls_files::TlsSource;
 use crate::{
     BootChange, DiskAccess, EtcdRunner, HostError, HostProcessState, HostWork, JoinMethod, KeptSettings,
-    MemberLocation, MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StartConfiguration, StartProgress,
-    wait_until_stable,
+    MemberLocation, MemberSite, ProcessControl, START_IGNORED, SafetyGuards, StartConfiguration, StartObstacle,
+    StartProgress, wait_until_stable,
 };
 pub(crate) use unit_state::{UnitState, parse_volumes};
 
 /// The time that a process may take to end after its unit has stopped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,Group,DynamicUser,WorkingDirectory,FragmentPath,DropInPaths";
+const UNIT_PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,Job,ExecStart,Environment,EnvironmentFiles,InvocationID,BindPaths,BindReadOnlyPaths,TriggeredBy,NeedDaemonReload,RefuseManualStart,RefuseManualStop,NRestarts,User,Group,DynamicUser,WorkingDirectory,FragmentPath,DropInPaths,ExecMainStatus";
 /// The command that makes systemd read changed units.
 pub(crate) const DAEMON_RELOAD: [&str; 3] = ["systemctl", "--no-ask-password", "daemon-reload"];
 /// The names of our files in the unit's drop-in directory. Drop-ins are read in alphabetical order, and `~` sorts after
@@ -319,6 +320,15 @@ impl ProcessControl for SystemdDriver {
 
     async fn read_supervisor(&self, ctx: &CallerContext<'_>) -> Result<SupervisorReport> {
         self.read_report(ctx).await
+    }
+
+    async fn list_driver_obstacles(&self, ctx: &CallerContext<'_>) -> Result<Vec<StartObstacle>> {
+        self.list_unit_obstacles(ctx).await
+    }
+
+    async fn uses_host_network(&self, ctx: &CallerContext<'_>) -> bool {
+        let Ok(state) = self.read_unit_state(ctx).await else { return false };
+        self.read_start_script(ctx, &state.command_line()).await.is_ok_and(|script| script.is_empty())
     }
 }
 

@@ -18,7 +18,7 @@ use crate::logs::signatures::{READY_MESSAGES, START_MESSAGES, SignatureKind};
 use crate::logs::summary::find_first_time;
 use crate::process::find_exit_cause;
 use crate::process::supervisor::STEADY_TIME;
-use crate::{ExitCause, MemberDriver, ProcessEnding, SupervisorReport};
+use crate::{ExitCause, FailedStart, MemberDriver, ProcessEnding, SupervisorReport};
 
 /// Enough for several runs that end with a stack trace.
 const RECENT_LINES: usize = 1_000;
@@ -189,6 +189,26 @@ impl RecentLog {
                 _ => !was_stopped,
             }
         })
+    }
+
+    /// Finds the cause outside its data with which a member without a process has last ended. `exit` is the result of
+    /// `read_exit_cause`, which knows only etcd's own fatal lines.
+    pub fn find_failed_start(&self, exit: Option<&(ExitCause, String)>) -> Option<FailedStart> {
+        let error = self.find_current_error(None).filter(|error| error.is_exit);
+        let time = error.as_ref().and_then(|error| error.last);
+        if let Some((cause, quote)) = exit {
+            return Some(FailedStart { time, ..FailedStart::from_cause(*cause, quote.clone())? });
+        }
+
+        let error = error?;
+        let signature = error.signature.filter(|row| row.is_obstacle())?;
+        let quote = format!("{}; {}", error.quote, error.describe_count(Some(UtcTimestamp::now())));
+        Some(FailedStart { signature, quote, time })
+    }
+
+    /// Returns true if any of its runs has been a part of a quorum.
+    pub fn has_served(&self) -> bool {
+        has_served(&self.lines)
     }
 
     /// Finds the decisive error of a running member about its peers, except one that is only about those that are down.

@@ -153,6 +153,10 @@ pub enum ExitCause {
     DiskFull,
     /// Its flags, its variables or its config file.
     Settings,
+    /// Its name, its peer URLs and its `--initial-cluster` do not fit each other.
+    InitialCluster,
+    /// Its supervisor cannot run the program.
+    Program,
     /// Its user may not use the data directory or the WAL directory.
     Permissions,
     ReadOnlyDisk,
@@ -172,23 +176,25 @@ pub enum ExitCause {
     CorruptWal,
 }
 
-/// A cause that the operator has to remove on the member's host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StartObstacle {
-    pub problem: &'static str,
-    pub repair: &'static str,
-}
+impl ExitCause {
+    /// Returns its row; none if the cause is in the member's data.
+    pub(crate) fn find_obstacle(self) -> Option<&'static LogSignature> {
+        list_signatures().find(|row| row.exit_cause == Some(self) && row.is_obstacle())
+    }
 
-impl StartObstacle {
-    pub fn describe(&self, quote: &str) -> String {
-        format!("its last start failed: {} ({quote})", self.problem)
+    pub fn is_in_data(self) -> bool {
+        self.find_obstacle().is_none()
+    }
+
+    /// Returns true if a wrong name or URL can lead to it.
+    pub(crate) fn is_about_settings(self) -> bool {
+        matches!(self, Self::Settings | Self::PortInUse | Self::AddressGone)
     }
 }
 
-impl ExitCause {
-    /// Returns none if the cause is in the member's data.
-    pub fn obstacle(self) -> Option<StartObstacle> {
-        let row = list_signatures().find(|row| row.exit_cause == Some(self) && row.kind == SignatureKind::Exit)?;
-        Some(StartObstacle { problem: row.cause, repair: row.remedy })
+impl LogSignature {
+    /// Returns true if etcd would end the same way with any data, and whatever start settings a recovery gives it.
+    pub(crate) fn is_obstacle(&self) -> bool {
+        self.ends_process && self.kind == SignatureKind::Exit
     }
 }

@@ -2,7 +2,11 @@
 //! outside its volumes, and a Compose command without a service recreates the running members too.
 
 use etcdsh_base::units::{escape_word, quote_argument};
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
+
+use super::repairs::list_steps;
+use crate::{FixedSettings, StartObstacle, SupervisorReport};
 
 /// Creates a missing container, and leaves all others as they are. A start would bootstrap an empty cluster, if the
 /// volume is a new one.
@@ -43,7 +47,34 @@ pub enum Recreation {
     Compose,
     /// The new container stays stopped, because a recovery starts it.
     ComposeStopped,
+    /// The same after an edit that is certain.
+    ComposeEdited,
+    Stopped,
     WithoutCompose,
+}
+
+/// The service from which Compose has created a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComposeService {
+    pub(crate) name: String,
+    pub(crate) project: String,
+    pub(crate) files: Vec<String>,
+    /// True for Compose 1, which is the program `docker-compose`.
+    pub(crate) is_standalone: bool,
+}
+
+impl SupervisorReport {
+    /// Puts the service of the member's container, and its file, into a step.
+    pub fn name_service(&self, step: &str) -> String {
+        let Some(service) = &self.service else { return step.to_owned() };
+        let program = if service.is_standalone { "docker-compose" } else { "docker compose" };
+        let files = service.files.iter().map(|file| format!("-f {}", quote_argument(file))).join(" ");
+        let place = format!("the service {} of {}", escape_word(&service.name), escape_word(&service.files.join(",")));
+
+        step.replace(" SERVICE`", &format!(" {}`", quote_argument(&service.name)))
+            .replace("`docker compose up", &format!("`{program} -p {} {files} up", quote_argument(&service.project)))
+            .replace(FixedSettings::Compose.describe_place(), &place)
+    }
 }
 
 impl ContainerStorage {
@@ -65,6 +96,8 @@ impl ContainerStorage {
         self.guard_edit(&match recreation {
             Recreation::Compose => format!("{edit}, and run {CREATE_AND_START} for one member {IN_TURN}"),
             Recreation::ComposeStopped => format!("{edit} (after an edit of the Compose file, run {RECREATE_STOPPED})"),
+            Recreation::ComposeEdited => format!("{edit}, and run {RECREATE_STOPPED}"),
+            Recreation::Stopped => format!("{edit}, and create the container again with `docker create`"),
             Recreation::WithoutCompose => format!("{edit}, and recreate one container {IN_TURN}"),
         })
     }
@@ -83,12 +116,13 @@ impl ContainerStorage {
     }
 
     /// Says how a member without a volume gets one, and the data of a quorum that serves without it. That quorum may
-    /// have started empty.
-    pub fn suggest_replacement(&self, member: &str) -> Option<String> {
+    /// have started empty. The same edit removes the member's `obstacles`.
+    pub fn suggest_replacement(&self, member: &str, obstacles: &[StartObstacle]) -> Option<String> {
         let Self::NoVolume { container, dir } = self else { return None };
+        let further: String = list_steps(obstacles).iter().flat_map(|step| [", ", step]).collect();
         Some(format!(
             "first keep the member's data with `docker cp -a {} DIRECTORY`, and that of the quorum with `snapshot save \
-             FILE`. If `ls` shows that the quorum has your keys, mount a volume at {} in the member's service, run \
+             FILE`. If `ls` shows that the quorum has your keys, mount a volume at {} in the member's service{further}, run \
              {RECREATE_STOPPED}, and run `member replace {}`",
             quote_argument(&format!("{container}:{dir}/.")),
             escape_word(dir),

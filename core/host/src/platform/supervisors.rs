@@ -2,8 +2,7 @@
 
 use etcdsh_base::units::{escape_word, quote_argument};
 
-use super::{Recreation, ResourceLimit};
-use crate::ExitCause;
+use super::ResourceLimit;
 use crate::process::supervisor::{ProcessEnding, SIGTERM, SupervisorKind, SupervisorReport};
 
 /// Why a member would stay down after a reboot.
@@ -51,28 +50,6 @@ impl SupervisorReport {
         let unit = self.unit.as_deref()?;
         let cause = format!("{} is not enabled", escape_word(unit));
         Some(BootProblem { cause, repair: format!("run `systemctl enable {}`", quote_argument(unit)) })
-    }
-
-    /// Completes the repair of a failed start, which a recovery follows. A container keeps the settings and the image
-    /// with which it was created.
-    pub fn complete_repair(&self, cause: Option<ExitCause>, repair: &str) -> String {
-        use ExitCause::{DiskFailure, DiskFull, FileLimit, Permissions, Settings};
-
-        if self.container.is_none() {
-            return repair.to_owned();
-        }
-
-        let repair = match cause {
-            Some(DiskFull | DiskFailure | Permissions) => return repair.to_owned(),
-            Some(Settings) => {
-                let place =
-                    self.config_file.as_deref().map(|file| format!(" in {}", escape_word(file))).unwrap_or_default();
-                format!("correct that setting{place}, or go back to the image that the member ran before")
-            }
-            Some(FileLimit) => "raise ulimits.nofile of its container".to_owned(),
-            _ => repair.to_owned(),
-        };
-        self.storage.describe_recreation(&repair, Recreation::ComposeStopped)
     }
 
     /// Says where to look for the cause of a restart loop.

@@ -2,7 +2,7 @@ use etcdsh_client::profile::{HostOrigin, ReadOnlyHosts};
 use rstest::rstest;
 
 use super::*;
-use crate::{ExitCause, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};
+use crate::{ExitCause, FailedStart, ProcessEnding, ProcessExit, StartObstacle, SupervisorKind, SupervisorReport};
 
 /// Builds the hosts m1, m2 and so on. A container is named after its member.
 fn build_hosts(drivers: &[&str]) -> BTreeMap<String, MemberHost> {
@@ -81,10 +81,18 @@ fn container_starts_at_boot_by_its_restart_policy() {
 #[case(None, true)]
 #[case(Some(ExitCause::DiskFull), false)]
 fn container_is_recreated_if_its_repair_may_edit_it(#[case] cause: Option<ExitCause>, #[case] is_recreated: bool) {
-    let repair = build_container_report(ProcessEnding::Unknown).complete_repair(cause, "repair it");
+    let obstacles = [build_obstacle(cause)];
+    let repair = build_container_report(ProcessEnding::Unknown).describe_repair(&obstacles).unwrap();
 
     assert_eq!(repair.contains("`docker compose up --no-start"), is_recreated, "{repair}");
-    assert_eq!(SupervisorReport::default().complete_repair(cause, "repair it"), "repair it");
+    assert_eq!(SupervisorReport::default().describe_repair(&obstacles), obstacles[0].step);
+}
+
+fn build_obstacle(cause: Option<ExitCause>) -> StartObstacle {
+    match cause {
+        Some(cause) => FailedStart::from_cause(cause, String::new()).unwrap().to_obstacle(),
+        None => StartObstacle { edits_container: true, ..StartObstacle::new(None, "", "repair it") },
+    }
 }
 
 /// Lists the steps for a container that has data.
@@ -92,11 +100,12 @@ fn list_steps(storage: &ContainerStorage) -> Vec<String> {
     let report = SupervisorReport { storage: storage.clone(), ..build_container_report(ProcessEnding::OutOfMemory) };
     let limits = [ResourceLimit::Memory, ResourceLimit::Cpu, ResourceLimit::OpenFiles];
     let causes = [None, Some(ExitCause::Settings), Some(ExitCause::FileLimit)];
-    let recreations = [Recreation::Compose, Recreation::ComposeStopped, Recreation::WithoutCompose];
+    let recreations =
+        [Recreation::Compose, Recreation::ComposeStopped, Recreation::ComposeEdited, Recreation::WithoutCompose];
 
     let mut steps = vec![report.suggest_for_loop(), report.find_boot_problem().unwrap().repair];
     steps.extend(limits.map(|limit| limit.suggest_raising(Some(&report))));
-    steps.extend(causes.map(|cause| report.complete_repair(cause, "repair it")));
+    steps.extend(causes.map(|cause| report.describe_repair(&[build_obstacle(cause)]).unwrap()));
     steps.extend(recreations.map(|recreation| storage.describe_recreation("edit it", recreation)));
     steps
 }
@@ -124,7 +133,7 @@ fn data_are_kept_before_any_recreation(#[case] storage: ContainerStorage, #[case
 fn compose_commands_leave_other_members_alone() {
     let mut steps = list_steps(&ContainerStorage::Lasting);
     steps.push(Platform::Docker.describe_join());
-    steps.extend(build_no_volume().suggest_replacement("m1"));
+    steps.extend(build_no_volume().suggest_replacement("m1", &[]));
     for step in steps {
         let mut commands = list_commands(&step).into_iter().filter(|command| command.contains("compose"));
         assert!(commands.all(|command| command.ends_with("--no-deps SERVICE")), "{step}");
@@ -149,5 +158,5 @@ fn container_names_its_memory_limit_and_its_config_file() {
     };
 
     assert!(report.describe_problem().unwrap().contains("mem_limit of 40"));
-    assert!(report.complete_repair(Some(ExitCause::Settings), "").contains("in /srv/etcd.yml"));
+    assert!(report.describe_repair(&[build_obstacle(Some(ExitCause::Settings))]).unwrap().contains("in /srv/etcd.yml"));
 }

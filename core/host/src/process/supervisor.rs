@@ -12,7 +12,7 @@ use crate::logs::signatures::START_MESSAGES;
 use crate::logs::signatures::SignatureKind;
 use crate::logs::signatures::{READY_MESSAGES, matches_any};
 use crate::machine::READ_LOG_LINES;
-use crate::platform::ContainerStorage;
+use crate::platform::{ComposeService, ContainerStorage};
 use crate::process::{find_exit_cause, quote_log_line};
 
 /// The fewest restarts that are a loop.
@@ -49,6 +49,8 @@ pub struct SupervisorReport {
     /// The name of its Docker container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<ComposeService>,
     #[serde(skip_serializing_if = "ContainerStorage::is_unknown")]
     pub storage: ContainerStorage,
     /// The path on the host of the configuration file that is mounted into that container.
@@ -69,6 +71,9 @@ pub struct SupervisorReport {
     pub last_exit: Option<ProcessExit>,
     /// What keeps etcd from running, according to the status of its pod or container.
     pub problem: Option<String>,
+    /// Why the supervisor does not count a running etcd as healthy, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<(String, String)>,
     /// Present for the pod of a StatefulSet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub readiness: Option<PodReadiness>,
@@ -198,6 +203,10 @@ impl ProcessExit {
     /// Returns true if the process has ended by itself, so that the cause may be in the member's files.
     pub fn is_crash(&self) -> bool {
         matches!(self.ending, ProcessEnding::Exited(_))
+    }
+
+    pub fn was_killed(&self) -> bool {
+        matches!(self.ending, ProcessEnding::OutOfMemory | ProcessEnding::Signal(_) | ProcessEnding::Timeout)
     }
 
     fn describe(&self) -> String {

@@ -52,7 +52,7 @@ fn parse_urls(urls: &[String]) -> Vec<Endpoint> {
 
 /// Returns true if the connections of other members to a URL can arrive at a listener. A name may stand for any
 /// address.
-fn may_accept(listener: &Endpoint, url: &Endpoint) -> bool {
+pub(crate) fn may_accept(listener: &Endpoint, url: &Endpoint) -> bool {
     if !is_routable(url) {
         return listener == url && !is_wildcard(url);
     }

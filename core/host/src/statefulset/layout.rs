@@ -81,6 +81,8 @@ impl SetObjects {
             }
         }
 
+        let first = self.predict_pod(&layout.name_pod(1));
+        layout.hold_obstacle = self.check_can_hold(&first).err().map(|obstacle| obstacle.to_string());
         layout.other_repair = self.suggest_other_repair(&members.values().collect::<Vec<_>>());
         layout
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
-use etcdsh_base::units::{UtcTimestamp, escape_word};
+use etcdsh_base::units::{UtcTimestamp, escape_word, quote_argument};
 use etcdsh_client::profile::TlsSettings;
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_client::signing::{KeyProblem, PrivateKey, RevocationList};
@@ -67,6 +67,10 @@ impl MemberDriver {
             && self.has_linux_tools()
         {
             user = host.query(ctx, &["stat", "-c", "%u", "--", &format!("/proc/{pid}")]).await?;
+        } else if let Ok(Some(owner)) = self.find_configured_user(ctx).await {
+            let name = owner.split(':').next().unwrap_or_default();
+            let is_id = name.parse::<u32>().is_ok();
+            user = if is_id { name.to_owned() } else { host.query(ctx, &["id", "-u", "--", name]).await? };
         }
         let reads = FILE_FLAGS.map(|(flag, role)| host.read_setting(ctx, &view, &settings, user.trim(), flag, role));
         tls.files = try_join_all(reads).await?.into_iter().flatten().collect();
@@ -97,6 +101,7 @@ impl HostTlsFile {
             certificates: Vec::new(),
             revoked: None,
             fault: None,
+            repair: None,
             unread: None,
             is_mount: false,
             is_not_loaded: false,
@@ -173,6 +178,7 @@ impl TlsHost {
             && mode.ends_with("00")
         {
             file.fault = Some(format!("{} is not readable for etcd's user {user}", escape_word(path)));
+            file.repair = Some(format!("run `chown {} {}`", quote_argument(user), quote_argument(path)));
         }
         Ok(())
     }

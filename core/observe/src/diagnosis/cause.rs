@@ -27,6 +27,8 @@ pub(crate) enum CauseKind {
     /// Signs whose cause is unknown.
     SlowRequests,
     Elections,
+    /// Stalls that are over.
+    EarlierStalls,
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -28,6 +28,7 @@ pub use claims::add_wal_space;
 pub use load::diagnose_overload;
 pub use lost_data::list_lost_backups;
 pub use network::{REACH_ALL, diagnose_no_response};
+pub(crate) use stalls::count_stalls_ever;
 pub use stalls::{count_recent_elections, count_recent_stalls};
 pub use supervisors::check_pod_ready;
 

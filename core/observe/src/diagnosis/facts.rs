@@ -28,7 +28,7 @@ use etcdsh_host::logs::summary::LogSummary;
 use etcdsh_host::platform::Platform;
 use etcdsh_host::process::load::ProcessLoad;
 use etcdsh_host::tls_files::TlsFiles;
-use etcdsh_host::{MachineFacts, OutageKind, SettingProblem, StartSetting, SupervisorReport};
+use etcdsh_host::{MachineFacts, OutageKind, SettingProblem, StartObstacle, StartSetting, SupervisorReport};
 use etcdsh_storage::format::prefix::KeyGrouping;
 
 pub use self::backups::{BackupFacts, BackupStatus, ForeignBackup, RecoveryWindow, ValidBackup};
@@ -153,6 +153,9 @@ pub struct MemberFacts {
     /// What is wrong with the settings of its next start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub setting_problems: Vec<SettingProblem>,
+    /// What its driver would refuse a start for. For a member that does not serve, the diagnosis has that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<StartObstacle>,
     /// The certificates of its client port; none without TLS, or if it was not tried.
     pub client_port: Option<Fact<PresentedCertificates>>,
     /// Its peer port; none if it was not tried.
@@ -206,6 +209,7 @@ impl MemberFacts {
             knows_all_settings: false,
             setting_places: None,
             setting_problems: Vec::new(),
+            obstacles: Vec::new(),
             client_port: None,
             peer_port: None,
             has_metrics_address: false,

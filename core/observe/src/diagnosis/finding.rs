@@ -118,6 +118,10 @@ record! {
         /// URL of the source that the check is based on.
         #[role(Detail)]
         source: Option<String>,
+        /// The next step for the whole cluster, in the first row; otherwise null.
+        #[role(Detail)]
+        #[serde(serialize_with = "etcdsh_base::value::serialize_message")]
+        next: Option<String>,
     }
 }
 
@@ -231,6 +235,7 @@ impl ClusterFinding {
             code: self.code,
             evidence: Value::Record(self.evidence),
             source: self.source.map(str::to_owned),
+            next: None,
         }
     }
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use etcdsh_host::platform::ContainerStorage;
 use etcdsh_host::releases::SettingOrigin;
 use etcdsh_host::{
-    FixedSettings, SettingEdit, SettingFiles, SettingPlace, SettingProblem, StartSetting, suggest_setting_commands,
+    FixedSettings, SettingEdit, SettingFiles, SettingPlace, SettingProblem, StartObstacle, StartSetting,
+    suggest_setting_commands,
 };
 use itertools::Itertools;
 
@@ -123,6 +124,22 @@ pub(super) fn suggest_lines(facts: &ClusterFacts, members: &[&MemberView], edits
         Some(recreation) => ContainerStorage::combine(storages).describe_recreation(&edit, recreation),
         None => format!("{edit}, and restart one member at a time"),
     }
+}
+
+/// Returns the steps by hand for a member that `setting set` would not reach.
+pub(super) fn suggest_restart_with(
+    facts: &ClusterFacts,
+    member: &MemberView,
+    known: &MemberFacts,
+    name: &str,
+    value: &str,
+) -> String {
+    let edits = vec![(SettingEdit::new(name, Some(value)), find_place(facts, known, name))];
+    let by_hand = known.supervisor_report().and_then(|report| {
+        let repair = report.describe_repair(&[StartObstacle { edits, ..StartObstacle::default() }])?;
+        Some(format!("on {}, {repair}, and {}", member.member.display_name(), report.describe_restart()?))
+    });
+    by_hand.unwrap_or_else(|| suggest_lines(facts, &[member], &[(name, Some(value))]))
 }
 
 /// Returns where a member gets a setting from. Without its host, its command line and the platform tell.

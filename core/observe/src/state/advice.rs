@@ -15,6 +15,9 @@ pub struct ClusterAdvice {
     pub remedy: String,
     /// True if the evidence shows that it serves no client at all.
     pub is_down: bool,
+    /// True if that remedy begins on the hosts, and comes before any other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_host_steps: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub set_faults: Vec<SetFault>,
     /// True if the diagnosis has compared the data of the voters that serve.
@@ -105,7 +108,7 @@ impl MemberAdvice {
             OutageKind::RejectedCertificate => is_stale,
             OutageKind::PeersMissing => self.awaits_others || !(is_running || self.state == MemberState::Unknown),
             // An error is quoted only once.
-            OutageKind::Exit(error) => is_running || is_stale || self.reason.contains(error),
+            OutageKind::Exit(error) => is_running || self.state.is_blocked() || is_stale || self.reason.contains(error),
             OutageKind::Unexplained(error) => is_stale || self.reason.contains(error),
         }
     }
@@ -134,6 +137,11 @@ impl ClusterView {
             return found.state;
         }
         if self.diagnosis.is_some() && member.is_serving() { MemberState::Healthy } else { MemberState::Unknown }
+    }
+
+    /// Returns what has to be done on the hosts before any other repair.
+    pub fn find_host_steps(&self) -> Option<String> {
+        self.diagnosis.as_ref().filter(|found| found.has_host_steps).map(|found| found.remedy.clone())
     }
 
     /// Returns the next step towards health for a member, or for the cluster.

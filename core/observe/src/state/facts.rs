@@ -50,6 +50,8 @@ pub struct ProfileFacts {
     pub last_members: Vec<Member>,
     /// The members of that list and of earlier ones.
     pub all_members: Vec<Member>,
+    /// The members in the settings of a discovered etcd.
+    pub initial_members: Vec<Member>,
     /// True if a backup of the cluster shows further members. It is read only if the cluster has few of the hosts.
     pub has_larger_backup: bool,
 }
@@ -64,6 +66,8 @@ pub struct ClusterSetup {
     pub init_command: Option<String>,
     /// True if the profile names no backup location.
     pub lacks_backups: bool,
+    /// True if an earlier call has seen a cluster at its endpoints.
+    pub has_history: bool,
 }
 
 impl ClusterSetup {
@@ -77,8 +81,13 @@ impl ClusterSetup {
             Some(_) if profile.hosts.is_some() => profile.format_init_command(readable),
             Some(name) => Some(format!("profile init {} --force", quote_argument(name))),
         };
-        let containers = list_member_containers(profile);
-        ClusterSetup { platform: ctx.platform(), containers, init_command, lacks_backups: profile.backups.is_none() }
+        ClusterSetup {
+            platform: ctx.platform(),
+            containers: list_member_containers(profile),
+            init_command,
+            lacks_backups: profile.backups.is_none(),
+            has_history: ctx.require_cluster().is_ok_and(|cluster| cluster.remembered_members().is_some()),
+        }
     }
 
     /// Words a step on the host of one member.

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::member::Member;
 use etcdsh_base::version::Version;
+use etcdsh_host::{ComparedMember, compare_addresses, merge_obstacles};
 use etcdsh_storage::format::wal::RaftLog;
 
 use super::data_copy::{DataCopy, DatabaseFacts};
-use super::evidence::{ClusterEvidence, MemberEvidence};
+use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
 use super::facts::{HostFacts, RecoveryFacts};
 use super::gather::find_owner;
 use super::histories::infer_histories;
@@ -85,6 +86,7 @@ fn match_hosts(
     }
 
     add_disk_problems(facts, &mut members);
+    add_address_obstacles(&view, &mut members);
     let comparisons = index_comparisons(facts, &members);
 
     view.hosting = if hosts.is_empty() { HostAccess::None } else { HostAccess::Drivers(hosts) };
@@ -100,6 +102,24 @@ fn match_hosts(
     };
     evidence.mark_own_quorums();
     evidence
+}
+
+/// Adds what the comparison of the members' settings shows. Its corrected lines replace the general remedies.
+fn add_address_obstacles(view: &ClusterView, members: &mut [MemberEvidence]) {
+    let mut listed: Vec<_> = members.iter_mut().filter(|member| member.view.is_some()).collect();
+    let compared = listed.iter().map(|member| ComparedMember {
+        name: &member.name,
+        peer_urls: &member.peer_urls,
+        addresses: member.details.addresses.as_ref(),
+        has_wal: member.disk != Ok(None),
+        is_running: member.process == ProcessFact::Running,
+        exit: member.exit.as_ref().map(|(cause, _)| *cause),
+    });
+    let found = compare_addresses(&compared.collect::<Vec<_>>(), view.confirmed);
+
+    for (member, corrections) in listed.iter_mut().zip(found) {
+        member.details.obstacles = merge_obstacles(std::mem::take(&mut member.details.obstacles), corrections);
+    }
 }
 
 /// Adds the problems that were found only when the members' data were compared.

@@ -107,6 +107,9 @@ fn judge_known_process(all: &ClusterEvidence, member: &MemberEvidence) -> (Membe
     let held = member.copy().map(|copy| format!(" ({})", copy.describe())).unwrap_or_default();
 
     if member.process == ProcessFact::Running {
+        if let Some(found) = member.details.obstacles.iter().find(|found| found.allows_start) {
+            return (MemberState::Waiting, format!("it is running{held}, but {}", found.problem));
+        }
         if member.details.is_locked {
             return (MemberState::Waiting, "it is running, and the cluster rejects the login".to_owned());
         }
@@ -118,7 +121,7 @@ fn judge_known_process(all: &ClusterEvidence, member: &MemberEvidence) -> (Membe
     if member.process == ProcessFact::Frozen {
         return (MemberState::Frozen, format!("its process is frozen, and its data is intact{held}"));
     }
-    if let Some(found) = judge_failed_start(member) {
+    if let Some(found) = judge_obstacles(member) {
         return found;
     }
 
@@ -134,16 +137,16 @@ fn describe_missing_process(member: &MemberEvidence) -> &'static str {
     if member.details.keeps_restarting { "it keeps restarting" } else { "it is stopped" }
 }
 
-fn judge_failed_start(member: &MemberEvidence) -> Option<(MemberState, String)> {
-    let (cause, quote) = member.exit.as_ref()?;
-    let obstacle = cause.obstacle()?;
-    if *cause == ExitCause::DiskFull {
-        return Some((MemberState::DiskFull, format!("{} ({quote})", obstacle.problem)));
+/// Returns the state of a member without a process, if it would not get one. The same problem is named only once.
+pub(super) fn judge_obstacles(member: &MemberEvidence) -> Option<(MemberState, String)> {
+    let obstacles = member.details.obstacles.iter().filter(|found| !found.allows_start).collect_vec();
+    if obstacles.is_empty() || !matches!(member.process, ProcessFact::Stopped | ProcessFact::Restarting) {
+        return None;
     }
 
-    let access = member.details.access.as_ref().filter(|access| !access.owners.is_empty());
-    let owners = access.map(|access| format!("; the data is owned by {}", access.owners.join(" and ")));
-    Some((MemberState::CannotStart, obstacle.describe(quote) + &owners.unwrap_or_default()))
+    let is_full = obstacles.iter().all(|found| found.cause == Some(ExitCause::DiskFull));
+    let reason = obstacles.iter().map(|found| &found.problem).unique().join("; ");
+    Some((if is_full { MemberState::DiskFull } else { MemberState::CannotStart }, reason))
 }
 
 /// Returns the state of a member of whose disk only a summary was read; none if that is too little.
@@ -183,7 +186,7 @@ fn judge_summary(
     if !summary.has_wal {
         return Some((MemberState::CorruptWal, "its WAL is missing".to_owned()));
     }
-    if is_own && member.exit.is_none() {
+    if is_own && member.exit.is_none() && judge_obstacles(member).is_none() {
         return Some((MemberState::Stopped, format!("{} at revision {revision}", describe_missing_process(member))));
     }
     judge_log(member)
@@ -191,14 +194,18 @@ fn judge_summary(
 
 /// Returns the state that the last exit of a member suggests.
 fn judge_log(member: &MemberEvidence) -> Option<(MemberState, String)> {
-    let (cause, quote) = member.exit.as_ref()?;
+    if let Some(found) = judge_obstacles(member) {
+        return Some(found);
+    }
+
+    let (cause, quote) = member.exit.as_ref().filter(|(cause, _)| cause.is_in_data())?;
     let (state, shown) = match cause {
         ExitCause::CorruptDatabase => (MemberState::CorruptDatabase, "a corrupt database"),
         ExitCause::CorruptWal | ExitCause::LostSnapshot => (MemberState::CorruptWal, "a corrupt WAL"),
         ExitCause::OtherData => (MemberState::Diverged, "that its data differs"),
         _ => (MemberState::StaleData, "outdated data"),
     };
-    judge_failed_start(member).or(Some((state, format!("its log shows {shown} ({quote})"))))
+    Some((state, format!("its log shows {shown} ({quote})")))
 }
 
 /// Returns the state of a member by its ports and its log alone.

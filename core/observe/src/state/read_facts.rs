@@ -57,6 +57,12 @@ pub(super) fn read_profile_facts(ctx: &CallContext<'_>, id: ClusterId) -> Result
         setup: ClusterSetup::of_call(ctx, &[]),
         last_members: last.map(|list| list.members).unwrap_or_default(),
         all_members: cluster.list_members_ever_seen(&ctx.caller_dirs().state, id),
+        initial_members: cluster
+            .profile()
+            .read_only_hosts
+            .iter()
+            .flat_map(|hosts| hosts.initial_members.clone())
+            .collect(),
         has_larger_backup: false,
     })
 }

@@ -8,25 +8,21 @@ use etcdsh_base::error::Result;
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 use etcdsh_client::profile::DefaultLimit;
 use etcdsh_host::{
-    CopiedPart, DataAccess, DataOwner, DiskCopy, DiskSummary, ExitCause, HostProcessState, MemberDriver, RecentLog,
-    SupervisorReport,
+    CopiedPart, DataOwner, DiskCopy, DiskSummary, HostProcessState, MemberAddresses, MemberDriver, RecentLog,
+    StartObstacle, SupervisorReport,
 };
-use etcdsh_storage::format::snap::SnapFile;
-use etcdsh_storage::restore::WAL_SIZE;
-use futures_util::future::join;
+use futures_util::future::{join, join3};
 
 use super::data_copy::DataCopy;
 use super::evidence::{MemberEvidence, ProcessFact};
 use super::gather::{EvidenceDepth, find_owner, probe_peer};
 use super::locked_out::read_live_disk;
 use super::read_copy::read_copy;
+use super::read_start::StartReader;
 use crate::call::context::CallContext;
 use crate::hosts::find_driver;
 use crate::local_history::runs::is_requested_stop;
 use crate::view::{HostObservation, MemberView};
-
-/// The free space that a member needs to start: etcd allocates its next WAL file in advance.
-const START_SPACE: u64 = 2 * WAL_SIZE;
 
 /// A member in a crash loop writes its database at each start.
 const DISK_RETRIES: usize = 4;
@@ -47,8 +43,14 @@ const COPIES_NEED_SPACE: &str = "the state directory of this host needs space fo
 pub struct HostDetails {
     /// Set if a quick look could not read the whole disk.
     pub summary: Option<DiskSummary>,
-    /// Set if etcd has exited because it may not access its data.
-    pub access: Option<DataAccess>,
+    /// What keeps it from starting, or from being reached, whatever its data are.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<StartObstacle>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<MemberAddresses>,
+    /// True if its log shows that it has been a part of a quorum.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_served: bool,
     /// Why a start before this call has failed, if only another start can show whether that was repaired.
     pub earlier_failure: Option<String>,
     /// True if it responds, and follows another leader than the cluster has. Its disk was not read.
@@ -122,7 +124,14 @@ pub(super) async fn read_host(
     };
 
     let read = read_disk_at_depth(ctx, &driver, depth, directory);
-    let (log, mut disk) = join(Box::pin(add_process(ctx, &driver, host, &mut known)), Box::pin(read)).await;
+    let read_settings = async {
+        let files = driver.read_setting_files(ctx).await.ok()?;
+        Some((driver.read_addresses(ctx, &files).await, files))
+    };
+    let (log, mut disk, settings) =
+        join3(Box::pin(add_process(ctx, &driver, host, &mut known)), Box::pin(read), Box::pin(read_settings)).await;
+    let (addresses, settings) = settings.unzip();
+    known.details.addresses = addresses.flatten();
 
     let retries = Instant::now();
     while known.details.keeps_restarting && matches!(&disk, Some(Err(error)) if error.code() == codes::DISK_CHANGED) {
@@ -159,17 +168,20 @@ pub(super) async fn read_host(
     if known.disk.is_err() && depth == EvidenceDepth::Quick {
         known.details.summary = driver.read_disk_summary(ctx).await.ok();
     }
+    if !known.details.is_locked {
+        known.details.unmounted = driver.find_unmounted_disk(ctx).await.unwrap_or_default();
+    }
+
+    let start = StartReader { ctx, driver: &driver, depth, settings: settings.as_ref() };
+    start.add_obstacles(&mut known).await;
+    known.details.has_served = log.as_ref().is_some_and(RecentLog::has_served);
     match (log, known.process) {
         (Some(log), ProcessFact::Stopped | ProcessFact::Restarting) => {
-            add_exit(ctx, &driver, &log, &mut known, &files, depth).await;
+            start.add_exit(&log, &mut known, &files).await;
             known.details.is_stopped_on_request = is_stopped_on_request(ctx, &log, &known);
         }
         (Some(log), ProcessFact::Running) => add_progress(&log, &mut known.details, depth),
         _ => {}
-    }
-
-    if !known.details.is_locked {
-        known.details.unmounted = driver.find_unmounted_disk(ctx).await.unwrap_or_default();
     }
 
     let copy_lacks_wal = known.copy().is_some() && files.wal.is_none();
@@ -253,59 +265,6 @@ async fn read_disk_at_depth(
         ctx.warn(format!("verifying the data of {name} timed out after {}", ElapsedTime::from(limit)));
     }
     read.ok()
-}
-
-/// Adds why the last process has exited, unless that may be over: the log stays the same after a repair.
-async fn add_exit(
-    ctx: &CallContext<'_>,
-    driver: &MemberDriver,
-    log: &RecentLog,
-    known: &mut MemberEvidence,
-    files: &DiskCopy,
-    depth: EvidenceDepth,
-) {
-    let is_restarting = known.process == ProcessFact::Restarting;
-    let Some((cause, quote)) = driver.read_exit_cause(ctx, log, is_restarting).await else { return };
-
-    // Whether the cause remains; none if only another start can show that.
-    let remains = if ctx.has_tried_start(&known.name) || known.details.is_disk_skipped {
-        Some(true)
-    } else {
-        match cause {
-            ExitCause::DiskFull => match driver.check_free_space(ctx, 0, START_SPACE).await {
-                Ok(()) if driver.lacks_inodes(ctx).await => Some(true),
-                // The free space does not show the quota of a user.
-                Ok(()) if !quote.contains("quota") => Some(false),
-                Err(error) if error.code() == codes::DISK_FULL => Some(true),
-                _ => None,
-            },
-            ExitCause::OldDatabase | ExitCause::LostSnapshot => Some(!fits_snapshot(cause, known, files)),
-            _ => None,
-        }
-    };
-
-    match (remains, cause.obstacle()) {
-        (Some(false), _) => {}
-        (None, Some(obstacle)) if depth != EvidenceDepth::Quick => {
-            known.details.earlier_failure = Some(obstacle.problem.to_owned());
-        }
-        _ => {
-            if cause == ExitCause::Permissions {
-                known.details.access = driver.read_data_access(ctx).await;
-            }
-            known.exit = Some((cause, quote));
-        }
-    }
-}
-
-/// Returns true if the file about which etcd has complained is shown to fit the newest Raft snapshot now.
-fn fits_snapshot(cause: ExitCause, known: &MemberEvidence, files: &DiskCopy) -> bool {
-    let Some(copy) = known.copy() else {
-        return cause == ExitCause::OldDatabase
-            && known.details.summary.as_ref().is_some_and(|summary| summary.reaches_snapshot);
-    };
-    let snapshot = files.snapshot.as_deref().and_then(|path| SnapFile::read(path).ok()).map_or(0, |file| file.index);
-    copy.database.as_ref().is_ok_and(|database| (copy.log.start..=database.applied).contains(&snapshot))
 }
 
 /// Copies at most `limit` bytes of a member's files into a directory, and reads them.

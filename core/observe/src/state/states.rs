@@ -7,7 +7,7 @@ use super::coverage::{Coverage, DiscardPurpose};
 use super::data_copy::DataCopy;
 use super::data_state::judge_data;
 use super::evidence::{ClusterEvidence, MemberEvidence, ProcessFact};
-use super::process_state::judge_process;
+use super::process_state::{judge_obstacles, judge_process};
 use super::supervisor_state::add_supervisor;
 use crate::refusal::RefusalCode;
 use crate::view::to_i64;
@@ -88,6 +88,8 @@ pub struct DiagnosedMember<'e> {
     pub at: usize,
     /// Its data, if they count: they are of this cluster, and the operator has not chosen others.
     pub copy: Option<&'e DataCopy>,
+    /// What is wrong with its data, if it could not start with other data either.
+    pub hidden_state: Option<MemberState>,
 }
 
 impl std::ops::Deref for DiagnosedMember<'_> {
@@ -129,7 +131,12 @@ impl<'e> DiagnosedMember<'e> {
 
         let counts = !matches!(state, MemberState::NoData | MemberState::OtherCluster) && !is_lost;
         let copy = if counts { member.copy() } else { None };
-        DiagnosedMember { evidence: member, state, reason, basis, at, copy }
+        DiagnosedMember { evidence: member, state, reason, basis, at, copy, hidden_state: None }
+    }
+
+    /// Returns the state that it has once its obstacles are removed, as far as its data decide that.
+    pub fn data_state(&self) -> MemberState {
+        self.hidden_state.unwrap_or(self.state)
     }
 
     /// Returns its data, if a cluster could be built from its database.
@@ -224,14 +231,32 @@ impl<'e> ClusterDiagnosis<'e> {
             diagnosis.conflict = diagnosis.find_other_cluster(|_| false).or_else(|| diagnosis.find_unproven_majority());
         }
 
-        // A member that cannot start could not start with new data either.
-        for member in diagnosis.members.iter_mut().filter(|member| member.state.needs_new_data()) {
-            if let Some(first) = blocked.iter().find(|first| first.at == member.at) {
-                let reason = format!("{}, and {}", first.reason, member.reason);
-                *member = DiagnosedMember { reason, copy: None, ..first.clone() };
-            }
-        }
+        diagnosis.put_obstacles_first(&blocked);
         diagnosis
+    }
+
+    /// A member that cannot start could not start with new data either. `blocked` were so before the comparisons. In a
+    /// conflict, the states explain the choice, and nothing is planned.
+    fn put_obstacles_first(&mut self, blocked: &[DiagnosedMember<'e>]) {
+        let has_conflict = self.conflict.is_some();
+        for member in &mut self.members {
+            if !member.state.needs_new_data() && member.state != MemberState::Unstarted {
+                continue;
+            }
+
+            let first = blocked.iter().find(|first| first.at == member.at);
+            let (state, reason) = match (first, judge_obstacles(member)) {
+                (Some(first), _) => (first.state, first.reason.clone()),
+                (None, Some(found)) if member.view.is_some() && !has_conflict => found,
+                (None, _) => continue,
+            };
+
+            if first.is_some() || member.state == MemberState::Diverged {
+                member.copy = None;
+            }
+            member.hidden_state = Some(member.state);
+            member.set_state(state, format!("{reason}, and {}", member.reason));
+        }
     }
 
     pub fn get(&self, at: Option<usize>) -> Option<&DiagnosedMember<'e>> {

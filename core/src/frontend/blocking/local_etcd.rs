@@ -134,11 +134,17 @@ async fn needs_local_facts(spec: &OperationSpec, default: &Cluster, endpoint: &E
     match spec.read_only_hosts {
         HostReading::Never => false,
         HostReading::Always => true,
+        // It has first run with etcd's defaults, and may have been meant for a cluster since.
+        HostReading::OnFault if matches!(members, [only] if has_default_peer_url(only)) => true,
         HostReading::OnFault => {
             let Ok(node) = default.node(endpoint) else { return false };
             node.list_unchecked_members(Instant::now() + default.limits().for_probe()).await.is_err()
         }
     }
+}
+
+fn has_default_peer_url(member: &Member) -> bool {
+    list_routable(&member.peer_urls).next().is_none() && list_routable(&member.client_urls).next().is_some()
 }
 
 /// Returns true if a check may reach the other members only through Docker, because of the URLs that they advertise.
@@ -253,7 +259,7 @@ async fn describe_containers(
             _ => etcd.choose_endpoint(ctx).await?,
         };
         if let Some(host) = etcd.describe_container_host(ctx, endpoint.as_ref()).await? {
-            members.insert(etcd.name().to_owned(), host);
+            members.insert(etcd.find_member_name(ctx).await, host);
         }
         endpoints.extend(endpoint);
     }

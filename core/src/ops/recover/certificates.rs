@@ -4,12 +4,13 @@ use etcdsh_base::member::Member;
 use etcdsh_base::severity::Severity;
 use etcdsh_change::actions::recover_cluster::RecoveryStep;
 use etcdsh_change::plan::refusals::refuse_futile_starts;
+use etcdsh_host::StartObstacle;
 use etcdsh_observe::diagnosis::FindingCode;
 use etcdsh_observe::diagnosis::checks::check_tls;
 use etcdsh_observe::diagnosis::facts::ClusterFacts;
 use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files_of;
 use etcdsh_observe::diagnosis::finding::{ClusterFinding, build_rows};
-use etcdsh_observe::refusal::StepRefusal;
+use etcdsh_observe::refusal::{RefusalCode, StepRefusal};
 use etcdsh_observe::state::evidence::ProcessFact;
 
 use super::round::PlannedRound;
@@ -17,7 +18,7 @@ use crate::ops::doctor::examine_tls_files;
 use crate::ops::prelude::*;
 
 /// Reads the files of the members that stay, if their hosts have responded.
-async fn read_files(round: &PlannedRound<'_>) -> Result<ClusterFacts> {
+pub(super) async fn read_files(round: &PlannedRound<'_>) -> Result<ClusterFacts> {
     let diagnosis = round.input.diagnosis;
     let is_wanted = |view: &MemberView| {
         let name = &view.member.name;
@@ -27,22 +28,47 @@ async fn read_files(round: &PlannedRound<'_>) -> Result<ClusterFacts> {
     round.input.ctx.run_cancellable(gather_tls_files_of(round.input.ctx, &diagnosis.evidence.view, is_wanted)).await
 }
 
-/// Refuses to start members that could not serve with their certificates.
-pub(super) async fn refuse_starts(round: &PlannedRound<'_>) -> Result<Vec<StepRefusal>> {
-    let starts = |action: &ChangeAction, name: &String| match action {
+fn is_started(round: &PlannedRound<'_>, name: &String) -> bool {
+    let starts = |action: &ChangeAction| match action {
         ChangeAction::Recovery(RecoveryStep::StartWithData { members, .. }) => members.contains(name),
         _ => action.traits().starts_process && action.host_name() == Some(name),
     };
+    round.recovery.new_cluster.is_some() || round.recovery.steps.iter().any(|step| starts(&step.action))
+}
 
+/// Lists the faults of stopped members, if the plan also starts one that has none.
+pub(super) fn list_obstacles(
+    round: &PlannedRound<'_>,
+    files: &ClusterFacts,
+    allowed: &[RefusalCode],
+) -> Vec<(String, StartObstacle)> {
+    let mut obstacles = Vec::new();
+    let mut has_fit_member = false;
+    for member in round.input.diagnosis.members.iter().filter(|member| is_started(round, &member.name)) {
+        let mut refusals = refuse_starts(round, files, |other| other.name == member.name);
+        refusals.retain(|refusal| !allowed.contains(&refusal.code));
+
+        has_fit_member |= refusals.is_empty();
+        let convert = |found: StepRefusal| (member.name.clone(), StartObstacle::new(None, found.message, found.remedy));
+        obstacles.extend(refusals.into_iter().map(convert));
+    }
+
+    if has_fit_member && round.recovery.new_cluster.is_none() { obstacles } else { Vec::new() }
+}
+
+/// Refuses to start those of some members that could not serve with their certificates.
+pub(super) fn refuse_starts(
+    round: &PlannedRound<'_>,
+    files: &ClusterFacts,
+    is_wanted: impl Fn(&Member) -> bool,
+) -> Vec<StepRefusal> {
     let is_rebuild = round.recovery.new_cluster.is_some();
-    let is_started =
-        |member: &Member| is_rebuild || round.recovery.steps.iter().any(|step| starts(&step.action, &member.name));
     let is_stopped_first = |member: &Member| {
         let known = &round.input.diagnosis.members;
         is_rebuild && known.iter().any(|known| known.name == member.name && known.process == ProcessFact::Running)
     };
 
-    Ok(refuse_futile_starts(&read_files(round).await?, is_started, is_stopped_first))
+    refuse_futile_starts(files, |member| is_wanted(member) && is_started(round, &member.name), is_stopped_first)
 }
 
 /// Lists the faults that keep members from serving, now or after their next start.

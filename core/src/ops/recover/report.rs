@@ -12,7 +12,7 @@ use etcdsh_change::recovery::planner::NewData;
 use etcdsh_change::recovery::refusal::RecoveryRefusal;
 use etcdsh_change::recovery::replicas::list_set_faults;
 use etcdsh_change::recovery::warnings::{describe_outsiders, warn_of_old_peer_urls, warn_of_other_clusters};
-use etcdsh_change::recovery::{advise_on_member, endpoints};
+use etcdsh_change::recovery::{advise_on_member, endpoints, needs_repair, suggest_host_steps};
 use etcdsh_change::report::PlannedStep;
 use etcdsh_change::unfinished::UnfinishedChange;
 use etcdsh_change::{ChangeArgs, ChangeOperation, ChangeOptions, ChangeReport, report_dry_run};
@@ -136,7 +136,12 @@ impl RecoveryRun {
             return format!("Rebuilt {cluster} from the data of {} in {took}: {healthy}.", choice.target);
         }
 
-        let verb = if is_complete { "Recovered" } else { "Partly recovered" };
+        let serves = done.after.healthy_voters > 0;
+        let verb = match (is_complete, serves) {
+            (true, _) => "Recovered",
+            (false, true) => "Partly recovered",
+            (false, false) => "Did not recover",
+        };
         let effects = done.describe_effects().map(|effects| effects + "; ").unwrap_or_default();
         format!("{verb} {cluster} in {took}: {effects}{healthy}.")
     }
@@ -154,14 +159,22 @@ impl RecoveryRun {
             }
         }
 
-        for member in recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at))) {
+        let left_alone: Vec<_> = recovery.left_alone.iter().filter_map(|at| diagnosis.get(Some(*at))).collect();
+        let is_any_blocked = left_alone.iter().any(|member| needs_repair(member));
+        let host_steps = suggest_host_steps(diagnosis, request).filter(|_| is_any_blocked);
+        for member in left_alone {
             // A known fault replaces the guesses about the network.
             if has_cause && member.state == MemberState::Waiting {
                 continue;
             }
-            let remedy = advise_on_member(diagnosis, member, request);
-            problems.push(format!("{} is not repaired, because {}: {remedy}", member.name, member.reason));
+            let problem = format!("{} is not repaired, because {}", member.name, member.reason);
+            if host_steps.is_some() && needs_repair(member) {
+                problems.push(problem);
+            } else {
+                problems.push(format!("{problem}: {}", advise_on_member(diagnosis, member, request)));
+            }
         }
+        problems.extend(host_steps.map(|steps| format!("Next: {steps}")));
 
         problems.extend(describe_unfinished(round, |change| !change.replacements.is_empty()));
         problems.extend(describe_steps_by_hand(round));

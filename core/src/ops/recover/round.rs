@@ -128,13 +128,17 @@ impl RecoveryRun {
         let pinned = outer.require_cluster()?.profile().cluster_id;
         let observed_at = UtcTimestamp::now();
         let choice = DataChoice { source: self.args.source.as_deref(), lost: &self.args.lost, served_as: None };
-        let (gathered, password) = match self.gather(outer, choice).await.map_err(Error::mark_not_sent) {
+        let (mut gathered, password) = match self.gather(outer, choice).await.map_err(Error::mark_not_sent) {
             Err(error) if is_no_response(&error) => return report_silence(outer, error, self).map(Some),
             Err(error) if is_handshake_failure(&error) => {
                 return Err(certificates::explain_handshake(outer, error).await);
             }
             gathered => gathered?,
         };
+        for member in &mut gathered.evidence.members {
+            let own = self.obstacles.iter().filter(|(name, _)| *name == member.name);
+            member.details.obstacles.extend(own.map(|(_, obstacle)| obstacle.clone()));
+        }
         let evidence = &gathered.evidence;
 
         // A repeated or resumed command must not undo what its source was chosen for.
@@ -288,6 +292,14 @@ impl RecoveryRun {
         let view = &diagnosis.evidence.view;
         let is_dry = self.options.dry_run;
 
+        let files = certificates::read_files(round).await?;
+        if self.obstacles.is_empty() {
+            self.obstacles = certificates::list_obstacles(round, &files, &self.options.allow);
+            if !self.obstacles.is_empty() {
+                return Ok(None);
+            }
+        }
+
         // Another restore or recovery would change the hosts meanwhile.
         let _lock = if round.recovery.new_cluster.is_some() { Some(lock_for_restore(ctx)?) } else { None };
         self.advice.extend(new_cluster::check_leases(round, &self.options.allow).await?);
@@ -302,7 +314,7 @@ impl RecoveryRun {
         if new.is_none() {
             ctx.run_cancellable(add_refusals(ctx, view, &mut plan, is_dry)).await?;
         }
-        plan.refusals.extend(certificates::refuse_starts(round).await?);
+        plan.refusals.extend(certificates::refuse_starts(round, &files, |_| true));
         check_hosts_ready(ctx, view, &mut plan, &self.options.allow).await?;
 
         if is_first && round.request.resets_root_password {

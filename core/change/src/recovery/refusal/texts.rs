@@ -15,11 +15,11 @@ use crate::plan::own_procedure::refuse_untested;
 use crate::plan::root_password::PASSWORD_RESET_COST;
 use crate::recovery::advice::{describe_holdings, describe_successor, suggest_for_unknown, suggest_for_unread_disk};
 use crate::recovery::command::{RESTORE_ELSEWHERE, RecoverCommand, format_lost, format_restore, format_source};
-use crate::recovery::failed_start::suggest_repair;
 use crate::recovery::host_advice::{
     FOLLOW_STEPS, HostProblem, describe_profile_update, suggest_access, suggest_hosts_or,
 };
 use crate::recovery::misplaced;
+use crate::recovery::next_step::suggest_repairs;
 use crate::recovery::planner::{BackupCopy, KnownState, NewData, RecoveryRequest};
 
 pub(super) fn render_conflict(
@@ -573,16 +573,16 @@ pub(super) fn render_blocked(
     request: &RecoveryRequest,
 ) -> StepRefusal {
     let reasons: Vec<_> = blocked.iter().map(|member| format!("{}: {}", member.name, member.reason)).collect();
-    let repairs: Vec<_> = blocked.iter().map(|member| suggest_repair(member)).collect();
     let remedy = format!(
         "{}. To go on without these members and their data, run {}",
-        repairs.join("; "),
+        suggest_repairs(diagnosis, blocked),
         format_lost(diagnosis, request, blocked)
     );
     refusal(RefusalCode::MemberUnknown, format!("a new cluster could not start: {}", reasons.join("; ")), remedy)
 }
 
 pub(super) fn render_without_best(
+    diagnosis: &ClusterDiagnosis<'_>,
     best: &DiagnosedMember<'_>,
     next: &DiagnosedMember<'_>,
     request: &RecoveryRequest,
@@ -593,8 +593,11 @@ pub(super) fn render_without_best(
         best.reason,
         describe_holdings([best, next].into_iter())
     );
-    let remedy =
-        format!("{}. To go on without those writes, run {}", suggest_repair(best), format_source(request, next));
+    let remedy = format!(
+        "{}. To go on without those writes, run {}",
+        suggest_repairs(diagnosis, &[best]),
+        format_source(request, next)
+    );
     refusal(RefusalCode::WritesMissing, message, remedy)
 }
 

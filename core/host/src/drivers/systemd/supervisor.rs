@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use etcdsh_base::caller::CallerContext;
 use etcdsh_base::error::Result;
+use etcdsh_base::masking::mask_secrets;
 use serde::Deserialize;
 
 use super::{SystemdDriver, UnitState};
 use crate::ProcessControl;
 use crate::machine::HostMachine;
+use crate::process::quote_log_line;
 use crate::process::supervisor::{ExitTimes, ProcessEnding, ProcessExit, SupervisorKind, SupervisorReport};
 
-const PROPERTIES: &str = "LoadState,ActiveState,MainPID,InvocationID,NRestarts,Result,ExecMainCode,ExecMainStatus,\
+const PROPERTIES: &str = "LoadState,ActiveState,SubState,Type,MainPID,InvocationID,NRestarts,Result,ExecMainCode,ExecMainStatus,ExecStartPre,\
                           UnitFileState,WantedBy,RequiredBy,BoundBy,TriggeredBy";
 /// systemd writes about seven entries for each process.
 const JOURNAL_ENTRIES: &str = "40";
@@ -141,8 +143,20 @@ impl SystemdDriver {
         if state.main_pid().is_empty() {
             let ending = parse_ending(state.get("Result"), state.get("ExecMainCode"), state.get("ExecMainStatus"));
             let log = self.read_log(ctx).await.unwrap_or_default();
-            report.last_exit = Some(ProcessExit::new(ending, history.find_times(invocation), &log));
+            let mut exit = ProcessExit::new(ending, history.find_times(invocation), &log);
+            if let Some(command) = state.find_failed_command() {
+                let command = quote_log_line(&mask_secrets(command));
+                report.problem = Some(format!("{command} has failed before etcd was started"));
+                exit.repair = Some(format!("repair or remove ExecStartPre={command} in its unit"));
+            }
+            report.last_exit = Some(exit);
             return Ok(report);
+        }
+
+        if [state.get("ActiveState"), state.get("SubState"), state.get("Type")] == ["activating", "start", "notify"] {
+            let doubt = format!("{} is still activating, so systemd will stop it at its time limit", self.unit);
+            let remedy = "let a shell in ExecStart `exec` etcd, or set NotifyAccess=all in the unit, and restart it";
+            report.doubt = Some((doubt, remedy.to_owned()));
         }
 
         let Some(start) = history.find_start(invocation) else { return Ok(report) };

@@ -27,7 +27,7 @@ impl UnitState {
         UnitState { fields, env_texts: Vec::new(), exact_words: None }
     }
 
-    fn property_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+    pub(super) fn property_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.fields.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
     }
 

@@ -11,7 +11,7 @@ use super::message::LogMessage;
 use super::{LogErrors, LoggedError};
 use crate::logs::line::LogLevel;
 use crate::logs::signatures::{
-    ANY_NUMBER, LogSignature, READY_MESSAGES, START_MESSAGES, STOP_MESSAGES, SignatureKind, find_signature,
+    ANY_NUMBER, ExitCause, LogSignature, READY_MESSAGES, START_MESSAGES, STOP_MESSAGES, SignatureKind, find_signature,
     is_flag_error, matches_any,
 };
 use crate::process::quote_log_line;
@@ -346,7 +346,10 @@ impl ErrorScanner {
             return;
         }
 
-        let is_exit = is_fatal || (message.level.is_none() && signature.is_some_and(|row| row.ends_process));
+        // In the journal, the lines of systemd have a level.
+        let is_of_unit = text.contains(".service: ") && signature.is_some_and(LogSignature::is_obstacle);
+        let is_exit =
+            is_fatal || is_of_unit || (message.level.is_none() && signature.is_some_and(|row| row.ends_process));
         let has_cause = signature.is_some_and(|row| row.kind != SignatureKind::Symptom);
         let stop_clock = self.stop.as_ref().and_then(|stop| stop.last_clock);
         let is_shutting_down = self.is_stopped && !self.has_passed(stop_clock, SHUTDOWN_SECONDS);
@@ -369,7 +372,8 @@ impl ErrorScanner {
     fn add_exit(&mut self, message: &LogMessage, signature: Option<&'static LogSignature>) {
         // The supervisor's line says less than the one that etcd has written before.
         let is_consequence = signature.is_some_and(|row| row.kind == SignatureKind::Symptom);
-        if is_consequence && self.has_exited {
+        let is_status = signature.is_some_and(|row| row.exit_cause == Some(ExitCause::Program)) && self.exit.is_some();
+        if is_status || (is_consequence && self.has_exited) {
             return;
         }
 

@@ -100,6 +100,7 @@ pub(super) static EXITS: &[LogSignature] = &[
             "unsupported platform without ETCD_UNSUPPORTED_ARCH",
             "Refusing to run etcd on unsupported architecture",
             "etcd…exec format error",
+            "etcd…Exec format error",
             "SIGILL: illegal instruction",
         ],
         cause: "this etcd does not run on the CPU architecture of its host",
@@ -116,6 +117,7 @@ pub(super) static EXITS: &[LogSignature] = &[
         ],
         cause: "systemd cannot start the program",
         remedy: "make sure that the program, the user, the working directory and the environment files of the unit exist",
+        exit_cause: Some(ExitCause::Program),
         ..HOST
     },
     LogSignature {
@@ -406,7 +408,7 @@ pub(super) static EXITS: &[LogSignature] = &[
         patterns: &["error validating peerURLs…no such host", "failed to resolve…to match…no such host"],
         cause: "a name in its peer URLs or its --initial-cluster does not resolve",
         remedy: "correct the name or the DNS record; on Kubernetes, the headless Service needs publishNotReadyAddresses",
-        ..MEMBERSHIP
+        ..HOST
     },
     LogSignature {
         patterns: &["error validating peerURLs", "unmatched member while checking PeerURLs"],
@@ -418,6 +420,7 @@ pub(super) static EXITS: &[LogSignature] = &[
         patterns: &["couldn't find local name", "cannot find local etcd member"],
         cause: "its --name is not in its --initial-cluster or in the SRV records",
         remedy: "use the same name in both, and set --initial-cluster if it is missing",
+        exit_cause: Some(ExitCause::InitialCluster),
         ..HOST
     },
     LogSignature {
@@ -429,12 +432,14 @@ pub(super) static EXITS: &[LogSignature] = &[
         ],
         cause: "its --initial-advertise-peer-urls do not resolve to its entry in --initial-cluster",
         remedy: "write the same URLs in both settings, and make sure that their names resolve on its host",
+        exit_cause: Some(ExitCause::InitialCluster),
         ..HOST
     },
     LogSignature {
         patterns: &["has duplicate url", "member exists with identical ID", "error setting up initial cluster"],
         cause: "its --initial-cluster is invalid, or its SRV records cannot be read",
         remedy: "list each member once, as NAME=URL with a peer URL of its own",
+        exit_cause: Some(ExitCause::InitialCluster),
         ..HOST
     },
     LogSignature {
@@ -447,7 +452,7 @@ pub(super) static EXITS: &[LogSignature] = &[
         patterns: &["Headless service domain does not have an IP"],
         cause: "the headless Service does not resolve to all pods, which Bitnami's start script waits for",
         remedy: "check that all pods are scheduled, the cluster's DNS, and publishNotReadyAddresses of the Service",
-        ..MEMBERSHIP
+        ..HOST
     },
     LogSignature {
         patterns: &["cannot access data directory…without desired file permission"],
@@ -467,19 +472,19 @@ pub(super) static EXITS: &[LogSignature] = &[
         ],
         cause: "its discovery token is used up, or the discovery service cannot be reached",
         remedy: "use a new token for a new cluster; a member joins an existing one with `member add`",
-        ..MEMBERSHIP
+        ..HOST
     },
     LogSignature {
         patterns: &["incompatible with current running cluster"],
         cause: "its etcd version does not fit the cluster that it joins",
         remedy: "install the minor version that the other members run",
-        ..MEMBERSHIP
+        ..HOST
     },
     LogSignature {
         exit_patterns: &["too many learner members"],
         cause: "its member list has more learners than etcd allows; 3.5.1 to 3.5.19 did not store promotions",
         remedy: "promote or remove the learner; after a failed upgrade, run the newest 3.5 on all members first",
-        ..MEMBERSHIP
+        ..HOST
     },
     LogSignature {
         exit_patterns: &[

@@ -21,7 +21,7 @@ fn every_pattern_finds_its_own_row() {
 /// A plan may discard a member's data for these, so each further one needs a proof on real etcd.
 #[test]
 fn only_these_patterns_blame_the_data_in_a_plan() {
-    let blaming = list_signatures().filter(|row| row.exit_cause.is_some_and(|cause| cause.obstacle().is_none()));
+    let blaming = list_signatures().filter(|row| row.exit_cause.is_some_and(ExitCause::is_in_data));
     let expected = [
         "is out of range [lastIndex(",
         "failed to find database snapshot file",

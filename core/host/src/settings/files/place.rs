@@ -61,7 +61,7 @@ impl SettingPlace {
         }
     }
 
-    pub(super) fn describe_place(&self) -> String {
+    pub(crate) fn describe_place(&self) -> String {
         match (self.fixed_by, &self.file) {
             (_, Some(file)) if self.fixed_by.is_none() || self.origin == SettingOrigin::File => escape_word(file),
             (fixed_by, _) => fixed_by.unwrap_or(FixedSettings::Script).describe_place().to_owned(),

@@ -12,8 +12,8 @@ use crate::releases::SettingOrigin;
 use crate::settings::known::UNSAFE_SETTINGS;
 use crate::settings::{CONFIG_FILE, EtcdSettings};
 use crate::{
-    KnownSetting, MemberDriver, SettingProblem, convert_setting_value, find_known_setting, find_similar_setting,
-    is_same_setting, parse_setting_name,
+    ExitCause, KnownSetting, MemberDriver, SettingProblem, StartObstacle, convert_setting_value, find_known_setting,
+    find_similar_setting, is_same_setting, parse_setting_name,
 };
 
 /// The least values that need no override. With lower ones, an idle cluster passes all health checks. Under load, it
@@ -147,6 +147,68 @@ impl SettingFiles {
         completed
     }
 
+    /// Converts the fatal problems of these files.
+    pub(crate) fn list_obstacles(&self, problems: &[SettingProblem]) -> Vec<StartObstacle> {
+        let command_edits = self.find_working_edits(&problems.iter().collect_vec()).unwrap_or_default();
+        let mut obstacles = Vec::new();
+        for problem in problems {
+            let edits = self.plan_manual_edits(problem);
+            obstacles.push(StartObstacle {
+                cause: Some(ExitCause::Settings),
+                problem: problem.problem.clone(),
+                step: edits.is_empty().then(|| self.locate_remedy(problem)),
+                edits_container: self.locate_problem(problem).find_recreation().is_some(),
+                setting: Some(problem.name.clone()),
+                edits,
+                command_edits: command_edits.clone(),
+                allows_start: false,
+            });
+        }
+
+        obstacles.extend(self.find_forced_cluster());
+        obstacles
+    }
+
+    /// A member with --force-new-cluster would start, but leave its cluster.
+    pub fn find_forced_cluster(&self) -> Option<StartObstacle> {
+        const NAME: &str = "force-new-cluster";
+        self.next.forces_new_cluster().then(|| StartObstacle {
+            problem: format!("it has {NAME}, so each start would leave it alone in its cluster"),
+            edits: vec![(SettingEdit::new(NAME, None), self.locate(NAME))],
+            ..StartObstacle::default()
+        })
+    }
+
+    /// Returns edits by hand that are shown to end a problem. Unlike `setting set`, a new line leaves a second
+    /// definition in place, so that one is removed instead.
+    fn plan_manual_edits(&self, problem: &SettingProblem) -> Vec<(SettingEdit, SettingPlace)> {
+        if problem.edits.is_empty() {
+            return Vec::new();
+        }
+
+        let own = self.locate_problem(problem);
+        let place = |edit: &SettingEdit| if edit.name == problem.name { own.clone() } else { self.locate(&edit.name) };
+        let suggested = problem.edits.iter().map(|edit| (edit.clone(), place(edit))).collect();
+        let removal = vec![(SettingEdit::new(&problem.name, None), own.clone())];
+
+        let ends_problem = |edits: &Vec<(SettingEdit, SettingPlace)>| {
+            let mut edited = self.next.clone();
+            for (SettingEdit { name, value }, place) in edits {
+                let value = value.as_ref().map(|typed| convert_setting_value(name, typed, SettingOrigin::Flag));
+                edited = edited.with_edit(name, value.and_then(Result::ok).as_deref(), place.origin);
+            }
+            // An edit of its flag also ends a mistake in the command.
+            edited.mistake = None;
+            edited.list_problems(None).iter().all(|left| !left.is_fatal || left.name != problem.name)
+        };
+        [suggested, removal].into_iter().find(ends_problem).unwrap_or_default()
+    }
+
+    pub(crate) fn list_paths(&self) -> Vec<String> {
+        let files = self.sources.files.iter().map(|file| file.path.clone());
+        files.chain(self.next.config_file.clone()).collect()
+    }
+
     /// Returns the edits of some problems, if their commands would be accepted and change the files.
     fn find_working_edits(&self, problems: &[&SettingProblem]) -> Option<Vec<SettingEdit>> {
         let all = problems.iter().flat_map(|problem| &problem.edits);
@@ -164,17 +226,24 @@ impl SettingFiles {
     }
 
     fn suggest_manual_repair(&self, problem: &SettingProblem) -> String {
+        let edit = self.locate_remedy(problem);
+        match self.locate_problem(problem).find_recreation().filter(|_| problem.name != CONFIG_FILE) {
+            Some(recreation) => self.storage().describe_recreation(&format!("{edit}. Edit it there"), recreation),
+            None => edit,
+        }
+    }
+
+    fn locate_remedy(&self, problem: &SettingProblem) -> String {
         // That problem names its file.
         if problem.name == CONFIG_FILE {
             return problem.remedy.clone();
         }
-
-        let place = self.locate_problem(problem);
-        let edit = format!("{}; {} is in {}", problem.remedy, problem.written_name(), place.describe_place());
-        match place.find_recreation() {
-            Some(recreation) => self.storage().describe_recreation(&format!("{edit}. Edit it there"), recreation),
-            None => edit,
-        }
+        format!(
+            "{}; {} is in {}",
+            problem.remedy,
+            problem.written_name(),
+            self.locate_problem(problem).describe_place()
+        )
     }
 
     /// The definition with the problem need not be the one that applies.

@@ -7,12 +7,12 @@ use etcdsh_base::codes;
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::severity::Severity::{Error, Info, Warning};
 use etcdsh_base::units::{escape_text, escape_word, quote_argument};
-use etcdsh_host::HostError;
+use etcdsh_host::{HostError, correct_listeners};
 
 use crate::diagnosis::describe_wrong_cluster;
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, has_refused_certificate};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, RefusedPlans, finding_codes};
-use crate::diagnosis::setting_remedy::{suggest_setting_repair, suggest_settings};
+use crate::diagnosis::setting_remedy::{suggest_restart_with, suggest_settings};
 use crate::refusal::MAX_LAG;
 use crate::state::{MemberState, RECOVER_ADVICE};
 use crate::unreachable_cluster::has_running_quorum;
@@ -78,7 +78,7 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         return;
     }
 
-    let cause = suggest_for_links(found);
+    let cause = facts.view.find_host_steps().or_else(|| suggest_for_links(found));
     if may_serve_others(facts) {
         let message = "no member is reachable from this host, although enough etcd processes are running for a quorum";
         let remedy = "check the network connection to the endpoints that `profile show` lists; restart members only if other clients cannot reach them either";
@@ -109,7 +109,7 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         let message = format!(
             "{healthy} of {voters} voters are healthy, but a quorum needs {quorum}; the cluster cannot accept writes"
         );
-        let remedy = cause.unwrap_or_else(|| suggest_for_quorum(&facts.view));
+        let remedy = cause.unwrap_or_else(|| facts.view.suggest_recovery(None));
         found.push(add_numbers(ClusterFinding::new(Error, FindingCode::NO_QUORUM, message, remedy)));
     } else if voters > 1
         && healthy == quorum
@@ -131,16 +131,6 @@ fn check_quorum(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
         };
         found.push(add_numbers(ClusterFinding::new(Warning, FindingCode::NO_TOLERANCE, message, remedy)));
     }
-}
-
-/// The repair of a member that cannot start is in its own finding.
-fn suggest_for_quorum(view: &ClusterView) -> String {
-    let remedy = view.suggest_recovery(None);
-    let mut diagnosed = view.members.iter().filter_map(|member| view.find_diagnosis(member));
-    if diagnosed.any(|diagnosis| diagnosis.state.is_blocked() && remedy.ends_with(&diagnosis.remedy)) {
-        return "repair the members that cannot start, and run `cluster recover`".to_owned();
-    }
-    remedy
 }
 
 /// Names the finding that keeps members from connecting to each other.
@@ -305,13 +295,6 @@ fn suggest_repair(facts: &ClusterFacts, member: &MemberView, causes: &[ClusterFi
         return remedy;
     }
 
-    if facts.view.member_state(member) == MemberState::CannotStart
-        && let Some((_, known)) = facts.each_member().find(|(other, _)| other.member.id == member.member.id)
-        && let Some(problem) = known.setting_problems.iter().find(|problem| problem.is_fatal)
-    {
-        return suggest_setting_repair(facts, problem);
-    }
-
     let is_old_ca =
         |finding: &&ClusterFinding| finding.code == FindingCode::AUTHORITY_NOT_LOADED && finding.severity == Error;
     if let Some(cause) = causes.iter().filter(is_old_ca).find(|finding| finding.member_id == Some(member.member.id)) {
@@ -364,8 +347,9 @@ fn check_progress(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFi
 fn check_topology(facts: &ClusterFacts, found: &mut Vec<ClusterFinding>) {
     found.extend(check_number_of_voters(facts));
     found.extend(check_shared_hosts(facts));
-    for (member, _) in facts.each_member() {
+    for (member, known) in facts.each_member() {
         let of_urls = check_urls(facts, member).or_else(|| check_shared_url(facts, member));
+        let of_urls = of_urls.or_else(|| check_listeners(facts, member, known));
         let findings = [of_urls, check_profile_urls(facts, member)];
         found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
@@ -466,6 +450,22 @@ fn check_urls(facts: &ClusterFacts, member: &MemberView) -> Option<ClusterFindin
     let edit = suggest_settings(facts, &[member], &[("advertise-client-urls", Some(&value))]);
     let remedy = format!("advertise an address that all clients can reach; for example, {edit}");
     Some(ClusterFinding::new(Warning, FindingCode::URL_ONLY_LOCAL, message, remedy))
+}
+
+/// Finds a member that does not listen where it sends its clients. In a pod, a proxy may listen there.
+fn check_listeners(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    const NAME: &str = "listen-client-urls";
+    let is_reached_remotely = member.known_status().is_some() && !member.endpoint.as_ref()?.is_loopback();
+    let is_in_quorum = member.is_serving() || facts.view.is_not_reached(member);
+    if is_reached_remotely || !is_in_quorum || facts.readiness.is_some() {
+        return None;
+    }
+
+    let advertised = member.member.client_urls.iter().find_map(parse_url)?;
+    let wrong = correct_listeners(known.setting(&[NAME])?, &advertised, &[], false).filter(|wrong| !wrong.is_fatal)?;
+    let message = format!("clients on other hosts are refused, because its {NAME} {}", wrong.problem);
+    let remedy = suggest_restart_with(facts, member, known, NAME, &wrong.corrected);
+    Some(ClusterFinding::new(Error, FindingCode::URL_ONLY_LOCAL, message, remedy))
 }
 
 /// Finds a member that advertises only the addresses of other members. A load balancer's URL may be shared.

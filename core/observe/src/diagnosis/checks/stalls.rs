@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcdsh_base::screen::{format_count, join_with_and};
 use etcdsh_base::severity::Severity::{Info, Warning};
-use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
+use etcdsh_base::units::{ElapsedTime, UtcTimestamp, format_minutes};
 use etcdsh_host::logs::summary::{DiskStall, LoggedElection};
 
 use super::cpu::is_throttled;
@@ -16,7 +16,7 @@ use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::diagnosis::metrics::{LEADER_CHANGES, LatencyHistogram};
 use crate::diagnosis::samples::{FSYNC, WrittenFile};
-use crate::view::to_i64;
+use crate::view::{MemberView, to_i64};
 
 finding_codes! {
     272 DISK_STALLED,
@@ -111,7 +111,7 @@ fn find_recent_stalls(facts: &ClusterFacts, known: &MemberFacts) -> Option<Recen
     (count > 0).then(|| RecentStalls { count, longest, last: None, terms: BTreeSet::new() })
 }
 
-fn count_stalls_ever(known: &MemberFacts) -> Option<i64> {
+pub(crate) fn count_stalls_ever(known: &MemberFacts) -> Option<i64> {
     Some(to_integer(known.newest_metrics()?.histogram(FSYNC)?.count_above(STALL_SECONDS)))
 }
 
@@ -153,7 +153,10 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
 
         match find_recent_stalls(facts, known) {
             Some(stalls) => stalled.push((member, stalls)),
-            None => found.extend(describe_old_stalls(known).map(|finding| finding.for_member(member))),
+            None => {
+                let finding = describe_earlier_stalls(facts, member, known).or_else(|| describe_old_stalls(known));
+                found.extend(finding.map(|finding| finding.for_member(member)));
+            }
         }
     }
 
@@ -223,6 +226,19 @@ fn describe_stalls(facts: &ClusterFacts, stalls: &RecentStalls, is_suspect: bool
     ClusterFinding::new(severity, FindingCode::DISK_STALLED, message, remedy)
         .with_evidence("stalls", stalls.count)
         .with_evidence("elections", to_i64(stalls.terms.len()))
+}
+
+/// Reports the stalls of the last day, which have stopped writes for a while.
+fn describe_earlier_stalls(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
+    let logged = &known.log_summary()?.stalls;
+    let last = logged.last()?.time;
+    let longest = logged.iter().map(|stall| stall.took).max()?;
+    let stalls = RecentStalls { count: to_i64(logged.len()), longest, last: Some(last), terms: BTreeSet::new() };
+
+    let count = format_count(stalls.count, "disk stall");
+    let summary =
+        format!("had {count} on {}, most recently at {}", member.member.display_name(), format_minutes(last.0));
+    Some(describe_stalls(facts, &stalls, false).with_cause(CauseKind::EarlierStalls, summary))
 }
 
 fn describe_old_stalls(known: &MemberFacts) -> Option<ClusterFinding> {

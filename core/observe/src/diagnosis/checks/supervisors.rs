@@ -10,6 +10,7 @@ use crate::view::MemberView;
 
 finding_codes! {
     72 RESTART_LOOP,
+    73 SUPERVISOR_UNHEALTHY,
     142 SUPERVISOR_DOWN,
     143 POD_NOT_READY,
     295 NO_START_AT_BOOT,
@@ -20,7 +21,13 @@ pub(super) fn check_subject(facts: &ClusterFacts, found: &mut Vec<ClusterFinding
         let Some(Ok(report)) = &known.supervisor else { continue };
 
         let pod = report.readiness.and_then(|readiness| check_pod_ready(member, readiness));
-        let findings = [check_loop(member, report), check_running(member, report), pod, check_boot(report)];
+        let findings = [
+            check_loop(member, report),
+            check_doubt(member, report),
+            check_running(member, report),
+            pod,
+            check_boot(report),
+        ];
         found.extend(findings.into_iter().flatten().map(|finding| finding.for_member(member)));
     }
 
@@ -47,6 +54,12 @@ fn check_loop(member: &MemberView, report: &SupervisorReport) -> Option<ClusterF
 
     let finding = ClusterFinding::new(Error, FindingCode::RESTART_LOOP, report.describe_loop()?, remedy);
     Some(finding.with_evidence("restarts", i64::try_from(report.restarts?).ok()?))
+}
+
+/// The doubt is right about a member that does not serve, and a loop has its own finding.
+fn check_doubt(member: &MemberView, report: &SupervisorReport) -> Option<ClusterFinding> {
+    let (doubt, remedy) = report.doubt.as_ref().filter(|_| member.is_serving() && !report.loops_after_serving())?;
+    Some(ClusterFinding::new(Error, FindingCode::SUPERVISOR_UNHEALTHY, format!("etcd serves, but {doubt}"), remedy))
 }
 
 /// For a member that is down, only the recovery knows whether a start is safe.

@@ -65,11 +65,8 @@ fn build_obstacle(code: FindingCode, message: String, remedy: &str) -> ClusterFi
 
 fn check_fault(file: &HostTlsFile) -> Option<ClusterFinding> {
     let message = format!("etcd cannot use its TLS files: {}", file.fault.as_ref()?);
-    Some(build_obstacle(
-        FindingCode::CERT_FILE_INVALID,
-        message,
-        "put the right file there before the member starts again",
-    ))
+    let repair = file.repair.as_deref().unwrap_or("put the right file there");
+    Some(build_obstacle(FindingCode::CERT_FILE_INVALID, message, &format!("{repair} before the member starts again")))
 }
 
 fn rejects_client(member: &MemberView) -> bool {

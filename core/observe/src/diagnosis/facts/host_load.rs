@@ -20,6 +20,8 @@ use crate::view::{ClusterView, MemberView};
 
 /// The time for which the events in a log count as recent.
 pub const LOG_PERIOD: Duration = Duration::from_secs(15 * 60);
+/// The time for which a stall of the disk stays a warning.
+pub const STALL_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 /// About the most bytes that a sample reads of each log.
 const LOG_BYTES: usize = 3 << 20;
 /// The number of clients, and of groups of requests, that are kept.
@@ -77,6 +79,17 @@ impl HostLoadSampling {
 
         let (log, process, clients) = join3(self.read_log(ctx), self.read_process(ctx), self.read_clients(ctx)).await;
         HostLoad { log, process, clients: clients.map(|all| all.into_iter().take(KEPT_ROWS).collect()) }
+    }
+
+    /// Adds the stalls from before the recent part of the log, if that has none.
+    pub async fn add_earlier_stalls(&self, ctx: &CallContext<'_>, load: &mut HostLoad) {
+        let (Ok(driver), Ok(log)) = (&self.driver, &mut load.log) else { return };
+        let since = UtcTimestamp(UtcTimestamp::now().0 - ElapsedTime::from(STALL_PERIOD).0);
+        if log.stalls.is_empty()
+            && let Ok(day) = read_within(self.limit, Box::pin(driver.summarize_log(ctx, since, LOG_BYTES))).await
+        {
+            log.stalls = day.stalls;
+        }
     }
 
     /// Takes only the second reading of the connections, and returns all clients.

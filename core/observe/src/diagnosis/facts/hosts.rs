@@ -6,8 +6,8 @@ use etcdsh_base::codes;
 use etcdsh_base::error::Result;
 use etcdsh_client::profile::{DefaultLimit, Profile};
 use etcdsh_client::rpc::Cluster;
-use etcdsh_host::{MachineFacts, MemberDriver, OutageKind, SettingProblem, StartSetting};
-use futures_util::future::join4;
+use etcdsh_host::{MachineFacts, MemberDriver, OutageKind, SettingProblem, StartObstacle, StartSetting};
+use futures_util::future::join5;
 use tokio::time::timeout;
 
 use super::{Fact, HOST_TIMEOUT, MemberFacts, UNRESPONSIVE_HOST_TIMEOUT, certificates};
@@ -101,6 +101,7 @@ pub(super) struct HostResponse {
     settings: Fact<Vec<StartSetting>>,
     places: Option<SettingPlaces>,
     problems: Vec<SettingProblem>,
+    obstacles: Vec<StartObstacle>,
     /// None if its driver does not read the disk.
     machine: Option<Fact<MachineFacts>>,
     missing_etcd_remedy: Option<String>,
@@ -112,6 +113,7 @@ impl HostResponse {
             settings: Err(why.clone()),
             places: None,
             problems: Vec::new(),
+            obstacles: Vec::new(),
             machine: Some(Err(why)),
             missing_etcd_remedy: None,
         }
@@ -119,8 +121,11 @@ impl HostResponse {
 }
 
 pub(super) fn add_host_facts(facts: &mut MemberFacts, response: Option<HostResponse>) {
-    let Some(HostResponse { places, settings, problems, machine, missing_etcd_remedy }) = response else { return };
+    let Some(HostResponse { places, settings, problems, obstacles, machine, missing_etcd_remedy }) = response else {
+        return;
+    };
     facts.setting_problems = problems;
+    facts.obstacles = obstacles;
     facts.machine = machine;
     facts.missing_etcd_remedy = missing_etcd_remedy;
     facts.setting_places = places;
@@ -167,7 +172,11 @@ pub(super) async fn read_host(
         Some(host.validate_settings(ctx, &next, member.etcd_version()).await)
     });
     let files = timeout(limit, Box::pin(host.read_setting_files(ctx)));
-    let (settings, machine, problems, files) = join4(settings, machine, problems, files).await;
+    let obstacles = timeout(limit, async {
+        if member.is_serving() { host.list_driver_obstacles(ctx).await.unwrap_or_default() } else { Vec::new() }
+    });
+    let (settings, machine, problems, files, obstacles) = join5(settings, machine, problems, files, obstacles).await;
+    let obstacles = obstacles.unwrap_or_default();
 
     let settings = match settings {
         Ok(read) => read.map_err(|error| error.to_single_line()),
@@ -188,5 +197,5 @@ pub(super) async fn read_host(
         Ok(read) => Some(read.map_err(|error| error.to_single_line())),
         Err(_) => Some(Err(describe_timeout())),
     };
-    Some(HostResponse { places, settings, problems, machine, missing_etcd_remedy })
+    Some(HostResponse { places, settings, problems, obstacles, machine, missing_etcd_remedy })
 }

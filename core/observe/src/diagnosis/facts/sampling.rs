@@ -21,6 +21,7 @@ use super::metrics_source::{MetricsSource, has_own_metrics};
 use super::ports::{client_port, read_peer_port, read_port};
 use super::{BackupFacts, ClusterFacts, Fact, MemberFacts, certificates, forwarding, probes, supervisors};
 use crate::call::context::CallContext;
+use crate::diagnosis::checks::count_stalls_ever;
 use crate::diagnosis::samples::{ClusterCounters, read_doctor_samples};
 use crate::revision_samples::{find_last_sample, list_terms};
 use crate::unreachable_cluster::observe_with_hosts;
@@ -85,8 +86,13 @@ pub async fn sample_cluster(
     let window = first_metrics.elapsed();
     let again = join_all(view.members.iter().zip(&mut samplings).map(async |(member, sampling)| {
         let host = sampling.host.take();
-        let load = async { Some(Box::pin(host?.finish(ctx)).await) };
-        let ((), load) = join(take_second_sample(ctx, &second, member, sampling), load).await;
+        let load = async { Some(Box::pin(host.as_ref()?.finish(ctx)).await) };
+        let ((), mut load) = join(take_second_sample(ctx, &second, member, sampling), load).await;
+        if let (Some(host), Some(load)) = (&host, &mut load)
+            && count_stalls_ever(&sampling.facts) > Some(0)
+        {
+            Box::pin(host.add_earlier_stalls(ctx, load)).await;
+        }
         sampling.facts.host_load = load;
         // A member that hangs delays both this probe and the second sample, so they run concurrently.
         sampling.facts.peer_port = read_peer_port(cluster, &view, member, &sampling.facts).await;
