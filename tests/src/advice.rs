@@ -66,6 +66,9 @@ impl Operator<'_> {
         self.lab.set_up(self.case);
 
         let screen = self.check();
+        if self.case.victims == [1] {
+            self.compare_with_rows(&screen)?;
+        }
         let lines = screen.lines().count();
         self.follow_rounds(screen)?;
         if lines > MAX_LINES { Err(format!("the first screen has {lines} lines")) } else { Ok(()) }
@@ -99,6 +102,14 @@ impl Operator<'_> {
             }
         }
         Err(format!("the cluster does not serve after {ROUNDS} rounds"))
+    }
+
+    /// A script gets the next step in the first row.
+    fn compare_with_rows(&self, screen: &str) -> Result<(), String> {
+        let output = self.lab.try_run(1, &format!("{} -o json", self.case.check));
+        let rows: serde_json::Value = serde_json::from_str(&output.stdout).unwrap_or_default();
+        let is_missing = screen.contains("\nNext: ") && rows.is_array() && !rows[0]["next"].is_string();
+        if is_missing { Err("the first row lacks the next step".to_owned()) } else { Ok(()) }
     }
 
     fn check(&mut self) -> String {

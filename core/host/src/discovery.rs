@@ -303,6 +303,10 @@ impl FoundEtcd {
         self.get("name").unwrap_or("default")
     }
 
+    pub fn forces_new_cluster(&self) -> bool {
+        self.settings.forces_new_cluster()
+    }
+
     /// Returns the ssh destination of its node; none for this host.
     pub fn ssh_destination(&self) -> Option<&str> {
         self.node.host.as_deref()

@@ -279,7 +279,7 @@ pub(super) fn explain_findings(
         explained = list_explained(&facts.view, findings, screen.next.as_ref());
     }
 
-    let failing = describe_failing_processes(name, findings);
+    let failing = describe_symptom(name, findings);
     let is_urgent = outage.is_some() || failing.is_some();
     let lacks_quorum = findings.iter().any(|found| found.code == FindingCode::NO_QUORUM);
 
@@ -423,15 +423,17 @@ pub(super) fn add_profile_step(
     facts: Option<&ClusterFacts>,
     mut screen: ResultScreen,
 ) -> ResultScreen {
-    let is_discovered = ctx.require_settings().is_ok_and(|profile| profile.has_discovered_host());
-    let Some(facts) = facts.filter(|_| is_discovered) else { return screen };
+    let discovered = ctx.require_settings().ok().filter(|profile| profile.has_discovered_host());
+    let Some((facts, hosts)) = facts.zip(discovered.and_then(|profile| profile.read_only_hosts.as_ref())) else {
+        return screen;
+    };
     let view = &facts.view;
     let needs_repair = !QuorumReport::from_view(view).healthy || !view.alarms.is_empty();
 
     // Any step would be chosen without the hosts that matter.
     let is_unread = |member: &MemberView| {
         let is_concerned = !member.is_serving() && (needs_repair || screen.next.is_some());
-        is_concerned && view.hosting.find_host(&member.member.name).is_none()
+        is_concerned && !hosts.members.contains_key(&member.member.name)
     };
     let is_alone = view.members.iter().any(|member| describe_wrong_cluster(view, member).is_some());
     if is_alone || view.members.iter().any(is_unread) {
@@ -475,8 +477,8 @@ fn list_explained<'f>(
     explained
 }
 
-/// Returns the answer for a cluster whose processes keep ending, although all of its members may be serving.
-fn describe_failing_processes(name: &str, findings: &[ClusterFinding]) -> Option<String> {
+/// Returns the answer for a cluster that fails clients, although all of its members may be serving.
+fn describe_symptom(name: &str, findings: &[ClusterFinding]) -> Option<String> {
     let loops = findings.iter().filter(|found| found.code == FindingCode::RESTART_LOOP);
     let members: Vec<_> = loops.filter_map(|found| found.member.clone()).collect();
     if !members.is_empty() {
@@ -485,6 +487,13 @@ fn describe_failing_processes(name: &str, findings: &[ClusterFinding]) -> Option
 
     if let Some(found) = findings.iter().find(|found| found.code == FindingCode::SUPERVISOR_UNHEALTHY) {
         return Some(format!("{name} serves, but counts as unhealthy on {}.", found.member.as_deref()?));
+    }
+
+    let is_closed =
+        |found: &&ClusterFinding| (found.code, found.severity) == (FindingCode::URL_ONLY_LOCAL, Severity::Error);
+    let closed: Vec<_> = findings.iter().filter(is_closed).filter_map(|found| found.member.clone()).collect();
+    if !closed.is_empty() {
+        return Some(format!("{name} serves, but clients on other hosts do not reach {}.", join_with_and(&closed)));
     }
 
     let has_outsiders = findings.iter().any(|found| found.code == FindingCode::POD_NOT_MEMBER);

@@ -39,7 +39,7 @@ pub(crate) fn build_facts(lines: &[ScenarioLine<'_>]) -> RecoveryFacts {
         layout: select_lines(lines, "statefulset").last().map(build_layout),
         setup: ClusterSetup {
             lacks_backups: first.has("no_backups"),
-            has_history: !last_members.is_empty(),
+            has_history: first.get("seen").is_some(),
             platform: parse_platform(lines),
             containers: names
                 .iter()

@@ -234,7 +234,7 @@ declare_codes! {
         remedy: "Start the kubelet on the member's host.",
     }
     SUPERVISOR_UNHEALTHY = "supervisor_unhealthy" {
-        meaning: "etcd serves, but the health check of its container fails, or its unit is still activating.",
+        meaning: "The member serves, but the health check of its container fails, or its unit is still activating.",
         remedy: "Correct the health check or the unit. Otherwise services that depend on etcd do not start, and systemd stops it.",
     }
     UNIT_CHANGED = "unit_changed" {

@@ -283,7 +283,12 @@ fn is_down(diagnosis: &ClusterDiagnosis<'_>) -> bool {
 
     // If nothing at all is seen of these voters, this host may be the one that is cut off.
     let is_any_seen = view.statuses().next().is_some() || voters.iter().any(|voter| voter.has_host);
-    is_any_seen && voters.iter().all(|voter| matches!(voter.peer_port, Some(Err(_))))
+    let are_ports_closed = voters.iter().all(|voter| matches!(voter.peer_port, Some(Err(_))));
+
+    // If all of them run, errors about peers are not about one that is stopped.
+    let miss_each_other = voters.len() == view.voters().count()
+        && voters.iter().all(|voter| voter.details.peer_remedy.is_some() && voter.access_failure().is_none());
+    is_any_seen && (are_ports_closed || miss_each_other)
 }
 
 /// Returns the state of the members, if their cluster is not the one that the profile describes.

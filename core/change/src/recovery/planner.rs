@@ -96,15 +96,21 @@ impl<'d> Planner<'d> {
         Some(RecoveryRefusal::LaterWrites { members, backup }.into())
     }
 
-    /// A member that keeps restarting has no vote to lose, and its disk can be read once it is stopped.
+    /// A member that keeps restarting has no vote to lose, and its disk can be read once it is stopped. An empty disk
+    /// may get data at any moment if the cause of the restarts was just removed.
     fn stop_busy_disks(&self) -> Option<RecoveryPlan<'d>> {
-        let busy = self.select(|member| member.view.is_some() && member.details.is_disk_busy);
+        let busy = self.select(|member| {
+            let may_join = member.process == ProcessFact::Restarting
+                && member.state == MemberState::NoData
+                && member.details.earlier_failure.is_some();
+            member.view.is_some() && (member.details.is_disk_busy || (may_join && self.has_quorum()))
+        });
         if busy.is_empty() {
             return None;
         }
 
         let mut plan = RecoveryPlan::default();
-        let reason = "each restart changes the files while they are read; the members are then diagnosed again";
+        let reason = "a restart can change the files while they are read; the members are then diagnosed again";
         plan.add_step(RecoveryStep::fence(&busy), reason);
         Some(plan)
     }

@@ -44,7 +44,7 @@ impl Container {
 
     /// Podman answers to `docker` with the package podman-docker.
     pub(super) fn is_of_podman(&self) -> bool {
-        !self.text("/StaticDir").is_empty()
+        !self.text("/OCIRuntime").is_empty()
     }
 
     /// Compose 1 names its files as they were typed.

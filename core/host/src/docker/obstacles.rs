@@ -62,8 +62,8 @@ pub(crate) enum ContainerObstacle {
     #[error("{manager} manages the container {name}, and would replace it when it stops")]
     #[help("stop and start it through {manager}; for a static pod, use the driver static_pod")]
     Managed { name: String, manager: &'static str },
-    #[error("`docker` is Podman, which runs the container {name}, and which etcdsh does not drive")]
-    #[help("for repairs, give the member custom commands such as `podman start {name}`; see docs/guides/hosts.md")]
+    #[error("Podman runs the container {name}, so checks work, but repairs need custom commands")]
+    #[help("give the member commands such as `podman start {name}`; see docs/guides/hosts.md")]
     Podman { name: String },
 }
 
@@ -84,8 +84,8 @@ impl Container {
     /// read counts as present.
     pub(crate) async fn has_local_daemon(&self, ctx: &CallerContext<'_>, machine: &HostMachine) -> Result<bool> {
         let directory = match self.text("/HostnamePath") {
-            // Podman has that file only until a reboot.
-            _ if self.is_of_podman() => self.text("/StaticDir").to_owned(),
+            // Podman has no daemon, and keeps that file only until a reboot.
+            _ if self.is_of_podman() => return Ok(true),
             // It has never run.
             "" => {
                 let words = ["docker", "info", "--format", "{{.DockerRootDir}}"];

@@ -5,12 +5,14 @@ mod message;
 mod scanner;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use chrono::FixedOffset;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 
 pub(crate) use self::scanner::ErrorScanner;
+pub use self::writer::LogPlace;
 use crate::logs::signatures::{LogSignature, SignatureKind, list_signatures};
 
 /// The lines of a log that have one signature, or else the same message.
@@ -30,6 +32,8 @@ pub struct LoggedError {
     pub line: u64,
     /// True if the process has ended with it.
     pub is_exit: bool,
+    /// True if a client has logged it, which sees only the effects of a fault.
+    pub is_of_client: bool,
     /// True if the log goes on for minutes without it.
     pub is_stale: bool,
     pub peers: Vec<MemberId>,
@@ -47,6 +51,8 @@ pub struct LogErrors {
     pub stop: Option<LoggedError>,
     /// The peers that have been removed since the last start.
     pub removed_peers: Vec<MemberId>,
+    /// Where etcd's log is, if none of these lines is from an etcd server.
+    pub missing_server: Option<LogPlace>,
 }
 
 impl LoggedError {
@@ -91,7 +97,7 @@ impl LoggedError {
         };
 
         let row = list_signatures().position(|row| self.signature.is_some_and(|own| std::ptr::eq(own, row)));
-        (self.is_stale, class, row.unwrap_or(usize::MAX), std::cmp::Reverse(self.line))
+        (self.is_of_client, self.is_stale, class, row.unwrap_or(usize::MAX), std::cmp::Reverse(self.line))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod exits;
 mod faults;
+mod panics;
 #[cfg(test)]
 mod tests;
 
@@ -9,6 +10,8 @@ use std::sync::LazyLock;
 
 use aho_corasick::AhoCorasick;
 use etcdsh_base::codes;
+
+pub(crate) use self::panics::find_panic_package;
 
 /// The messages that etcd's two loggers write at its start.
 pub(crate) const START_MESSAGES: [&str; 2] = ["starting an etcd server", "etcdmain: etcd Version:"];

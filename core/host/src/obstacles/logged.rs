@@ -12,6 +12,7 @@ use super::StartObstacle;
 use crate::data::etcd_user::UserEvidence;
 use crate::logs::signatures::LogSignature;
 use crate::machine::split_path;
+use crate::settings::start_files::StartFile;
 use crate::{ExitCause, MemberDriver, SettingFiles};
 
 /// The free space that a member needs to start: etcd allocates its next WAL file in advance.
@@ -79,6 +80,7 @@ impl MemberDriver {
             Some(ExitCause::PortInUse) => self.judge_port(ctx, failed, files).await,
             Some(ExitCause::Certificate) => self.judge_tls_files(ctx, failed).await,
             Some(ExitCause::Permissions) => self.judge_access(ctx, failed).await,
+            Some(ExitCause::Program) => self.judge_program(ctx, failed).await,
             Some(ExitCause::ReadOnlyDisk) if self.has_own_mounts() => {
                 let step =
                     "unless the disk was remounted since, make its data directory writable in its unit or container";
@@ -143,6 +145,22 @@ impl MemberDriver {
 
         let step = steps.unique().join(", and ");
         (!step.is_empty()).then(|| StartVerdict::Remains(failed.with_step(step)))
+    }
+
+    /// Compares the architecture in the ELF header of the program with that of the host's shell.
+    async fn judge_program(&self, ctx: &CallerContext<'_>, failed: &FailedStart) -> Option<StartVerdict> {
+        let mut machine = self.site().machine.clone();
+        machine.sudo = false;
+        let read_architecture = async |path: &str| {
+            let header = machine.run_query(ctx, &["head", "-c", "20", "--", path]).await.ok()?.stdout;
+            Some(header.strip_prefix(b"\x7fELF")?.last_chunk::<2>()?.to_owned())
+        };
+
+        let files = self.list_start_files(ctx).await.ok()?;
+        let path = files.iter().find(|file| matches!(file, StartFile::Program(_)))?.path();
+        let step = format!("replace {} by a build for the architecture of its host", escape_word(path));
+        let is_foreign = read_architecture(path).await? != read_architecture("/bin/sh").await?;
+        is_foreign.then(|| StartVerdict::Remains(failed.with_step(step)))
     }
 
     /// A `chown` is printed only if it would change something.

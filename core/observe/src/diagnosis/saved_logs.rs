@@ -49,7 +49,19 @@ pub fn diagnose_saved_logs(logs: &[(String, SavedLog)]) -> Vec<LogFinding> {
 
     let current = sources.iter().flat_map(|(origin, errors)| errors.current.iter().map(|error| (*origin, error)));
     let ranked = current.sorted_by_cached_key(|(_, error)| error.rank());
-    let mut found: Vec<_> = ranked.map(|(origin, error)| report_current(origin, error)).collect();
+    let missing = sources.iter().map(|(_, errors)| errors.missing_server).collect::<Option<Vec<_>>>();
+    let place = missing.and_then(|places| places.into_iter().max_by_key(|place| place.is_known()));
+    let read_own_log = place.map(|place| format!("pass etcd's own log: {}", place.describe()));
+
+    let mut found = Vec::new();
+    for (origin, error) in ranked {
+        let mut current = report_current(origin, error);
+        let is_effect = error.is_of_client || error.kind().is_none_or(|kind| kind == SignatureKind::Symptom);
+        if let Some(remedy) = read_own_log.as_ref().filter(|_| is_effect) {
+            current.finding.remedy.clone_from(remedy);
+        }
+        found.push(current);
+    }
 
     // A member that serves between its crashes has no current error, but it explains what the others log.
     let flapping: Vec<_> = logs.iter().filter_map(|(file, log)| find_flapping_peer(file, log)).collect();
@@ -76,6 +88,12 @@ pub fn diagnose_saved_logs(logs: &[(String, SavedLog)]) -> Vec<LogFinding> {
     }
     for (file, log) in logs {
         found.extend(report_unread(LogOrigin { file, container: None }, &log.summary));
+    }
+
+    if let Some((remedy, (file, _))) = read_own_log.zip(logs.first())
+        && found.iter().all(|found| found.summary.is_none())
+    {
+        found.push(report_missing_server(LogOrigin { file, container: None }, remedy));
     }
 
     // A warning stays before an error that it can cause.
@@ -124,6 +142,7 @@ fn describe_cause(error: &LoggedError) -> String {
         (Some(row), true) => format!("etcd ended: {}", row.cause),
         (Some(row), false) => row.cause.to_owned(),
         (None, true) => "etcd ended with an error".to_owned(),
+        (None, false) if error.is_of_client => "a client of etcd logs an error".to_owned(),
         (None, false) => "etcd logs an error".to_owned(),
     }
 }
@@ -239,6 +258,12 @@ impl FlappingPeer<'_> {
     }
 }
 
+fn report_missing_server(origin: LogOrigin<'_>, remedy: String) -> LogFinding {
+    let summary = "no line is from an etcd server, so its state is unknown";
+    let finding = ClusterFinding::new(Severity::Warning, FindingCode::NOT_CHECKED, "etcd's own log is missing", remedy);
+    origin.wrap(finding, None, Some(summary.to_owned()))
+}
+
 fn report_unread(origin: LogOrigin<'_>, log: &LogSummary) -> Option<LogFinding> {
     let count = log.unread_lines + log.truncated_lines;
     if count == 0 {
@@ -286,6 +311,33 @@ mod tests {
 
         let text = lines.iter().join("\n");
         (file.to_owned(), read_saved_log(&mut text.as_bytes(), &|_| true).unwrap().unwrap())
+    }
+
+    const CLIENT: &str = r#"{"level":"warn","ts":1767323045,"logger":"etcd-client","caller":"v3@v3.5.9/retry_interceptor.go:62","msg":"retrying of unary invoker failed","error":"connection refused"}"#;
+    const ELECTION: &str =
+        r#"{"level":"info","ts":1767323045,"logger":"raft","msg":"a442 is starting a new election at term 7"}"#;
+    const RKE2: &str = "Jan  2 03:04:05 a rke2[7]:";
+
+    #[rstest]
+    #[case::silent_supervisor(&[RKE2, r#" level=error msg="Failed to pull an image""#], "no line is from an etcd", "/var/log/pods")]
+    #[case::waiting_supervisor(&[RKE2, r#" level=info msg="Pod for etcd not synced""#], "its supervisor gets no", "/var/log/pods")]
+    #[case::client(&[RKE2, " ", CLIENT], "a client of etcd", "/var/log/pods")]
+    #[case::etcdctl(&[CLIENT, "\nError: context deadline exceeded"], "a client of etcd", "journalctl")]
+    #[case::client_comes_last(&[ELECTION, "\n", CLIENT], "it has no leader", "other members")]
+    #[case::talos(&["10.0.0.1: user: warning: [2026-01-02T03:04:05Z]: [talos] service[cri](Running): Started"], "no line", "talosctl logs")]
+    #[case::talos_etcd(&["10.0.0.1: ", ELECTION], "it has no leader", "other members")]
+    #[case::new_address(&[r#"level=info msg="Failed to test data store connection: this server is a not a member of the etcd cluster""#], "k3s or RKE2 has another address", "node-ip")]
+    #[case::reinstalled(&["FATA[0002] etcd cluster join failed: duplicate node name found"], "etcd ended: k3s or RKE2 cannot join", "delete node")]
+    #[case::removed(&["INFO[0002] This node has been removed from the cluster - please restart"], "etcd ended: k3s or RKE2 has stopped", "restart")]
+    #[case::reset_again(&[r#"level=fatal msg="cluster-reset was successfully performed""#], "etcd ended: k3s or RKE2 was started", "normally")]
+    #[case::panic(&["panic: odd\n\ngoroutine 1 [running]:\ngo.etcd.io/bbolt.(*node).put(0x1)\ngo.etcd.io/etcd/server/v3/mvcc.f()"], "etcd ended: it panics in its database", "cluster recover")]
+    fn answer_depends_on_the_writer(#[case] parts: &[&str], #[case] answer: &str, #[case] next: &str) {
+        let log = read_saved_log(&mut parts.concat().as_bytes(), &|_| true).unwrap().unwrap();
+        let found = diagnose_saved_logs(&[("log".to_owned(), log)]).remove(0);
+
+        let (summary, remedy) = (found.summary.unwrap(), found.finding.remedy);
+        assert!(summary.starts_with(answer) && remedy.contains(next), "{summary}; {remedy}");
+        assert_ne!(found.finding.severity, Severity::Info);
     }
 
     #[rstest]

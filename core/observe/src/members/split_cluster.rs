@@ -95,7 +95,7 @@ pub(super) async fn check_one_process_per_id(
 #[info(code = "cluster_mismatch")]
 #[help(
     "each one was probably first started on its own, with the same settings, and has its own data. With `hosts` from `profile init`, \
-     `cluster recover --dry-run` shows what each one holds, and how to join them"
+     run `cluster recover --dry-run`, which shows what each one holds, and how to join them"
 )]
 pub(super) struct SharedMemberId {
     id: MemberId,
@@ -146,8 +146,8 @@ pub(super) async fn check_one_quorum(cluster: &Arc<Cluster>, answers: &[Endpoint
 #[error("two clusters with the same ID are serving, each with its own leader: {one}; {other}")]
 #[info(code = "cluster_mismatch")]
 #[help(
-    "a member has probably started on a disk from before the cluster grew; stop the side with the outdated list. With `hosts` from \
-     `profile init`, `cluster recover --dry-run` shows what each side holds, and how to join them"
+    "a member has probably started on a disk from before the cluster grew; stop the side with the outdated list. With `hosts` from `profile init`, \
+     run `cluster recover --dry-run`, which shows what each side holds, and how to join them"
 )]
 pub(super) struct TwoQuorums {
     one: String,

@@ -113,7 +113,7 @@ fn add_address_obstacles(view: &ClusterView, members: &mut [MemberEvidence]) {
         addresses: member.details.addresses.as_ref(),
         has_wal: member.disk != Ok(None),
         is_running: member.process == ProcessFact::Running,
-        exit: member.exit.as_ref().map(|(cause, _)| *cause),
+        exit: member.details.obstacles.first().and_then(|obstacle| obstacle.cause),
     });
     let found = compare_addresses(&compared.collect::<Vec<_>>(), view.confirmed);
 

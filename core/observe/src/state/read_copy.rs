@@ -134,10 +134,12 @@ pub(super) async fn read_copy(ctx: &CallContext<'_>, files: &DiskCopy) -> Result
     }
 
     // etcd creates the database before it learns that it cannot join, and may exit before that has a bucket for keys.
+    // On a full disk, it has not even a byte.
     if let (Some(path), None) = (&files.database, &files.wal) {
         let has_no_store =
             read_file(ctx, "file", path, |_| Ok(())).await.is_err_and(|error| error.code() == codes::STORE_MISSING);
-        if has_no_store || database.as_ref().is_ok_and(|database| database.is_unused) {
+        let is_empty = std::fs::metadata(path).is_ok_and(|file| file.len() == 0);
+        if has_no_store || is_empty || database.as_ref().is_ok_and(|database| database.is_unused) {
             return Ok(None);
         }
     }

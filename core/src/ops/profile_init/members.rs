@@ -252,6 +252,10 @@ pub(super) async fn test_host(
         }
         Ok(DataOwner::None) => row.error = Some("the member has no data".to_owned()),
         Ok(DataOwner::Unknown(why)) => row.error = Some(format!("its data cannot be read: {why}")),
+        // The entry is right, and the recovery from that setting needs it.
+        Err(error) if error.code() == etcdsh_base::codes::HOST_START_CONFIGURATION => {
+            row.error = Some(error.to_string())
+        }
         Err(error) => {
             // The entry of a container that must not be stopped still serves checks.
             let is_limit = error.code() == etcdsh_base::codes::HOST_UNSUPPORTED;

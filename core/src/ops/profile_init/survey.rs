@@ -357,7 +357,11 @@ fn list_intended_members(first: &ExaminedEtcd, examined: &[ExaminedEtcd]) -> Vec
 /// `--initial-cluster` counts: kubeadm lists only the members that had joined before.
 fn choose_members(first: &ExaminedEtcd, examined: &[ExaminedEtcd]) -> (Option<ClusterId>, Vec<Member>) {
     let has_first = |members: &[Member]| members.iter().any(|member| first.etcd.has_peer_url(member));
-    let lists = || examined.iter().filter(|found| !found.is_separate(examined)).flat_map(|found| &found.known);
+    // With --force-new-cluster, an etcd drops the others from its list, whether or not they are gone.
+    let has_other_list = examined.iter().any(|found| found.known.is_some() && !found.etcd.forces_new_cluster());
+    let is_forced = |found: &ExaminedEtcd| has_other_list && found.etcd.forces_new_cluster();
+    let counts = |found: &&ExaminedEtcd| !found.is_separate(examined) && !is_forced(found);
+    let lists = || examined.iter().filter(counts).flat_map(|found| &found.known);
 
     let own = first.known.as_ref();
     let largest =

@@ -436,8 +436,9 @@ fn needs_new_diagnosis(error: &Error, diagnosis: &ClusterDiagnosis<'_>, is_rebui
         return true;
     }
 
-    // A diverged leader can raise an alarm for another member until it is stopped.
-    if error.code() == RefusalCode::CorruptAlarm.word() {
+    // A diverged leader can raise an alarm for another member until it is stopped, and a supervisor can get an empty
+    // member started just before its stop.
+    if [RefusalCode::CorruptAlarm, RefusalCode::DataInUse].iter().any(|code| error.code() == code.word()) {
         return true;
     }
 

@@ -6,6 +6,7 @@ use etcdsh_base::id::MemberId;
 use etcdsh_base::units::UtcTimestamp;
 use serde_json::Value as Json;
 
+use super::writer::{LineWriter, find_writer, parse_logrus};
 use crate::logs::line::{LogLevel, LogLine, find_go_crash, parse_zoned_time, strip_label};
 
 /// The fields that complete the message of a structured line.
@@ -24,7 +25,10 @@ pub(super) struct LogMessage {
     pub(super) syslog_time: Option<String>,
     /// Seconds that can be compared with those of other lines.
     pub(super) clock: Option<i64>,
+    pub(super) writer: LineWriter,
     pub(super) is_go_crash: bool,
+    /// The stack trace in a structured line.
+    pub(super) trace: Option<String>,
     /// True for a structured line without its end.
     pub(super) is_cut: bool,
     peer: Option<MemberId>,
@@ -43,6 +47,14 @@ impl LogMessage {
             }
         }
 
+        let mut writer = find_writer(raw, &line);
+        if line.level.is_none()
+            && writer == LineWriter::Unknown
+            && let Some((level, message)) = parse_logrus(&line.message)
+        {
+            (writer, line.level, line.message) = (LineWriter::Distribution, Some(level), message);
+        }
+
         let get_field = |name: &&str| line.fields.get(*name).and_then(Json::as_str).filter(|text| !text.is_empty());
         let mut text = remove_request(&line.message);
         for detail in DETAILS.iter().filter_map(get_field) {
@@ -53,6 +65,8 @@ impl LogMessage {
         let own_clock = line.time.map(|time| time.0 / 1_000_000_000);
         LogMessage {
             is_go_crash: line.level == Some(LogLevel::Fatal) && find_go_crash(&text) == Some(0),
+            writer,
+            trace: get_field(&"stacktrace").map(str::to_owned),
             level: line.level,
             time: line.time,
             syslog_time: syslog.map(|(text, _)| text.to_owned()),

@@ -8,11 +8,12 @@ use etcdsh_base::masking::mask_secrets;
 use etcdsh_base::units::UtcTimestamp;
 
 use super::message::LogMessage;
+use super::writer::{LineWriter, LogPlace};
 use super::{LogErrors, LoggedError};
 use crate::logs::line::LogLevel;
 use crate::logs::signatures::{
-    ANY_NUMBER, ExitCause, LogSignature, READY_MESSAGES, START_MESSAGES, STOP_MESSAGES, SignatureKind, find_signature,
-    is_flag_error, matches_any,
+    ANY_NUMBER, ExitCause, LogSignature, READY_MESSAGES, START_MESSAGES, STOP_MESSAGES, SignatureKind,
+    find_panic_package, find_signature, is_flag_error, matches_any,
 };
 use crate::process::quote_log_line;
 
@@ -32,6 +33,8 @@ const HARMLESS: &[&str] = &[
 ];
 /// The words by which a line without a level is taken for the reason of the exit that follows it.
 const ERROR_WORDS: &[&str] = &["error", "failed", "cannot", "could not", "invalid", "denied", "no such", "unexpected"];
+/// The words by which a line of k3s or RKE2 is about etcd.
+const ETCD_WORDS: &[&str] = &["etcd", "ETCD", "data store", "from the cluster", "cluster-reset", "duplicate node name"];
 
 /// The probes of a peer report its old state for some seconds after it is back.
 const PROBE_SECONDS: i64 = 15;
@@ -79,6 +82,9 @@ struct PendingExit {
     entry: ErrorEntry,
     is_cut: bool,
     trace_lines: u32,
+    /// What its stack shows, in case no line explains it.
+    package: Option<&'static LogSignature>,
+    is_panic: bool,
 }
 
 pub(crate) struct ErrorScanner {
@@ -96,6 +102,10 @@ pub(crate) struct ErrorScanner {
     line_count: u64,
     lines_until_ready: u64,
     has_logger: bool,
+    /// None once a line is known to be from an etcd server.
+    missing_server: Option<LogPlace>,
+    /// True if the last line was that of a client.
+    follows_client: bool,
     /// False with `--log-level warn`, where no start ever seems to succeed.
     logs_starts: bool,
     has_start: bool,
@@ -120,6 +130,8 @@ impl ErrorScanner {
             line_count: 0,
             lines_until_ready: 0,
             has_logger: false,
+            missing_server: Some(LogPlace::default()),
+            follows_client: false,
             logs_starts: false,
             has_start: false,
             is_ready: false,
@@ -136,10 +148,16 @@ impl ErrorScanner {
         let message = LogMessage::parse(raw, self.zone);
         self.line = number;
         self.line_count += 1;
-        self.has_logger |= message.level.is_some() && !message.is_go_crash;
+        let is_of_distribution = message.writer == LineWriter::Distribution;
+        self.has_logger |= message.level.is_some() && !message.is_go_crash && !is_of_distribution;
+        self.missing_server.take_if(|_| message.writer == LineWriter::Server);
+        if let Some(place) = &mut self.missing_server {
+            place.add_line(raw);
+        }
         self.time = message.time.or(self.time);
         self.clock = message.clock.or(self.clock);
-        if message.level == Some(LogLevel::Debug) || message.text.starts_with("trace[") {
+        let is_unrelated = is_of_distribution && !matches_any(&message.text, ETCD_WORDS);
+        if message.level == Some(LogLevel::Debug) || message.text.starts_with("trace[") || is_unrelated {
             return;
         }
 
@@ -149,6 +167,7 @@ impl ErrorScanner {
         if !self.follow_process(&message) && !self.continue_exit(&message) && !self.follow_peer(&message) {
             self.add_message(&message);
         }
+        self.follows_client = message.writer == LineWriter::Client;
         self.plain_line = message.level.is_none().then_some(message.text);
     }
 
@@ -183,6 +202,7 @@ impl ErrorScanner {
         for errors in [&mut found.current, &mut found.occasional, &mut found.earlier] {
             errors.sort_by_cached_key(LoggedError::rank);
         }
+        found.missing_server = self.missing_server.filter(|_| !self.has_start);
         found.stop = self.stop.filter(|_| self.is_stopped).map(ErrorEntry::into_error);
 
         self.peers.retain(|_, state| matches!(state, PeerState::Removed));
@@ -311,10 +331,12 @@ impl ErrorScanner {
 
         // What follows is usually a trace or the usage, whose words prove nothing.
         exit.trace_lines += 1;
+        exit.is_panic |= message.is_go_crash;
         if error.signature.is_some() || exit.trace_lines > TRACE_LINES {
             return true;
         }
 
+        exit.package = exit.package.or_else(|| find_panic_package(&message.text));
         if std::mem::take(&mut exit.is_cut) && !is_repetition && message.clock.is_none() {
             // A terminal has wrapped the line.
             error.quote += message.text.split("\",\"stacktrace").next().unwrap_or_default();
@@ -346,10 +368,17 @@ impl ErrorScanner {
             return;
         }
 
-        // In the journal, the lines of systemd have a level.
+        // etcdctl prints its error after the warning of the client library.
+        let is_of_etcdctl = is_of_script && self.follows_client && !self.has_start && signature.is_none();
+        let is_bystander = message.writer == LineWriter::Distribution && signature.is_none();
+        if message.writer == LineWriter::Client || is_of_etcdctl || is_bystander {
+            return self.add_client_error(message, signature);
+        }
+
+        // The level of a supervisor's line says nothing about etcd's process.
         let is_of_unit = text.contains(".service: ") && signature.is_some_and(LogSignature::is_obstacle);
-        let is_exit =
-            is_fatal || is_of_unit || (message.level.is_none() && signature.is_some_and(|row| row.ends_process));
+        let has_no_level = message.level.is_none() || message.writer == LineWriter::Distribution;
+        let is_exit = is_fatal || is_of_unit || (has_no_level && signature.is_some_and(|row| row.ends_process));
         let has_cause = signature.is_some_and(|row| row.kind != SignatureKind::Symptom);
         let stop_clock = self.stop.as_ref().and_then(|stop| stop.last_clock);
         let is_shutting_down = self.is_stopped && !self.has_passed(stop_clock, SHUTDOWN_SECONDS);
@@ -366,6 +395,14 @@ impl ErrorScanner {
             if is_failure || message.level == Some(LogLevel::Error) {
                 self.add_fault(message, None);
             }
+        }
+    }
+
+    fn add_client_error(&mut self, message: &LogMessage, signature: Option<&'static LogSignature>) {
+        if message.level != Some(LogLevel::Info) {
+            let mut entry = self.build_entry(message, signature.filter(|row| !row.ends_process));
+            entry.error.is_of_client = true;
+            add_entry(&mut self.current, entry);
         }
     }
 
@@ -396,12 +433,15 @@ impl ErrorScanner {
 
         self.is_stopped = false;
         self.has_exited = true;
-        self.exit = Some(PendingExit { entry, is_cut: message.is_cut, trace_lines: 0 });
+        let package = message.trace.as_deref().and_then(find_panic_package);
+        self.exit =
+            Some(PendingExit { entry, is_cut: message.is_cut, trace_lines: 0, package, is_panic: message.is_go_crash });
     }
 
     /// Makes the pending exit the one that counts.
     fn close_exit(&mut self) {
-        let Some(PendingExit { mut entry, .. }) = self.exit.take() else { return };
+        let Some(PendingExit { mut entry, package, is_panic, .. }) = self.exit.take() else { return };
+        entry.error.signature = entry.error.signature.or(package.filter(|_| is_panic));
         entry.words = list_words(&entry.error.quote);
 
         // etcd often logs the error once more before it exits.
@@ -481,7 +521,8 @@ impl ErrorEntry {
             (None, None) => self.words == other.words,
             _ => false,
         };
-        is_same_error && self.peer == other.peer && self.error.is_exit == other.error.is_exit
+        let is_same_writer = self.error.is_of_client == other.error.is_of_client;
+        is_same_error && is_same_writer && self.peer == other.peer && self.error.is_exit == other.error.is_exit
     }
 
     /// Returns true if the planned restart of any member can cause it.
@@ -520,7 +561,9 @@ fn add_entry(entries: &mut Vec<ErrorEntry>, mut new: ErrorEntry) {
 /// Adds an entry to the result, where the peers with the same error are one item.
 fn add_error(errors: &mut Vec<LoggedError>, entry: ErrorEntry) {
     let mut new = entry.into_error();
-    let is_same = |old: &LoggedError| old.signature == new.signature && old.is_exit == new.is_exit;
+    let is_same = |old: &LoggedError| {
+        (old.signature, old.is_exit, old.is_of_client) == (new.signature, new.is_exit, new.is_of_client)
+    };
     if new.signature.is_some()
         && let Some(position) = errors.iter().position(is_same)
     {

@@ -104,7 +104,11 @@ fn decisive_error_is_found(#[case] log: &[&str], #[case] expected: &str) {
     "fatal error: fault\ngoroutine 1 [running]:\ngo.etcd.io/bbolt.(*DB).page(...)",
     "its database file is corrupt"
 )]
-#[case::bug("panic: runtime error: nil pointer\ngo.etcd.io/bbolt.(*Tx).page(...)", "panic: runtime error: nil pointer")]
+#[case::bug("panic: runtime error: nil pointer\nmain.page(...)", "panic: runtime error: nil pointer")]
+#[case::bug_in_a_library(
+    "panic: runtime error: nil pointer\ngo.etcd.io/bbolt.(*Tx).page(...)",
+    "it panics in its database"
+)]
 #[case::key_of_a_client(
     r#"2026-01-02 03:04:05.0 W | etcdserver: request "put:<key:\"wal: crc mismatch\">" with result "" took too long (1s) to execute"#,
     "requests are slow"

@@ -3,7 +3,7 @@
 use super::{ExitCause, FAULT, LogSignature, SignatureKind};
 
 const HOST: LogSignature = LogSignature { ends_process: true, kind: SignatureKind::Exit, ..FAULT };
-const DATA: LogSignature = LogSignature { kind: SignatureKind::LostData, remedy: RECOVER, ..HOST };
+pub(super) const DATA: LogSignature = LogSignature { kind: SignatureKind::LostData, remedy: RECOVER, ..HOST };
 const MEMBERSHIP: LogSignature = LogSignature { kind: SignatureKind::Membership, ..HOST };
 const CONSEQUENCE: LogSignature = LogSignature { kind: SignatureKind::Symptom, ..HOST };
 const SETTINGS: LogSignature = LogSignature {
@@ -496,6 +496,25 @@ pub(super) static EXITS: &[LogSignature] = &[
         cause: "the cluster does not list the member as its data or its start script expects",
         remedy: "compare its name and peer URL with `member list`, and run `cluster recover`",
         ..MEMBERSHIP
+    },
+    LogSignature {
+        patterns: &["duplicate node name found"],
+        cause: "k3s or RKE2 cannot join, because the cluster still has a member with its node name",
+        remedy: "if that is this node before its reinstallation, run `kubectl delete node NAME` on another server; \
+                 otherwise give it another node-name",
+        ..MEMBERSHIP
+    },
+    LogSignature {
+        patterns: &["This node has been removed from the cluster"],
+        cause: "k3s or RKE2 has stopped etcd, because its member was removed",
+        remedy: "restart that service to join again; it sets the old data aside, and needs the address of another server",
+        ..MEMBERSHIP
+    },
+    LogSignature {
+        patterns: &["cluster-reset was successfully performed"],
+        cause: "k3s or RKE2 was started with --cluster-reset again, after a reset that has succeeded",
+        remedy: "remove cluster-reset from its command and its config.yaml, and start it normally",
+        ..HOST
     },
     LogSignature {
         patterns: &["cannot fetch cluster info from peer urls"],

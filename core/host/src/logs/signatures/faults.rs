@@ -33,6 +33,9 @@ const HANDSHAKES: &[&str] = &[
 ];
 const CLIENT_PORT: &[&str] = &["on client endpoint"];
 const LEADER_FOUND: &[&str] = &["elected leader", "changed leader", "became leader"];
+/// What k3s, RKE2 and Talos log once etcd answers them.
+const SUPERVISOR_CONTENT: &[&str] =
+    &["data store connection OK", "ETCD server is now running", "service[etcd]…Health check successful"];
 
 const ALARM: LogSignature =
     LogSignature { kind: SignatureKind::Storage, code: codes::ALARM_RAISED, resolved_by: &["alarm disarmed"], ..FAULT };
@@ -46,6 +49,23 @@ const CLIENT: LogSignature =
     LogSignature { kind: SignatureKind::Client, code: codes::REQUESTS_FAILING, tolerated: 3, ..FAULT };
 
 pub(super) static FAULTS: &[LogSignature] = &[
+    LogSignature {
+        patterns: &["server is a not a member of the etcd cluster"],
+        cause: "k3s or RKE2 has another address or name than its member in etcd",
+        remedy: "give the node its old address, or set node-ip to it; otherwise let it rejoin as in docs/guides/k3s.md",
+        tolerated: 0,
+        resolved_by: SUPERVISOR_CONTENT,
+        ..MEMBERSHIP
+    },
+    LogSignature {
+        patterns: &["etcd is waiting to join the cluster"],
+        cause: "Talos has not started etcd, because it finds no cluster to join",
+        remedy: "check that it reaches the other control plane nodes; only a cluster that has never had data needs \
+                 `talosctl bootstrap`, on one node",
+        tolerated: 0,
+        resolved_by: SUPERVISOR_CONTENT,
+        ..MEMBERSHIP
+    },
     LogSignature {
         patterns: &["db file is flocked by another process", "another etcd process is using"],
         cause: "another process has locked its database, or the database is slow to open",
@@ -240,7 +260,7 @@ pub(super) static FAULTS: &[LogSignature] = &[
         ],
         context: &[],
         cause: "it has lost the connection to a peer",
-        remedy: "read the log of that peer, and check the network between them",
+        remedy: "read the log of that peer, and check the network and any firewall between them",
         ..NETWORK
     },
     LogSignature {
@@ -352,6 +372,7 @@ pub(super) static FAULTS: &[LogSignature] = &[
             "too many learner members",
             "can only promote a learner member which is in sync",
             "rejecting promote learner",
+            "Health check failed…not supported for learner",
         ],
         cause: "a learner has not caught up, so it cannot be promoted, and no other one can be added",
         remedy: "read the log of the learner, and check that the leader reaches its peer URL",
@@ -395,6 +416,22 @@ pub(super) static FAULTS: &[LogSignature] = &[
         remedy: "read the log of the previous leader for a restart, a slow disk or a lost connection",
         code: codes::LEADER_UNSTABLE,
         tolerated: ANY_NUMBER,
+        ..FAULT
+    },
+    LogSignature {
+        patterns: &[
+            "Failed to test data store connection",
+            "Failed to test etcd connection",
+            "Failed to check local etcd status",
+            "Waiting for etcd server to become available",
+            "Pod for etcd not synced",
+            "service[etcd]…Health check failed",
+            "service \"etcd\" to be \"up\"",
+        ],
+        cause: "its supervisor gets no answer from etcd",
+        remedy: "read etcd's own log",
+        tolerated: 10,
+        resolved_by: SUPERVISOR_CONTENT,
         ..FAULT
     },
     LogSignature {

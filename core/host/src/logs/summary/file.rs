@@ -9,7 +9,7 @@ use etcdsh_base::units::UtcTimestamp;
 use flate2::read::MultiGzDecoder;
 
 use super::{EDGE_LINES, LogSummarizer, LogSummary, shorten_line};
-use crate::logs::errors::{ErrorScanner, LogErrors};
+use crate::logs::errors::{ErrorScanner, LogErrors, LogPlace};
 use crate::logs::line::{escape_name, find_container, split_log_prefix};
 
 const GZIP_START: [u8; 2] = [0x1f, 0x8b];
@@ -70,7 +70,11 @@ pub fn read_saved_log(input: &mut dyn Read, proceed: &dyn Fn(u64) -> bool) -> io
         errors.push((container, scanner.finish()));
     }
 
-    let is_log = content.is_log || has_logger || errors.iter().any(|(_, errors)| *errors != LogErrors::default());
+    let shows_something = |found: &LogErrors| {
+        let is_of_platform = found.missing_server.is_some_and(LogPlace::is_known);
+        is_of_platform || *found != LogErrors { missing_server: found.missing_server, ..LogErrors::default() }
+    };
+    let is_log = content.is_log || has_logger || errors.iter().any(|(_, errors)| shows_something(errors));
     Ok(is_log.then_some(SavedLog { summary: content.summary, errors, is_empty: content.is_blank }))
 }
 

@@ -463,7 +463,7 @@ fn check_listeners(facts: &ClusterFacts, member: &MemberView, known: &MemberFact
 
     let advertised = member.member.client_urls.iter().find_map(parse_url)?;
     let wrong = correct_listeners(known.setting(&[NAME])?, &advertised, &[], false).filter(|wrong| !wrong.is_fatal)?;
-    let message = format!("clients on other hosts are refused, because its {NAME} {}", wrong.problem);
+    let message = format!("its {NAME} {}", wrong.problem);
     let remedy = suggest_restart_with(facts, member, known, NAME, &wrong.corrected);
     Some(ClusterFinding::new(Error, FindingCode::URL_ONLY_LOCAL, message, remedy))
 }

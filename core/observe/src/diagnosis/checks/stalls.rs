@@ -11,7 +11,7 @@ use etcdsh_host::logs::summary::{DiskStall, LoggedElection};
 use super::cpu::is_throttled;
 use super::network::count_reported_elections;
 use crate::diagnosis::cause::CauseKind;
-use crate::diagnosis::facts::host_load::LOG_PERIOD;
+use crate::diagnosis::facts::host_load::{LOG_PERIOD, STALL_PERIOD};
 use crate::diagnosis::facts::{ClusterFacts, MemberFacts, to_integer};
 use crate::diagnosis::finding::{ClusterFinding, FindingCode, finding_codes};
 use crate::diagnosis::metrics::{LEADER_CHANGES, LatencyHistogram};
@@ -230,7 +230,9 @@ fn describe_stalls(facts: &ClusterFacts, stalls: &RecentStalls, is_suspect: bool
 
 /// Reports the stalls of the last day, which have stopped writes for a while.
 fn describe_earlier_stalls(facts: &ClusterFacts, member: &MemberView, known: &MemberFacts) -> Option<ClusterFinding> {
-    let logged = &known.log_summary()?.stalls;
+    let is_of_last_day =
+        |stall: &&DiskStall| ElapsedTime(facts.now.0.saturating_sub(stall.time.0)).to_duration() <= STALL_PERIOD;
+    let logged: Vec<_> = known.log_summary()?.stalls.iter().filter(is_of_last_day).collect();
     let last = logged.last()?.time;
     let longest = logged.iter().map(|stall| stall.took).max()?;
     let stalls = RecentStalls { count: to_i64(logged.len()), longest, last: Some(last), terms: BTreeSet::new() };

@@ -129,6 +129,7 @@ fn rewrite(facts: &mut ClusterFacts, keys: u64, times: u64, size: u64) {
 #[case::election_in_a_stall(CauseKind::StallsWithElections, |f: &mut ClusterFacts| log_stall(f, 60, 61, false))]
 #[case::election_at_another_time(CauseKind::Stalls, |f: &mut ClusterFacts| log_stall(f, 60, 200, false))]
 #[case::transfer_in_a_stall(CauseKind::Stalls, |f: &mut ClusterFacts| log_stall(f, 60, 61, true))]
+#[case::stall_of_last_night(CauseKind::EarlierStalls, |f: &mut ClusterFacts| log_stall(f, 36_000, 36_001, false))]
 #[case::slow_quorum(CauseKind::PeerLatency, |f: &mut ClusterFacts| f.quorum_delay = Some(Duration::from_millis(62)))]
 #[case::growing_watchers(CauseKind::Leak, |f: &mut ClusterFacts| set_metrics(f, &[(WATCHERS, 12e3)], &[(WATCHERS, 13e3)]))]
 fn main_cause_is_chosen(#[case] kind: CauseKind, #[case] fault: Fault) {
@@ -159,7 +160,7 @@ fn main_cause_is_chosen(#[case] kind: CauseKind, #[case] fault: Fault) {
     delay_pings(f);
 })]
 #[case::occasional_throttling(|f: &mut ClusterFacts| throttle(f, 0.25))]
-#[case::stall_of_long_ago(|f: &mut ClusterFacts| log_stall(f, 7200, 7201, false))]
+#[case::stall_of_long_ago(|f: &mut ClusterFacts| log_stall(f, 90_000, 90_001, false))]
 #[case::undated_stalls(|f: &mut ClusterFacts| {
     let second = ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"1.024\"}", 1000.0);
     hold(f, &[count_writes(1000.0, 1000.0, 1004.0), vec![second]].concat());
