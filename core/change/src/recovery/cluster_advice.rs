@@ -321,15 +321,24 @@ fn find_wrong_cluster(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Opti
         return Some((MemberState::OtherCluster, reason));
     }
 
-    let intended = &facts.profile.initial_members;
-    if evidence.view.members.len() == 1 && intended.len() > 1 && has_first_members(&evidence.view) {
-        let reason = format!(
-            "it serves a cluster of its own: its initial-cluster lists {}, but etcd reads that only at its first start",
-            join_with_and(&intended.iter().map(Member::display_name).collect::<Vec<_>>())
-        );
-        return Some((MemberState::OtherCluster, reason));
+    describe_lone_member(facts, evidence).map(|reason| (MemberState::OtherCluster, reason))
+}
+
+/// Compares a cluster of one with the settings of a discovered etcd. It has shrunk on purpose unless it was alone from its
+/// first start, or that etcd still tries to run.
+fn describe_lone_member(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Option<String> {
+    let intended: Vec<_> = facts.profile.initial_members.iter().map(Member::display_name).collect();
+    if evidence.view.members.len() > 1 || intended.len() < 2 {
+        return None;
     }
-    None
+
+    let why = if has_first_members(&evidence.view) {
+        format!("its initial-cluster lists {}, but etcd reads that only at its first start", join_with_and(&intended))
+    } else {
+        let left_out = evidence.members.iter().find(|host| host.view.is_none() && host.may_run())?;
+        format!("its member list lacks {}, as after a start with --force-new-cluster", left_out.name)
+    };
+    Some(format!("it serves a cluster of its own: {why}"))
 }
 
 /// Finds the cluster that has replaced the serving one. Lost members can come back, and a wiped one bootstraps with its

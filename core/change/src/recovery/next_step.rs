@@ -14,10 +14,12 @@ use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use itertools::Itertools;
 
+use super::command::format_source;
 use super::exits::{UNKNOWN_REPAIR, has_quorum_without};
 use super::request::RecoveryRequest;
 use super::unmounted::suggest_mounts;
 
+const IF_NEW: &str = "if the cluster is new and has never had data";
 const RESTORE: &str = "check that the data volumes are mounted, or run `cluster recover --backup LOCATION`";
 
 /// Returns the step for the whole cluster; none if only its data decide.
@@ -149,7 +151,7 @@ pub(super) fn suggest_old_volume(diagnosis: &ClusterDiagnosis<'_>) -> Option<Str
 /// Returns true if no disk, no log and no earlier call shows that the cluster has ever served.
 fn may_be_new(diagnosis: &ClusterDiagnosis<'_>) -> bool {
     let is_unused = |member: &DiagnosedMember<'_>| {
-        let is_empty = member.disk == Ok(None) || member.copy.is_some_and(DataCopy::is_blank);
+        let is_empty = member.disk == Ok(None) || member.copy().is_some_and(DataCopy::is_blank);
         is_empty && !member.is_serving && !member.details.has_served
     };
     !diagnosis.evidence.setup.has_history && diagnosis.members.iter().all(is_unused)
@@ -158,8 +160,15 @@ fn may_be_new(diagnosis: &ClusterDiagnosis<'_>) -> bool {
 /// A start bootstraps an empty cluster, and only the operator knows whether that is right.
 fn suggest_first_start(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
     let has_no_files = |member: &&DiagnosedMember<'_>| member.disk == Ok(None);
-    if !may_be_new(diagnosis) || !diagnosis.members.iter().any(|member| has_no_files(&member)) {
+    if !may_be_new(diagnosis) {
         return None;
+    }
+
+    // The ID of a cluster comes from its initial-cluster and its token, and no edit changes it afterwards.
+    if !diagnosis.members.iter().any(|member| has_no_files(&member)) {
+        let first = diagnosis.members.iter().find(|member| member.state == MemberState::OtherCluster)?;
+        let command = format_source(&RecoveryRequest::default(), first);
+        return Some(format!("{IF_NEW}: run {command}, which joins members that began with different lists or tokens"));
     }
 
     let joins = |member: &DiagnosedMember<'_>| {
@@ -180,5 +189,5 @@ fn suggest_first_start(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
 
     let members = diagnosis.members.iter().filter(|member| has_no_files(member) || needs_repair(member)).collect_vec();
     let steps = describe_on_hosts(diagnosis, &members, list_steps);
-    Some(format!("if the cluster is new and has never had data: {steps}"))
+    Some(format!("{IF_NEW}: {steps}"))
 }

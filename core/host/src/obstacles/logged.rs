@@ -13,7 +13,7 @@ use crate::data::etcd_user::UserEvidence;
 use crate::logs::signatures::LogSignature;
 use crate::machine::split_path;
 use crate::settings::start_files::StartFile;
-use crate::{ExitCause, MemberDriver, SettingFiles};
+use crate::{ExitCause, MemberDriver, ProcessEnding, SettingEdit, SettingFiles, SupervisorKind, SupervisorReport};
 
 /// The free space that a member needs to start: etcd allocates its next WAL file in advance.
 const START_SPACE: u64 = 2 * WAL_SIZE;
@@ -67,6 +67,15 @@ impl FailedStart {
     }
 }
 
+impl SupervisorReport {
+    /// systemd has exit codes of its own for a program that it cannot run; see systemd.exec(5).
+    pub fn find_failed_start(&self) -> Option<FailedStart> {
+        let ProcessEnding::Exited(Some(code @ 200..=245)) = self.failure()?.ending else { return None };
+        FailedStart::from_cause(ExitCause::Program, format!("status {code}"))
+            .filter(|_| self.kind == SupervisorKind::Systemd)
+    }
+}
+
 impl MemberDriver {
     /// Judges a failed start whose cause no check of [`Self::list_obstacles`] has found.
     pub async fn judge_failed_start(
@@ -80,6 +89,7 @@ impl MemberDriver {
             Some(ExitCause::PortInUse) => self.judge_port(ctx, failed, files).await,
             Some(ExitCause::Certificate) => self.judge_tls_files(ctx, failed).await,
             Some(ExitCause::Permissions) => self.judge_access(ctx, failed).await,
+            Some(ExitCause::Settings) => files.and_then(|files| judge_unknown_flag(failed, files)),
             Some(ExitCause::Program) => self.judge_program(ctx, failed).await,
             Some(ExitCause::ReadOnlyDisk) if self.has_own_mounts() => {
                 let step =
@@ -198,6 +208,18 @@ impl MemberDriver {
         let parse = |line: &str| Duration::try_from_secs_f64(line.parse().ok()?).ok();
         times.stdout_text().lines().filter_map(parse).any(|changed| changed > Duration::from_nanos(failure))
     }
+}
+
+/// Locates the flag that etcd has named. The release in a stopped container is unknown, so no check finds it.
+fn judge_unknown_flag(failed: &FailedStart, files: &SettingFiles) -> Option<StartVerdict> {
+    let (_, rest) = failed.quote.split_once("flag provided but not defined: -")?;
+    let name = rest.split([';', ' ']).next()?;
+    files.settings().find_setting(name)?;
+
+    let edits = vec![(SettingEdit::new(name, None), files.locate(name))];
+    let obstacle = StartObstacle { step: None, setting: Some(name.to_owned()), edits, ..failed.to_obstacle() };
+    // Another release may be installed by now.
+    Some(StartVerdict::Unknown(obstacle))
 }
 
 /// Reads the first process in a line of `ss -p`, such as `users:(("nginx",pid=7,fd=3))`.

@@ -71,7 +71,8 @@ impl StartReader<'_> {
         let failure = details.supervisor.failure();
 
         // What a process has logged before it was killed is not the reason for that.
-        let Some(failed) = log.find_failed_start(exit).filter(|_| !failure.is_some_and(ProcessExit::was_killed)) else {
+        let logged = log.find_failed_start(exit).filter(|_| !failure.is_some_and(ProcessExit::was_killed));
+        let Some(failed) = logged.or_else(|| details.supervisor.find_failed_start()) else {
             let problem = details.supervisor.describe_problem().filter(|_| details.obstacles.is_empty())?;
             let obstacle = StartObstacle::new(None, problem.clone(), failure?.repair.clone()?);
             return Some((StartVerdict::Unknown(StartObstacle { edits_container: true, ..obstacle }), problem));

@@ -150,6 +150,18 @@ fn render_only_other_cluster(
         describe_holdings(others.iter().copied())
     );
 
+    // Each has run on its own, and nothing shows earlier data.
+    let is_own_cluster =
+        |member: &DiagnosedMember<'_>| member.state == MemberState::OtherCluster && member.copy().is_some();
+    if remains.is_empty() && diagnosis.members.iter().all(is_own_cluster) {
+        let remedy = format!(
+            "to make one cluster with these data, run {}. If it has had other data before, restore those with {}",
+            sources.join(" or "),
+            list_restores(request)
+        );
+        return refusal(RefusalCode::HistoriesDiffer, message, remedy);
+    }
+
     let earlier = match (&request.repairable, &request.backup) {
         (Some(disk), _) => RecoverCommand::repeat(request).with_source(&disk.member).to_string(),
         (None, Some(backup)) => format_restore(request, &backup.file, false),

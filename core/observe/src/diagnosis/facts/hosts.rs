@@ -137,7 +137,10 @@ pub(super) fn add_host_facts(facts: &mut MemberFacts, response: Option<HostRespo
 }
 
 pub(super) fn choose_host_timeout(view: &ClusterView, member: &MemberView) -> DefaultLimit {
-    let is_unresponsive = matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive);
+    // The host of a member that has failed at once is probably up.
+    let is_refused = member.has_failed_with(&[codes::UNREACHABLE]);
+    let is_unresponsive =
+        !is_refused && matches!(view.assess_member(member), MemberVerdict::NotReached | MemberVerdict::Unresponsive);
     if is_unresponsive { UNRESPONSIVE_HOST_TIMEOUT } else { HOST_TIMEOUT }
 }
 
