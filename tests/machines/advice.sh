@@ -152,6 +152,14 @@ stop_etcd() {
     esac
 }
 
+# Removes the member of this machine, and adds it again. Its settings still say that the cluster is new.
+add_again() {
+    local ctl="/opt/kit/etcdctl --endpoints=https://$net.2:2379 --cacert=$tls/ca.crt --cert=$tls/client.crt --key=$tls/client.key"
+    for _ in {1..40}; do $ctl member remove "$($ctl member list | grep -F "$ip:2380" | cut -d, -f1)" && break || sleep 0.5; done
+    for _ in {1..40}; do $ctl member add "node$n" --peer-urls="https://$ip:2380" && return || sleep 0.5; done
+    false
+}
+
 # Waits until the start has failed, or etcd has run for some seconds.
 settle() {
     for _ in {1..60}; do [[ $layout != pod || -n $(find /var/log/pods -name '*.log' -size +0) ]] && break || sleep 0.5; done

@@ -70,8 +70,8 @@ pub enum DiscoveryError {
     #[help("run the command on the Docker host, publish the port, or forward it and pass that URL as `--endpoints`")]
     NoPublishedPort { place: String, name: String },
     #[error("the etcd in the container {name} on {place} accepts clients only from inside that container")]
-    #[help("add an address such as http://0.0.0.0:2379 to its --listen-client-urls")]
-    LoopbackInContainer { place: String, name: String },
+    #[help("{steps}")]
+    LoopbackInContainer { place: String, name: String, steps: String },
     #[error("discovery on this host is disabled")]
     #[help(
         "unset ETCDSH_DISCOVERY, or use `profile init --ssh USER@HOST` or `profile init --statefulset NAMESPACE/NAME`"

@@ -25,7 +25,7 @@ pub struct StartObstacle {
     pub problem: String,
     /// What to do on the host, besides the edits.
     pub step: Option<String>,
-    /// True if that step may change the definition of a container.
+    /// True if that step may change the definition of a container or a unit.
     pub edits_container: bool,
     /// The setting that is wrong.
     pub setting: Option<String>,
@@ -46,7 +46,8 @@ impl StartObstacle {
         self.step.is_some() || !self.edits.is_empty()
     }
 
-    pub fn needs_new_container(&self) -> bool {
+    /// Returns true if its removal may change a container or a unit, and not only a file that etcd reads.
+    pub fn may_edit_definition(&self) -> bool {
         let is_in_container = self.edits.iter().any(|(_, place)| place.find_recreation().is_some());
         is_in_container || (self.edits_container && self.step.is_some())
     }

@@ -94,6 +94,14 @@ pub(super) static FAULTS: &[Fault] = &[
         victims: ALL,
         ..ANY
     },
+    Fault {
+        name: "urls_without_host",
+        inject: "put listen-peer-urls https://:2380; put initial-advertise-peer-urls https://:2380; \
+                 put listen-client-urls https://:2379,https://127.0.0.1:2379; put advertise-client-urls https://:2379",
+        has_data: NEW,
+        victims: ALL,
+        ..ANY
+    },
     Fault { name: "joins_nothing", inject: "put initial-cluster-state existing", has_data: NEW, victims: ALL, ..ANY },
     Fault { name: "other_token", inject: "put initial-cluster-token t$n", has_data: NEW, ..ANY },
     Fault {
@@ -217,6 +225,7 @@ pub(super) static FAULTS: &[Fault] = &[
     },
     // Data, also behind an obstacle.
     Fault { name: "wiped", inject: "rm -r $data/member", has_data: DATA, victims: ONE, ..ANY },
+    Fault { name: "added_again_as_new", inject: "rm -r $data/member; add_again", has_data: DATA, victims: ONE, ..UNIT },
     Fault {
         name: "wiped_for_root",
         inject: "rm -r $data/member; chown root: $data",

@@ -57,7 +57,7 @@ pub(super) fn suggest_repairs(diagnosis: &ClusterDiagnosis<'_>, members: &[&Diag
     // A new container would lose the data anyway.
     if let [only] = members
         && has_quorum_without(diagnosis, only)
-        && only.details.obstacles.iter().any(StartObstacle::needs_new_container)
+        && only.details.obstacles.iter().any(StartObstacle::may_edit_definition)
         && let Some(remedy) = only.details.supervisor.storage.suggest_replacement(&only.name, &only.details.obstacles)
     {
         return only.details.supervisor.name_service(&remedy);

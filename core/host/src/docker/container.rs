@@ -47,6 +47,10 @@ impl Container {
         !self.text("/OCIRuntime").is_empty()
     }
 
+    pub(crate) fn is_of_compose(&self) -> bool {
+        self.label("com.docker.compose.service").is_some()
+    }
+
     /// Compose 1 names its files as they were typed.
     pub(super) fn find_service(&self) -> Option<ComposeService> {
         let label = |name: &str| self.label(&format!("com.docker.compose.{name}"));

@@ -101,6 +101,7 @@ impl Container {
             uptime: self.find_uptime(now),
             memory_limit: get_value(&self.0, "/HostConfig/Memory").as_i64().filter(|limit| *limit > 0),
             service: self.find_service(),
+            is_without_compose: !self.is_of_compose(),
             problem,
             doubt: self.describe_failing_check(),
             ..SupervisorReport::default()
@@ -119,8 +120,9 @@ impl Container {
         let output = output.lines().last().map(|line| format!(": {}", quote(line))).unwrap_or_default();
 
         let doubt = format!("the health check of its container fails ({}{output})", quote(&words.join(" ")));
-        let remedy = "correct that check, because services that depend on it do not start; CMD-SHELL needs a shell, \
-                      which etcd's own image lacks";
+        // etcd's own image has neither a shell nor curl.
+        let remedy =
+            r#"use a health check such as `["CMD", "etcdctl", "endpoint", "health"]`, with the TLS options if any"#;
         Some((doubt, remedy.to_owned()))
     }
 

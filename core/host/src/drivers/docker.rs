@@ -198,7 +198,7 @@ impl ProcessControl for DockerDriver {
 
     async fn list_setting_sources(&self, ctx: &CallerContext<'_>) -> Result<SettingSources> {
         let (container, settings) = self.read_definition(ctx).await?;
-        let is_service = container.label("com.docker.compose.service").is_some();
+        let is_service = container.is_of_compose();
         let sources = SettingSources::fixed(if is_service { FixedSettings::Compose } else { FixedSettings::Container });
         Ok(SettingSources { storage: container.find_storage(settings), ..sources })
     }

@@ -13,6 +13,7 @@ use etcdsh_base::units::escape_word;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
+use super::listeners::parse_address;
 use super::{StartObstacle, correct_listeners};
 use crate::discovery::{is_routable, replace_host};
 use crate::settings::join_urls::may_accept;
@@ -104,7 +105,16 @@ impl MemberAddresses {
     }
 
     fn check_listeners(&self, name: &str, url: &Endpoint, member: &ComparedMember<'_>) -> Option<StartObstacle> {
-        let wrong = correct_listeners(self.get(name)?, url, &self.host, member.exit == Some(ExitCause::AddressGone))?;
+        let has_failed_to_bind = member.exit == Some(ExitCause::AddressGone);
+        // A member with data has had the address that it advertises, so its host has moved. That needs more than this setting.
+        if has_failed_to_bind
+            && member.has_wal
+            && parse_address(url).is_some_and(|address| !self.host.contains(&address))
+        {
+            return None;
+        }
+
+        let wrong = correct_listeners(self.get(name)?, url, &self.host, has_failed_to_bind)?;
         // A member can serve beside a quorum although no peer reaches it, so that counts only while it waits.
         let counts = if wrong.is_fatal { !member.is_running } else { member.is_running || !member.has_wal };
         let obstacle = self.build_obstacle(name, &wrong.problem, &wrong.corrected).filter(|_| counts)?;
@@ -113,18 +123,31 @@ impl MemberAddresses {
         Some(StartObstacle { cause, allows_start: !wrong.is_fatal, ..obstacle })
     }
 
-    fn check_client_urls(&self, peer_url: &Endpoint, member: &ComparedMember<'_>) -> Option<StartObstacle> {
+    fn has_invalid_url(&self, name: &str) -> bool {
+        self.get(name)
+            .is_some_and(|urls| urls.split(',').count() > self.list_urls(name).len() && !urls.contains("unix"))
+    }
+
+    /// Without a valid URL for clients, the member advertises its listener, or the host of its peer URL.
+    fn check_client_urls(&self, peer_url: &Endpoint, member: &ComparedMember<'_>) -> Vec<StartObstacle> {
         if let Some(url) = self.list_urls(CLIENT_URLS).first() {
-            return self.check_listeners(CLIENT_LISTENERS, url, member);
+            return Vec::from_iter(self.check_listeners(CLIENT_LISTENERS, url, member));
         }
-        if member.exit != Some(ExitCause::Settings) || self.get(CLIENT_URLS).is_some() {
-            return None;
+        let is_unset = self.get(CLIENT_URLS).is_none();
+        if member.exit != Some(ExitCause::Settings) || !(is_unset || self.has_invalid_url(CLIENT_URLS)) {
+            return Vec::new();
         }
 
-        let listener = self.list_urls(CLIENT_LISTENERS).into_iter().min_by_key(Endpoint::is_loopback)?;
-        let url = if is_routable(&listener) { listener } else { replace_host(&listener, peer_url.host())? };
-        let obstacle = self.build_obstacle(CLIENT_URLS, "is not set", &url.to_string())?;
-        Some(StartObstacle { cause: member.exit, ..obstacle })
+        let listener = self.list_urls(CLIENT_LISTENERS).into_iter().min_by_key(Endpoint::is_loopback);
+        let url =
+            listener.and_then(|url| if is_routable(&url) { Some(url) } else { replace_host(&url, peer_url.host()) });
+        let completed = self.get(CLIENT_URLS).map(|text| text.replace("://:", &format!("://{}:", peer_url.host())));
+        let Some(url) = parse_urls(completed.as_deref()).pop().or(url) else { return Vec::new() };
+
+        let obstacle =
+            self.build_obstacle(CLIENT_URLS, if is_unset { "is not set" } else { "is no URL" }, &url.to_string());
+        let obstacle = obstacle.map(|obstacle| StartObstacle { cause: member.exit, ..obstacle });
+        obstacle.into_iter().chain(self.check_listeners(CLIENT_LISTENERS, &url, member)).collect()
     }
 
     /// `intended` has the name and the peer URLs of each member.
@@ -193,13 +216,16 @@ pub fn compare_addresses(members: &[ComparedMember<'_>], has_quorum: bool) -> Ve
 
     // etcd resolves names, so other texts alone are no mistake. The first start writes the list into the WAL for good, so
     // it is corrected only for all members at once.
-    let is_rejected = |member: &ComparedMember<'_>| member.exit == Some(ExitCause::InitialCluster);
+    let is_rejected = |member: &ComparedMember<'_>| {
+        let has_invalid_url = member.addresses.is_some_and(|own| own.has_invalid_url(PEER_URLS));
+        member.exit == Some(ExitCause::InitialCluster) || (member.exit == Some(ExitCause::Settings) && has_invalid_url)
+    };
     let is_new_list_rejected =
         !is_listed && members.iter().any(is_rejected) && members.iter().all(|member| member.addresses.is_some());
 
     let check = |(member, (_, urls)): (&ComparedMember<'_>, &(&str, Vec<Endpoint>))| {
         let (Some(addresses), Some(url)) = (member.addresses, urls.first()) else { return Vec::new() };
-        let mut found = Vec::from_iter(addresses.check_client_urls(url, member));
+        let mut found = addresses.check_client_urls(url, member);
 
         // A member with data that advertises other URLs has moved, and the member list has to follow.
         if !member.has_wal || have_same_urls(&addresses.list_urls(PEER_URLS), urls) {
@@ -223,6 +249,10 @@ mod tests {
 
     /// Compares two members that have never started, and returns the edits for the first. `N` is a member's number.
     fn list_edits(name: &str, listener: &str, advertised: &str, list: &str) -> Vec<String> {
+        list_edits_after(ExitCause::InitialCluster, name, listener, advertised, list)
+    }
+
+    fn list_edits_after(exit: ExitCause, name: &str, listener: &str, advertised: &str, list: &str) -> Vec<String> {
         let text = format!(
             "ETCD_NAME={name}\nETCD_LISTEN_PEER_URLS=http://{listener}:2380\n\
              ETCD_INITIAL_ADVERTISE_PEER_URLS=http://{advertised}:2380\nETCD_INITIAL_CLUSTER={list}\n"
@@ -240,7 +270,7 @@ mod tests {
             addresses: Some(&addresses[at]),
             has_wal: false,
             is_running: false,
-            exit: Some(ExitCause::InitialCluster),
+            exit: Some(exit),
         });
         let edits = compare_addresses(&members, false).remove(0).into_iter().flat_map(|obstacle| obstacle.edits);
         edits.map(|(edit, _)| format!("{}={}", edit.name, edit.value.unwrap())).collect()
@@ -256,6 +286,10 @@ mod tests {
     #[case::advertised_elsewhere(list_edits("mN", "10.0.0.N", "10.1.0.N", LIST), &[RIGHT_URL])]
     #[case::listens_everywhere(list_edits("mN", "0.0.0.0", "10.1.0.N", LIST), &[RIGHT_URL])]
     #[case::listed_elsewhere(list_edits("mN", "10.0.0.N", "10.0.0.N", &LIST.replace("10.0", "10.1")), &[RIGHT_LIST])]
+    #[case::without_host(
+        list_edits_after(ExitCause::Settings, "mN", "", "", LIST),
+        &["listen-peer-urls=http://0.0.0.0:2380", RIGHT_URL]
+    )]
     #[case::one_name(
         list_edits("a", "10.0.0.N", "10.0.0.N", "a=http://10.0.0.1:2380,a=http://10.0.0.2:2380"),
         &["name=m1", RIGHT_LIST]

@@ -36,8 +36,7 @@ pub fn correct_listeners(
 ) -> Option<WrongListeners> {
     let is_on_host = |url: &Endpoint| parse_address(url).is_some_and(|address| host.contains(&address));
     let is_foreign = |url: &Endpoint| has_failed_to_bind && !host.is_empty() && is_routable(url) && !is_on_host(url);
-    // A host that has moved needs more than this setting.
-    if listeners.contains("unix") || (is_foreign(advertised) && parse_address(advertised).is_some()) {
+    if listeners.contains("unix") {
         return None;
     }
 
@@ -108,11 +107,11 @@ mod tests {
     }
 
     #[rstest]
-    #[case::typo("10.0.0.1", true)]
-    #[case::host_has_moved("10.0.0.9", false)]
-    fn address_that_the_host_lacks_is_replaced(#[case] host: &str, #[case] is_corrected: bool) {
+    #[case::typo("10.0.0.1", "http://10.0.0.1:2380")]
+    #[case::behind_nat("10.0.0.9", "http://0.0.0.0:2380")]
+    fn address_that_the_host_lacks_is_replaced(#[case] host: &str, #[case] expected: &str) {
         let advertised = Endpoint::parse(&format!("http://{host}:2380"), false).unwrap();
         let wrong = correct_listeners("http://10.0.0.9:2380", &advertised, &["10.0.0.1".parse().unwrap()], true);
-        assert_eq!(wrong.map(|wrong| wrong.corrected), is_corrected.then(|| advertised.to_string()));
+        assert_eq!(wrong.unwrap().corrected, expected);
     }
 }

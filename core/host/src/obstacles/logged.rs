@@ -89,7 +89,7 @@ impl MemberDriver {
             Some(ExitCause::PortInUse) => self.judge_port(ctx, failed, files).await,
             Some(ExitCause::Certificate) => self.judge_tls_files(ctx, failed).await,
             Some(ExitCause::Permissions) => self.judge_access(ctx, failed).await,
-            Some(ExitCause::Settings) => files.and_then(|files| judge_unknown_flag(failed, files)),
+            Some(ExitCause::Settings) => Some(judge_settings(failed, files)),
             Some(ExitCause::Program) => self.judge_program(ctx, failed).await,
             Some(ExitCause::ReadOnlyDisk) if self.has_own_mounts() => {
                 let step =
@@ -208,6 +208,14 @@ impl MemberDriver {
         let parse = |line: &str| Duration::try_from_secs_f64(line.parse().ok()?).ok();
         times.stdout_text().lines().filter_map(parse).any(|changed| changed > Duration::from_nanos(failure))
     }
+}
+
+/// `setting set` is advised only with a name and a value that it would accept.
+fn judge_settings(failed: &FailedStart, files: Option<&SettingFiles>) -> StartVerdict {
+    let place = files.map(|files| format!(" in {}", files.locate("").describe_place())).unwrap_or_default();
+    let step = format!("correct that setting{place}, or install the etcd version that the member ran before");
+    let general = StartVerdict::Unknown(StartObstacle { step: Some(step), ..failed.to_obstacle() });
+    files.and_then(|files| judge_unknown_flag(failed, files)).unwrap_or(general)
 }
 
 /// Locates the flag that etcd has named. The release in a stopped container is unknown, so no check finds it.

@@ -6,7 +6,7 @@ use itertools::Itertools;
 
 use super::Recreation;
 use crate::obstacles::RELOAD_UNITS;
-use crate::{ExitCause, SettingPlace, StartObstacle, SupervisorKind, SupervisorReport};
+use crate::{ExitCause, FixedSettings, SettingPlace, StartObstacle, SupervisorKind, SupervisorReport};
 
 /// Lists the steps of some obstacles, and their edits with those of one file together.
 pub(super) fn list_steps(obstacles: &[StartObstacle]) -> Vec<String> {
@@ -39,17 +39,18 @@ impl SupervisorReport {
         let mut steps = list_steps(&obstacles.iter().map(|obstacle| self.fit_step(obstacle)).collect_vec());
 
         let mut places = obstacles.iter().flat_map(|obstacle| &obstacle.edits).map(|(_, place)| place);
-        if places.clone().any(is_in_unit) {
+        let may_edit = obstacles.iter().any(StartObstacle::may_edit_definition);
+        if places.clone().any(is_in_unit) || (may_edit && self.kind == SupervisorKind::Systemd) {
             steps.retain(|step| step != RELOAD_UNITS);
             steps.push(RELOAD_UNITS.to_owned());
         }
 
         let repair = Some(steps.iter().unique().join(", and ")).filter(|repair| !repair.is_empty())?;
         let is_edit_certain = places.any(|place| place.find_recreation().is_some());
-        let may_edit = obstacles.iter().any(StartObstacle::needs_new_container);
         let recreation = match (is_edit_certain, &self.service) {
             (true, Some(_)) => Recreation::ComposeEdited,
             (true, None) => Recreation::Stopped,
+            (false, _) if may_edit && self.is_without_compose => Recreation::Stopped,
             (false, _) if may_edit && self.container.is_some() => Recreation::ComposeStopped,
             (false, _) => return Some(repair),
         };
@@ -68,6 +69,18 @@ impl SupervisorReport {
             _ => return obstacle.clone(),
         };
         StartObstacle { step: Some(step), ..obstacle.clone() }
+    }
+
+    /// Says what to do about [`Self::doubt`]. A container keeps the health check with which it was created.
+    pub fn suggest_for_doubt(&self) -> Option<String> {
+        let (_, edit) = self.doubt.as_ref()?;
+        let (place, recreation) = match (&self.container, self.is_without_compose) {
+            (None, _) => return Some(edit.clone()),
+            (_, true) => (FixedSettings::Container, Recreation::WithoutCompose),
+            (_, false) => (FixedSettings::Compose, Recreation::Compose),
+        };
+        let edit = format!("in {}, {edit}", place.describe_place());
+        Some(self.name_service(&self.storage.describe_recreation(&edit, recreation)))
     }
 
     /// Words a start or a restart by hand, which does not wait for a quorum.

@@ -51,6 +51,9 @@ pub struct SupervisorReport {
     pub container: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<ComposeService>,
+    /// True for a container that Compose has not created.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_without_compose: bool,
     #[serde(skip_serializing_if = "ContainerStorage::is_unknown")]
     pub storage: ContainerStorage,
     /// The path on the host of the configuration file that is mounted into that container.

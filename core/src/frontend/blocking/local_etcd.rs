@@ -206,8 +206,9 @@ async fn replace_default(ctx: &CallContext<'_>, spec: &OperationSpec, default: &
         && cluster.probe_seeds().await.is_err()
     {
         let members = match etcd.read_stored(ctx).await {
-            Some((_, stored)) => stored.members,
-            None => etcd.initial_members(),
+            // A member that has never reached the others has not stored their client URLs.
+            Some((_, stored)) if stored.members.iter().any(|member| !member.client_urls.is_empty()) => stored.members,
+            _ => etcd.initial_members(),
         };
         let containers = node.list_cluster_of(etcd);
         let is_container =

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::discovery::{DiscoveryError, EtcdStarter, FoundEtcd, replace_host};
 use crate::docker::{Container, inspect_container};
+use crate::platform::Recreation;
 
 /// The time in which a container that can be reached accepts or refuses a connection.
 const PROBE_TIMEOUT: DefaultLimit = DefaultLimit::from_secs(3);
@@ -37,7 +38,11 @@ impl FoundEtcd {
 
         let name = escape_word(container.name());
         if self.list_open_listeners().is_empty() {
-            DiscoveryError::LoopbackInContainer { place, name }
+            const EDIT: &str = "set listen-client-urls to an address such as http://0.0.0.0:2379, and advertise-client-urls \
+                                to the URL at which clients reach it";
+            let recreation = if container.is_of_compose() { Recreation::Compose } else { Recreation::WithoutCompose };
+            let steps = container.find_storage(&self.settings).describe_recreation(EDIT, recreation);
+            DiscoveryError::LoopbackInContainer { place, name, steps }
         } else {
             DiscoveryError::NoPublishedPort { place, name }
         }

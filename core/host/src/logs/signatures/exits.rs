@@ -529,7 +529,12 @@ pub(super) static EXITS: &[LogSignature] = &[
         ..CONSEQUENCE
     },
     LogSignature {
-        patterns: &["etcd…code=killed, status=9/KILL", "etcd…code=exited, status=137", "etcd…exited with code 137"],
+        patterns: &[
+            "etcd…code=killed, status=9/KILL",
+            "etcd…code=exited, status=137",
+            "etcd…exited with code 137",
+            "etcd…failed: exit code 137",
+        ],
         cause: "it was killed by SIGKILL",
         remedy: "look for the OOM killer in the kernel log of its host, and for a supervisor that has lost patience",
         ..CONSEQUENCE

@@ -58,8 +58,13 @@ fn check_loop(member: &MemberView, report: &SupervisorReport) -> Option<ClusterF
 
 /// The doubt is right about a member that does not serve, and a loop has its own finding.
 fn check_doubt(member: &MemberView, report: &SupervisorReport) -> Option<ClusterFinding> {
-    let (doubt, remedy) = report.doubt.as_ref().filter(|_| member.is_serving() && !report.loops_after_serving())?;
-    Some(ClusterFinding::new(Error, FindingCode::SUPERVISOR_UNHEALTHY, format!("etcd serves, but {doubt}"), remedy))
+    let (doubt, _) = report.doubt.as_ref().filter(|_| member.is_serving() && !report.loops_after_serving())?;
+    Some(ClusterFinding::new(
+        Error,
+        FindingCode::SUPERVISOR_UNHEALTHY,
+        format!("etcd serves, but {doubt}"),
+        report.suggest_for_doubt()?,
+    ))
 }
 
 /// For a member that is down, only the recovery knows whether a start is safe.
