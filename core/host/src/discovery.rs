@@ -67,8 +67,10 @@ pub enum DiscoveryError {
     #[error(
         "the container {name} on {place} publishes no fixed client port for this host, which cannot reach its address either"
     )]
-    #[help("run the command on the Docker host, publish the port, or forward it and pass that URL as `--endpoints`")]
-    NoPublishedPort { place: String, name: String },
+    #[help(
+        "run the command on the Docker host, or forward the port and pass that URL as `--endpoints`. Otherwise {steps}"
+    )]
+    NoPublishedPort { place: String, name: String, steps: String },
     #[error("the etcd in the container {name} on {place} accepts clients only from inside that container")]
     #[help("{steps}")]
     LoopbackInContainer { place: String, name: String, steps: String },

@@ -2,8 +2,9 @@
 //! refusals all take that step from here.
 //!
 //! 1. A disk that is not mounted comes first, because all else about its member may change with it.
-//! 2. If no disk has data, and nothing shows an earlier cluster, the members may be about to start for the first time.
-//! 3. Otherwise all obstacles are removed together. Only a recovery knows in which order the members may then start.
+//! 2. So does the old volume of a container that has got a new one.
+//! 3. If no disk has data, and nothing shows an earlier cluster, the members may be about to start for the first time.
+//! 4. Otherwise all obstacles are removed together. Only a recovery knows in which order the members may then start.
 
 use etcdsh_base::screen::join_with_and;
 use etcdsh_base::units::quote_argument;
@@ -31,15 +32,18 @@ pub fn suggest_host_steps(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRe
     }
 
     // A check does not read the backups.
-    if diagnosis.evidence.setup.lacks_backups
-        && let Some(start) = suggest_first_start(diagnosis)
-    {
-        let start = suggest_old_volume(diagnosis).unwrap_or(start);
-        return Some(format!("{start}. Otherwise {RESTORE}"));
-    }
-
+    let start = suggest_first_start(diagnosis).filter(|_| diagnosis.evidence.setup.lacks_backups);
     let blocked = members.into_iter().filter(|member| needs_repair(member)).collect_vec();
-    if blocked.is_empty() { None } else { Some(suggest_repairs(diagnosis, &blocked)) }
+    let steps = match start {
+        Some(start) => format!("{start}. Otherwise {RESTORE}"),
+        None if blocked.is_empty() => return None,
+        None => suggest_repairs(diagnosis, &blocked),
+    };
+
+    match suggest_old_volume(diagnosis).filter(|_| !diagnosis.evidence.view.has_quorum()) {
+        Some(first) => Some(format!("{first}. Otherwise {steps}")),
+        None => Some(steps),
+    }
 }
 
 pub fn needs_repair(member: &DiagnosedMember<'_>) -> bool {

@@ -110,7 +110,9 @@ impl ContainerStorage {
                 "make sure that `docker inspect CONTAINER` lists a named volume or a bind mount for the data directory, \
                  because a new container loses any other data"
             }
-            Self::AnonymousVolume { .. } | Self::NoVolume { .. } => MOVE_DATA,
+            Self::AnonymousVolume { dir } | Self::NoVolume { dir, .. } => {
+                &format!("{MOVE_DATA}, with {} as DATA_DIR", escape_word(dir))
+            }
         };
         format!("first {first}. Only then {edit}")
     }

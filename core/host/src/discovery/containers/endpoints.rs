@@ -37,14 +37,15 @@ impl FoundEtcd {
         let Some(container) = self.isolated_container() else { return DiscoveryError::NoClientUrl { place } };
 
         let name = escape_word(container.name());
+        let recreation = if container.is_of_compose() { Recreation::Compose } else { Recreation::WithoutCompose };
+        let describe = |edit: &str| container.find_storage(&self.settings).describe_recreation(edit, recreation);
+
         if self.list_open_listeners().is_empty() {
             const EDIT: &str = "set listen-client-urls to an address such as http://0.0.0.0:2379, and advertise-client-urls \
                                 to the URL at which clients reach it";
-            let recreation = if container.is_of_compose() { Recreation::Compose } else { Recreation::WithoutCompose };
-            let steps = container.find_storage(&self.settings).describe_recreation(EDIT, recreation);
-            DiscoveryError::LoopbackInContainer { place, name, steps }
+            DiscoveryError::LoopbackInContainer { place, name, steps: describe(EDIT) }
         } else {
-            DiscoveryError::NoPublishedPort { place, name }
+            DiscoveryError::NoPublishedPort { place, name, steps: describe("publish the port") }
         }
     }
 
