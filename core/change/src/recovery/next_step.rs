@@ -148,7 +148,8 @@ pub(super) fn prefer_empty_disk_repair(
 pub(super) fn suggest_old_volume(diagnosis: &ClusterDiagnosis<'_>) -> Option<String> {
     let mut empty = diagnosis.members.iter().filter(|member| member.data_state() == MemberState::NoData);
     empty.find_map(|member| {
-        Some(format!("on {}, {}", member.name, member.details.supervisor.storage.suggest_old_volume()?))
+        let supervisor = &member.details.supervisor;
+        Some(format!("on {}, {}", member.name, supervisor.name_service(&supervisor.storage.suggest_old_volume()?)))
     })
 }
 

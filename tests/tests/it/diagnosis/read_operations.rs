@@ -182,9 +182,10 @@ fn new_learner_is_unstarted_and_then_healthy(#[values("3.4", "3.5", "3.6", "3.7"
     let expected = json!({
         "member_id": id, "name": null, "role": "unstarted", "endpoint": null, "verdict": "unstarted", "reachable": false,
         "serializable": false, "linearizable": false, "alarms": [], "latency": null, "error": null, "state": "unstarted",
+        "next": null,
     });
     let mut unstarted = health[0].clone();
-    assert!(unstarted["error"].take().is_string(), "{health}");
+    assert!(unstarted["error"].take().is_string() && unstarted["next"].take().is_string(), "{health}");
     assert_eq!(unstarted, expected);
     let status = call_operation(&cluster, "status");
     let unstarted = status.as_array().unwrap().iter().find(|row| row["role"] == "unstarted").unwrap();

@@ -46,7 +46,7 @@ const NOT_CARRIED_OUT: [(&str, &str); 13] = [
          cert_rejected disk_almost_full member_lagging leader_unstable heartbeats_late proposals_failing \
          applies_slow cpu_full memory_short peer_slow clock_off backup_folder_missing metrics_unreadable host_unreadable \
          version_faulty version_unsupported versions_differ upgrade_unfinished upgrade_blocked client_port_open \
-         cpu_starved disk_stalled reads_large keys_hot \
+         cpu_starved disk_stalled reads_large keys_hot supervisor_unhealthy \
          traffic_unencrypted values_large many_watchers_or_leases not_checked changes_gap",
     ),
     ("only `doctor --all` shows it", "corruption_checks_off"),
