@@ -185,7 +185,8 @@ fn advice_for_members_that_cannot_start_keeps_the_best_copy() {
     }
     set_flags(cluster, 1, &[]);
     let error = cluster.call("cluster recover", json!({})).unwrap_err();
-    assert!(error.code() == "writes_missing" && error.help().unwrap().contains("on infra3, correct"), "{error:?}");
+    let help = error.help().unwrap();
+    assert!(error.code() == "writes_missing" && help.contains("infra3") && help.contains("no-such-flag"), "{help}");
     assert_eq!(cluster.sandbox.member_rows().unwrap()[1].pid, None);
     set_flags(cluster, 2, &[]);
     broken.recover(json!({})).unwrap();
@@ -206,9 +207,10 @@ fn check_health(cluster: &TestCluster, state: &str, text: &str) {
 }
 
 #[test]
-fn each_recovery_tries_a_start_and_names_the_newest_cause() {
+fn each_recovery_names_the_present_obstacle() {
     let cluster = start_and_stop_one("3.5");
-    for (flag, cause) in [("--peer-key-file=/none.key", "cannot load"), ("--snapshot-count=x", "rejects its settings")]
+    for (flag, cause) in
+        [("--peer-key-file=/none.key", "cannot load"), ("--snapshot-count=x", "its setting --snapshot")]
     {
         set_flags(&cluster, 0, &[flag]);
         let report = cluster.call("cluster recover", json!({})).unwrap();
@@ -216,9 +218,9 @@ fn each_recovery_tries_a_start_and_names_the_newest_cause() {
         check_health(&cluster, "cannot_start", cause);
     }
     let findings = cluster.call("doctor", json!({ "sample": "500ms" })).unwrap();
-    let rows = findings.as_array().unwrap().iter().filter(|row| row.to_string().contains("snapshot-count"));
-    let remedies: Vec<_> = rows.map(|row| row["remedy"].to_string()).collect();
-    assert!(remedies.len() == 1 && remedies[0].contains("infra1.flags"), "{findings}");
+    let rows = findings.as_array().unwrap().iter().filter(|row| row["message"].to_string().contains("snapshot-count"));
+    assert_eq!(rows.count(), 1, "{findings}");
+    assert!(findings[0]["next"].as_str().unwrap().contains("infra1.flags"), "{findings}");
     assert!(!findings.to_string().contains("second sample"), "{findings}");
     set_flags(&cluster, 0, &[]);
     assert_eq!(cluster.call("cluster recover", json!({})).unwrap()["ok"], true);
