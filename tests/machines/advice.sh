@@ -160,6 +160,11 @@ add_again() {
     false
 }
 
+# Frees the space that the WAL has reserved.
+shrink_wal() {
+    for wal in $(find "$data" -name '*.wal'); do cp --sparse=always "$wal" /tmp/wal && cp --sparse=always /tmp/wal "$wal"; done
+}
+
 # Waits until the start has failed, or etcd has run for some seconds.
 settle() {
     for _ in {1..60}; do [[ $layout != pod || -n $(find /var/log/pods -name '*.log' -size +0) ]] && break || sleep 0.5; done

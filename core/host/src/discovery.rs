@@ -351,7 +351,9 @@ impl FoundEtcd {
             return is_listed && self.find_published_endpoint("127.0.0.1").is_some_and(|url| is_endpoint(&url));
         }
 
-        let is_listed = members.iter().any(|member| member.name == self.name() && self.has_peer_url(member));
+        // A member that first ran with the defaults keeps their peer URL in the list, whatever its settings say.
+        let is_own = |member: &Member| self.has_peer_url(member) || list_routable(&member.peer_urls).next().is_none();
+        let is_listed = members.iter().any(|member| member.name == self.name() && is_own(member));
         is_listed && self.client_urls().iter().any(is_endpoint)
     }
 

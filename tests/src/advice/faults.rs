@@ -211,7 +211,8 @@ pub(super) static FAULTS: &[Fault] = &[
     },
     Fault {
         name: "disk_full",
-        inject: "cat /dev/zero >/srv/disk/ballast 2>/dev/null || true",
+        // etcd can serve from the space that its WAL has reserved, so that is taken too.
+        inject: "shrink_wal; cat /dev/zero >/srv/disk/ballast 2>/dev/null || true",
         outside: Some(("128 MB", "rm /srv/disk/ballast")),
         ..ANY
     },

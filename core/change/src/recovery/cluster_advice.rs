@@ -15,7 +15,7 @@ use super::advice::{STEPS_BY_HAND, advise_on_member, describe_plan, describe_suc
 use super::by_hand::needs_steps_by_hand;
 use super::exits::{suggest_for_exits, suggest_for_only_exits};
 use super::host_advice::{HostProblem, suggest_access};
-use super::next_step::{needs_repair, suggest_host_steps, suggest_old_volume};
+use super::next_step::{needs_repair, suggest_after_forced_start, suggest_host_steps, suggest_old_volume};
 use super::old_data::explain_old_data;
 use super::planner::{LoneMember, RecoveryPlan, RecoveryRequest, plan_recovery};
 use super::refusal::RecoveryRefusal;
@@ -51,7 +51,10 @@ pub fn advise_on_cluster(
 
     // A rollout, or the installation of a StatefulSet, would undo a repair by hand.
     let other_repair = diagnosis.members.iter().find_map(|member| find_other_repair(evidence, member));
-    let host_steps = suggest_host_steps(&diagnosis, &request).filter(|_| wrong.is_none());
+    let host_steps = match wrong {
+        None => suggest_host_steps(&diagnosis, &request),
+        Some(_) => suggest_after_forced_start(&diagnosis, &plan),
+    };
     let has_host_steps = host_steps.is_some();
 
     let mut remedy = other_repair.or(host_steps).or_else(|| suggest_for_only_exits(&diagnosis)).or(whole.clone());
@@ -321,7 +324,9 @@ fn find_wrong_cluster(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Opti
         return Some((MemberState::OtherCluster, reason));
     }
 
-    describe_lone_member(facts, evidence).map(|reason| (MemberState::OtherCluster, reason))
+    describe_lone_member(facts, evidence)
+        .or_else(|| describe_forced_start(evidence))
+        .map(|reason| (MemberState::OtherCluster, reason))
 }
 
 /// Compares a cluster of one with the settings of a discovered etcd. It has shrunk on purpose unless it was alone from its
@@ -339,6 +344,14 @@ fn describe_lone_member(facts: &RecoveryFacts, evidence: &ClusterEvidence) -> Op
         format!("its member list lacks {}, as after a start with --force-new-cluster", left_out.name)
     };
     Some(format!("it serves a cluster of its own: {why}"))
+}
+
+/// Only --force-new-cluster is an obstacle of a member that serves.
+fn describe_forced_start(evidence: &ClusterEvidence) -> Option<String> {
+    evidence.members.iter().find(|member| member.is_serving && !member.details.obstacles.is_empty())?;
+    let others = evidence.members.iter().filter(|host| host.view.is_none()).map(|host| host.name.clone());
+    let others = join_with_and(&others.collect::<Vec<_>>());
+    Some(format!("it serves a cluster of its own: it has force-new-cluster, which has removed {others}"))
 }
 
 /// Finds the cluster that has replaced the serving one. Lost members can come back, and a wiped one bootstraps with its

@@ -10,13 +10,15 @@ use etcdsh_base::screen::join_with_and;
 use etcdsh_base::units::quote_argument;
 use etcdsh_host::platform::Platform;
 use etcdsh_host::{MemberAddresses, ProcessExit, SettingEdit, StartObstacle, suggest_setting_commands};
+use etcdsh_observe::state::RECOVER_ADVICE;
 use etcdsh_observe::state::data_copy::DataCopy;
 use etcdsh_observe::state::evidence::ProcessFact;
 use etcdsh_observe::state::states::{ClusterDiagnosis, DiagnosedMember, MemberState};
 use itertools::Itertools;
 
-use super::command::format_source;
+use super::command::{format_rejoin, format_source};
 use super::exits::{UNKNOWN_REPAIR, has_quorum_without};
+use super::planner::RecoveryPlan;
 use super::request::RecoveryRequest;
 use super::unmounted::suggest_mounts;
 
@@ -44,6 +46,21 @@ pub fn suggest_host_steps(diagnosis: &ClusterDiagnosis<'_>, request: &RecoveryRe
         Some(first) => Some(format!("{first}. Otherwise {steps}")),
         None => Some(steps),
     }
+}
+
+/// Says how the hosts come back that a serving member has removed by a start with --force-new-cluster.
+pub(super) fn suggest_after_forced_start(diagnosis: &ClusterDiagnosis<'_>, plan: &RecoveryPlan<'_>) -> Option<String> {
+    let forced = diagnosis.members.iter().find(|member| member.is_serving)?;
+    let repair = forced.details.supervisor.describe_repair(&forced.details.obstacles)?;
+
+    // The others may have writes that it lacks.
+    let others = diagnosis.members.iter().filter(|host| host.view.is_none()).collect_vec();
+    let then = if plan.refusals.is_empty() {
+        format!("run {}", format_rejoin(diagnosis, &others))
+    } else {
+        RECOVER_ADVICE.to_owned()
+    };
+    Some(format!("on {}, {repair}; then {then}", forced.name))
 }
 
 pub fn needs_repair(member: &DiagnosedMember<'_>) -> bool {

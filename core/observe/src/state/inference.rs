@@ -106,6 +106,12 @@ fn match_hosts(
 
 /// Adds what the comparison of the members' settings shows. Its corrected lines replace the general remedies.
 fn add_address_obstacles(view: &ClusterView, members: &mut [MemberEvidence]) {
+    let find_exit = |member: &MemberEvidence| {
+        // Without data and a quorum, no recovery tries the start again.
+        let earlier = member.details.earlier_cause.filter(|_| !view.confirmed && member.disk == Ok(None));
+        earlier.or(member.details.obstacles.first().and_then(|obstacle| obstacle.cause))
+    };
+
     let mut listed: Vec<_> = members.iter_mut().filter(|member| member.view.is_some()).collect();
     let compared = listed.iter().map(|member| ComparedMember {
         name: &member.name,
@@ -113,7 +119,7 @@ fn add_address_obstacles(view: &ClusterView, members: &mut [MemberEvidence]) {
         addresses: member.details.addresses.as_ref(),
         has_wal: member.disk != Ok(None),
         is_running: member.process == ProcessFact::Running,
-        exit: member.details.obstacles.first().and_then(|obstacle| obstacle.cause),
+        exit: find_exit(member),
     });
     let found = compare_addresses(&compared.collect::<Vec<_>>(), view.confirmed);
 

@@ -324,7 +324,13 @@ impl FactReader<'_> {
                 .hosts
                 .iter_mut()
                 .filter(|host| host.reading.is_serving && host.observed.view.process != HostProcessState::Unknown);
-            join_all(serving.map(|host| add_removed_members(self.ctx, view, &mut host.reading))).await;
+            let reads = serving.map(async |host| {
+                add_removed_members(self.ctx, view, &mut host.reading).await;
+                if view.members.len() == 1 {
+                    add_forced_start(self.ctx, &mut host.reading).await;
+                }
+            });
+            join_all(reads).await;
         }
 
         if has_few_hosts(view, facts.hosts.len()) {
@@ -354,6 +360,13 @@ fn describe_unread(host: &HostObservation, member: Option<&MemberView>) -> Membe
         disk: Err("the state directory of this host cannot hold a copy".to_owned()),
         ..MemberEvidence::without_host(host.view.name.clone(), member)
     }
+}
+
+/// A start with --force-new-cluster records the removals, so only the setting tells it from a planned shrink.
+async fn add_forced_start(ctx: &CallContext<'_>, member: &mut MemberEvidence) {
+    let Ok(Some(driver)) = find_driver(ctx, &member.name) else { return };
+    let Ok(files) = Box::pin(driver.read_setting_files(ctx)).await else { return };
+    member.details.obstacles.extend(files.find_forced_cluster());
 }
 
 /// Reads whom the cluster of a serving member has removed. No request to etcd tells that.

@@ -53,6 +53,9 @@ pub struct HostDetails {
     pub has_served: bool,
     /// Why a start before this call has failed, if only another start can show whether that was repaired.
     pub earlier_failure: Option<String>,
+    /// The cause of that failure, unless it is shown to be gone.
+    #[serde(skip)]
+    pub earlier_cause: Option<etcdsh_host::ExitCause>,
     /// True if it responds, and follows another leader than the cluster has. Its disk was not read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_other_leader: bool,

@@ -50,7 +50,12 @@ impl StartReader<'_> {
             // A recovery tries the start again, whereas a check cannot.
             StartVerdict::Unknown(obstacle) if self.depth == EvidenceDepth::Quick => obstacle,
             StartVerdict::Unknown(obstacle) | StartVerdict::Removed(obstacle) if is_current => obstacle,
-            StartVerdict::Unknown(_) | StartVerdict::Removed(_) => {
+            StartVerdict::Unknown(obstacle) => {
+                known.details.earlier_failure = Some(summary);
+                known.details.earlier_cause = obstacle.cause;
+                return;
+            }
+            StartVerdict::Removed(_) => {
                 known.details.earlier_failure = Some(summary);
                 return;
             }
