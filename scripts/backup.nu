@@ -24,18 +24,21 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    let report = (etcd backup run $folder
-        --keep-last $keep_last --keep-hourly $keep_hourly --keep-daily $keep_daily
-        --keep-weekly $keep_weekly --keep-monthly $keep_monthly --dry-run=$dry_run)
-    let saved = $report.saved
-    if $saved != null {
-        print $saved.path
-        print $"size ($saved.size), revision ($saved.revision), from ($saved.member)"
-        print $"sha256 ($saved.file_sha256)"
+    let verdict = etcd with --dry-run=$dry_run {
+        let report = (etcd backup run $folder
+            --keep-last $keep_last --keep-hourly $keep_hourly --keep-daily $keep_daily
+            --keep-weekly $keep_weekly --keep-monthly $keep_monthly)
+        let saved = $report.saved
+        if $report.changed {
+            print $saved.path
+            print $"size ($saved.size), revision ($saved.revision), from ($saved.member)"
+            print $"sha256 ($saved.file_sha256)"
+        }
+        for row in $report.removed { print $"(if $env.ETCDSH_DRY_RUN? != null { 'would be removed' } else { 'removed' }): ($row.path)" }
+        for row in ($report.kept | where error != null) { print --stderr $"warning: ($row.path) is not counted as a backup: ($row.error)" }
+        print $"backups of this cluster in the backup location: ($report.kept | where error == null | length)"
+        if $env.ETCDSH_DRY_RUN? != null { print "dry run: nothing was saved" }
+        $report.verdict
     }
-    for row in $report.removed { print $"(if $dry_run { 'would be removed' } else { 'removed' }): ($row.path)" }
-    for row in ($report.kept | where error != null) { print --stderr $"warning: ($row.path) is not counted as a backup: ($row.error)" }
-    print $"backups of this cluster in the backup location: ($report.kept | where error == null | length)"
-    if $dry_run { print "dry run: nothing was saved" }
-    if $report.verdict != "done" { exit 3 }
+    if $verdict != "done" { exit 3 }
 }

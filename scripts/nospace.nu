@@ -19,14 +19,16 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    print (etcd alarm list)
-    let report = etcd space recover --keep $keep --quota $quota --wait $wait --dry-run=$dry_run
-    if $dry_run {
-        print ($report.plan | select number step target reason)
-        if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
-        print "dry run: nothing was changed"
-        return
+    etcd with --dry-run=$dry_run {
+        print (etcd alarm list)
+        let report = etcd space recover --keep $keep --quota $quota --wait $wait
+        if $env.ETCDSH_DRY_RUN? != null {
+            print ($report.plan | select number step target reason)
+            if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
+            print "dry run: nothing was changed"
+            return
+        }
+        print ($report.steps | select step target outcome detail)
+        print "the cluster accepts writes"
     }
-    print ($report.steps | select step target outcome detail)
-    print "the cluster accepts writes"
 }

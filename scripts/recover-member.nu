@@ -20,14 +20,16 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    print (etcd health | select name role verdict error)
-    let report = etcd member replace $member --wait $wait --dry-run=$dry_run
-    if $dry_run {
-        print ($report.plan | select number step target reason)
-        if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
-        print "dry run: nothing was changed"
-        return
+    etcd with --dry-run=$dry_run {
+        print (etcd health | select name role verdict error)
+        let report = etcd member replace $member --wait $wait
+        if $env.ETCDSH_DRY_RUN? != null {
+            print ($report.plan | select number step target reason)
+            if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
+            print "dry run: nothing was changed"
+            return
+        }
+        print ($report.steps | select step target outcome detail)
+        print $"($member) is healthy"
     }
-    print ($report.steps | select step target outcome detail)
-    print $"($member) is healthy"
 }

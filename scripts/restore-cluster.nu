@@ -31,27 +31,30 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    let allowed = if $allow == null { [] } else { $allow | split row "," | str trim }
-    let plan = (
-        etcd restore cluster $backup --at $at --revision $revision --cluster $cluster --fall-back=(not $skip_hash_check)
-            --dry-run=$dry_run --initial-cluster-token $token --allow $allowed
-            --initial-cluster $initial_cluster --bump-revision $bump_revision --target-version $target_version --scrub-alarms=$scrub_alarms --skip-hash-check=$skip_hash_check
-    )
-    print $plan.path
-    if $plan.moment != null { print $"recovery target: ($plan.moment)" }
-    print $"revision ($plan.snapshot_revision), bumped by ($plan.bump_revision)"
-    for member in $plan.members {
-        let aside = if $member.data_dir_aside == null { "" } else { $", old data in ($member.data_dir_aside)" }
-        print $"($member.name) at ($member.peer_urls.0): ($member.outcome | default 'to be restored')($aside)"
+    let ok = etcd with --dry-run=$dry_run {
+        let allowed = if $allow == null { [] } else { $allow | split row "," | str trim }
+        let plan = (
+            etcd restore cluster $backup --at $at --revision $revision --cluster $cluster --fall-back=(not $skip_hash_check)
+                --initial-cluster-token $token --allow $allowed
+                --initial-cluster $initial_cluster --bump-revision $bump_revision --target-version $target_version --scrub-alarms=$scrub_alarms --skip-hash-check=$skip_hash_check
+        )
+        print $plan.path
+        if $plan.moment != null { print $"recovery target: ($plan.moment)" }
+        print $"revision ($plan.snapshot_revision), bumped by ($plan.bump_revision)"
+        for member in $plan.members {
+            let aside = if $member.data_dir_aside == null { "" } else { $", old data in ($member.data_dir_aside)" }
+            print $"($member.name) at ($member.peer_urls.0): ($member.outcome | default 'to be restored')($aside)"
+        }
+        for text in $plan.advice { print $"note: ($text)" }
+        if $env.ETCDSH_DRY_RUN? != null {
+            print "dry run: nothing was changed"
+            return true
+        }
+        for check in $plan.checks {
+            print $"(match $check.ok { true => 'ok', false => 'FAILED', _ => 'not compared' }) ($check.check): expected ($check.expected), found ($check.found)"
+        }
+        if $plan.ok { print $"the cluster ($plan.cluster_id) is serving requests" }
+        $plan.ok
     }
-    for text in $plan.advice { print $"note: ($text)" }
-    if $dry_run {
-        print "dry run: nothing was changed"
-        return
-    }
-    for check in $plan.checks {
-        print $"(match $check.ok { true => 'ok', false => 'FAILED', _ => 'not compared' }) ($check.check): expected ($check.expected), found ($check.found)"
-    }
-    if not $plan.ok { exit 1 }
-    print $"the cluster ($plan.cluster_id) is serving requests"
+    if not $ok { exit 1 }
 }

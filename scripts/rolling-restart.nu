@@ -21,23 +21,25 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    # Nushell takes the next word as the value, even if it is an option.
-    if $reboot == "--dry-run" { error make {msg: "--reboot needs a command before --dry-run"} }
-    let members = if $members != null { $members | split row "," | where $it != "" }
-    let report = if $reboot == null {
-        etcd rolling-restart --members $members --settle $settle --wait $wait --dry-run=$dry_run
-    } else {
-        let restart = {|member| run-reboot $reboot $member }
-        etcd rolling-restart $restart --members $members --settle $settle --wait $wait --dry-run=$dry_run
+    etcd with --dry-run=$dry_run {
+        # Nushell takes the next word as the value, even if it is an option.
+        if $reboot == "--dry-run" { error make {msg: "--reboot needs a command before --dry-run"} }
+        let members = if $members != null { $members | split row "," | where $it != "" }
+        let report = if $reboot == null {
+            etcd rolling-restart --members $members --settle $settle --wait $wait
+        } else {
+            let restart = {|member| run-reboot $reboot $member }
+            etcd rolling-restart $restart --members $members --settle $settle --wait $wait
+        }
+        if $env.ETCDSH_DRY_RUN? != null {
+            print ($report.plan | select number step target reason)
+            if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
+            print "dry run: nothing was changed"
+            return
+        }
+        print ($report.steps | select step target outcome took)
+        print $"the cluster is ($report.after.verdict)"
     }
-    if $dry_run {
-        print ($report.plan | select number step target reason)
-        if not $report.ok { error make {msg: $"the change would be refused: ($report.refusals.message | str join '; ')"} }
-        print "dry run: nothing was changed"
-        return
-    }
-    print ($report.steps | select step target outcome took)
-    print $"the cluster is ($report.after.verdict)"
 }
 
 # Runs the command for a member and waits for it to exit.

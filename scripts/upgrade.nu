@@ -32,31 +32,33 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    let run_step = {|name, step|
-        let result = etcd member exec $name [sh -s $step $path $version] --value $STEPS --no-check
-        if not $result.success { error make --unspanned {msg: $"on the host of ($name): ($result.stderr | str trim)"} }
-        $result.stdout
+    etcd with --dry-run=$dry_run {
+        let run_step = {|name, step|
+            let result = etcd member exec $name [sh -s $step $path $version] --value $STEPS --no-check
+            if not $result.success { error make --unspanned {msg: $"on the host of ($name): ($result.stderr | str trim)"} }
+            $result.stdout
+        }
+
+        let check = etcd cluster upgrade-check $version
+        for found in $check.findings { print $"($found.severity) ($found.member | default cluster): ($found.message); ($found.remedy)" }
+        if not $check.ok { error make --unspanned {msg: $"the upgrade is blocked: ($check.reason)"} }
+        let members = etcd status | where version != $version | get name
+        if ($members | is-empty) { return }
+
+        let allow = if $downtime { [quorum_at_risk] } else { [] }
+        let preview = etcd rolling-restart --members $members --expect-version $version --allow $allow --dry-run
+        if not $preview.ok { error make --unspanned {msg: $"the change would be refused: ($preview.refusals.message | str join '; ')"} }
+        if not ($binary | path exists) { error make --unspanned {msg: $"($binary) does not exist"} }
+        if $env.ETCDSH_DRY_RUN? != null { print $"dry run: would try the binary on each host, save a backup, and upgrade ($members | str join ', ')"; return }
+
+        for name in $members {
+            etcd member exec $name [dd $"of=(do $run_step $name locate).new" bs=1M conv=fsync] --file $binary
+            do $run_step $name "try"
+        }
+        print $"backup: ((etcd backup run $location).saved.path)"
+        let install = {|member| do $run_step $member.name install }
+        let report = etcd rolling-restart --members $members --expect-version $version --allow $allow --settle $settle --before $install
+        print (etcd status | select name version)
+        if $report.after.verdict != healthy { error make --unspanned {msg: $"the cluster is ($report.after.verdict)"} }
     }
-
-    let check = etcd cluster upgrade-check $version
-    for found in $check.findings { print $"($found.severity) ($found.member | default cluster): ($found.message); ($found.remedy)" }
-    if not $check.ok { error make --unspanned {msg: $"the upgrade is blocked: ($check.reason)"} }
-    let members = etcd status | where version != $version | get name
-    if ($members | is-empty) { return }
-
-    let allow = if $downtime { [quorum_at_risk] } else { [] }
-    let preview = etcd rolling-restart --members $members --expect-version $version --allow $allow --dry-run
-    if not $preview.ok { error make --unspanned {msg: $"the change would be refused: ($preview.refusals.message | str join '; ')"} }
-    if not ($binary | path exists) { error make --unspanned {msg: $"($binary) does not exist"} }
-    if $dry_run { print $"dry run: would try the binary on each host, save a backup, and upgrade ($members | str join ', ')"; return }
-
-    for name in $members {
-        etcd member exec $name [dd $"of=(do $run_step $name locate).new" bs=1M conv=fsync] --file $binary
-        do $run_step $name "try"
-    }
-    print $"backup: ((etcd backup run $location).saved.path)"
-    let install = {|member| do $run_step $member.name install }
-    let report = etcd rolling-restart --members $members --expect-version $version --allow $allow --settle $settle --before $install
-    print (etcd status | select name version)
-    if $report.after.verdict != healthy { error make --unspanned {msg: $"the cluster is ($report.after.verdict)"} }
 }

@@ -26,6 +26,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::alarm::AlarmList>(),
     make_entry::<ChangeOperation<ops::alarm::AlarmDisarm>>(),
     make_entry::<ops::hash::HashOperation>(),
+    make_entry::<ops::cert::issue::CertIssue>(),
     make_entry::<ops::cert::CertList>(),
     make_entry::<ops::cert::renew::CertRenew>(),
     make_entry::<ops::upgrade_check::UpgradeCheck>(),
@@ -99,6 +100,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ChangeOperation<ops::member::archive::MemberArchive>>(),
     make_entry::<ops::member::logs::MemberLogs>(),
     make_entry::<ops::member::exec::MemberExec>(),
+    make_entry::<ops::member::put_file::MemberPutFile>(),
     make_entry::<ops::recover::ClusterRecover>(),
     make_entry::<ChangeOperation<ops::leader::LeaderMove>>(),
     make_entry::<ChangeOperation<ops::rolling_restart::RollingRestart>>(),
@@ -117,6 +119,8 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::profile_init::ProfileInit>(),
     make_entry::<ops::profile::ProfileList>(),
     make_entry::<ops::profile::ProfileUse>(),
+    make_entry::<ops::profile::edit::ProfileSet>(),
+    make_entry::<ops::profile::edit::ProfileUnset>(),
     make_entry::<ops::profile::ProfileShow>(),
     make_entry::<ops::profile::ProfileEnv>(),
     make_entry::<ops::sandbox::SandboxStart>(),
@@ -217,7 +221,7 @@ pub const HAND_WRITTEN: &[(&str, &str)] = &[
     ("rhai: to_json", "formats a value; Nushell has `to json`"),
     ("rhai: wait_until", "waits for a closure, and stops on Ctrl-C"),
     ("rhai: webhook", "sends a request; Nushell has `http post`"),
-    ("rhai: with_settings", "derives a cluster handle; in Nushell, each command takes the settings"),
+    ("rhai: with_settings", "derives a cluster handle; Nushell has `etcd with`"),
     ("rhai: write_file", "writes a file; Nushell has `save`"),
 ];
 

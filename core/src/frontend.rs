@@ -10,6 +10,8 @@ pub mod logging;
 pub mod named_programs;
 pub mod output_paths;
 pub mod piped_input;
+pub mod predicted_files;
+pub mod script_dry_run;
 pub mod standard_streams;
 pub mod suggestions;
 pub mod terminal;

@@ -5,15 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcdsh_core::args::{Args, Kind, Param};
-use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::codes::is_word_offered;
 use etcdsh_core::data_source::DataSource;
-use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::suggestions::list_names;
 use etcdsh_core::member::Member;
 use etcdsh_core::observe::local_history::runs::{RunRecord, list_selectable};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::profile::{self, ConnectionSettings, Profile};
-use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::{Cluster, ReadConsistency, list_next_level};
 use etcdsh_core::sandbox::{MemberRow, Sandbox};
 use etcdsh_core::units::escape_word;
@@ -69,10 +67,29 @@ impl MemberCache {
     }
 }
 
+/// Returns the suggestions for an argument, or none to leave them to Nushell.
+pub fn complete_argument(
+    plugin: &EtcdPlugin,
+    engine: &EngineInterface,
+    entry: &CatalogueEntry,
+    request: &DynamicCompletionCall,
+    argument: &ArgType<'_>,
+) -> Option<Vec<DynamicSuggestion>> {
+    let param = find_param(entry, argument)?;
+    match param.kind {
+        Kind::Path | Kind::SecretFile | Kind::List(Kind::Path) => None,
+        // Nushell would offer files otherwise.
+        _ => Some(suggest_values(plugin, engine, entry, request, param).unwrap_or_default()),
+    }
+}
+
 /// Returns the parameter that is being completed.
-pub fn find_param(entry: &CatalogueEntry, argument: &ArgType<'_>) -> Option<&'static Param> {
+fn find_param(entry: &CatalogueEntry, argument: &ArgType<'_>) -> Option<&'static Param> {
     match argument {
-        ArgType::Positional(index) => entry.positional_params().nth(*index),
+        ArgType::Positional(index) => {
+            let rest = entry.positional_params().find(|param| param.takes_rest());
+            entry.positional_params().nth(*index).or(rest)
+        }
         ArgType::Flag(flag) => {
             command_params(entry).find(|param| !param.positional && to_flag_name(param.name) == **flag)
         }
@@ -80,7 +97,7 @@ pub fn find_param(entry: &CatalogueEntry, argument: &ArgType<'_>) -> Option<&'st
 }
 
 /// Suggests values for an argument, or for the last item of its list. Returns `None` if they are not available in time.
-pub fn suggest_values(
+fn suggest_values(
     plugin: &EtcdPlugin,
     engine: &EngineInterface,
     entry: &CatalogueEntry,
@@ -173,6 +190,10 @@ struct ValueLookup<'a> {
 
 impl ValueLookup<'_> {
     fn list_values(&self, entry: &CatalogueEntry, param: &Param, begun: &str) -> Option<Vec<DynamicSuggestion>> {
+        if let Some(words) = entry.spec.list_suggested(param.name) {
+            let suggest = |word: &String| DynamicSuggestion { append_whitespace: false, ..new_suggestion(word, None) };
+            return Some(words.iter().map(suggest).collect());
+        }
         if let Some((_, operation)) = entry.spec.listed_by.iter().find(|(name, _)| *name == param.name) {
             return self.list_with_operation(operation);
         }
@@ -206,16 +227,9 @@ impl ValueLookup<'_> {
 
     /// Runs an operation such as `user list`, and suggests its first column.
     fn list_with_operation(&self, operation: &str) -> Option<Vec<DynamicSuggestion>> {
-        let source = DataSource::Cluster(self.resolve_profile()?.with_timeout(LOOKUP_TIMEOUT));
-        let dirs = self.open_shell()?.dirs;
-        let call =
-            OperationCall { source: Some(source), ..OperationCall::new(find_entry(operation)?, Record::new(), &dirs) };
-
-        let Ok(OperationOutput::Value(Value::List(rows))) = self.plugin.driver().ok()?.run_call(call) else {
-            return None;
-        };
-        let names = rows.iter().filter_map(|row| row.as_record()?.iter().next()?.1.as_text());
-        Some(names.map(|name| new_suggestion(name, None)).collect())
+        let profile = self.resolve_profile()?.with_timeout(LOOKUP_TIMEOUT);
+        let names = list_names(self.plugin.driver().ok()?, operation, profile, &self.open_shell()?.dirs)?;
+        Some(names.iter().map(|name| new_suggestion(name, None)).collect())
     }
 
     fn list_members(&self) -> Option<Vec<DynamicSuggestion>> {

@@ -72,7 +72,8 @@ fn types_and_categories_are_declared() {
         let [(Type::Nothing | Type::Any, output), ..] = signature.input_output_types.as_slice() else {
             panic!("{}: {:?}", command.name(), signature.input_output_types);
         };
-        assert_ne!(*output, Type::Any, "{}", command.name());
+        // A block can return anything.
+        assert!(*output != Type::Any || command.name() == "etcd with", "{}", command.name());
     }
 }
 

@@ -25,7 +25,7 @@ To use your own cluster, pass `--endpoints` and, for TLS, `--cacert`, `--cert` a
 `$env.config.plugins.etcd` or `config.toml`. Settings are read in this order: flags, ETCDCTL_* variables, \
 `$env.config.plugins.etcd`, `config.toml`.
 
-All commands that change a cluster accept `--dry-run`. To run the etcd server itself, use `^etcd`.
+All commands that change a cluster accept `--dry-run`, and `etcd with --dry-run` checks a whole block. To run the etcd server itself, use `^etcd`.
 
 In a table, long and empty columns come last; Nushell's select command shows hidden ones, and sets their order. Nushell \
 abbreviates the tables inside a record; `table --expand` shows them.";

@@ -7,6 +7,7 @@
 //! then converted for Nushell.
 
 pub mod call;
+mod closure;
 mod columns;
 pub mod command;
 pub mod complete;
@@ -27,6 +28,7 @@ pub mod syntax;
 pub mod terminal;
 pub mod value;
 pub mod wire;
+mod with_command;
 
 #[cfg(test)]
 mod contract;
@@ -47,6 +49,7 @@ use crate::complete::MemberCache;
 use crate::display::{DisplayCommand, HookCommand, RecentResults};
 use crate::group_command::GroupCommand;
 use crate::wire::NushellVersion;
+use crate::with_command::{RunningBlocks, WithCommand};
 
 /// Runs the plugin until Nushell stops it. `--version` prints the version and exits.
 pub fn run_plugin(catalogue: &'static [CatalogueEntry]) -> ExitCode {
@@ -96,6 +99,7 @@ pub struct EtcdPlugin {
     nushell: NushellVersion,
     has_warned: AtomicBool,
     recent_results: RecentResults,
+    blocks: RunningBlocks,
 }
 
 impl EtcdPlugin {
@@ -108,6 +112,7 @@ impl EtcdPlugin {
             nushell,
             has_warned: AtomicBool::new(false),
             recent_results: RecentResults::default(),
+            blocks: RunningBlocks::default(),
         }
     }
 
@@ -149,6 +154,8 @@ impl Plugin for EtcdPlugin {
         let parents = parents.into_iter().map(parent);
 
         let operations = self.catalogue.iter().map(|entry| Box::new(OperationCommand::new(entry)) as Box<_>);
-        parents.chain(operations).chain([Box::new(DisplayCommand) as Box<_>, Box::new(HookCommand) as Box<_>]).collect()
+        let others =
+            [Box::new(WithCommand) as Box<_>, Box::new(DisplayCommand) as Box<_>, Box::new(HookCommand) as Box<_>];
+        parents.chain(operations).chain(others).collect()
     }
 }

@@ -37,7 +37,7 @@ pub fn build_signature(entry: &CatalogueEntry, name: &str) -> Signature {
         signature = if param.positional {
             signature.param(build_positional(entry, param))
         } else {
-            signature.param(build_flag(entry, param))
+            signature.param(build_flag(param, entry.accepts_piped(param)))
         };
     }
     signature
@@ -80,13 +80,13 @@ fn build_positional(entry: &CatalogueEntry, param: &Param) -> nu_protocol::Param
     argument.optional()
 }
 
-fn build_flag(entry: &CatalogueEntry, param: &Param) -> Flag {
+pub(crate) fn build_flag(param: &Param, may_be_piped: bool) -> Flag {
     let mut flag = Flag::new(to_flag_name(param.name)).desc(translate_text(param.trimmed_doc()));
     if param.kind == Kind::Profile {
         flag.desc.push_str(" Nushell also reads profiles from $env.config.plugins.etcd.profiles.");
     }
 
-    flag.required = param.required && !entry.accepts_piped(param);
+    flag.required = param.required && !may_be_piped;
     flag.short = param.short_flag();
     if param.kind == Kind::Bool {
         return flag;

@@ -23,7 +23,6 @@ pub mod options;
 pub mod parsing;
 pub mod patterns;
 pub mod predefined;
-mod predicted_files;
 pub mod program;
 pub mod quantities;
 pub mod report;

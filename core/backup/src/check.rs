@@ -36,6 +36,10 @@ pub(crate) async fn has_stored_sum(ctx: &CallContext<'_>, backup: &BackupFile) -
 /// # Errors
 /// The backup cannot be fetched. That is no corruption, and must not make an older one pass for the newest.
 pub async fn find_problem(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<Option<Option<String>>> {
+    if backup.is_planned(ctx) {
+        return Ok(Some(None));
+    }
+
     let repository = BackupRepository::open(ctx, &BackupLocation::of_file(&backup.path))?;
     // The unpacked copy is freed before the next backup needs its space.
     let found = read_backup(&ctx.for_part(), backup).await;

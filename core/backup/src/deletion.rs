@@ -259,6 +259,10 @@ impl BackupDeleter<'_> {
 
 /// A file that cannot be read is an error, because it may be intact.
 async fn is_intact(ctx: &CallContext<'_>, backup: &BackupFile) -> Result<bool> {
+    if backup.is_planned(ctx) {
+        return Ok(true);
+    }
+
     let fetched = fetch_file(ctx, &backup.path).await?;
     let sum =
         hash_file(fetched.data_path()).await.map_err(|source| BackupDirError::from_io("read", &backup.path, source))?;

@@ -37,6 +37,7 @@ pub mod metadata;
 mod moves;
 mod narrowing;
 pub mod point_in_time;
+pub mod predicted;
 mod prelude;
 pub mod recorded;
 mod repository;

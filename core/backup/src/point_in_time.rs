@@ -48,6 +48,14 @@ pub async fn run_at_point_in_time(
     ctx: &CallContext<'_>,
     mut args: Record,
 ) -> Result<OperationOutput> {
+    if entry.spec.checks_backup
+        && let Some(&argument) = entry.spec.read_at.first()
+        && args.get(argument).is_none_or(|given| *given == Value::Null)
+        && let Some(location) = ctx.settings.as_ref().and_then(|profile| profile.backups.as_ref())
+    {
+        args.insert(argument, location.to_string_lossy().into_owned());
+    }
+
     let omissions = ctx.run_cancellable(Box::pin(list_unchecked(entry, ctx, &args))).await?;
     let opening = Box::pin(open_points_in_time(entry, ctx, &mut args));
     if let Some(file) = ctx.run_cancellable(opening).await.map_err(Error::mark_not_sent)? {

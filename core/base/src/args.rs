@@ -42,7 +42,7 @@ impl Param {
 
     /// Returns whether it takes all remaining positional arguments. None of them is split at its commas.
     pub fn takes_rest(&self) -> bool {
-        self.positional && self.kind == Kind::List(&Kind::Text)
+        self.positional && matches!(self.kind, Kind::List(Kind::Text | Kind::Path))
     }
 
     /// Returns the short form of a frequent flag. Each has one meaning in all commands, and `--allow` has none.

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub(crate) mod add_member;
+mod adopt_peer_urls;
 pub(crate) mod apply_transaction;
 pub(crate) mod archive_data;
 pub mod certificates;
@@ -18,6 +19,7 @@ pub mod host_maintenance;
 pub(crate) mod move_leader;
 mod prepare_host;
 pub(crate) mod promote_member;
+mod put_files;
 pub(crate) mod record_peer_urls;
 pub mod recover_cluster;
 pub mod reload_ca;
@@ -123,6 +125,7 @@ list_actions! {
     remove_member::RemoveMember = "remove_member",
     promote_member::PromoteMember = "promote_member",
     update_peer_urls::UpdatePeerUrls = "update_peer_urls",
+    adopt_peer_urls::AdoptPeerUrls = "adopt_peer_urls",
     move_leader::MoveLeader = "move_leader",
     stop_member::StopMember = "stop_member",
     archive_data::ArchiveData = "set_data_aside",
@@ -156,6 +159,7 @@ list_actions! {
     revoke_lease::RevokeLease = "revoke_lease",
     certificates::ReplaceCertificate = "replace_certificate",
     certificates::CheckCertificates = "check_certificates",
+    put_files::PutFiles = "put_files",
     reload_ca::ReloadCa = "reload_ca",
     // Each of the following is an enum, whose variants have their own words.
     ;

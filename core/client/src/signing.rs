@@ -2,6 +2,7 @@
 //! replaced stays byte for byte.
 
 mod issue;
+mod models;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::file::to_hex;
 use crate::rpc::CertificateFacts;
 use crate::units::UtcTimestamp;
 pub use issue::{CertificateHolder, GeneratedKey};
+pub use models::{build_model, create_ca};
 
 const ALGORITHMS: [(SignatureScheme, AlgorithmIdentifier); 10] = [
     (SignatureScheme::RSA_PKCS1_SHA256, alg_id::RSA_PKCS1_SHA256),
@@ -66,6 +68,11 @@ impl CertificateFacts {
         parsed
             .extended_key_usage()
             .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth || usage.value.any))
+    }
+
+    /// Returns whether it may sign others. A certificate of version 1 cannot say that.
+    pub fn is_ca(&self) -> bool {
+        self.parse().is_some_and(|parsed| parsed.is_ca() || (parsed.version().0 == 0 && self.issuer == self.subject))
     }
 
     /// Returns whether both have the same subject and key, as a certificate and its renewal do.

@@ -1,6 +1,7 @@
 //! The TLS files of a member or a profile. They are read and replaced on their host, without a connection to etcd.
 
 mod owner;
+mod put;
 mod read;
 mod write;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::HostMachine;
 use crate::settings::EtcdSettings;
 pub use owner::TlsOwner;
+pub use put::{FileContent, FileWrite};
 
 /// Where the TLS files of a member come from, according to its driver.
 #[derive(Debug)]
@@ -73,6 +75,9 @@ pub struct HostTlsFile {
     /// Its path on the host, as it is configured.
     pub link: String,
     pub certificates: Vec<CertificateFacts>,
+    /// The path of its key on the host, without symbolic links.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     pub revoked: Option<RevocationList>,
     /// Why etcd cannot use it or its key.
     pub fault: Option<String>,

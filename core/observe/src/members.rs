@@ -235,7 +235,7 @@ async fn ask_all(
     join_all(asked).await
 }
 
-/// Returns the client endpoints of a member, those given by the user first.
+/// Returns the client endpoints of a member, those given by the user first, and then those with TLS.
 fn client_endpoints(cluster: &Cluster, member: &Member) -> Vec<Endpoint> {
     let mut endpoints = cluster.profile().list_member_endpoints(member);
 
@@ -247,7 +247,7 @@ fn client_endpoints(cluster: &Cluster, member: &Member) -> Vec<Endpoint> {
         return vec![own];
     }
 
-    endpoints.sort_by_key(|endpoint| !cluster.seed_endpoints().contains(endpoint));
+    endpoints.sort_by_key(|endpoint| (!cluster.seed_endpoints().contains(endpoint), !endpoint.uses_tls()));
     endpoints.dedup();
     endpoints
 }
@@ -266,15 +266,12 @@ fn select_response(
 ) -> MemberView {
     let is_from_member =
         |answer: &&EndpointResponse| answer.status.as_ref().is_ok_and(|status| status.member_id == member.id);
-    let is_own_endpoint = |answer: &&EndpointResponse| own.contains(&answer.endpoint);
     // Several members may advertise the same address, such as 127.0.0.1, which can lead to any of them.
     let is_shared = |endpoint: &Endpoint| advertised.iter().filter(|all| all.contains(endpoint)).count() > 1;
     let at_own = || own.iter().filter_map(|endpoint| answers.iter().find(|answer| answer.endpoint == *endpoint));
 
-    let selected = answers
-        .iter()
-        .filter(is_from_member)
-        .find(is_own_endpoint)
+    let selected = at_own()
+        .find(is_from_member)
         .or_else(|| answers.iter().find(is_from_member))
         .or_else(|| at_own().min_by_key(|answer| (answer.status.is_ok(), is_shared(&answer.endpoint))));
 

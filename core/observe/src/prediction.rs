@@ -5,6 +5,8 @@ use std::collections::HashMap;
 
 use etcdsh_base::id::{ClusterId, MemberId};
 use etcdsh_base::units::escape_word;
+use etcdsh_host::releases::SettingOrigin;
+use etcdsh_host::{EtcdSettings, SettingEdit};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::access::AccessView;
@@ -23,6 +25,8 @@ pub struct ClusterPrediction {
     pub effects: Vec<EffectFn>,
     pub writes: Vec<PredictedWrite>,
     pub awaited: Vec<AwaitedStart>,
+    /// The edits of each member's settings.
+    pub settings: HashMap<String, Vec<SettingEdit>>,
 }
 
 #[derive(Clone)]
@@ -72,6 +76,7 @@ pub(crate) fn predict_members(ctx: &CallContext<'_>, real: ClusterView) -> Clust
         effects: Vec::new(),
         writes: Vec::new(),
         awaited: Vec::new(),
+        settings: HashMap::new(),
     });
 
     prediction.real.clone_from(&real);
@@ -93,6 +98,24 @@ pub fn predict_access(ctx: &CallContext<'_>, access: AccessView) -> AccessView {
     prediction.apply_to(view).inputs.access.unwrap_or(access)
 }
 
+/// Returns the settings of a member after the earlier steps, except for those that a call edits itself.
+pub fn predict_settings(
+    ctx: &CallContext<'_>,
+    member: &str,
+    mut settings: EtcdSettings,
+    own: &[SettingEdit],
+) -> EtcdSettings {
+    let Some(prediction) = find_prediction(ctx) else { return settings };
+
+    let usual = if settings.config_path().is_some() { SettingOrigin::File } else { SettingOrigin::Flag };
+    let earlier = prediction.settings.get(member).into_iter().flatten();
+    for edit in earlier.filter(|edit| own.iter().all(|later| later.name != edit.name)) {
+        let origin = settings.find_setting(&edit.name).map_or(usual, |setting| setting.origin);
+        settings = settings.with_edit(&edit.name, edit.value.as_deref(), origin);
+    }
+    settings
+}
+
 /// Returns a view with the real members, if the predicted ones differ. Only real members have data that can be
 /// compared.
 pub fn find_real_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<ClusterView> {
@@ -105,13 +128,15 @@ pub fn find_real_view(ctx: &CallContext<'_>, view: &ClusterView) -> Option<Clust
     Some(ClusterView { hosting: view.hosting.clone(), inputs: view.inputs.clone(), ..real })
 }
 
-/// Returns whether a member exists, runs or is down only in the prediction, so that its ports and its log say nothing
-/// about it.
+/// Returns whether a member exists, runs, is down or has its peer URLs only in the prediction, so that its ports and its
+/// log say nothing about it.
 pub(crate) fn is_only_predicted(ctx: &CallContext<'_>, id: MemberId) -> bool {
     let Some(prediction) = find_prediction(ctx) else { return false };
 
-    let responds = |view: &ClusterView| view.get(id).map(|member| member.known_status().is_some());
-    responds(&prediction.real) != responds(&prediction.apply_to(prediction.real.clone()))
+    let describe = |view: &ClusterView| {
+        view.get(id).map(|listed| (listed.known_status().is_some(), listed.member.peer_urls.clone()))
+    };
+    describe(&prediction.real) != describe(&prediction.apply_to(prediction.real.clone()))
 }
 
 /// Lists the names and peer URLs of the members that the script has added or stopped.

@@ -48,6 +48,7 @@ use self::selection::{
     CommandCompleter, complete_error, find_cluster_of_run, remember_origin, separate_twins, uses_history,
 };
 use super::closure_scope::{check_default_cluster, run_inside};
+use super::script_dry_run::enforce_dry_run;
 use super::terminal::UserTerminal;
 use crate::catalogue::CATALOGUE;
 
@@ -381,6 +382,7 @@ impl OperationRunner {
     /// # Errors
     /// The operation failed.
     pub fn run_call(&self, mut call: OperationCall<'_>) -> Result<OperationOutput> {
+        enforce_dry_run(&mut call)?;
         if call.simulated_runs.is_some() {
             check_simulated(call.entry, call.dirs, &call.args)?;
         }

@@ -46,6 +46,8 @@ const OPTIONS: &[(&str, &str, OptionMeaning)] = &[
     ("", "--debug", Lacking("set ETCDSH_LOG=debug")),
     ("", "--hex", Lacking("IDs are always in hex; -o csv writes binary keys and values in hex")),
     ("health,status,hash,defrag", "--cluster", Same("")),
+    ("maintain", "--every= --keep-last= --keep-within= --keep-hourly= --keep-daily= --keep-weekly= --keep-monthly=",
+        Lacking("the timer reads its rules from the profile: first run, for example, `profile set maintain.keep_daily=7`")),
     ("defrag", "--data-dir=", Lacking("`defrag --restart --members MEMBER` defragments a member offline")),
     ("get,keys,watch,hash", "--rev=", Same("--revision=")),
     ("get,keys", "--consistency=s", Same("--serializable")),

@@ -263,6 +263,8 @@ impl PipedCall {
                 let item = identify_item(&item);
                 self.has_unused_item = !self.list_named_items().iter().any(|items| items.contains(&item));
             }
+            Some(PipedInput::Value) if let Value::Int(number) = item => self.set_target(number.to_string().into()),
+            Some(PipedInput::Value) if let Value::Float(number) = item => self.set_target(format!("{number:?}").into()),
             Some(PipedInput::Value) if item != Value::Null => self.set_target(item),
             _ => {}
         }

@@ -1,5 +1,13 @@
 //! Finds the operation that someone means who types a name that does not exist.
 
+use std::collections::BTreeSet;
+
+use super::blocking::{OperationCall, OperationRunner};
+use etcdsh_base::caller_dirs::CallerDirs;
+use etcdsh_base::report::OperationOutput;
+use etcdsh_base::value::{Record, Value};
+use etcdsh_client::profile::Profile;
+use etcdsh_observe::call::data_source::DataSource;
 use std::cmp::Reverse;
 
 use etcdsh_base::error::find_similar_name;
@@ -175,6 +183,26 @@ fn find_misspelled(words: &str) -> Option<&'static OperationSpec> {
     // The beginning of a name is not a misspelling of the whole name.
     let is_misspelled = near.len().abs_diff(words.len()) < 3;
     if is_misspelled || spec.effect == OperationEffect::Reads { Some(spec) } else { None }
+}
+
+/// Runs an operation for completion, and returns the names in its rows.
+pub fn list_names(
+    runner: &OperationRunner,
+    operation: &str,
+    profile: Profile,
+    dirs: &CallerDirs,
+) -> Option<Vec<String>> {
+    let call = OperationCall::new(crate::catalogue::find_entry(operation)?, Record::new(), dirs);
+    let output = runner.run_call(OperationCall { source: Some(DataSource::Cluster(profile)), ..call });
+    let Ok(OperationOutput::Value(Value::List(rows))) = output else { return None };
+
+    let names: BTreeSet<_> = rows.iter().filter_map(|row| find_row_name(row.as_record()?)).collect();
+    Some(names.into_iter().map(str::to_owned).collect())
+}
+
+/// Returns what a row suggests for completion.
+pub fn find_row_name(row: &Record) -> Option<&str> {
+    row.get("name").or_else(|| Some(row.iter().next()?.1))?.as_text().filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

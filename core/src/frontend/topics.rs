@@ -71,7 +71,7 @@ pub const TOPICS: &[Topic] = &[
             ("rolling-restart", "Restart the members one at a time"),
             ("leader", "Transfer leadership to another member"),
             ("setting", "Compare and change the settings of etcd"),
-            ("cert", "List certificates with their expiry, and renew them"),
+            ("cert", "List, renew and issue certificates"),
             ("maintain", "Run or schedule backups, checks and defragmentation"),
             ("compact", "Discard old revisions of keys"),
             ("defrag", "Release the unused space of the members' databases"),

@@ -1,12 +1,16 @@
 //! The operations on certificates. `cert list` is in this file.
 
+mod authority;
 mod error;
-mod files;
+pub(super) mod files;
+pub(crate) mod issue;
 pub(super) mod issuer;
 mod other_files;
 pub(crate) mod renew;
 mod signer;
+mod trust;
 pub(super) mod undo;
+pub(super) mod writes;
 
 use etcdsh_base::units::escape_text;
 use etcdsh_observe::diagnosis::checks::check_tls;
@@ -28,7 +32,6 @@ record! {
         /// Subject.
         subject: Option<String>,
         /// Issuer.
-        #[role(Detail)]
         issuer: Option<String>,
         /// Host names and addresses that it is valid for.
         #[role(Detail)]

@@ -12,9 +12,11 @@ use etcdsh_backup::point_in_time::open_points_in_time;
 use etcdsh_base::args::Kind;
 use etcdsh_base::caller_dirs::CallerDirs;
 use etcdsh_base::report::{ForwardedReport, OperationOutput};
+use etcdsh_base::screen::ScreenTable;
 use etcdsh_base::units::ClosureId;
 use etcdsh_base::value::to_value;
 use etcdsh_change::actions::CheckCertificates;
+use etcdsh_change::actions::PutFiles;
 use etcdsh_change::actions::check_space::SpaceNotFreed;
 use etcdsh_change::actions::restart_hook::HookClosures;
 use etcdsh_change::unfinished::later_writes::check_no_later_writes;
@@ -28,6 +30,7 @@ use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::view::to_i64;
 use itertools::Itertools;
 
+use super::cert::issue::CertIssue;
 use super::cert::renew::CertRenew;
 use super::prelude::*;
 use super::recover::ClusterRecover;
@@ -82,6 +85,30 @@ impl Operation for ChangeList {
         }
 
         Ok(list_runs(state).into_iter().map(build_row).collect())
+    }
+
+    fn build_screen(rows: &Vec<ChangeRunRow>, _cluster: &str) -> Option<ResultScreen> {
+        const SHOWN: usize = 20;
+        let older = rows.get(SHOWN..).filter(|older| !older.is_empty())?;
+
+        let columns = &[("id", "id"), ("state", "state"), ("done", "done"), ("steps", "steps"), ("started", "started")];
+        let answer = format!("These are the last {SHOWN} of {} changes; -o wide lists all.", rows.len());
+        let screen = ResultScreen::new(answer).with_part(ScreenPart::Table(ScreenTable {
+            field: None,
+            columns,
+            max_rows: SHOWN,
+        }));
+
+        let is_open = |row: &&ChangeRunRow| row.state.is_resumable() || row.state == RunState::Running;
+        let describe = |row: &ChangeRunRow| {
+            ScreenItem::new(&[&row.id, row.state.word()], format!("{} of {} steps are done", row.done, row.steps))
+        };
+        let open = older.iter().filter(is_open).map(describe).collect_vec();
+        Some(if open.is_empty() {
+            screen
+        } else {
+            screen.with_lines(["Older changes that are open:".to_owned()]).with_items(open)
+        })
     }
 }
 
@@ -236,8 +263,8 @@ impl<L: OperationList> Operation for ChangeResume<L> {
                   writes.\n\n\
                   The journal exists only on the host that started the change. From any other host, run the original \
                   command again.\n\n\
-                  A script needs the capability restore to resume a restore, certificates to resume `cert renew`, and \
-                  membership for other changes. If the change resets the root password, a script also needs auth, and \
+                  A script needs the capability restore to resume a restore, certificates to resume `cert renew` or \
+                  `cert issue`, exec for `member put-file`, and membership for other changes. If the change resets the root password, a script also needs auth, and \
                   root gets the password of this login.",
         search: &["continue", "retry", "crash", "interrupted", "finish", "unfinished"],
         reads_backup: true,
@@ -258,9 +285,12 @@ impl<L: OperationList> Operation for ChangeResume<L> {
         let run = find_last_resume(&dirs.state, find_run(&dirs.state, id).ok()?);
         let is_check =
             |step: &serde_json::Value| step.get("action").is_some_and(|word| word == CheckCertificates::WORD);
+        let writes_files = |step: &serde_json::Value| step.get("action").is_some_and(|word| word == PutFiles::WORD);
 
-        if run.operation == CertRenew::SPEC.name || run.planned.iter().any(is_check) {
+        if [CertRenew::SPEC.name, CertIssue::SPEC.name].contains(&&*run.operation) || run.planned.iter().any(is_check) {
             Some(Capability::Certificates)
+        } else if run.planned.iter().any(writes_files) {
+            Some(Capability::Exec)
         } else if run.is_restore() || run.operation == ClusterRecover::SPEC.name {
             Some(Capability::Restore)
         } else {

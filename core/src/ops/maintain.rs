@@ -72,6 +72,7 @@ args! {
     pub struct MaintainRules() {
         every: ElapsedTime = "1h",
         keep_last: Option<i64>,
+        keep_within: Option<ElapsedTime>,
         keep_hourly: Option<i64>,
         keep_daily: Option<i64>,
         keep_weekly: Option<i64>,
@@ -166,9 +167,10 @@ impl Operation for MaintainOperation {
                   etcd is not installed.\n\n\
                   A failed step does not stop the others. Defragmentation is skipped if the cluster is unhealthy or no \
                   new backup was saved.\n\n\
-                  The settings are under [profiles.NAME.maintain] in config.toml. `every` is the interval between \
-                  runs, by default an hour. `keep_last`, `keep_hourly`, `keep_daily`, `keep_weekly` and `keep_monthly` \
-                  are the retention rules. The setting defrag is the condition for defragmenting a member, and \
+                  The settings are under [profiles.NAME.maintain] in config.toml, as `profile set maintain.keep_daily=7` \
+                  writes them. `every` is the interval between \
+                  runs, by default an hour. `keep_last`, `keep_within`, `keep_hourly`, `keep_daily`, `keep_weekly` and \
+                  `keep_monthly` are the retention rules. The setting defrag is the condition for defragmenting a member, and \
                   `defrag_allow` and `quota` are its options. `drill_every` is the interval between test restores, and \
                   `etcd` the etcd version for test restores. `ignore` and `sample` apply to `doctor`. `follow`, \
                   `keep_changes` and `base_every` configure the continuous backup. Without settings, no backup is \
@@ -294,7 +296,7 @@ impl Operation for MaintainOperation {
 }
 
 /// Reads and checks the rules of a profile.
-fn read_rules(profile: &Profile) -> Result<MaintainRules> {
+pub(super) fn read_rules(profile: &Profile) -> Result<MaintainRules> {
     parse_rules(&profile.maintain).map_err(|source| {
         let place = format!("the maintain table of {}", escape_word(&profile.display_name()));
         ProfileError::InvalidLayer { origin: place, source }.into()
@@ -316,12 +318,17 @@ fn parse_rules(table: &Record) -> Result<MaintainRules, BadArgument> {
             return Err(BadArgument::invalid(name, "is less than one second", "use a duration such as \"1d\""));
         }
     }
+    etcdsh_backup::retention::RetentionRules::default().with_period(rules.keep_within)?;
     check_sample(rules.sample)?;
     Ok(rules)
 }
 
 impl MaintainRules {
-    /// Lists the rules for `backup run` that are set.
+    fn has_keep_rule(&self) -> bool {
+        !self.list_keep_rules().is_empty() || self.keep_within.is_some()
+    }
+
+    /// Lists the counts for `backup run` that are set.
     fn list_keep_rules(&self) -> Vec<(&'static str, i64)> {
         let all = [
             ("keep_last", self.keep_last),

@@ -7,6 +7,7 @@ pub(crate) mod join;
 mod learner;
 mod like;
 pub(crate) mod logs;
+pub(crate) mod put_file;
 pub(crate) mod replace;
 mod retire;
 pub(crate) mod start;

@@ -47,6 +47,7 @@ impl Operation for MetricsOperation {
         search: &["prometheus", "counter", "gauge", "histogram", "scrape", "monitoring"],
         read_only_hosts: HostReading::Always,
         row_noun: "metrics",
+        listed_by: &[("pattern", "metrics")],
         examples: &[
             example!("Count the leader changes", pattern = "etcd_server_leader_changes_seen_total"),
             example!("Show the disk syncs of one member", pattern = "wal_fsync", members = &["infra2"]),

@@ -62,6 +62,7 @@ pub(crate) const READS: OperationSpec = OperationSpec {
     multi_cluster: None,
     examples: &[],
     listed_by: &[],
+    suggested: &[],
     value_names: &[],
     row_noun: "results",
     raw_column: None,

@@ -1,5 +1,7 @@
 //! The operations `profile list`, `profile use`, `profile show` and `profile env`.
 
+pub(crate) mod edit;
+
 use etcdsh_client::profile::{
     EditedConfig, ProfileName, SettingLayers, describe_profiles, normalize_name, read_config_files, resolve_profile,
 };
@@ -221,7 +223,7 @@ impl Operation for ProfileEnv {
     const SPEC: OperationSpec = OperationSpec {
         name: "profile env",
         summary: "Show the connection settings as variables for etcdctl.",
-        details: "To set the variables in a POSIX shell, run `eval \"$(etcdsh profile env -o raw)\"`. In Nushell, \
+        details: "To set the variables in a POSIX shell, run `eval \"$(etcdsh profile env)\"`. In Nushell, \
                   pipe the variables column to load-env.\n\n\
                   etcdctl has no equivalent of `--server-name` or `--tls-pin`.",
         search: &["etcdctl", "environment", "export", "variables", "settings"],
@@ -251,6 +253,10 @@ impl Operation for ProfileEnv {
         let value = variables.iter().map(|(name, value)| format_assignment(name, value)).collect();
         let variables: Record = variables.into_iter().map(|(name, value)| (name, Value::Text(value))).collect();
         Ok(EtcdctlEnvironment { value, variables: Value::Record(variables) })
+    }
+
+    fn build_screen(report: &EtcdctlEnvironment, _cluster: &str) -> Option<ResultScreen> {
+        Some(ResultScreen::default().with_part(ScreenPart::Verbatim(report.value.clone())))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod addresses;
 pub(crate) mod list;
+mod peer_urls;
 mod request;
 pub(crate) mod rollout;
 pub(crate) mod set;

@@ -52,6 +52,8 @@ record! {
         version: Option<String>,
         /// Active alarms of the member: nospace, corrupt.
         alarms: Vec<AlarmKind>,
+        /// The current revision of the member's data.
+        revision: Option<Revision>,
         /// Response time.
         latency: Option<ElapsedTime>,
         /// Part of the database file in use.
@@ -91,7 +93,7 @@ impl Operation for StatusOperation {
                   If the endpoints reach only a learner or a gRPC proxy, only the member behind them is listed, \
                   without a name.",
         multi_cluster: on_multiple_clusters(ClusterPace::Concurrent, &[]),
-        search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version"],
+        search: &["etcdctl", "endpoint", "raft", "leader", "dbsize", "lag", "version", "revision"],
         examples: &[example!("Show the status of every member")],
         shows_prediction: true,
         ..READS
@@ -148,6 +150,7 @@ fn build_status_row(view: &ClusterView, member: &MemberView, quota: Option<i64>)
         db_free: status.map(|status| ByteSize((status.db_size - status.db_in_use).max(0))),
         db_quota: quota.map(ByteSize),
         quota_usage: status.and_then(|status| ShareOfWhole::of(status.db_size, quota?)),
+        revision: status.map(|status| status.revision),
         raft_term: status.map(|status| status.raft_term),
         raft_index: status.map(|status| status.raft_index),
         raft_applied_index: status.map(|status| status.raft_applied_index),

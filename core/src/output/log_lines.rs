@@ -4,7 +4,7 @@ use etcdsh_base::screen::{ResultScreen, ScreenPart};
 use etcdsh_base::value::Value;
 use etcdsh_change::ChangePlan;
 use etcdsh_change::report::step_words::describe_step;
-use etcdsh_observe::call::spec::{Capability, OperationEffect, OperationSpec};
+use etcdsh_observe::call::spec::{OperationEffect, OperationSpec};
 use itertools::Itertools;
 
 /// Lists the messages for a result: its summary with the operation, its refusals, the plan of a dry run, and how to
@@ -37,7 +37,7 @@ pub fn list_log_lines(spec: &OperationSpec, result: &Value, screen: Option<&Resu
     }
 
     // The screen of a renewal ends with other advice.
-    if spec.capability == Capability::Certificates
+    if spec.name == "cert renew"
         && read_field(result, "changed") == Some(&Value::Bool(true))
         && let Some(id) = change_id
     {

@@ -11,6 +11,7 @@ use clap_complete::CompleteEnv;
 use clap_complete::env::Shells;
 use etcdsh_core::args::Kind;
 use etcdsh_core::data_source::DataSource;
+use etcdsh_core::frontend::suggestions::list_names;
 use etcdsh_core::member::Member;
 use etcdsh_core::observe::local_history::runs::list_selectable;
 use etcdsh_core::profile;
@@ -42,6 +43,7 @@ pub fn handle_request(
         let session = session();
         let typed = typed_settings(&typed);
         let values: ValueSource = Arc::new(move |wanted, begun| match wanted.kind {
+            _ if let Some(operation) = wanted.listed_by => list_rows(&session, operation, &typed).unwrap_or_default(),
             Kind::KeyBytes => {
                 list_keys(&session, session.resolve_with_environment(typed.clone()).ok(), begun).unwrap_or_default()
             }
@@ -106,6 +108,18 @@ pub fn list_values(session: &ScriptSession, kind: Kind, settings: &Record) -> Ve
     }
 }
 
+/// Returns the names that an operation lists, except those that a shell would interpret.
+fn list_rows(session: &ScriptSession, operation: &str, settings: &Record) -> Option<Vec<SuggestedValue>> {
+    let DataSource::Cluster(profile) = session.resolve_with_environment(settings.clone()).ok()? else { return None };
+    let names =
+        list_names(&*session.driver().ok()?, operation, profile.with_timeout(LOOKUP_TIMEOUT), &session.setup.dirs)?;
+    Some(names.into_iter().filter(|name| is_plain(name)).map(|name| (name, String::new())).collect())
+}
+
+fn is_plain(word: &str) -> bool {
+    !word.starts_with('-') && word.chars().all(|c| c.is_alphanumeric() || "/-_.:@+,".contains(c))
+}
+
 /// Returns the next level of the keys of a cluster. Keys with special characters are omitted, because a shell would
 /// interpret them.
 fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -> Option<Vec<SuggestedValue>> {
@@ -115,9 +129,8 @@ fn list_keys(session: &ScriptSession, source: Option<DataSource>, begun: &str) -
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     let (keys, _) = driver.block_on(list_next_level(&cluster, begun.as_bytes(), deadline, deadline));
 
-    let is_plain =
-        |key: &String| !key.starts_with('-') && key.chars().all(|c| c.is_alphanumeric() || "/-_.:@+,".contains(c));
-    Some(keys.into_iter().flat_map(String::from_utf8).filter(is_plain).map(|key| (key, String::new())).collect())
+    let keys = keys.into_iter().flat_map(String::from_utf8).filter(|key| is_plain(key));
+    Some(keys.map(|key| (key, String::new())).collect())
 }
 
 /// Returns the members by name. A member whose name has special characters is suggested by ID, because a shell would

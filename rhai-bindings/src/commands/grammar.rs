@@ -10,6 +10,7 @@ use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::frontend::topics::{describe_first_word, is_in_catalogue, list_topic_lines};
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::wrap_text;
+use etcdsh_core::output::filled_columns::list_filled_columns;
 use etcdsh_core::output::multi_cluster::{ClusterColumns, choose_shape};
 use etcdsh_core::report::{ReportShape, Row};
 
@@ -232,7 +233,7 @@ fn describe_examples(entry: &CatalogueEntry) -> String {
 }
 
 fn describe_columns(entry: &CatalogueEntry) -> String {
-    let columns = entry.shape.columns();
+    let columns = list_filled_columns(entry);
     let width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
 
     let mut text = format_heading("Columns");

@@ -2,6 +2,7 @@
 
 mod pages;
 mod ranking;
+mod runbooks;
 mod search;
 
 use std::ffi::OsString;
@@ -17,6 +18,7 @@ use super::help::WIDTH;
 use super::parse::parse_words;
 use crate::render::markdown_page::{bold_text, format_page};
 use pages::{ManualPage, PAGES};
+use runbooks::Runbook;
 use search::{SearchResults, format_lines};
 
 /// The topics that list all commands, and all pages.
@@ -45,18 +47,28 @@ pub fn explain_words(words: &str, layout: TextLayout) -> Result<String, String> 
         _ => {}
     }
 
+    let mut found = SearchResults::search(&words);
     if let Some(code) = ErrorCode::find(words.trim_start_matches("etcd::"))
         && !is_command(&words)
     {
-        return Ok(format_code(code, layout));
+        // Codes such as `tls` and `timeout` are also ordinary words.
+        found.codes.clear();
+        let related = if found.is_empty() { String::new() } else { format_results(&found, "Commands", layout) };
+        return Ok(format!("{}\n\n{related}", format_code(code, layout).trim_end()).trim_end().to_owned());
     }
 
-    let mut found = SearchResults::search(&words);
     if is_command(&words) {
         found.commands.retain(|(name, _)| !format!("{name} ").starts_with(&format!("{words} ")));
         found.codes.clear();
         let related = if found.is_empty() { String::new() } else { format_results(&found, "Related commands", layout) };
         return Ok(format!("{}\n\n{related}", format_command_help(&words, layout)).trim_end().to_owned());
+    }
+
+    if let Some(runbook) =
+        Runbook::list().find(|runbook| words.strip_prefix("scripts/").unwrap_or(&words) == runbook.name)
+        && words.contains(['-', '/'])
+    {
+        return Ok(format_page(&runbook.describe(), layout, &|_| None));
     }
 
     // Someone who types `certificates` wants the commands too, and finds the guide below them.
@@ -136,6 +148,9 @@ mod tests {
     #[case::related_command("delete", "\n  undelete ")]
     #[case::guide_of_a_group("backup", "\n  guides/backup ")]
     #[case::code("no_quorum", "What to do:")]
+    #[case::code_that_is_a_word("tls", "\n  guides/https")]
+    #[case::runbook("migrate", "\n  scripts/migrate-cluster ")]
+    #[case::named_runbook("rotate-ca", "nu scripts/rotate-ca.nu")]
     #[case::code_of_nushell("etcd::no_quorum", "What to do:")]
     #[case::all_pages("manual", "\n  guides/docker ")]
     #[case::page("troubleshooting", "These commands work while the cluster is down")]

@@ -48,6 +48,13 @@ impl WantedValue {
         Some(WantedValue { kind, listed_by: listed.map(|(_, operation)| *operation), target })
     }
 
+    /// Returns the words that its operation suggests without a cluster, if it has any.
+    pub fn list_suggested(self) -> Option<Vec<SuggestedValue>> {
+        let (operation, param) = self.target?;
+        let words = etcdsh_core::catalogue::find_entry(operation)?.spec.list_suggested(param)?;
+        Some(words.into_iter().map(|word| (word, String::new())).collect())
+    }
+
     /// Suggests those of the accepted words that have an effect.
     pub fn suggest_words(self, words: &[&str]) -> Vec<SuggestedValue> {
         let is_offered = |word: &str| self.target.is_none_or(|(command, param)| is_word_offered(command, param, word));
@@ -283,7 +290,7 @@ fn complete_list(kind: Kind, wanted: WantedValue, begun: &OsStr, values: &ValueS
 
     let suggested = match wanted.kind {
         Kind::Choice(words) => wanted.suggest_words(words),
-        _ => values(wanted, item),
+        _ => wanted.list_suggested().unwrap_or_else(|| values(wanted, item)),
     };
 
     let fitting = suggested.into_iter().filter(|(value, _)| value.starts_with(item));

@@ -336,6 +336,9 @@ impl CompletionState {
             Some(FoundNames { names: names.collect(), is_partial: false })
         };
 
+        if let Some(words) = wanted.list_suggested() {
+            return from_list(words);
+        }
         let query = match (wanted.listed_by, wanted.kind) {
             (Some(operation), _) => LookupQuery::Listed(operation),
             (_, Kind::Member) => LookupQuery::Members,

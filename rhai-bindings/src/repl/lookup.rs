@@ -8,6 +8,7 @@ use etcdsh_core::caller_dirs::CallerDirs;
 use etcdsh_core::catalogue::find_entry;
 use etcdsh_core::data_source::DataSource;
 use etcdsh_core::frontend::blocking::OperationCall;
+use etcdsh_core::frontend::suggestions::find_row_name;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::rpc::list_next_level;
 use etcdsh_core::value::{Record, Value};
@@ -114,9 +115,13 @@ fn query_cluster(cluster: &Cluster, options: Record, query: &LookupQuery) -> Opt
     let mut found = match query {
         LookupQuery::Keys(begun) => list_keys(cluster, source, begun)?,
         LookupQuery::Members => list_rows(cluster, source, "member list", describe_member)?,
-        LookupQuery::Listed(operation) => list_rows(cluster, source, operation, |row| {
-            Some((row.iter().next()?.1.as_text()?.to_owned(), String::new()))
-        })?,
+        LookupQuery::Listed(operation) => {
+            let describe = |row: &Record| Some((find_row_name(row)?.to_owned(), String::new()));
+            let mut found = list_rows(cluster, source, operation, describe)?;
+            found.names.sort();
+            found.names.dedup();
+            found
+        }
     };
 
     if matches!(query, LookupQuery::Keys(_)) && found.names.len() > MAX_NAMES {

@@ -9,6 +9,7 @@ use etcdsh_core::frontend::fail_on::list_script_params;
 use etcdsh_core::frontend::suggestions::suggest_operation;
 use etcdsh_core::frontend::text_commands::TextCommand;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::output::filled_columns::list_filled_columns;
 use etcdsh_core::output::multi_cluster::ClusterColumns;
 use etcdsh_core::report::Row;
 use etcdsh_core::report::{Column, ReportShape};
@@ -193,7 +194,7 @@ pub fn operation_page(entry: &CatalogueEntry) -> String {
             .map(|param| param_line(entry.spec.name, param)),
     );
     write_section(&mut page, "Returns", std::iter::once(return_type(entry).to_owned()));
-    write_section(&mut page, "Columns", entry.shape.columns().iter().map(column_line));
+    write_section(&mut page, "Columns", list_filled_columns(entry).into_iter().map(column_line));
     if entry.spec.multi_cluster.is_some() {
         page.push_str("\n\nWith multiple clusters (`connect` with `profiles` or `label`), the result is one array with these additional columns:\n");
         for column in ClusterColumns::COLUMNS {

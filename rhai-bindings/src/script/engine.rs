@@ -176,8 +176,8 @@ impl Interpreter {
         }
 
         let result = self.run_deferred(source, result);
-        self.session.outputs.remove_temporary();
-        self.session.outputs.warn_of_obstacles(&self.session);
+        self.session.dry_run.outputs.remove_temporary();
+        self.session.dry_run.outputs.warn_of_obstacles(&self.session.view_files());
 
         let value = result?;
         // The engine checks for lost output before each operation, but not after the last one.

@@ -7,6 +7,7 @@ use etcdsh_core::Result;
 use etcdsh_core::args::{Args, BadArgument, ParamList, complete_args, from_record};
 use etcdsh_core::data_source::SelectionArgs;
 use etcdsh_core::frontend::fail_on::list_script_params;
+use etcdsh_core::frontend::predicted_files::redirect_input;
 use etcdsh_core::profile::ConnectionSettings;
 use etcdsh_core::units::{ElapsedTime, format_rfc3339};
 use etcdsh_core::value::{Record, Value};
@@ -16,7 +17,6 @@ use crate::render::rhai_syntax::{HandleSettings, WITH_SETTINGS};
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
-use crate::script::predicted_files::redirect_input;
 use crate::script::script_io::find_io_function;
 use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
@@ -140,7 +140,7 @@ fn describe_open_db(params: &[&str]) -> FuncRegistration {
 fn open_file(session: &Arc<ScriptSession>, db: Dynamic, options: Map) -> Result<Cluster> {
     let mut closures = ArgumentClosures::default();
     let mut db = closures.read_argument("db", db)?;
-    redirect_input(session, &mut db);
+    redirect_input(&session.view_files(), &mut db);
     let mut settings =
         ParamList::for_args::<OpenDbArgs>().merge_args("open_db", vec![db], closures.read_named_arguments(options)?)?;
 

@@ -10,7 +10,6 @@ use etcdsh_core::Result;
 use etcdsh_core::args::CLOSURE_RESULT;
 use etcdsh_core::args::{Args, BadArgument, DRY_RUN, Kind, ParamList};
 use etcdsh_core::catalogue::COMMAND_PARAM;
-use etcdsh_core::codes;
 use etcdsh_core::confirmation::YES;
 use etcdsh_core::context::ClosureFn;
 use etcdsh_core::data_source::SelectionArgs;
@@ -19,8 +18,10 @@ use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationCall;
 use etcdsh_core::frontend::fail_on::VerdictDemand;
 use etcdsh_core::frontend::named_programs::names_etcd_binary;
+use etcdsh_core::frontend::predicted_files::redirect_paths;
+use etcdsh_core::frontend::script_dry_run::is_dry_run_forced;
 use etcdsh_core::member::MemberRef;
-use etcdsh_core::observe::call::script::{PredictionUse, SimulatedPrograms};
+use etcdsh_core::observe::call::script::SimulatedPrograms;
 use etcdsh_core::operation::CatalogueEntry;
 use etcdsh_core::output::display::{ScreenEvents, ScreenStyle, TextLayout};
 use etcdsh_core::output::log_lines::list_log_lines;
@@ -34,7 +35,6 @@ use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::options::DRY_RUN_TAG;
-use crate::script::predicted_files::redirect_paths;
 use crate::script::screens::lend_terminal;
 use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
@@ -108,7 +108,12 @@ fn run_operation(
     // In a dry run of the script, each change is a dry run, unless its call says otherwise.
     let function = entry.spec.to_identifier();
     let is_dry_run = session.is_dry_run() && !session.ignores_dry_run();
-    let is_held_back = is_dry_run && entry.has_dry_run() && args.get(DRY_RUN).is_none_or(|given| *given == Value::Null);
+    let says_otherwise = match args.get(DRY_RUN) {
+        None | Some(Value::Null) => false,
+        Some(Value::Bool(false)) => !is_dry_run_forced(&session.setup.dirs),
+        Some(_) => true,
+    };
+    let is_held_back = is_dry_run && entry.has_dry_run() && !says_otherwise;
     if is_held_back {
         args.insert(DRY_RUN, true);
     }
@@ -123,7 +128,7 @@ fn run_operation(
     if is_dry_run && capability != Capability::Read && !entry.has_dry_run() {
         session.debug(&format!("dry run: {function} runs anyway, because it changes only local files or sandboxes"));
     }
-    redirect_paths(session, entry, &mut args)?;
+    redirect_paths(&session.view_files(), entry, &mut args)?;
 
     let closures = closures.into_inner();
     // Without a closure there is nothing to stop.
@@ -146,29 +151,20 @@ fn run_operation(
     };
 
     session.has_effect.fetch_or(capability != Capability::Read, Ordering::Relaxed);
-    let sees_prediction = is_dry_run && (entry.spec.shows_prediction || entry.is_switched_on(&args, DRY_RUN));
-    let prediction = PredictionUse { script: &session.prediction, is_step: is_held_back || passes_own_dry_run };
-    let follows_held_back = session.has_held_back.fetch_or(is_held_back, Ordering::Relaxed);
-    let answer = run_with_screen(
-        session,
-        &demand,
-        is_held_back,
-        OperationCall {
-            source: source.clone(),
-            current_profile: &|| session.find_current_profile(&cluster.resolve_source().ok()?),
-            simulated_runs: simulation.map(|simulation| &**simulation as &dyn SimulatedPrograms),
-            stop_closure,
-            closures: &closures,
-            secrets: &|what| read_secret(&session.interrupt, what),
-            editor: simulation.is_none().then_some(&editor),
-            cancel: session.interrupt.stop_token(),
-            predicts_result: is_dry_run,
-            prediction: sees_prediction.then_some(prediction),
-            follows_dry_run: is_held_back && follows_held_back,
-            ..OperationCall::new(entry, args, &session.setup.dirs)
-        },
-    );
-    let answer = answer.map_err(|error| if follows_held_back { suggest_real_login(error) } else { error })?;
+    let call = OperationCall {
+        source: source.clone(),
+        current_profile: &|| session.find_current_profile(&cluster.resolve_source().ok()?),
+        simulated_runs: simulation.map(|simulation| &**simulation as &dyn SimulatedPrograms),
+        stop_closure,
+        closures: &closures,
+        secrets: &|what| read_secret(&session.interrupt, what),
+        editor: simulation.is_none().then_some(&editor),
+        cancel: session.interrupt.stop_token(),
+        ..OperationCall::new(entry, args, &session.setup.dirs)
+    };
+    let run = |call: OperationCall<'_>| run_with_screen(session, &demand, is_held_back, call);
+    let answer =
+        if is_dry_run { session.dry_run.run_call(call, is_held_back || passes_own_dry_run, run)? } else { run(call)? };
 
     Ok(match answer {
         OperationOutput::Value(value) => {
@@ -181,14 +177,6 @@ fn run_operation(
         }
         OperationOutput::Stream(stream) => Dynamic::from(Rows::new(session, entry.spec.name, stream)),
     })
-}
-
-/// etcd judges a login by its real users, whatever the earlier steps of a dry run would have changed.
-fn suggest_real_login(error: Error) -> Error {
-    if ![codes::UNAUTHENTICATED, codes::PERMISSION_DENIED].contains(&error.code()) {
-        return error;
-    }
-    error.with_help("a dry run changes no user or role, so skip the steps that need a new login in it")
 }
 
 /// Runs a call on the user's terminal, keeps its screen, and logs a change.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use etcdsh_core::args::{BadArgument, is_dry_run_flag};
 use etcdsh_core::data_source::list_source_params;
 use etcdsh_core::error::{ErrorInfo, Result, find_similar_name};
+use etcdsh_core::frontend::script_dry_run::is_dry_run_forced;
 use rhai::{AST, ASTNode, Array, Dynamic, Engine, Expr, FuncRegistration, Map, NativeCallContext, Stmt};
 
 use crate::script::engine::strip_shebang;
@@ -73,6 +74,9 @@ fn call_options(
     session.declare_dry_run(parsed.iter().any(|(name, value)| is_dry_run_flag(&flag_name(name)) && is_on(value)));
     for (name, value) in &mut parsed {
         if is_dry_run_flag(&flag_name(name)) {
+            if is_dry_run_forced(&session.setup.dirs) {
+                *value = true.into();
+            }
             value.set_tag(DRY_RUN_TAG);
         }
     }

@@ -12,7 +12,8 @@ use etcdsh_core::data_source::{DataSource, selects_multiple_clusters};
 use etcdsh_core::error::ErrorInfo;
 use etcdsh_core::event::OperationEvent;
 use etcdsh_core::frontend::blocking::OperationRunner;
-use etcdsh_core::observe::call::script::ScriptPrediction;
+use etcdsh_core::frontend::predicted_files::FileView;
+use etcdsh_core::frontend::script_dry_run::{ScriptDryRun, is_dry_run_forced};
 use etcdsh_core::profile::{self, SettingLayers};
 use etcdsh_core::spec::Capability;
 use etcdsh_core::units::{UtcTimestamp, escape_text};
@@ -22,7 +23,6 @@ use parking_lot::Mutex;
 use crate::script::cluster::SelectedCluster;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::failed_run::FailedRun;
-use crate::script::predicted_files::{PredictedFiles, WrittenOutputs};
 use crate::script::screens::{LastScreen, LoggedResults, PendingLog, ScriptAudience};
 use crate::script::script_io::ScriptIo;
 use crate::script::simulation::Simulation;
@@ -142,12 +142,7 @@ pub struct ScriptSession {
     /// True once the script has read its arguments or options.
     has_read_words: AtomicBool,
     has_printed: AtomicBool,
-    /// True once the dry run of the script has made a change a dry run.
-    pub(super) has_held_back: AtomicBool,
-    /// What those changes would have done.
-    pub(super) prediction: ScriptPrediction,
-    pub(super) files: PredictedFiles,
-    pub(super) outputs: WrittenOutputs,
+    pub(super) dry_run: ScriptDryRun,
     /// True once an operation has been called that may change something.
     pub(crate) has_effect: AtomicBool,
     /// Value of the option `dry_run`, once `options` has read it.
@@ -176,10 +171,7 @@ impl ScriptSession {
             exhausted: AtomicU64::new(0),
             has_read_words: AtomicBool::new(false),
             has_printed: AtomicBool::new(false),
-            has_held_back: AtomicBool::new(false),
-            prediction: ScriptPrediction::default(),
-            files: PredictedFiles::default(),
-            outputs: WrittenOutputs::default(),
+            dry_run: ScriptDryRun::default(),
             has_effect: AtomicBool::new(false),
             declared_dry_run: OnceLock::new(),
             script_io: OnceLock::new(),
@@ -259,8 +251,11 @@ impl ScriptSession {
         self.declared_dry_run.get_or_init(|| is_dry);
     }
 
-    /// Reports whether the script is to change nothing: by its options, or else by a word among its arguments.
+    /// Reports whether the script is to change nothing: by a variable, by its options, or else by a word among its arguments.
     pub fn is_dry_run(&self) -> bool {
+        if is_dry_run_forced(&self.setup.dirs) {
+            return true;
+        }
         if let Some(is_dry) = self.declared_dry_run.get() {
             return *is_dry;
         }
@@ -271,7 +266,12 @@ impl ScriptSession {
 
     /// Reports whether the script was called with `--dry-run` but has not read its arguments.
     pub fn ignores_dry_run(&self) -> bool {
-        !self.has_read_words.load(Ordering::Relaxed) && self.is_dry_run()
+        !self.has_read_words.load(Ordering::Relaxed) && self.is_dry_run() && !is_dry_run_forced(&self.setup.dirs)
+    }
+
+    pub(super) fn view_files(&self) -> FileView<'_> {
+        let view = self.dry_run.view_files(&self.setup.dirs, |line| self.debug(line));
+        FileView { outer: self.simulation().map(|simulation| &simulation.files), is_dry_run: self.is_dry_run(), ..view }
     }
 }
 

@@ -26,11 +26,11 @@ use parking_lot::Mutex;
 use rhai::{Array, Dynamic, Engine, FuncRegistration, NativeCallContext};
 
 use crate::script::error::{EngineResult, to_engine_error};
-use crate::script::predicted_files::PredictedFiles;
 use crate::script::script_io::ScriptIo;
 use crate::script::session::{PrintFn, ScriptSession};
 use crate::script::value::{from_dynamic, to_dynamic};
 use crate::script::webhook::WebhookUrl;
+use etcdsh_core::frontend::predicted_files::PredictedFiles;
 
 /// The cluster of a simulation.
 #[derive(Clone)]

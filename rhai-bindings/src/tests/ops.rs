@@ -45,6 +45,7 @@ const fn spec(name: &'static str, capability: Capability) -> OperationSpec {
         multi_cluster: None,
         examples: &[],
         listed_by: &[],
+        suggested: &[],
         value_names: &[],
         row_noun: "results",
         raw_column: None,

@@ -49,6 +49,7 @@ const fn spec(name: &'static str) -> OperationSpec {
         multi_cluster: None,
         examples: &[],
         listed_by: &[],
+        suggested: &[],
         value_names: &[],
         row_noun: "results",
         raw_column: None,

@@ -2,6 +2,7 @@
 
 mod commands;
 mod confirm;
+mod daily;
 mod everyday;
 mod log;
 mod progress;

@@ -15,6 +15,7 @@ pub(crate) mod hosted_cluster;
 mod interrupted;
 mod join_wal;
 mod kubelet;
+pub(crate) mod lifecycle;
 mod like;
 mod lock;
 mod logs_and_programs;
@@ -43,6 +44,7 @@ mod supervisors;
 mod systemd_unit;
 mod tar_programs;
 mod unmounted;
+mod written_files;
 mod wrong_hosts;
 
 use etcdsh_core::event::OperationEvent;

@@ -196,4 +196,10 @@ fn expired_certificates_are_renewed() {
     let expiry = chrono::DateTime::parse_from_rfc3339(&expiry).unwrap();
     assert!(expiry > chrono::Utc::now() + chrono::TimeDelta::days(499));
     assert_eq!(count_dates(&expiry.format("%b %d, %Y").to_string()), 4);
+
+    // These are the first steps of the runbooks enable-tls and rotate-ca.
+    for flags in ["--dir /etc/etcd/pki", "--bundle pki/bundle.crt"] {
+        let refusal = outage.try_etcdsh(&format!("cert issue --ca pki --create-ca --client etcdsh --out pki {flags}"));
+        assert!(refusal.stderr.contains("kubeadm") && !cluster.home.path().join("pki").exists());
+    }
 }

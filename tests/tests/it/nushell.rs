@@ -1,6 +1,7 @@
 //! The plugin in the real Nushell.
 
 mod answers;
+mod blocks;
 pub(crate) mod complete;
 mod display;
 mod errors;

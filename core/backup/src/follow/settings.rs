@@ -96,9 +96,10 @@ impl FollowSettings {
             allow_plaintext: options.allow_plaintext,
             compress: options.compress.unwrap_or(profile.compress),
             keep_changes: options.keep_changes.or(read_period("keep_changes")?),
-            keep_bases: options
-                .keep_bases
-                .unwrap_or(RetentionRules::parse([last?, hourly?, daily?, weekly?, monthly?])?),
+            keep_bases: options.keep_bases.unwrap_or(
+                RetentionRules::parse([last?, hourly?, daily?, weekly?, monthly?])?
+                    .with_period(read_rule(rules, "keep_within")?)?,
+            ),
             base_every: options.base_every.or(read_period("base_every")?).unwrap_or(DEFAULT_BASE_EVERY),
             merge_every: options.merge_every.unwrap_or(DEFAULT_MERGE_EVERY),
         })

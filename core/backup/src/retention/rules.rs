@@ -20,6 +20,9 @@ pub struct RetentionRules {
     daily: usize,
     weekly: usize,
     monthly: usize,
+    /// All backups from this many seconds before the newest are kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    within: Option<i64>,
 }
 
 impl RetentionRules {
@@ -37,7 +40,20 @@ impl RetentionRules {
             daily: count(daily, "keep_daily")?,
             weekly: count(weekly, "keep_weekly")?,
             monthly: count(monthly, "keep_monthly")?,
+            within: None,
         })
+    }
+
+    /// Adds the argument `keep_within`.
+    ///
+    /// # Errors
+    /// It is so short that it probably lacks its unit.
+    pub fn with_period(self, within: Option<ElapsedTime>) -> Result<Self, BadArgument> {
+        let within = within.map(|span| span.0 / SECOND);
+        if within.is_some_and(|seconds| seconds < 600) {
+            return Err(BadArgument::invalid("keep_within", "is less than 10 minutes", "pass a duration such as 7d"));
+        }
+        Ok(RetentionRules { within, ..self })
     }
 
     /// Returns true if there is any rule.
@@ -73,6 +89,13 @@ impl RetentionRules {
     fn select_kept<'b>(&self, backups: &(impl Iterator<Item = (usize, &'b BackupFile)> + Clone)) -> BTreeSet<usize> {
         let mut kept: BTreeSet<usize> = backups.clone().take(self.last).map(|(at, _)| at).collect();
         kept.extend(backups.clone().find(|(_, backup)| backup.metadata.confirmed).map(|(at, _)| at));
+
+        // Counted from now, a pause in the backups would expire all old ones at once.
+        if let (Some(seconds), Some((_, newest))) = (self.within, backups.clone().next()) {
+            let is_recent =
+                |backup: &BackupFile| (newest.metadata.time - backup.metadata.time).num_seconds() <= seconds;
+            kept.extend(backups.clone().filter(|(_, backup)| is_recent(backup)).map(|(at, _)| at));
+        }
 
         // Each of the last periods keeps its newest backup, and the one with its highest revision.
         let mut keep_periods = |count: usize, period: &dyn Fn(&BackupMetadata) -> (i32, u32)| {
@@ -134,13 +157,15 @@ mod tests {
         removed_of(rules, &backups).iter().map(|name| name.parse().unwrap()).collect()
     }
 
-    const NONE: RetentionRules = RetentionRules { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0 };
+    const NONE: RetentionRules = RetentionRules { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0, within: None };
 
     #[test]
     fn each_rule_keeps_its_backups() {
         let hours = [0, 1, 2, 3, 24, 25, 48, 24 * 7, 24 * 14, 24 * 40];
         assert_eq!(removed(NONE, &hours, &[]), [0_i64; 0]);
         assert_eq!(removed(RetentionRules { last: 2, ..NONE }, &hours, &[]), hours[2..]);
+        assert_eq!(removed(RetentionRules { within: Some(86_400), ..NONE }, &hours, &[]), [25, 48, 168, 336, 960]);
+        assert_eq!(removed(RetentionRules { within: Some(86_400), ..NONE }, &[336, 340, 960], &[]), [960]);
         assert_eq!(removed(RetentionRules { hourly: 3, ..NONE }, &hours, &[]), hours[3..]);
         assert_eq!(removed(RetentionRules { daily: 3, ..NONE }, &hours, &[]), [1, 2, 3, 25, 168, 336, 960]);
         assert_eq!(removed(RetentionRules { weekly: 2, ..NONE }, &hours, &[]), [1, 2, 3, 24, 25, 48, 336, 960]);
@@ -251,8 +276,14 @@ mod tests {
                 hours += i64::try_from([1, 5, 30, 800][usize::try_from(random(4)).unwrap()] * (random(3) + 1)).unwrap();
             }
             let mut count = || usize::try_from(random(6)).unwrap();
-            let rules =
-                RetentionRules { last: count(), hourly: count(), daily: count(), weekly: count(), monthly: count() };
+            let rules = RetentionRules {
+                last: count(),
+                hourly: count(),
+                daily: count(),
+                weekly: count(),
+                monthly: count(),
+                within: None,
+            };
             let removed: Vec<_> = rules.select_expired(&backups, to_timestamp(now())).into_iter().cloned().collect();
             let kept: Vec<_> = backups.iter().filter(|backup| !removed.contains(backup)).cloned().collect();
             assert_eq!(rules.select_expired(&kept, to_timestamp(now())), Vec::<&BackupFile>::new(), "{rules:?}");

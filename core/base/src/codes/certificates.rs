@@ -29,7 +29,7 @@ declare_codes! {
         meaning: "A certificate, key, CA or revocation list on a host would keep a member from serving.",
         remedy: "Correct the file that the message names before the member starts; `cert renew` renews expired \
             certificates.",
-        allow: Offered(&[JOINS, RESTARTS, STARTS, RESTORES]),
+        allow: Offered(&[JOINS, RESTARTS, STARTS, RESTORES, &["cert issue", "member put-file"]]),
     }
     CERT_MANAGED = "cert_managed" {
         meaning: "A platform such as k3s, Talos or OpenShift manages the certificates.",

@@ -24,8 +24,10 @@ declare_codes! {
             `--wait` to the command.",
     }
     DRY_RUN_IGNORED = "dry_run_ignored" {
-        meaning: "The script was called with `--dry-run`, but does not read its options.",
-        remedy: "Read the option with `options(#{ dry_run: false })`, and pass it to each change.",
+        meaning: "A dry run cannot go on: the script does not read its options, a command has no dry run, or the \
+            prediction of a block in Nushell is lost.",
+        remedy: "In Rhai, read the option with `options(#{ dry_run: false })`. Skip a command without a dry run while \
+            the variable ETCDSH_DRY_RUN is set.",
     }
     NO_TERMINAL = "no_terminal" {
         meaning: "The script asks a question, but has no terminal.",

@@ -19,6 +19,7 @@ use etcdsh_observe::view::ClusterView;
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, RunningStep, StepEffect, assess_shown};
 use crate::plan::access::observe_access;
+use crate::report::ChangeReport;
 
 #[async_trait(?Send)]
 impl Action for AccessChange {
@@ -70,6 +71,17 @@ impl Action for AccessChange {
     async fn resolve_lost_response(&self, step: &RunningStep<'_>, lost: Error) -> Result<StepEffect> {
         step.wait_for_lost_effect(lost, async |view| is_password_set(self, step, view).await).await?;
         Ok(StepEffect::default())
+    }
+
+    fn describe_result(&self, run: &Executor<'_>, _report: &ChangeReport) -> Option<String> {
+        let profile = run.ctx.require_settings().ok()?;
+        let is_user_given = profile.settings.iter().any(|setting| setting.name == "user" && setting.is_given());
+        if *self != AccessChange::EnableAuth || !is_user_given || profile.name.is_none() {
+            return None;
+        }
+
+        let user = etcdsh_base::units::quote_argument(&profile.user.as_ref()?.name);
+        Some(format!("Later calls need this login too; `profile set user={user} password_file=FILE` stores it."))
     }
 
     async fn confirm(&self, step: &RunningStep<'_>) -> Result<String> {

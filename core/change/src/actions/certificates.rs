@@ -27,8 +27,7 @@ use crate::{ChangeOptions, ChangePlan, ChangeReport, HostClosures, report_dry_ru
 /// The time for which a restarted member must serve, as in `rolling-restart`.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Checks a plan that replaces certificates, and executes it unless it is a dry run. Its own refusals judge the new
-/// files.
+/// Checks a plan that replaces files, and executes it unless it is a dry run. Its own refusals judge the new TLS files.
 pub async fn run_replacements(
     ctx: &CallContext<'_>,
     mut plan: ChangePlan,
@@ -44,7 +43,11 @@ pub async fn run_replacements(
     check_hosts_ready(ctx, view, &mut plan, &options.allow).await?;
     if options.dry_run {
         crate::simulate::preview::warn_of_running_change(ctx, view).await;
-        return Ok(report_dry_run(plan, view, &options.allow).with_summary(&ctx.name_source()));
+        let report = report_dry_run(plan.clone(), view, &options.allow);
+        if report.ok {
+            crate::simulate::predicted_steps::record_files(ctx, &plan)?;
+        }
+        return Ok(report.with_summary(&ctx.name_source()));
     }
 
     let approved = guard::approve_after_catch_up(plan, view, &options.allow)?;
@@ -58,6 +61,12 @@ pub fn find_tls_host(ctx: &CallContext<'_>, member: Option<&str>) -> Result<TlsH
         Some(name) => Ok(TlsHost::of_member(&require_driver(ctx, name)?)),
         None => Ok(TlsHost::local(ctx.caller_dirs())),
     }
+}
+
+/// Refuses to write files on a host that has the data of another cluster.
+pub(super) fn refuse_foreign_host(view: &ClusterView, member: Option<&str>) -> Option<StepRefusal> {
+    let foreign = find_foreign_data(view, &view.hosting.find_host(member?)?.view)?;
+    Some(StepRefusal { remedy: "check the hosts and endpoints in the profile".to_owned(), ..foreign })
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,11 +101,7 @@ impl Action for ReplaceCertificate {
     }
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
-        if let Some(host) = self.member.as_ref().and_then(|name| view.hosting.find_host(name))
-            && let Some(foreign) = find_foreign_data(view, &host.view)
-        {
-            refusals.push(StepRefusal { remedy: "check the hosts and endpoints in the profile".to_owned(), ..foreign });
-        }
+        refusals.extend(refuse_foreign_host(view, self.member.as_deref()));
     }
 
     async fn perform(&self, step: &RunningStep<'_>) -> Result<StepEffect> {

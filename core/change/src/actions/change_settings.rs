@@ -60,6 +60,16 @@ pub struct MemberEdit {
     pub values: Vec<ValueChange>,
     /// Empty if the files have the values, and only the process lacks them.
     pub files: SettingChange,
+    /// Set if the edit has the peer URLs that the member advertises.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_urls: Option<PeerUrlChange>,
+}
+
+/// The peer URLs of a member in the member list, before and after an edit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerUrlChange {
+    pub old: Vec<String>,
+    pub new: Vec<String>,
 }
 
 /// What a member shows of the values of an edit.
@@ -93,7 +103,8 @@ impl MemberEdit {
             new: value.old.clone(),
         };
         let values = self.values.iter().map(reverse).collect();
-        MemberEdit { restart: self.restart.clone(), values, files: self.files.reversed() }
+        let peer_urls = self.peer_urls.clone().map(|urls| PeerUrlChange { old: urls.new, new: urls.old });
+        MemberEdit { restart: self.restart.clone(), values, files: self.files.reversed(), peer_urls }
     }
 
     pub fn find_value(&self, name: &str) -> Option<&ValueChange> {
@@ -431,8 +442,12 @@ mod tests {
         fn list_samples(_view: &ClusterView) -> Vec<Self> {
             let values =
                 vec![ValueChange { name: QUOTA_SETTING.to_owned(), old: None, new: Some("8589934592".to_owned()) }];
-            let edit =
-                MemberEdit { restart: RestartMember::new(MemberId(1), ""), values, files: SettingChange::default() };
+            let edit = MemberEdit {
+                restart: RestartMember::new(MemberId(1), ""),
+                values,
+                files: SettingChange::default(),
+                peer_urls: None,
+            };
             vec![Self::RestartWithSettings(edit.clone()), Self::StartWithSettings(edit)]
         }
     }

@@ -24,6 +24,25 @@ pub struct UpdatePeerUrls {
     pub peer_urls: Vec<String>,
 }
 
+impl UpdatePeerUrls {
+    /// Adds the refusals that do not depend on the scheme of the URLs.
+    pub(super) fn refuse_any_scheme(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
+        check_no_version_change(view, refusals);
+        check_local_urls(view, &predict_after(view, &self.clone().into()), Some(self.id), refusals);
+        let others = view.members.iter().filter(|listed| listed.member.id != self.id);
+        check_peer_urls_free(others, &self.peer_urls, refusals);
+
+        if let Some(version) = view.oldest_version()
+            && view.get(self.id).is_some_and(|listed| listed.member.is_learner)
+            && !version.has_backport(UPDATE_KEEPS_LEARNERS)
+        {
+            let message = format!("etcd {version} turns a learner into a voter when its peer URLs are updated");
+            let remedy = "remove the learner and add it with its new URLs, or upgrade etcd first";
+            refusals.push(refusal(RefusalCode::UpdatePromotesLearner, message, remedy));
+        }
+    }
+}
+
 #[async_trait(?Send)]
 impl Action for UpdatePeerUrls {
     fn traits(&self) -> ActionTraits {
@@ -62,20 +81,9 @@ impl Action for UpdatePeerUrls {
     }
 
     fn refuse(&self, view: &ClusterView, refusals: &mut Vec<StepRefusal>) {
-        let others = || view.members.iter().filter(|listed| listed.member.id != self.id);
-        check_no_version_change(view, refusals);
-        check_local_urls(view, &predict_after(view, &self.clone().into()), Some(self.id), refusals);
-        check_peer_urls_free(others(), &self.peer_urls, refusals);
-        check_peer_url_scheme(others(), &self.peer_urls, refusals);
-
-        if let Some(version) = view.oldest_version()
-            && view.get(self.id).is_some_and(|listed| listed.member.is_learner)
-            && !version.has_backport(UPDATE_KEEPS_LEARNERS)
-        {
-            let message = format!("etcd {version} turns a learner into a voter when its peer URLs are updated");
-            let remedy = "remove the learner and add it with its new URLs, or upgrade etcd first";
-            refusals.push(refusal(RefusalCode::UpdatePromotesLearner, message, remedy));
-        }
+        self.refuse_any_scheme(view, refusals);
+        let others = view.members.iter().filter(|listed| listed.member.id != self.id);
+        check_peer_url_scheme(others, &self.peer_urls, refusals);
     }
 
     fn check_accepted(&self, view: &ClusterView) -> Result<(), ServerRejection> {

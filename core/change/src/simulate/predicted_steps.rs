@@ -6,12 +6,14 @@ use etcdsh_base::error::Result;
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::KeyBytes;
 use etcdsh_client::rpc::Node;
+use etcdsh_host::SettingEdit;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::keys::{KeySelection, NAMED_KEYS, ObservedKeys};
 use etcdsh_observe::prediction::{AwaitedStart, ClusterPrediction, EffectFn, PredictedWrite, find_prediction};
 use etcdsh_observe::view::{ClusterView, to_i64};
 
 use crate::ChangePlan;
+use crate::actions::certificates::find_tls_host;
 use crate::actions::{ApplyTransaction, ChangeAction, StartMember, find_reason_to_skip, simulate_step};
 use crate::simulate::replay::simulate_with_election;
 
@@ -41,6 +43,18 @@ pub(crate) fn record_plan(ctx: &CallContext<'_>, plan: &ChangePlan, view: &Clust
     Ok(added)
 }
 
+/// Records the files of an approved plan, if the real run of the script would write them.
+pub(crate) fn record_files(ctx: &CallContext<'_>, plan: &ChangePlan) -> Result<()> {
+    let Some(prediction) = ctx.prediction else { return Ok(()) };
+
+    for action in plan.actions() {
+        let ChangeAction::PutFiles(step) = action else { continue };
+        let machine = find_tls_host(ctx, step.member.as_deref())?.machine_name();
+        step.files.iter().for_each(|file| prediction.record_file(&machine, file));
+    }
+    Ok(())
+}
+
 fn record_step(prediction: &mut ClusterPrediction, action: &ChangeAction, view: &ClusterView) {
     match action {
         ChangeAction::PutKey(put) => prediction.writes.push(PredictedWrite::Put(put.key.0.clone())),
@@ -49,6 +63,10 @@ fn record_step(prediction: &mut ClusterPrediction, action: &ChangeAction, view: 
             let succeeds = view.inputs.comparisons_hold == Some(true);
             let edits = if succeeds { &transaction.on_success } else { &transaction.on_failure };
             prediction.writes.extend(edits.iter().map(|edit| to_write(edit.key.clone(), edit.value.as_deref())));
+        }
+        ChangeAction::Settings(step) => {
+            let edits = step.edit().values.iter().map(|value| SettingEdit::new(&value.name, value.new.as_deref()));
+            prediction.settings.entry(step.edit().restart.name.clone()).or_default().extend(edits);
         }
         ChangeAction::AddMember(add) => await_start(prediction, &add.name, &add.peer_urls),
         ChangeAction::StopMember(stop) if let Some(stopped) = view.get(stop.id) => {

@@ -1,4 +1,4 @@
-//! Adds members to a profile in its file, updates them, and removes them.
+//! Edits the members and the other settings of a profile in its file.
 
 #[cfg(test)]
 mod tests;
@@ -11,8 +11,8 @@ use itertools::Itertools;
 
 use super::config_document::{ConfigDocument, SettingList};
 use super::hosts::read_hosts;
-use super::layers::read_config_files;
-use super::{HostsConfig, MemberHost, ProcessManager, Profile, SettingOrigin, normalize_name};
+use super::layers::{read_config_files, resolve_with_files};
+use super::{HostsConfig, MemberHost, ProcessManager, Profile, SettingLayers, SettingOrigin, normalize_name};
 use crate::caller_dirs::CallerDirs;
 use crate::endpoint::Endpoint;
 use crate::error::{ErrorInfo, Result, SendState};
@@ -163,6 +163,30 @@ impl StoredProfile {
         Ok(())
     }
 
+    /// Writes or removes one setting. A value is a string, a number, a boolean, or a list of them.
+    pub fn edit_setting(&mut self, keys: &[&str], value: Option<&Value>) -> Result<()> {
+        if self.find_setting(keys).as_ref() == value {
+            return Ok(());
+        }
+
+        let path = build_path(&self.table, keys);
+        let edit = match (value, path.split_last()) {
+            (Some(value), Some((name, table))) => self.document.set_all(table, &[(name, to_toml(value))]),
+            _ => self.document.remove(&path),
+        };
+        self.check_edit("a table", edit.is_some() && self.find_setting(keys).as_ref() == value)
+    }
+
+    /// Reads the profile as a later call will.
+    ///
+    /// # Errors
+    /// A setting is invalid.
+    pub fn resolve(&self, dirs: &CallerDirs) -> Result<Profile> {
+        let flags = self.table.last().map(|name| ("profile", Value::from(name.as_str()))).into_iter().collect();
+        let files = [(self.path().to_owned(), self.document.parse_settings()?)];
+        resolve_with_files(SettingLayers { flags, env: &|_| None, shell: None }, &files, dirs)
+    }
+
     pub fn is_changed(&self) -> bool {
         self.document.to_text() != self.original_text
     }
@@ -227,6 +251,15 @@ impl StoredProfile {
             settings.push(("sudo", host.sudo.into()));
         }
         Some(settings)
+    }
+}
+
+fn to_toml(value: &Value) -> toml::Value {
+    match value {
+        Value::List(items) => toml::Value::Array(items.iter().map(to_toml).collect()),
+        Value::Bool(flag) => (*flag).into(),
+        Value::Int(number) => (*number).into(),
+        other => other.as_text().unwrap_or_default().into(),
     }
 }
 

@@ -6,6 +6,7 @@ use aws_lc_rs::rsa::{self, KeySize};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, EcdsaKeyPair};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::public_key::PublicKey;
 use yasna::tags::{TAG_SET, TAG_UTF8STRING};
 use yasna::{PCBit, Tag};
@@ -17,9 +18,10 @@ use super::{
 };
 use crate::rpc::CertificateFacts;
 
-/// The OIDs of the common name, the subject key identifier and the extended key usage, as DER.
+/// The OIDs of the common name, the subject and authority key identifiers, and the extended key usage, as DER.
 const COMMON_NAME_OID: &[u8] = &[6, 3, 0x55, 4, 3];
 const KEY_ID_OID: &[u8] = &[6, 3, 0x55, 0x1d, 0x0e];
+const CA_KEY_ID_OID: &[u8] = &[6, 3, 0x55, 0x1d, 0x23];
 const USAGE_OID: &[u8] = &[6, 3, 0x55, 0x1d, 0x25];
 /// The OIDs of server and client authentication, as DER.
 const SERVER_USAGE: &[u8] = &[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
@@ -64,6 +66,10 @@ impl GeneratedKey {
         Some(GeneratedKey { key, pem })
     }
 
+    pub fn to_signer(&self) -> PrivateKey {
+        self.key.clone()
+    }
+
     /// Returns the content of its file.
     pub fn expose_pem(&self) -> &[u8] {
         self.pem.as_bytes()
@@ -81,7 +87,7 @@ pub struct CertificateHolder<'h> {
 
 impl PrivateKey {
     /// Signs a certificate that has only the added names, and otherwise the subject and extensions of the model.
-    /// Returns none unless this is the key of the CA, and the CA has signed the model.
+    /// Returns none unless this is the key of the CA.
     pub fn issue_like(
         &self,
         model: &CertificateFacts,
@@ -89,24 +95,21 @@ impl PrivateKey {
         holder: CertificateHolder<'_>,
         terms: RenewalTerms<'_>,
     ) -> Option<CertificateFacts> {
-        if !model.is_signed_by(ca) {
-            return None;
-        }
-
         let mut fields = split_sequence(split_sequence(&model.der)?.first()?)?;
         fields.retain(|field| !has_tag(field, Tag::context(0)));
         fields.insert(0, VERSION_3.to_vec());
 
-        let [_version, _serial, _algorithm, _issuer, _validity, subject, key, ..] = &mut fields[..] else {
+        let [_version, _serial, _algorithm, issuer, _validity, subject, key, ..] = &mut fields[..] else {
             return None;
         };
+        *issuer = ca.parse()?.subject().as_raw().to_vec();
         if let Some(name) = holder.common_name {
             *subject = replace_common_name(subject, name)?;
         }
         *key = holder.key.key.0.public_key()?.to_vec();
 
         let lacks_usage = holder.needs_both_usages && !(model.is_for_servers() && model.is_for_clients());
-        replace_extensions(&mut fields, lacks_usage)?;
+        replace_extensions(&mut fields, ca, lacks_usage)?;
         if !terms.added_names.is_empty() {
             add_names(&mut fields, terms.added_names)?;
         }
@@ -129,22 +132,32 @@ fn replace_common_name(subject: &[u8], name: &str) -> Option<Vec<u8>> {
     Some(join_sequence(&parts))
 }
 
-/// Removes the extensions that identify the model.
-fn replace_extensions(fields: &mut Vec<Vec<u8>>, sets_both_usages: bool) -> Option<()> {
+/// Removes the extensions that identify the model, and names the key of the CA.
+fn replace_extensions(fields: &mut Vec<Vec<u8>>, ca: &CertificateFacts, sets_both_usages: bool) -> Option<()> {
     let Some(tagged) = fields.pop_if(|last| has_tag(last, Tag::context(3))) else { return Some(()) };
     let mut extensions = split_sequence(&read_content(&tagged)?)?;
 
     let has_oid = |extension: &[u8], oid: &[u8]| read_content(extension).is_some_and(|part| part.starts_with(oid));
-    extensions.retain(|extension| !has_oid(extension, NAMES_OID) && !has_oid(extension, KEY_ID_OID));
+    extensions.retain(|extension| ![NAMES_OID, KEY_ID_OID, CA_KEY_ID_OID].iter().any(|oid| has_oid(extension, oid)));
+    for extension in ca.parse()?.extensions() {
+        if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+            let value = join_sequence(&[encode(Tag::context(0), PCBit::Primitive, id.0)]);
+            extensions.push(build_extension(CA_KEY_ID_OID, &value));
+        }
+    }
+
     if sets_both_usages {
         extensions.retain(|extension| !has_oid(extension, USAGE_OID));
         let usages = join_sequence(&[SERVER_USAGE.to_vec(), CLIENT_USAGE.to_vec()]);
-        extensions
-            .push(join_sequence(&[USAGE_OID.to_vec(), yasna::construct_der(|writer| writer.write_bytes(&usages))]));
+        extensions.push(build_extension(USAGE_OID, &usages));
     }
 
     if !extensions.is_empty() {
         fields.push(encode(Tag::context(3), PCBit::Constructed, &join_sequence(&extensions)));
     }
     Some(())
+}
+
+fn build_extension(oid: &[u8], value: &[u8]) -> Vec<u8> {
+    join_sequence(&[oid.to_vec(), yasna::construct_der(|writer| writer.write_bytes(value))])
 }

@@ -34,6 +34,27 @@ impl HostMachine {
         self.rename_part(&part, path).await
     }
 
+    /// Writes a file that has its owner and mode before its content. Unlike tee, dd does not print that.
+    pub(crate) async fn write_new(&self, path: &str, content: &[u8], mode: &str, owner: Option<&str>) -> Result<()> {
+        self.run_action(&format_install(mode, owner, &["--", "/dev/null", path])).await?;
+        self.run_action_with_input(&["dd", &format!("of={path}")], content).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn create_missing_dir(
+        &self,
+        ctx: &CallerContext<'_>,
+        directory: &str,
+        mode: &str,
+        owner: Option<&str>,
+    ) -> Result<()> {
+        if self.list_dir(ctx, directory).await??.is_none() {
+            self.run_action(&format_install(mode, owner, &["-d", "--", directory])).await?;
+            self.sync_paths(&[split_path(directory).0]).await?;
+        }
+        Ok(())
+    }
+
     /// Replaces the content of a file by a rename. Its owner, mode and labels stay.
     pub(crate) async fn swap_file(
         &self,
@@ -101,4 +122,13 @@ impl HostMachine {
         let mut owners = listed.split_whitespace().skip(2).take(2);
         Ok(format!("{listed:.10} {}", owners.join(":")))
     }
+}
+
+fn format_install<'w>(mode: &'w str, owner: Option<&'w str>, rest: &[&'w str]) -> Vec<&'w str> {
+    let mut words = vec!["install", "-m", mode];
+    if let Some(user) = owner {
+        words.extend(["-o", user]);
+    }
+    words.extend(rest);
+    words
 }

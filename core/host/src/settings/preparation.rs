@@ -50,6 +50,12 @@ pub struct HostPreparation {
     pub directories: Vec<String>,
 }
 
+impl HostPreparation {
+    fn has_private_file(&self) -> bool {
+        self.files.iter().any(|file| file.is_private)
+    }
+}
+
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[info(code = "host_start_configuration", sent = SendState::Never)]
 enum PreparationError {
@@ -57,9 +63,7 @@ enum PreparationError {
     #[help("correct it, or name another member in `--like`")]
     NotYaml { path: String, place: String },
     #[error("{by} does not show which user runs etcd, so no key can be given to that user")]
-    #[help(
-        "let the unit start etcd directly, as root or with `User=`; or prepare the host yourself, and omit `--like`"
-    )]
+    #[help("let the unit start etcd directly, as root or with `User=`; or put the files on the host yourself")]
     UnknownUser { by: String },
     #[error("etcd's user {user} has no access to {path} on {place}")]
     #[info(code = "host_failed")]
@@ -144,13 +148,13 @@ impl MemberDriver {
     /// Checks that the host can be prepared, and then take a new member. The settings that it has now do not matter.
     pub async fn precheck_preparation(&self, ctx: &CallerContext<'_>, preparation: &HostPreparation) -> Result<()> {
         let machine = &self.site().machine;
-        let owner = self.find_file_owner(ctx, preparation).await?;
+        let owner = self.find_file_owner(ctx, preparation.has_private_file()).await?;
 
         for directory in preparation.files.iter().map(|file| split_path(&file.path).0).unique() {
             self.check_access(ctx, "-x", machine.find_existing(ctx, directory).await?).await?;
 
             let write =
-                async |scratch: &str| self.write_part(&format!("{scratch}/a"), b"a", "600", owner.as_deref()).await;
+                async |scratch: &str| machine.write_new(&format!("{scratch}/a"), b"a", "600", owner.as_deref()).await;
             machine.run_in_scratch(ctx, directory, write).await?;
         }
 
@@ -167,10 +171,10 @@ impl MemberDriver {
     /// Writes the files and the settings of a member that is stopped. Returns the paths that were written.
     pub async fn prepare_host(&self, ctx: &CallerContext<'_>, preparation: &HostPreparation) -> Result<Vec<String>> {
         self.check_stopped(ctx).await?;
-        let owner = self.find_file_owner(ctx, preparation).await?;
+        let owner = self.find_file_owner(ctx, preparation.has_private_file()).await?;
 
         for directory in &preparation.directories {
-            self.create_missing_dir(ctx, directory, "700", owner.as_deref()).await?;
+            self.site().machine.create_missing_dir(ctx, directory, "700", owner.as_deref()).await?;
         }
         for file in &preparation.files {
             self.install_file(ctx, file, owner.as_deref()).await?;
@@ -190,39 +194,23 @@ impl MemberDriver {
         Ok(user.map(|user| user.name().to_owned()))
     }
 
-    /// Returns etcd's user, or none if the files can belong to the user that writes them.
-    async fn find_file_owner(&self, ctx: &CallerContext<'_>, preparation: &HostPreparation) -> Result<Option<String>> {
+    /// Returns etcd's user, or none if new files can belong to the user that writes them.
+    pub async fn find_file_owner(&self, ctx: &CallerContext<'_>, is_any_private: bool) -> Result<Option<String>> {
         match self.find_certain_user(ctx).await? {
-            None if preparation.files.iter().any(|file| file.is_private) => {
-                Err(PreparationError::UnknownUser { by: self.describe_driver() }.into())
-            }
+            None if is_any_private => Err(PreparationError::UnknownUser { by: self.describe_driver() }.into()),
             owner => Ok(owner.filter(|user| user != "0")),
         }
-    }
-
-    async fn create_missing_dir(
-        &self,
-        ctx: &CallerContext<'_>,
-        directory: &str,
-        mode: &str,
-        owner: Option<&str>,
-    ) -> Result<()> {
-        let machine = &self.site().machine;
-        if machine.list_dir(ctx, directory).await??.is_none() {
-            machine.run_action(&format_install(mode, owner, &["-d", "--", directory])).await?;
-            machine.sync_paths(&[split_path(directory).0]).await?;
-        }
-        Ok(())
     }
 
     /// Replaces a file by a rename, and keeps the old one beside it.
     async fn install_file(&self, ctx: &CallerContext<'_>, file: &NewFile, owner: Option<&str>) -> Result<()> {
         let machine = &self.site().machine;
         let directory = split_path(&file.path).0;
-        self.create_missing_dir(ctx, directory, "755", None).await?;
+        machine.create_missing_dir(ctx, directory, "755", None).await?;
 
         let part = format!("{}.part", file.path);
-        self.write_part(&part, &file.content, if file.is_private { "600" } else { "644" }, owner).await?;
+        machine.write_new(&part, &file.content, if file.is_private { "600" } else { "644" }, owner).await?;
+        machine.sync_paths(&[&part]).await?;
 
         if machine.is_true(ctx, &["test", "-e", &file.path]).await? {
             let backup = format!("{}.before-{}-{}", file.path, current_timestamp(), random_suffix());
@@ -232,23 +220,6 @@ impl MemberDriver {
         machine.run_action(&["mv", "-f", "-T", "--", &part, &file.path]).await?;
         Ok(machine.sync_paths(&[directory]).await?)
     }
-
-    /// The file has its owner and mode before its content. Unlike tee, dd does not print that.
-    async fn write_part(&self, path: &str, content: &[u8], mode: &str, owner: Option<&str>) -> Result<()> {
-        let machine = &self.site().machine;
-        machine.run_action(&format_install(mode, owner, &["-T", "--", "/dev/null", path])).await?;
-        machine.run_action_with_input(&["dd", "conv=nocreat,fsync", &format!("of={path}")], content).await?;
-        Ok(())
-    }
-}
-
-fn format_install<'w>(mode: &'w str, owner: Option<&'w str>, rest: &[&'w str]) -> Vec<&'w str> {
-    let mut words = vec!["install", "-m", mode];
-    if let Some(user) = owner {
-        words.extend(["-o", user]);
-    }
-    words.extend(rest);
-    words
 }
 
 /// Reads `/proc/net/fib_trie`, in which a line with its kind follows each address, and `/proc/net/if_inet6`.

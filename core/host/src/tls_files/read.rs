@@ -99,6 +99,7 @@ impl HostTlsFile {
             path: path.to_owned(),
             link: path.to_owned(),
             certificates: Vec::new(),
+            key: None,
             revoked: None,
             fault: None,
             repair: None,
@@ -121,6 +122,8 @@ impl TlsHost {
             {
                 let mut file = self.read_file(ctx, role, &path.to_string_lossy()).await?;
                 file.is_mount = view.mounts.iter().any(|(mount_point, _)| mount_point == Path::new(&file.path));
+                let key = settings.key.as_ref().filter(|_| role.is_leaf()).and_then(|key| key.canonicalize().ok());
+                file.key = key.map(|key| key.to_string_lossy().into_owned());
                 files.push(file);
             }
         }
@@ -155,6 +158,7 @@ impl TlsHost {
         {
             self.check_key(ctx, &mut file, &key).await?;
             self.check_readable(ctx, &mut file, &key, user).await?;
+            file.key = Some(self.resolve_path(ctx, &key).await?);
         }
         self.check_readable(ctx, &mut file, &path, user).await?;
         Ok(Some(file))
@@ -267,8 +271,8 @@ impl TlsHost {
 
     async fn is_missing(&self, ctx: &CallerContext<'_>, path: &str) -> Result<bool> {
         // A link may exist without its target.
-        let target = self.query(ctx, &["readlink", "-m", "--", path]).await?;
-        Ok(matches!(self.0.list_dir(ctx, target.lines().next().unwrap_or(path)).await?, Ok(None)))
+        let target = self.resolve_path(ctx, path).await?;
+        Ok(matches!(self.0.list_dir(ctx, &target).await?, Ok(None)))
     }
 
     /// Returns the output of a program, whatever its exit code.

@@ -69,7 +69,7 @@ impl TlsHost {
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]
-enum ReplacementError {
+pub(super) enum ReplacementError {
     #[error("{path} on {place} was changed after the plan was made")]
     #[info(code = "disk_changed")]
     #[help("run the command again")]

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use etcdsh_base::value::Record;
 use etcdsh_client::profile::{HostsConfig, Profile};
+use etcdsh_host::tls_files::{FileContent, FileWrite};
 use parking_lot::Mutex;
 
 use crate::call::spec::OperationSpec;
@@ -17,6 +18,10 @@ pub struct ScriptPrediction {
     pub(crate) clusters: OnceLock<Box<dyn Any + Send + Sync>>,
     /// The hosts of each profile to which a change would have added one.
     hosts: Mutex<HashMap<String, Option<HostsConfig>>>,
+    /// The content of files by their host and path; none for one that would be removed.
+    files: Mutex<HashMap<(String, String), Option<FileContent>>>,
+    /// The backups that would be saved or deleted. Their type belongs to the crate of backups.
+    pub backups: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 /// The part of a call in the dry run of its script.
@@ -33,6 +38,18 @@ impl PredictionUse<'_> {
         if self.is_step {
             self.script.hosts.lock().insert(profile.display_name(), profile.hosts.clone());
         }
+    }
+
+    /// Keeps the content of a file for the later calls, if the real run would write it.
+    pub fn record_file(self, machine: &str, file: &FileWrite) {
+        if self.is_step {
+            self.script.files.lock().insert((machine.to_owned(), file.path.clone()), file.content.clone());
+        }
+    }
+
+    /// Replaces the content of a file by the one that the earlier steps would have given it.
+    pub fn predict_file(self, machine: &str, path: &str, real: Option<FileContent>) -> Option<FileContent> {
+        self.script.files.lock().get(&(machine.to_owned(), path.to_owned())).cloned().unwrap_or(real)
     }
 
     /// Gives a profile the hosts that the earlier steps would have added.

@@ -1,5 +1,7 @@
 //! Description of an operation as plain data. The front ends derive help, completion and the reference pages from it.
 
+pub type ListWordsFn = fn() -> Vec<String>;
+
 /// Description of an operation.
 #[derive(Debug, Clone, Copy)]
 pub struct OperationSpec {
@@ -41,8 +43,10 @@ pub struct OperationSpec {
     pub multi_cluster: Option<MultiCluster>,
     /// Example calls.
     pub examples: &'static [OperationExample],
-    /// For completion: parameters, each with the operation whose first column lists its values.
+    /// For completion: parameters, each with the operation that lists its values, in the column `name` or the first.
     pub listed_by: &'static [(&'static str, &'static str)],
+    /// For completion: parameters, each with the words that it may begin with.
+    pub suggested: &'static [(&'static str, ListWordsFn)],
     /// For help: parameters, each with a name for its value that says more than its type or its own name.
     pub value_names: &'static [(&'static str, &'static str)],
     /// What its rows are, for the message that there are none.
@@ -104,6 +108,10 @@ impl PipedInput {
 }
 
 impl OperationSpec {
+    pub fn list_suggested(&self, param: &str) -> Option<Vec<String>> {
+        self.suggested.iter().find(|(name, _)| *name == param).map(|(_, list)| list())
+    }
+
     /// Returns true if it needs the pods that a StatefulSet has now.
     pub fn uses_hosts(&self) -> bool {
         self.examines_hosts || self.capability.may_replace_data() || self.capability == Capability::Maintain

@@ -150,6 +150,7 @@ async fn save_backup(
         folder,
         member: None,
         keep_last: None,
+        keep_within: None,
         keep_hourly: None,
         keep_daily: None,
         keep_weekly: None,

@@ -3,6 +3,7 @@
 use etcdsh_backup::deletion::{BackupDeleter, DeletionPlan};
 use etcdsh_backup::identity::HistoryId;
 use etcdsh_backup::metadata::file_name;
+use etcdsh_backup::predicted::record_changes;
 use etcdsh_backup::{BackupLocation, BackupRepository};
 use etcdsh_base::value::to_value;
 use etcdsh_observe::call::context::NotRecorded;
@@ -116,7 +117,7 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
     };
 
     let repository = BackupRepository::open(ctx, &location)?;
-    let catalog = ctx.run_cancellable(repository.read_catalog()).await?;
+    let catalog = ctx.run_cancellable(repository.read_predicted_catalog(ctx, false)).await?;
     let allows_loss = args.allow.contains(&DeletionRefusalCode::WritesMissing);
     let deleter = BackupDeleter { repository: &repository, catalog: &catalog, allows_loss };
     let mut plan = match history {
@@ -151,7 +152,11 @@ async fn delete_requested(ctx: &CallContext<'_>, args: Args) -> Result<BackupDel
 
     match plan.refusal {
         Some(refusal) => Err(refusal.with_refused_plan(to_value(&BackupDeleteReport { ok: false, ..report }).ok())),
-        None => Ok(report),
+        None => {
+            let backups = plan.backups.iter().map(|backup| &backup.path);
+            record_changes(ctx, &location, None, backups.chain(plan.invalid.iter().map(|invalid| &invalid.path)));
+            Ok(report)
+        }
     }
 }
 

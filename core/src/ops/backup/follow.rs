@@ -28,6 +28,8 @@ args! {
         /// Of the base snapshots from before the recovery window, keep this number of latest ones. Without any rule,
         /// none is deleted.
         keep_last: Option<i64>,
+        /// Keep all base snapshots from this time before the newest one.
+        keep_within: Option<ElapsedTime>,
         /// Keep the last base snapshot of each hour, for this number of hours.
         keep_hourly: Option<i64>,
         /// Keep the last base snapshot of each day, for this number of days.
@@ -172,8 +174,8 @@ fn parse_options(ctx: &CallContext<'_>, args: &Args) -> Result<FollowOptions, Ba
     let keep_changes = check_period("keep_changes", if_given("keep_changes", args.keep_changes))?;
 
     let counts = [args.keep_last, args.keep_hourly, args.keep_daily, args.keep_weekly, args.keep_monthly];
-    let rules = RetentionRules::parse(counts)?;
-    let has_rule = counts.iter().any(Option::is_some);
+    let rules = RetentionRules::parse(counts)?.with_period(args.keep_within)?;
+    let has_rule = counts.iter().any(Option::is_some) || args.keep_within.is_some();
 
     Ok(FollowOptions {
         encrypt_to: args.encrypt_to.clone(),

@@ -134,6 +134,7 @@ impl Operation for BackupList {
         target: OperationTarget::Settings(&["folder"]),
         discovery: DiscoveryUse::Never,
         reads_backup: true,
+        shows_prediction: true,
         row_noun: "backups",
         examples: &[
             example!("List the backups", folder = "/backup/etcd"),
@@ -180,7 +181,7 @@ impl Operation for BackupList {
                     ctx.bypass_cache();
                 }
                 let repository = BackupRepository::open(ctx, &location)?;
-                let mut catalog = repository.read_catalog().await?;
+                let mut catalog = repository.read_predicted_catalog(ctx, false).await?;
                 if catalog.add_unsent(ctx, UnsentEvents::Overdue).await {
                     ctx.warn(format!(
                         "the last events of the change log are only on this host, until `backup follow` sends them to {location}"

@@ -12,6 +12,7 @@ use etcdsh_backup::history_map::{HistoryMap, NewBackup};
 use etcdsh_backup::identity::{BackupLineage, ClusterOrigin, EventReader, HistoryFinder, HistoryId, LiveCluster};
 use etcdsh_backup::log::copy::{expire_copy, plan_copy_expiry};
 use etcdsh_backup::metadata::{BackupFile, BackupMetadata, has_backup_name, to_timestamp};
+use etcdsh_backup::predicted::record_changes;
 use etcdsh_backup::retention::{RetentionOutcome, RetentionRules, apply_rules, plan_rules};
 use etcdsh_backup::target::{BackupTarget, CheckedSnapshot, choose_recipients};
 use etcdsh_backup::{BackupLocation, BackupRepository, recorded};
@@ -37,6 +38,8 @@ args! {
         member: Option<MemberRef>,
         /// Keep this number of latest backups. Without any rule, nothing is deleted.
         keep_last: Option<i64>,
+        /// Keep all backups from this time before the newest one.
+        keep_within: Option<ElapsedTime>,
         /// Keep the last backup of each hour, for this number of hours.
         keep_hourly: Option<i64>,
         /// Keep the last backup of each day, for this number of days.
@@ -172,7 +175,8 @@ impl Operation for BackupRun {
             args.keep_daily,
             args.keep_weekly,
             args.keep_monthly,
-        ])?;
+        ])?
+        .with_period(args.keep_within)?;
         let location = BackupLocation::choose(ctx, args.folder.clone())?;
 
         if let Some(replay) = ctx.replay() {
@@ -220,7 +224,7 @@ impl Operation for BackupRun {
             allow_plaintext: args.allow_plaintext,
         };
         let (saved, outcomes) = if args.dry_run {
-            (Vec::new(), job.plan(ctx, &locations).await?)
+            job.plan(ctx, &locations).await?
         } else {
             let saved = job.save(ctx, &locations).await;
             if let Some(difference) = job.source.difference() {
@@ -230,13 +234,13 @@ impl Operation for BackupRun {
         };
         record(None);
 
-        let mut report = build_report(&saved, &outcomes, start);
+        let mut report = build_report(if args.dry_run { &[] } else { &saved }, &outcomes, start);
         report.would_change = args.dry_run;
         if difference.is_some() || job.source.difference().is_some() {
             report.verdict = BackupVerdict::Warning;
         }
         if args.dry_run && ctx.predicts_result {
-            let mut rows = job.predict_rows(&locations)?.into_iter();
+            let mut rows = saved.iter().map(build_row);
             report.saved = rows.next();
             report.copies = rows.collect();
         }
@@ -332,26 +336,27 @@ impl SnapshotJob<'_> {
         Ok(catalog)
     }
 
-    /// Returns the row that the new backup would have in each location.
-    fn predict_rows(&self, locations: &[BackupLocation]) -> Result<Vec<BackupRow>> {
-        let planned = plan_backup(self.view, self.source.member())?;
-        let size = self.view.statuses().map(|status| status.db_size.unsigned_abs()).max().map(ByteSize::new);
-
-        let mut rows = Vec::new();
-        for location in locations {
-            let path = location.path().join("dry-run.db").to_string_lossy().into_owned();
-            rows.push(BackupRow { path, size, ..build_row(&planned) });
-        }
-        Ok(rows)
+    /// Returns the backup that a location would get.
+    fn predict_backup(&self, planned: &BackupFile, location: &BackupLocation) -> BackupFile {
+        let mut metadata = planned.metadata.clone();
+        metadata.size = self.view.statuses().map(|status| status.db_size).max().unwrap_or_default();
+        let name = format!("{}-{}.db", metadata.cluster_id, metadata.time.format("%Y%m%dT%H%M%SZ"));
+        BackupFile { path: location.path().join(name), metadata }
     }
 
-    async fn plan(&self, ctx: &CallContext<'_>, locations: &[BackupLocation]) -> Result<Vec<RetentionOutcome>> {
+    /// Returns the backups that the locations would get, and what the rules would do.
+    async fn plan(
+        &self,
+        ctx: &CallContext<'_>,
+        locations: &[BackupLocation],
+    ) -> Result<(Vec<BackupFile>, Vec<RetentionOutcome>)> {
         let planned = plan_backup(self.view, self.source.member())?;
+        let mut backups = Vec::new();
         let mut outcomes = Vec::new();
         let mut first = None;
         for location in locations {
             let repository = BackupRepository::open(ctx, location)?;
-            let mut catalog = ctx.run_cancellable(repository.read_catalog_if_any()).await?;
+            let mut catalog = ctx.run_cancellable(repository.read_predicted_catalog(ctx, true)).await?;
             if self.recipients.is_empty() && !self.allow_plaintext {
                 catalog.check_plaintext(self.view.cluster_id)?;
             }
@@ -365,9 +370,14 @@ impl SnapshotJob<'_> {
             }
 
             let rules = self.choose_rules(&repository.location);
-            outcomes.push(ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), rules)).await?);
+            let outcome = ctx.run_cancellable(plan_rules(ctx, (&repository, catalog), planned.clone(), rules)).await?;
+
+            let backup = self.predict_backup(&planned, location);
+            record_changes(ctx, location, Some(backup.clone()), outcome.removed.iter().map(|old| &old.path));
+            backups.push(backup);
+            outcomes.push(outcome);
         }
-        Ok(outcomes)
+        Ok((backups, outcomes))
     }
 
     fn choose_rules(&self, location: &BackupLocation) -> RetentionRules {

@@ -17,6 +17,10 @@ pub(super) enum RenewalError {
     #[info(code = "cert_managed")]
     #[help(owner.suggest_renewal().to_owned())]
     Managed { owner: TlsOwner },
+    #[error("the certificates belong to kubeadm, and the API servers of Kubernetes trust only its CA for etcd")]
+    #[info(code = "cert_managed")]
+    #[help("renew them with `cert renew`, or rotate the CA as the manual of Kubernetes describes")]
+    KubeadmCa,
     #[error("cannot read the TLS files of {place}: {why}")]
     #[info(code = "host_failed")]
     #[help(

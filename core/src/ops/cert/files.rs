@@ -1,5 +1,6 @@
 //! The TLS files of a cluster and of its profile, and the replacements that are planned in them.
 
+use etcdsh_base::codes;
 use etcdsh_change::actions::certificates::find_tls_host;
 use etcdsh_change::actions::{CheckCertificates, ReplaceCertificate};
 use etcdsh_change::engine::ClusterChanged;
@@ -12,6 +13,7 @@ use etcdsh_observe::diagnosis::facts::certificates::gather_tls_files;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, client_port, parse_peer_urls};
 
 use super::error::RenewalError;
+use crate::ops::member::host_selection::describe_unobserved;
 use crate::ops::prelude::*;
 
 /// A file, with the member that uses it; none for the profile.
@@ -32,7 +34,7 @@ impl PlacedFile {
     }
 }
 
-pub(super) struct ClusterFiles {
+pub(in crate::ops) struct ClusterFiles {
     /// The cluster before the change.
     pub(super) facts: ClusterFacts,
     /// All files, as the planned steps leave them. Those of the profile come last.
@@ -69,14 +71,39 @@ impl ClusterFiles {
             return Err(ClusterChanged { planned: resumed.cluster_id, found: facts.view.cluster_id }.into());
         }
         add_resume_inputs(&mut facts.view, ctx.resume_state());
+        Self::collect(ctx, facts, &own)
+    }
 
+    /// Reads at least the files of the profile, for a change that does not depend on those of the members.
+    pub(in crate::ops) async fn read_if_possible(ctx: &CallContext<'_>) -> Result<Self> {
+        let error = match Box::pin(Self::read(ctx)).await {
+            Ok(cluster) => return Ok(cluster),
+            Err(error) => error,
+        };
+        ctx.check_cancelled()?;
+        if ![codes::NO_HOST, codes::CERT_MANAGED].contains(&error.code()) {
+            ctx.warn(format!("the members' TLS files were not compared: {}", error.to_single_line()));
+        }
+
+        let cluster = ctx.require_cluster()?;
+        let own = TlsHost::local(ctx.caller_dirs()).read_profile_files(ctx, &cluster.profile().tls).await?;
+        Self::collect(ctx, ClusterFacts::from_view(&describe_unobserved(cluster)), &own)
+    }
+
+    fn collect(ctx: &CallContext<'_>, facts: ClusterFacts, own: &TlsFiles) -> Result<Self> {
         let of_members =
             facts.each_member().filter_map(|(view, known)| Some((Some(&view.member.name), known.tls_files()?)));
         let mut files = Vec::new();
-        for (member, tls) in of_members.chain([(None, &own)]) {
+        for (member, tls) in of_members.chain([(None, own)]) {
             let host = find_tls_host(ctx, member.map(String::as_str))?;
             for file in &tls.files {
-                files.push(PlacedFile { member: member.cloned(), host: host.clone(), file: file.clone() });
+                let mut file = file.clone();
+                if let Some(content) =
+                    ctx.prediction.and_then(|it| it.predict_file(&host.machine_name(), &file.path, None))
+                {
+                    file.certificates = CertificateFacts::parse_pem(&content.to_text());
+                }
+                files.push(PlacedFile { member: member.cloned(), host: host.clone(), file });
             }
         }
         Ok(ClusterFiles { facts, files, steps: Vec::new(), replaced: Vec::new(), has_gain: false })
@@ -149,8 +176,12 @@ impl ClusterFiles {
 
     /// Finds the CA above a certificate that expires first.
     pub(super) fn find_limiting_ca(&self, certificate: &CertificateFacts) -> Option<CertificateFacts> {
-        let ca = self.find_issuer(certificate)?;
-        Some(self.find_issuer(&ca).filter(|root| root.not_after < ca.not_after).unwrap_or(ca))
+        Some(self.find_first_to_expire(self.find_issuer(certificate)?))
+    }
+
+    /// Returns a CA, or its issuer if that expires earlier.
+    pub(super) fn find_first_to_expire(&self, ca: CertificateFacts) -> CertificateFacts {
+        self.find_issuer(&ca).filter(|root| root.not_after < ca.not_after).unwrap_or(ca)
     }
 
     /// Lists the current time on this host and on those of the members.

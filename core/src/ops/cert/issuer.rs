@@ -1,4 +1,4 @@
-//! Issues the certificates of a new member, from the CAs that have signed those of another one.
+//! Issues certificates with new keys, after the pattern of others.
 
 use etcdsh_client::rpc::CertificateFacts;
 use etcdsh_client::signing::{CertificateHolder, RenewalTerms};
@@ -16,13 +16,23 @@ enum IssueError {
     #[help("give the new host its settings and certificates yourself, and omit `--like`")]
     UnknownIssuer { file: String },
     #[error("a certificate like {file} {problem}")]
-    #[help("give the new host its settings and certificates yourself, and omit `--like`")]
+    #[help("issue it with the tool of your CA, and copy it with `member put-file`")]
     Unverified { file: String, problem: &'static str },
 }
 
 pub(in crate::ops) struct CertificateIssuer {
-    cluster: ClusterFiles,
-    keys: CaKeys,
+    pub(super) cluster: ClusterFiles,
+    pub(super) keys: CaKeys,
+}
+
+/// What a new certificate is made from.
+pub(super) struct CertificateOrder<'o> {
+    pub(super) model: &'o CertificateFacts,
+    pub(super) ca: &'o CertificateFacts,
+    pub(super) holder: CertificateHolder<'o>,
+    pub(super) names: &'o [String],
+    /// In nanoseconds.
+    pub(super) lifetime: i64,
 }
 
 impl CertificateIssuer {
@@ -41,7 +51,7 @@ impl CertificateIssuer {
         Some(found.member.as_deref().unwrap_or("the profile"))
     }
 
-    /// Issues a certificate like the one in a file, with the same lifetime. It does not outlive its CA.
+    /// Issues a certificate like the one in a file, with the same CA and lifetime.
     pub(in crate::ops) async fn issue_like(
         &mut self,
         ctx: &CallContext<'_>,
@@ -51,22 +61,31 @@ impl CertificateIssuer {
         names: &[String],
     ) -> Result<CertificateFacts> {
         let Some(ca) = self.cluster.find_issuer(model) else { return Err(IssueError::UnknownIssuer { file }.into()) };
+        let lifetime = measure_lifetime(model).max(365 * DAY);
+        self.issue(ctx, file, CertificateOrder { model, ca: &ca, holder, names, lifetime }).await.map_err(advise_on_key)
+    }
 
+    /// Issues the certificate for a file. It does not outlive its CA.
+    pub(super) async fn issue(
+        &mut self,
+        ctx: &CallContext<'_>,
+        file: String,
+        CertificateOrder { model, ca, holder, names, lifetime }: CertificateOrder<'_>,
+    ) -> Result<CertificateFacts> {
         let now = self.cluster.facts.now;
-        let first_to_expire = self.cluster.find_limiting_ca(model).unwrap_or(ca.clone());
+        let first_to_expire = self.cluster.find_first_to_expire(ca.clone());
         if first_to_expire.not_after <= now {
             return Err(RenewalError::for_expiry_of(&first_to_expire).into());
         }
-        let end = UtcTimestamp(now.0.saturating_add(measure_lifetime(model).max(365 * DAY)));
         let terms = RenewalTerms {
             not_before: UtcTimestamp(self.cluster.list_clocks().min().unwrap_or(now).0 - BACKDATING),
-            not_after: end.min(first_to_expire.not_after),
+            not_after: UtcTimestamp(now.0.saturating_add(lifetime)).min(first_to_expire.not_after),
             added_names: names,
         };
 
-        let key = self.keys.find(ctx, &self.cluster, &ca).await.map_err(advise_on_key)?;
-        let problem = match key.issue_like(model, &ca, holder, terms) {
-            Some(new) if !new.violates_constraints(&ca) => return Ok(new),
+        let key = self.keys.find(ctx, &self.cluster, ca).await?;
+        let problem = match key.issue_like(model, ca, holder, terms) {
+            Some(new) if !new.violates_constraints(ca) => return Ok(new),
             Some(_) => "would have a name that the CA's name constraints forbid",
             None => "cannot be signed and verified",
         };

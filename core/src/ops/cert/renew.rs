@@ -152,21 +152,29 @@ pub(in crate::ops) fn check_key_path(ca_key: Option<&Path>) -> Result<(), BadArg
 
 fn check_arguments(mut args: Args) -> Result<Args, BadArgument> {
     check_key_path(args.ca_key.as_deref())?;
+    check_lifetime(args.valid_for)?;
+    normalize_names(&mut args.add_san)?;
+    Ok(args)
+}
 
-    // A number of days without its unit would be seconds, and stop the cluster.
-    if args.valid_for.is_some_and(|span| span.to_duration() < Duration::from_secs(12 * 3600)) {
+/// A number of days without its unit would be seconds, and stop the cluster.
+pub(super) fn check_lifetime(valid_for: Option<ElapsedTime>) -> Result<(), BadArgument> {
+    if valid_for.is_some_and(|span| span.to_duration() < Duration::from_secs(12 * 3600)) {
         return Err(BadArgument::invalid("valid_for", "is less than 12 hours", "pass a duration such as 365d"));
     }
+    Ok(())
+}
 
-    for name in &mut args.add_san {
+pub(super) fn normalize_names(names: &mut Vec<String>) -> Result<(), BadArgument> {
+    for name in names.iter_mut() {
         let problem = format!("includes {name:?}, which is neither a host name nor an IP address");
         *name = normalize_name(name).ok_or_else(|| {
             BadArgument::invalid("add_san", problem, "pass names without a prefix, a scheme or a port")
         })?;
     }
-    args.add_san.sort();
-    args.add_san.dedup();
-    Ok(args)
+    names.sort();
+    names.dedup();
+    Ok(())
 }
 
 /// Lists the replacements that a run, and those that it resumed, have begun, the newest first.

@@ -248,6 +248,10 @@ impl<'s> CertificateSigner<'s> {
 pub(super) struct CaKeys(Vec<PrivateKey>);
 
 impl CaKeys {
+    pub(super) fn with_key(key: PrivateKey) -> Self {
+        CaKeys(vec![key])
+    }
+
     /// Begins with the keys in a local file, if the user has named one.
     pub(super) fn read_named(cluster: &ClusterFiles, path: Option<&Path>) -> Result<Self, RenewalError> {
         let Some(path) = path else { return Ok(CaKeys::default()) };

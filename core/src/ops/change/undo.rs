@@ -23,8 +23,10 @@ use etcdsh_observe::local_history::snapshots::find_final_path;
 use serde::Deserialize;
 
 use super::RunNotOpen;
+use crate::ops::cert::issue::CertIssue;
 use crate::ops::cert::renew::CertRenew;
 use crate::ops::cert::undo::undo_renewal;
+use crate::ops::cert::writes::FileReversal;
 use crate::ops::prelude::*;
 use crate::ops::setting::undo::{SettingReversal, undo_settings};
 
@@ -48,9 +50,10 @@ pub(crate) struct ChangeUndo;
 impl Operation for ChangeUndo {
     const SPEC: OperationSpec = OperationSpec {
         name: "change undo",
-        summary: "Undo a change of keys, certificates or settings.",
+        summary: "Undo a change of keys, certificates, files or settings.",
         details: "The command reverts a run of `put`, `edit`, `delete`, `txn`, `import`, `cert renew`, `setting set` \
-                  or `setting unset`; other changes cannot be undone. Keys that another client has modified since the \
+                  or `setting unset`, and what `cert issue` or `member put-file` has written on the members' hosts; \
+                  other changes cannot be undone. Keys that another client has modified since the \
                   run are left unchanged. To revert settings, the members restart in turn; if a file was edited after \
                   the run wrote it, the undo is refused. A run that is still in progress cannot be undone, and an \
                   unfinished one cannot be resumed after its undo.\n\n\
@@ -74,6 +77,10 @@ impl Operation for ChangeUndo {
         let id = args.get("id")?.as_text()?;
         if SettingReversal::find(dirs, id).is_some() {
             return Some(Capability::Maintain);
+        }
+        if let Some(reversal) = FileReversal::find(dirs, id) {
+            let is_issue = reversal.operation == CertIssue::SPEC.name;
+            return Some(if is_issue { Capability::Certificates } else { Capability::Exec });
         }
         find_renewal(dirs, id).map(|_| Capability::Certificates)
     }
@@ -112,6 +119,10 @@ impl Operation for ChangeUndo {
 async fn undo_run(ctx: &CallContext<'_>, args: ChangeArgs<Args>) -> Result<ChangeReport> {
     if let Some(run) = find_renewal(ctx.caller_dirs(), &args.args.id.0) {
         return Box::pin(undo_renewal(ctx, &run, args.given, &args.options)).await;
+    }
+
+    if let Some(reversal) = FileReversal::find(ctx.caller_dirs(), &args.args.id.0) {
+        return Box::pin(reversal.run(ctx, args.given, &args.options)).await;
     }
 
     if let Some(cluster) = &ctx.cluster {

@@ -83,9 +83,9 @@ pub(super) async fn install_schedule(
         install_units(ctx, args, &profile, rules).await?
     };
 
-    if rules.list_keep_rules().is_empty() && has_own_dir {
-        let warning = "old backups will never be deleted: set retention rules such as keep_hourly = 24 and \
-                       keep_daily = 7 in the profile's maintain table";
+    if !rules.has_keep_rule() && has_own_dir {
+        let warning = "old backups will never be deleted: set retention rules, as in \
+                       `profile set maintain.keep_hourly=24 maintain.keep_daily=7`";
         report.notes.push(warning.to_owned());
     }
 

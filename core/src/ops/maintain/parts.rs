@@ -229,6 +229,9 @@ impl<'r> MaintenanceRun<'r> {
             for (name, count) in self.rules.list_keep_rules() {
                 args.insert(name, count);
             }
+            if let Some(span) = self.rules.keep_within {
+                args.insert("keep_within", Value::Elapsed(span.0));
+            }
         }
         args
     }
@@ -297,7 +300,7 @@ impl<'r> MaintenanceRun<'r> {
             }),
             _ => None,
         };
-        let rule = if self.rules.list_keep_rules().is_empty() { " (no retention rule is set)" } else { "" };
+        let rule = if self.rules.has_keep_rule() { "" } else { " (no retention rule is set)" };
         ((Done, format!("saved {}; {kept} kept, {removed} deleted{rule}", saved.path)), backup)
     }
 

@@ -88,7 +88,7 @@ impl PodProfile {
         let mut table = convert_table(&profile.maintain);
         // The image has no etcd.
         table.remove("etcd");
-        if profile.backups.is_none() && rules.list_keep_rules().is_empty() {
+        if profile.backups.is_none() && !rules.has_keep_rule() {
             table.extend(DEFAULT_KEEP_RULES.map(|(name, count)| (name.to_owned(), count.into())));
         }
         if has_follow {

@@ -64,6 +64,7 @@ pub(super) async fn plan_claim(
 /// Returns the space for the kept backups, a new one and its work file, after the database has doubled.
 fn estimate_size(request: &CronjobRequest<'_>, view: &ClusterView) -> i64 {
     let mut rules = request.rules.list_keep_rules();
+    rules.extend(request.rules.keep_within.map(|span| ("keep_within", span.0 / request.rules.every.0.max(1))));
     if rules.is_empty() {
         rules.extend(DEFAULT_KEEP_RULES);
     }

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Cursor};
 
 use etcdsh_base::args::{Kind, Typed};
-use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_base::masking::{mask_command, mask_value};
 use etcdsh_base::message::to_prose;
 use etcdsh_base::program::{OutputBytes, quote_output_end};
@@ -19,7 +18,7 @@ use etcdsh_host::ProgramInput;
 use etcdsh_observe::call::script::AssumedOutput;
 use itertools::Itertools;
 
-use super::host_selection::{HostNotConfigured, select_host};
+use super::host_selection::{HostNotConfigured, describe_unobserved, select_host};
 use crate::ops::prelude::*;
 use crate::ops::put::InputUnreadable;
 
@@ -298,9 +297,7 @@ async fn find_target(ctx: &CallContext<'_>, wanted: &MemberRef) -> Result<(Strin
     }
 
     let host = select_host(ctx, wanted).await?;
-    let cluster = ctx.require_cluster()?;
-    let cluster_id = cluster.cluster_id().or_else(|| Some(cluster.remembered_members()?.cluster_id));
-    Ok((host.member_name().to_owned(), ClusterView::without_members(cluster_id.unwrap_or(UNKNOWN_CLUSTER))))
+    Ok((host.member_name().to_owned(), describe_unobserved(ctx.require_cluster()?)))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -1,5 +1,6 @@
 //! Finds the host of a member for commands that work without the cluster.
 
+use etcdsh_base::id::UNKNOWN_CLUSTER;
 use etcdsh_change::plan::member_hosts::find_host_name;
 use etcdsh_host::MemberDriver;
 use etcdsh_observe::unreachable_cluster::observe_with_hosts;
@@ -26,6 +27,12 @@ pub(super) async fn select_host(ctx: &CallContext<'_>, wanted: &MemberRef) -> Re
     let view = ctx.run_cancellable(observe_with_hosts(ctx, ObserveDepth::Status)).await?;
     let name = find_host_name(ctx, &view, wanted).await?;
     find_by_name(&name).ok_or_else(|| HostNotConfigured { member: escape_word(&name) }.into())
+}
+
+/// Returns a cluster that was not observed, as far as a journal needs it.
+pub(crate) fn describe_unobserved(cluster: &Cluster) -> ClusterView {
+    let cluster_id = cluster.cluster_id().or_else(|| Some(cluster.remembered_members()?.cluster_id));
+    ClusterView::without_members(cluster_id.unwrap_or(UNKNOWN_CLUSTER))
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

@@ -1,4 +1,4 @@
-//! Refuses to give a member the address of another one. Everything here is pure.
+//! Refuses addresses at which a member cannot serve. Everything here is pure.
 
 use etcdsh_base::endpoint::Endpoint;
 use etcdsh_base::member::Member;
@@ -32,6 +32,21 @@ pub(super) fn check_own_addresses(edits: &[SettingEdit], selected: &[&Member], a
     Ok(())
 }
 
+/// Older releases serve such a port with only one of the schemes, by chance at each start.
+pub(super) fn check_shared_port(edits: &[SettingEdit], version: Option<Version>) -> Result<()> {
+    let fixed = [Version::new(3, 4, 25), Version::new(3, 5, 8)];
+    let Some(version) = version.filter(|version| !version.has_backport(&fixed)) else { return Ok(()) };
+
+    let values = edits.iter().filter(|edit| edit.name == "listen-client-urls").filter_map(|edit| edit.value.as_ref());
+    let urls = parse_urls(values.flat_map(|value| value.split(',')));
+    for plain in urls.iter().filter(|url| !url.uses_tls()) {
+        if urls.iter().any(|url| url.uses_tls() && (url.host(), url.port()) == (plain.host(), plain.port())) {
+            return Err(SharedPort { version, port: plain.port() }.into());
+        }
+    }
+    Ok(())
+}
+
 fn parse_urls(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Endpoint> {
     let urls = texts.into_iter().filter_map(|text| Endpoint::parse(text.as_ref(), false).ok());
     urls.filter(|url| url.socket_path().is_none()).collect()
@@ -53,12 +68,21 @@ fn is_on_host(member: &Member, url: &Endpoint, all: &[&Member]) -> bool {
 #[derive(Debug, thiserror::Error, ErrorInfo)]
 #[error("{url} is an address of {owner}, so {other} cannot have it in {name}")]
 #[info(code = "setting_refused", sent = SendState::Never)]
-#[help("set {name} for one member at a time, with `--members` and that member's own address")]
+#[help("write {{address}} in place of the address, or set {name} for one member at a time, with `--members`")]
 struct ForeignAddress {
     name: String,
     url: Endpoint,
     owner: String,
     other: String,
+}
+
+#[derive(Debug, thiserror::Error, ErrorInfo)]
+#[error("etcd {version} cannot reliably serve both http and https on port {port}; that needs 3.4.25 or 3.5.8")]
+#[info(code = "setting_refused", sent = SendState::Never)]
+#[help("give https another port; the runbook enable-tls takes it as --port")]
+struct SharedPort {
+    version: Version,
+    port: u16,
 }
 
 #[cfg(test)]

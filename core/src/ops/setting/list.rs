@@ -73,6 +73,7 @@ impl Operation for SettingList {
                   flags, the quota, the name and the client URLs.",
         search: &["configuration", "flags", "variables", "drift", "quota", "config"],
         read_only_hosts: HostReading::Always,
+        suggested: &[("pattern", super::request::list_setting_names)],
         row_noun: "settings",
         examples: &[
             example!("Show what differs, and what waits for a restart"),

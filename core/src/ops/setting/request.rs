@@ -1,13 +1,15 @@
 //! The settings that `setting set` and `setting unset` are asked to change, and those that they refuse.
 
+use etcdsh_base::endpoint::Endpoint;
 use etcdsh_change::actions::change_settings::{FORCE_NEW_CLUSTER, ValueChange};
 use etcdsh_host::releases::SettingOrigin;
 use etcdsh_host::{
-    SettingEdit, convert_setting_value, find_known_setting, find_similar_setting, is_same_setting, mask_setting_value,
-    parse_setting_name,
+    KnownSetting, SettingEdit, convert_setting_value, find_known_setting, find_similar_setting, is_same_setting,
+    mask_setting_value, parse_setting_name,
 };
 use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 
+use super::peer_urls::{ADVERTISED, LISTENERS};
 use crate::ops::prelude::*;
 
 const COMPACTION_MODE: &str = "auto-compaction-mode";
@@ -39,7 +41,13 @@ pub(super) fn parse_assignments(words: &[String]) -> Result<Vec<SettingEdit>> {
         if mask_setting_value(&name, value) != value {
             return Err(SettingRefused::Secret { name: label }.into());
         }
-        if let Err(expected) = convert_setting_value(&name, value, SettingOrigin::Flag) {
+        let example = fill_placeholders(value, "infra1", "10.0.0.1");
+        if example.replace("${", "").contains('{') && find_known_setting(&name).is_some_and(KnownSetting::is_per_member)
+        {
+            let help = "the placeholders are {name} and {address}";
+            return Err(invalid(format!("has an unknown placeholder in {label}"), help).into());
+        }
+        if let Err(expected) = convert_setting_value(&name, &example, SettingOrigin::Flag) {
             return Err(invalid(format!("has {value:?} for {label}"), &format!("pass {expected}")).into());
         }
         edits.push(SettingEdit { name, value: Some(value.to_owned()) });
@@ -47,6 +55,23 @@ pub(super) fn parse_assignments(words: &[String]) -> Result<Vec<SettingEdit>> {
 
     check_each_once("settings", &edits)?;
     Ok(edits)
+}
+
+/// Returns the edits with the name and the address of one member. The address is the host of its peer URL.
+pub(super) fn expand_for_member(edits: &[SettingEdit], member: &Member) -> Vec<SettingEdit> {
+    let url = member.peer_urls.first().and_then(|url| Endpoint::parse(url, false).ok());
+    let host = url.as_ref().map(Endpoint::host).unwrap_or_default();
+    let address = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+
+    let expand = |edit: &SettingEdit| SettingEdit {
+        name: edit.name.clone(),
+        value: edit.value.as_ref().map(|value| fill_placeholders(value, &member.name, &address)),
+    };
+    edits.iter().map(expand).collect()
+}
+
+fn fill_placeholders(value: &str, name: &str, address: &str) -> String {
+    value.replace("{address}", address).replace("{name}", name)
 }
 
 /// Parses the names of settings to remove. They need not be known, because a misspelled one can keep a member down.
@@ -81,6 +106,10 @@ fn check_each_once(argument: &'static str, edits: &[SettingEdit]) -> Result<(), 
     Ok(())
 }
 
+pub(super) fn list_setting_names() -> Vec<String> {
+    etcdsh_host::KNOWN_SETTINGS.iter().map(|known| known.name.to_owned()).collect()
+}
+
 pub(super) fn suggest_name(unknown: &str) -> Option<String> {
     find_similar_setting(unknown).map(|known| format!("did you mean {known}?"))
 }
@@ -93,7 +122,7 @@ pub(super) fn check_editable(name: &str, gets_value: bool) -> Result<()> {
     let refused = match find_known_setting(name).map_or(name, |known| known.name) {
         "name" => SettingRefused::Name,
         "data-dir" | "wal-dir" => SettingRefused::Directory { name: label },
-        "listen-peer-urls" | "initial-advertise-peer-urls" => SettingRefused::PeerUrls { name: label },
+        LISTENERS | ADVERTISED if !gets_value => SettingRefused::PeerUrls { name: label },
         "config-file" => SettingRefused::ConfigFile,
         FORCE_NEW_CLUSTER if gets_value => SettingRefused::ForceNewCluster,
         "initial-cluster" | "initial-cluster-state" | "initial-cluster-token" => {
@@ -152,11 +181,8 @@ enum SettingRefused {
          `member start MEMBER`"
     )]
     Directory { name: String },
-    #[error("{name} cannot be changed, because the peer URLs of each member are also in the member list")]
-    #[help(
-        "for one member at a time, edit its files, and run `member update MEMBER --peer-urls URL` and \
-         `member restart MEMBER`; see docs/guides/https.md"
-    )]
+    #[error("{name} cannot be removed, because the other members could not reach its default")]
+    #[help("give it another value with `setting set`, which also updates the member list")]
     PeerUrls { name: String },
     #[error("{name} cannot be changed, because etcd reads it only while a member has no data")]
     #[help("change the members with `member add`, `member remove` or `member replace`")]
@@ -206,7 +232,8 @@ mod tests {
     #[case("experimental-force-new-cluster=true", "setting_refused")]
     #[case("initial-corrupt-check=true", "ok")]
     #[case("wal_dir=/wal", "setting_refused")]
-    #[case("listen-peer-urls=http://a:1", "setting_refused")]
+    #[case("listen-peer-urls=https://{address}:2380 cert-file=/pki/{name}.crt", "setting_not_tuning")]
+    #[case("listen-client-urls=https://{host}:2389", "invalid_argument")]
     #[case("initial-cluster-state=existing", "setting_refused")]
     #[case("force-new-cluster=true", "setting_refused")]
     #[case("discovery-password=hunter2", "setting_refused")]
@@ -227,10 +254,22 @@ mod tests {
     #[case("client-cert-auth", "setting_not_tuning")]
     #[case("ETCD_ROOT_PASSWORD", "setting_not_tuning")]
     #[case("data-dir", "setting_refused")]
+    #[case("listen-peer-urls", "setting_refused")]
     #[case("initial-cluster", "setting_refused")]
     #[case("max-wals=1", "invalid_argument")]
     fn typos_and_a_forced_cluster_are_unset_freely(#[case] line: &str, #[case] expected: &str) {
         assert_eq!(classify(parse_removals(&split_words(line))), expected);
+    }
+
+    #[rstest]
+    #[case("http://10.0.0.2:2380", "https://10.0.0.2:2379/m2")]
+    #[case("http://[fd00::2]:2380", "https://[fd00::2]:2379/m2")]
+    fn placeholders_get_the_values_of_the_member(#[case] peer_url: &str, #[case] expected: &str) {
+        let peer_urls = vec![peer_url.to_owned()];
+        let member = Member { id: MemberId(2), name: "m2".into(), peer_urls, client_urls: vec![], is_learner: false };
+
+        let edits = expand_for_member(&[SettingEdit::new("a", Some("https://{address}:2379/{name}"))], &member);
+        assert_eq!(edits[0].value.as_deref(), Some(expected));
     }
 
     #[test]

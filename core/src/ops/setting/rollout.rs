@@ -20,10 +20,11 @@ use etcdsh_observe::refusal::{RefusalCode, StepRefusal, refusal};
 use futures_util::future::join_all;
 use itertools::Itertools;
 
+use super::peer_urls::{plan_url_steps, reaches_peer_port, refuse_unreachable};
 use crate::ops::prelude::*;
 use crate::ops::rolling_restart::{order_members, plan_member_steps};
 
-pub(super) fn find_host(ctx: &CallContext<'_>, name: &str) -> Result<MemberDriver> {
+pub(in crate::ops) fn find_host(ctx: &CallContext<'_>, name: &str) -> Result<MemberDriver> {
     find_driver(ctx, name)?.ok_or_else(|| NoHostDriver { member: name.to_owned() }.into())
 }
 
@@ -102,6 +103,8 @@ pub(crate) struct EditedMember {
     /// True if the files have the new values.
     pub(crate) is_written: bool,
     pub(crate) running: RunningValues,
+    /// True if its peer URLs change, and this host can test the new ones.
+    pub(super) reaches_peer_port: bool,
     /// The refusals of the settings that the member would start with.
     pub(crate) refusals: Vec<StepRefusal>,
     pub(crate) diff: String,
@@ -110,7 +113,15 @@ pub(crate) struct EditedMember {
 
 impl EditedMember {
     pub(crate) fn new(edit: MemberEdit, is_written: bool, running: RunningValues) -> Self {
-        EditedMember { edit, is_written, running, refusals: Vec::new(), diff: String::new(), installer_note: None }
+        EditedMember {
+            edit,
+            is_written,
+            running,
+            reaches_peer_port: false,
+            refusals: Vec::new(),
+            diff: String::new(),
+            installer_note: None,
+        }
     }
 
     /// Reads the state of a member, and checks the `settings` that its edit results in.
@@ -125,6 +136,9 @@ impl EditedMember {
         let is_written = host.is_setting_change_written(ctx, &edit.files).await?;
         let running = edit.read_running(ctx, view, host).await;
         let mut member = EditedMember::new(edit, is_written, running);
+
+        member.reaches_peer_port = reaches_peer_port(ctx, &member.edit).await;
+        member.refusals.extend(refuse_unreachable(ctx, view, &member.edit, settings).await);
 
         let name = &listed.member.name;
         for found in host.list_setting_problems(ctx, settings, listed.etcd_version().or(view.oldest_version())).await {
@@ -209,13 +223,18 @@ pub(crate) fn plan_rollout(
     resumed: Option<&ResumeState>,
 ) -> Result<ChangePlan> {
     let mut plan = ChangePlan::new(operation, view);
-    let pending: Vec<_> = members.iter().filter(|member| member.needs_step(view, resumed)).collect();
+    let follow_up = |member: &EditedMember| plan_url_steps(view, &member.edit, member.reaches_peer_port);
+
+    // An interrupted run may have ended between a restart and the update of the member list.
+    let (pending, restarted): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.needs_step(view, resumed));
+    plan.steps.extend(restarted.into_iter().flat_map(follow_up));
     if pending.is_empty() {
         return Ok(plan);
     }
 
     let ids: Vec<_> = pending.iter().map(|member| MemberRef(member.edit.restart.id.to_string())).collect();
     let mut starts = Vec::new();
+    let mut after_starts = Vec::new();
     for listed in order_members(view, Some(ids.as_slice()))? {
         let Some(member) = pending.iter().find(|member| member.edit.restart.id == listed.member.id) else { continue };
         plan.refusals.extend(member.refusals.iter().cloned());
@@ -228,8 +247,12 @@ pub(crate) fn plan_rollout(
             // As a follower, it would depose each leader until its restart, which needs one. etcd hands over the
             // leadership when it stops.
             steps.retain(|step| !would_campaign || matches!(step.action, ChangeAction::Settings(_)));
-            plan.steps.extend(steps);
-        } else if view.accepts_writes() {
+            plan.steps.extend(steps.into_iter().chain(follow_up(member)));
+            continue;
+        }
+
+        after_starts.extend(follow_up(member));
+        if view.accepts_writes() {
             let reason = format!("the member is down, so it comes first; {need}");
             starts.push(PlanStep { action: SettingsStep::RestartWithSettings(edit).into(), reason });
         } else {
@@ -238,8 +261,8 @@ pub(crate) fn plan_rollout(
         }
     }
 
-    starts.append(&mut plan.steps);
-    Ok(ChangePlan { steps: starts, ..plan })
+    let steps = [starts, after_starts, plan.steps].concat();
+    Ok(ChangePlan { steps, ..plan })
 }
 
 pub(super) struct SettingRollout {
@@ -421,7 +444,11 @@ mod tests {
     fn build_edited(id: u64, name: &str, is_written: bool, running: RunningValues) -> EditedMember {
         let values = vec![ValueChange { name: name.to_owned(), old: None, new: Some("100".to_owned()) }];
         let restart = RestartMember::new(MemberId(id), format!("infra{id}"));
-        EditedMember::new(MemberEdit { restart, values, files: SettingChange::default() }, is_written, running)
+        EditedMember::new(
+            MemberEdit { restart, values, files: SettingChange::default(), peer_urls: None },
+            is_written,
+            running,
+        )
     }
 
     /// A letter for each member: `o` has the old file, `f` has the new file only, `n` also runs with it, `d` is down,

@@ -10,11 +10,14 @@ use etcdsh_host::releases::SettingOrigin;
 use etcdsh_host::{
     FixedSettings, SettingEdit, SettingPlace, convert_setting_value, find_known_setting, mask_setting_value,
 };
+use etcdsh_observe::prediction::predict_settings;
 use itertools::Itertools;
 
-use super::addresses::check_own_addresses;
+use super::addresses::{check_own_addresses, check_shared_port};
+use super::peer_urls::find_url_change;
 use super::request::{
-    RETENTION, check_retention_meaning, parse_assignments, parse_removals, refuse_others, suggest_name,
+    RETENTION, check_retention_meaning, expand_for_member, list_setting_names, parse_assignments, parse_removals,
+    refuse_others, suggest_name,
 };
 use super::rollout::{EditedMember, SettingRollout, find_host, is_overtaken, list_edits, observe_cluster_and_loops};
 use crate::ops::prelude::*;
@@ -23,7 +26,7 @@ use crate::ops::rolling_restart::order_members;
 /// One word or more.
 #[derive(Debug, Clone, serde::Deserialize)]
 #[serde(transparent)]
-pub(crate) struct SettingWords(Vec<String>);
+pub(crate) struct SettingWords(pub(crate) Vec<String>);
 
 impl Typed for SettingWords {
     const KIND: Kind = Kind::List(&Kind::Text);
@@ -31,7 +34,8 @@ impl Typed for SettingWords {
 
 args! {
     pub struct SetArgs(
-        /// Settings as NAME=VALUE. The name is that of etcd's flag or variable.
+        /// Settings as NAME=VALUE. The name is that of etcd's flag or variable. In a value, {name} stands for each
+        /// member's name, and {address} for the host of its peer URL.
         settings: SettingWords,
     ) {
         /// Members to change: names, IDs in hex, or URLs; by default all.
@@ -53,8 +57,9 @@ impl Operation for SettingSet {
                   The members restart with the checks of `rolling-restart`. If a member does not serve with the new \
                   settings, it gets its old files back, and the run stops. Members that are down are changed first, \
                   even without a quorum. `change undo` restores the old files.\n\n\
-                  To change a setting that is not a tuning setting, pass `--allow setting_not_tuning`. Names, \
-                  directories, peer URLs and the settings of the first start cannot be changed.",
+                  To change a setting that is not a tuning setting, pass `--allow setting_not_tuning`. With \
+                  initial-advertise-peer-urls, the member list and the profile get the new URLs too. Names, \
+                  directories and the settings of the first start cannot be changed.",
         search: &[
             "config",
             "configure",
@@ -75,8 +80,14 @@ impl Operation for SettingSet {
                 "Keep one day of history",
                 settings = &["auto-compaction-mode=periodic", "auto-compaction-retention=1d"]
             ),
+            example!(
+                "Serve metrics at the address of each member",
+                settings = &["listen-metrics-urls=http://{address}:2381"],
+                allow = &["setting_not_tuning"]
+            ),
             example!("Change one member", settings = &["log-level=debug"], members = &["infra2"]),
         ],
+        suggested: &[("settings", list_setting_names)],
         value_names: &[("settings", "NAME=VALUE")],
         ..changes(Capability::Maintain)
     };
@@ -123,6 +134,7 @@ impl Operation for SettingUnset {
             example!("Show the edits that restore the default quota", names = &["quota-backend-bytes"], dry_run = true),
             example!("Return one member to the default log level", names = &["log-level"], members = &["infra2"]),
         ],
+        suggested: &[("names", list_setting_names)],
         value_names: &[("names", "NAME")],
         ..changes(Capability::Maintain)
     };
@@ -182,6 +194,9 @@ impl SettingRequest {
             return format!("Unset {}", self.edits.iter().map(|edit| escape_word(&edit.name)).join(", "));
         }
 
+        if self.edits.len() > 4 {
+            return format!("Changed {} settings", self.edits.len());
+        }
         let values = self.edits.iter().map(|edit| convert_edit(edit, None));
         format!("Set {}", values.map(|value| value.describe()).join(", "))
     }
@@ -194,7 +209,10 @@ impl SettingRequest {
 
         ctx.require_cluster()?;
         let all: Vec<_> = view.members.iter().map(|listed| &listed.member).collect();
-        check_own_addresses(&self.edits, &selected.iter().map(|listed| &listed.member).collect_vec(), &all)?;
+        let edits_of = |listed: &MemberView| expand_for_member(&self.edits, &listed.member);
+        for (edits, members) in &selected.iter().chunk_by(|listed| edits_of(listed)) {
+            check_own_addresses(&edits, &members.map(|listed| &listed.member).collect_vec(), &all)?;
+        }
 
         if let Some(listed) = selected.iter().find(|listed| !view.hosting.can_control(&listed.member.name)) {
             return Err(self.explain_missing_host(ctx, listed));
@@ -224,7 +242,9 @@ impl SettingRequest {
         // A member that is down probably has the release of the others.
         let installed = host.etcd_version(ctx).await.ok().flatten().and_then(|text| Version::parse(&text));
         let version = installed.or(listed.etcd_version()).or(view.oldest_version());
-        let edits = self.edits.iter().map(|edit| spell_for_version(edit, name, version)).collect::<Result<Vec<_>>>()?;
+        let edits = expand_for_member(&self.edits, &listed.member);
+        let edits = edits.iter().map(|edit| spell_for_version(edit, name, version)).collect::<Result<Vec<_>>>()?;
+        check_shared_port(&edits, version)?;
         let planned = host.read_setting_files(ctx).await?.plan_edits(&edits)?;
         planned.check_effect(name, &edits, version)?;
 
@@ -237,11 +257,17 @@ impl SettingRequest {
                 let find_old = |name: &str| before.find_setting(name).map(|old| mask_setting_value(name, &old.value));
                 let values: Vec<_> = edits.iter().map(|edit| convert_edit(edit, find_old(&edit.name))).collect();
                 check_retention_meaning(&values, find_old(RETENTION).as_deref())?;
-                MemberEdit { restart, values, files: planned.change }
+                MemberEdit {
+                    restart,
+                    values,
+                    files: planned.change,
+                    peer_urls: find_url_change(&listed.member, &edits)?,
+                }
             }
         };
 
-        let member = EditedMember::read(ctx, view, &host, edit, &planned.settings).await?;
+        let settings = predict_settings(ctx, name, planned.settings, &edits);
+        let member = EditedMember::read(ctx, view, &host, edit, &settings).await?;
         Ok(EditedMember { diff: planned.diff, installer_note: planned.installer_note, ..member })
     }
 

@@ -13,6 +13,7 @@ use etcdsh_observe::call::context::ResumeState;
 use etcdsh_observe::local_history::runs::{find_last_resume, find_run};
 use itertools::Itertools;
 
+use super::peer_urls::{ADVERTISED, LISTENERS};
 use super::request::check_editable;
 use super::rollout::{EditedMember, SettingRollout, collect_edits, find_host, is_overtaken, observe_cluster_and_loops};
 use crate::ops::prelude::*;
@@ -50,7 +51,7 @@ pub(crate) async fn undo_settings(
     options: ChangeOptions,
 ) -> Result<ChangeReport> {
     let values: Vec<_> = edits.iter().flat_map(|edit| &edit.values).collect();
-    for value in &values {
+    for value in values.iter().filter(|value| ![LISTENERS, ADVERTISED].contains(&&*value.name)) {
         check_editable(&value.name, value.old.is_some())?;
     }
     let effect = format!("Restored {}", values.iter().map(|value| escape_word(&value.name)).unique().join(", "));

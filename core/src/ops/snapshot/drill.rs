@@ -32,8 +32,9 @@ use crate::ops::snapshot::diff::{DiscardDifferences, compare_with_cluster};
 args! {
     /// Parameters of `snapshot drill`.
     pub struct Args(
-        /// The snapshot, a backup location, or the data directory of a stopped member.
-        file: PathBuf,
+        /// The snapshot, a backup location, or the data directory of a stopped member; by default `backups` of the
+        /// profile.
+        file: Option<PathBuf>,
     ) {
         /// The etcd binary to run: a version such as 3.5 or 3.5.35, or a path that contains a slash. Defaults to the
         /// snapshot's minor version.
@@ -92,7 +93,8 @@ impl Operation for SnapshotDrill {
                   Each member needs disk space for a copy of the data in the sandbox directory. Copies of an encrypted \
                   backup are kept in memory instead, in /dev/shm or XDG_RUNTIME_DIR.",
         search: &["test", "rehearse", "backup", "rto", "exercise", "restorable", "works"],
-        target: OperationTarget::Nothing,
+        target: OperationTarget::Settings(&["file"]),
+        discovery: DiscoveryUse::Never,
         read_at: &["file"],
         checks_backup: true,
         reads_backup: true,
@@ -115,12 +117,14 @@ impl Operation for SnapshotDrill {
         let start = Instant::now();
 
         // Invalid arguments are reported before a large file is read.
+        let help = "pass a snapshot or a backup location, or set `backups` in the profile";
+        let path = args.file.clone().ok_or_else(|| BadArgument::invalid("file", "is missing", help))?;
         check_members(args.members)?;
         check_wait(args.wait)?;
         let named_version =
             args.etcd.as_deref().map(|etcd| Sandbox::version_of(ctx.caller_dirs(), Some(etcd))).transpose()?;
 
-        let (stats, records) = file_source::read_file(ctx, "file", &args.file, read_snapshot_stats).await?;
+        let (stats, records) = file_source::read_file(ctx, "file", &path, read_snapshot_stats).await?;
         let etcd = args.etcd.clone().or_else(|| parse_minor_version(records.applied.detect_storage_version()));
         let version = match named_version {
             Some(version) => version,
@@ -128,17 +132,17 @@ impl Operation for SnapshotDrill {
         };
         let target = find_target_version(&version, records.applied.detect_storage_version());
 
-        let file = file_source::locate_database(ctx, "file", &args.file).await?;
+        let file = file_source::locate_database(ctx, "file", &path).await?;
         let stopping = StopOnDrop::default();
         let dirs = file_source::choose_dirs_for_copies(ctx, &file)?;
         let image = Arc::new(open_store(file, stopping.read_control())?);
         let data_sha256 = image.hash_offset().map(|_| stats.sha256.clone());
         if data_sha256.is_none() {
-            ctx.send_event(&warn_missing_hash(&args.file));
-            file_source::warn_of_unapplied(ctx, &args.file).await;
+            ctx.send_event(&warn_missing_hash(&path));
+            file_source::warn_of_unapplied(ctx, &path).await;
         }
         if stats.keys == 0 {
-            ctx.send_event(&warn_no_keys(&args.file));
+            ctx.send_event(&warn_no_keys(&path));
         }
 
         let seeding = DrillSeeder::new(&image, target);
@@ -184,7 +188,7 @@ impl Operation for SnapshotDrill {
         let (checks, recovery) = result?;
         Ok(DrillReport {
             ok: checks.iter().all(|check| check.ok == Some(true)),
-            path: args.file.to_string_lossy().into_owned(),
+            path: path.to_string_lossy().into_owned(),
             size: ByteSize::new(stats.size),
             data_sha256,
             revision: Revision(stats.revision),

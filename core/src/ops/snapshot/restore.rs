@@ -5,6 +5,7 @@ pub(crate) mod archive;
 mod commands;
 mod hosts;
 pub(crate) mod leases;
+mod moving;
 mod newer_data;
 pub mod plan;
 mod pods;

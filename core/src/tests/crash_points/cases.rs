@@ -209,7 +209,7 @@ fn plan_quota<A: Args>(
     for listed in &view.members {
         let values = vec![ValueChange { name: QUOTA_SETTING.to_owned(), old: None, new: new.map(str::to_owned) }];
         let restart = RestartMember::new(listed.member.id, &listed.member.name);
-        let edit = MemberEdit { restart, values, files: SettingChange::default() };
+        let edit = MemberEdit { restart, values, files: SettingChange::default(), peer_urls: None };
         let is_written = listed.known_status().is_some_and(|status| status.db_quota == Some(quota));
         members.push(EditedMember::new(edit, is_written, RunningValues::default()));
     }

@@ -37,6 +37,7 @@ pub(super) const PAGES: &[ManualPage] = include_pages![
     "guides/k3s",
     "guides/kubernetes",
     "guides/members",
+    "guides/moving",
     "guides/nushell",
     "guides/object-storage",
     "guides/patching",

@@ -1,4 +1,4 @@
-//! Searches the commands, the error codes and the manual.
+//! Searches the commands, the error codes, the manual and the runbooks.
 
 use etcdsh_core::catalogue::CATALOGUE;
 use etcdsh_core::codes::ErrorCode;
@@ -11,12 +11,14 @@ use itertools::Itertools;
 
 use super::pages::{PAGES, PageSection};
 use super::ranking::{IN_KEYWORDS, IN_NAME, IN_SUMMARY, IN_TEXT, SearchItem, SearchQuery};
+use super::runbooks::Runbook;
 use crate::commands::help::WIDTH;
 use crate::render::markdown_page::bold_text;
 
 /// With these limits, the results fit one screen.
 const MAX_COMMANDS: usize = 6;
 const MAX_SECTIONS: usize = 4;
+const MAX_RUNBOOKS: usize = 2;
 const MAX_CODES: usize = 3;
 
 /// A name that `help` takes, and its description.
@@ -41,9 +43,14 @@ impl SearchResults {
         // There are hundreds of codes, and some have any word.
         let codes = ErrorCode::all().filter(|code| query.is_mostly_in(code.word)).map(index_code);
 
+        let runbooks =
+            Runbook::list().filter(|runbook| query.is_mostly_in(&format!("{} {}", runbook.name, runbook.procedure)));
+        let runbooks = query.rank(runbooks.map(index_runbook).collect()).into_iter().take(MAX_RUNBOOKS).collect_vec();
+        let sections = query.rank(sections.collect()).into_iter().take(MAX_SECTIONS - runbooks.len() / 2);
+
         SearchResults {
             commands: commands.take(MAX_COMMANDS).collect(),
-            sections: query.rank(sections.collect()).into_iter().take(MAX_SECTIONS).collect(),
+            sections: sections.chain(runbooks).collect(),
             codes: query.rank(codes.collect()).into_iter().take(MAX_CODES).collect(),
         }
     }
@@ -58,7 +65,7 @@ impl SearchResults {
         // The help of a code has its whole meaning, so one line is enough here.
         let lists = [
             (title, format_lines(&self.commands, |line, indent| wrap_text(line, Some(width), indent))),
-            ("Manual", format_lines(&self.sections, |line, _| line.to_owned())),
+            ("Manual", format_lines(&self.sections, |line, indent| wrap_text(line, Some(width), indent))),
             ("Error codes", format_lines(&self.codes, |line, _| cut_text(line, width.into()))),
         ];
 
@@ -124,6 +131,11 @@ fn index_section(section: PageSection) -> SearchItem<FoundLine> {
         importance: if page.is_reference() { 0.8 } else { 1.0 },
         texts: vec![(page_weight, of_page), (IN_TEXT, section.own_text().to_owned()), (IN_KEYWORDS, section.heading)],
     }
+}
+
+fn index_runbook(runbook: Runbook) -> SearchItem<FoundLine> {
+    let texts = vec![(IN_NAME, runbook.name.to_owned()), (IN_SUMMARY, runbook.procedure.to_owned())];
+    SearchItem { found: (format!("scripts/{}", runbook.name), runbook.procedure), texts, importance: 1.0 }
 }
 
 fn index_code(code: &'static ErrorCode) -> SearchItem<FoundLine> {

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use etcdsh_core::args;
 use etcdsh_core::args::{Args, BadArgument};
 use etcdsh_core::error::{Error, ErrorInfo, Result};
+use etcdsh_core::frontend::predicted_files::{PredictedFile, find_file, list_predicted};
 use etcdsh_core::text_file::{decode_text, read_text_up_to};
 use etcdsh_core::units::{ByteSize, KeyBytes, UtcTimestamp};
 use etcdsh_core::value::{Record, Value, to_value};
 use rustix::io::Errno;
 
 use super::IoCall;
-use crate::script::predicted_files::{PredictedFile, find_file, list_predicted};
 use crate::script::session::ScriptSession;
 
 /// Limit for a file that a script reads.
@@ -131,7 +131,7 @@ impl IoCall<'_> {
             // In a real run, this was only a preview.
             if session.is_dry_run() {
                 for path in paths {
-                    session.files.insert(path, predict());
+                    session.dry_run.files.insert(path, predict());
                 }
             }
             return Ok(Value::Null);
@@ -142,7 +142,7 @@ impl IoCall<'_> {
             if let Some(simulation) = session.simulation() {
                 simulation.files.insert(path, predict());
             }
-            session.files.remove(path);
+            session.dry_run.files.remove(path);
         }
         Ok(result)
     }
@@ -151,7 +151,7 @@ impl IoCall<'_> {
 pub(super) fn file_exists(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let FilePathArgs { path } = FilePathArgs::read(args.clone())?;
 
-    call.execute(&args, || match find_file(call.session, &path) {
+    call.execute(&args, || match find_file(&call.session.view_files(), &path) {
         PredictedFile::OnDisk(actual) => match actual.try_exists() {
             Err(source) if source.kind() != io::ErrorKind::NotADirectory => {
                 Err(FileCallError::Unreadable { path, source }.into())
@@ -172,7 +172,7 @@ pub(super) fn read_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
 }
 
 fn read_content(session: &ScriptSession, path: &Path) -> io::Result<String> {
-    match find_file(session, path) {
+    match find_file(&session.view_files(), path) {
         PredictedFile::Absent => Err(Errno::NOENT.into()),
         PredictedFile::Directory => Err(Errno::ISDIR.into()),
         PredictedFile::Content(content) => decode_text(&content),
@@ -200,7 +200,7 @@ pub(super) fn write_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let mode = mode.map(parse_mode).transpose()?;
 
     // A dry run goes on without the directory, because a program that it has skipped may create it.
-    let has_directory = path.parent().is_none_or(|directory| match find_file(call.session, directory) {
+    let has_directory = path.parent().is_none_or(|directory| match find_file(&call.session.view_files(), directory) {
         PredictedFile::OnDisk(actual) => actual.is_dir(),
         predicted => predicted == PredictedFile::Directory,
     });
@@ -211,7 +211,7 @@ pub(super) fn write_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
     };
 
     let predict = || {
-        let mut whole = match (append, find_file(call.session, &path)) {
+        let mut whole = match (append, find_file(&call.session.view_files(), &path)) {
             (true, PredictedFile::Content(earlier)) => earlier,
             (true, PredictedFile::OnDisk(actual)) => read_limited(&actual).unwrap_or_default().into_bytes(),
             _ => Vec::new(),
@@ -285,7 +285,7 @@ pub(super) fn delete_file(call: &IoCall<'_>, args: Record) -> Result<Value> {
     let result = call.change_files(&args, &effect, &[&path], &|| PredictedFile::Absent, &delete)?;
 
     // A snapshot that this dry run has saved would be in the way of the real run.
-    if call.session.outputs.has_created(&path) && path.is_file() {
+    if call.session.dry_run.outputs.has_created(&path) && path.is_file() {
         delete()?;
     }
     Ok(result)
@@ -322,8 +322,8 @@ pub(super) fn list_dir(call: &IoCall<'_>, args: Record) -> Result<Value> {
 }
 
 fn read_entries(session: &ScriptSession, directory: &Path) -> io::Result<Vec<ListedFile>> {
-    let mut paths = list_predicted(session, directory);
-    match find_file(session, directory) {
+    let mut paths = list_predicted(&session.view_files(), directory);
+    match find_file(&session.view_files(), directory) {
         PredictedFile::Absent => return Err(Errno::NOENT.into()),
         PredictedFile::Content(_) => return Err(Errno::NOTDIR.into()),
         PredictedFile::Directory => {}
@@ -345,7 +345,7 @@ fn read_entries(session: &ScriptSession, directory: &Path) -> io::Result<Vec<Lis
 }
 
 fn describe_file(session: &ScriptSession, path: &Path) -> io::Result<ListedFile> {
-    let (is_dir, size, modified) = match find_file(session, path) {
+    let (is_dir, size, modified) = match find_file(&session.view_files(), path) {
         PredictedFile::Absent => return Err(Errno::NOENT.into()),
         PredictedFile::Directory => (true, 0, session.now()),
         PredictedFile::Content(content) => (false, content.len() as u64, session.now()),

@@ -16,7 +16,7 @@ use crate::changes::procedure_faults::{call_with_events, run_on_other_thread};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
-fn carry_out(machines: &PackagedMachines, line: &str) -> Json {
+pub(super) fn carry_out(machines: &PackagedMachines, line: &str) -> Json {
     let report = machines.run_etcdsh(line).parse_json();
     assert_eq!(report["ok"], true, "{line}: {report}");
     eprintln!("{line}: {}", report["summary"]);
@@ -29,7 +29,7 @@ fn expect_failure(machines: &PackagedMachines, line: &str, code: &str) {
     eprintln!("{line}: {}", output.stderr);
 }
 
-fn format_join(machine: usize) -> String {
+pub(super) fn format_join(machine: usize) -> String {
     format!("member add infra{machine} --start --ssh root@10.99.0.{machine}")
 }
 
@@ -38,7 +38,7 @@ fn read_profile(machines: &PackagedMachines) -> String {
 }
 
 /// Takes the steps of the guide for a first member on localhost.
-fn prepare_first_member(machines: &PackagedMachines) {
+pub(super) fn prepare_first_member(machines: &PackagedMachines) {
     machines.write_urls(1);
     machines.run_shell(1, "systemctl restart etcd");
     machines.write_urls(2);

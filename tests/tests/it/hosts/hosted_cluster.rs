@@ -201,6 +201,16 @@ impl HostedCluster {
         format!("{}peer_urls = [\"{}\"]\n", self.host_settings(name), self.peer_url(name))
     }
 
+    /// Starts members without TLS, whose settings can be edited.
+    pub(crate) fn start_with_env_files(version: &str, members: usize) -> Self {
+        let fleet = HostedCluster::start(version, etcdsh_tests::without_tls(members), HostKind::RemoteScript);
+        fleet.write_profile(|name| {
+            let env_file = fleet.script(name).with_file_name(format!("{name}.env"));
+            format!("{}env_file = {env_file:?}\n", fleet.host_settings_with_peer_urls(name))
+        });
+        fleet
+    }
+
     /// Writes the profile `prod` with these host settings.
     pub(crate) fn write_profile(&self, entry: impl Fn(&str) -> String) {
         let profile = self.cluster.profile();

@@ -4,6 +4,7 @@ mod access;
 mod changes;
 mod cronjob;
 mod interruptions;
+mod moving;
 mod outages;
 mod platforms;
 mod readiness;

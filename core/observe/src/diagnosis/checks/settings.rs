@@ -304,7 +304,7 @@ fn check_encryption(member: &MemberView) -> Option<ClusterFinding> {
     let url = remote_url(&urls, |endpoint| !endpoint.uses_tls())?;
     let message =
         format!("the member uses {} without TLS, so others on the network can read the data", escape_word(url));
-    let remedy = "enable TLS listeners on all members first, then change their URLs; see \"From http to https\" in docs/guides/https.md";
+    let remedy = "turn on TLS with the runbook enable-tls; see docs/guides/https.md";
     Some(ClusterFinding::new(Warning, FindingCode::TRAFFIC_UNENCRYPTED, message, remedy))
 }
 

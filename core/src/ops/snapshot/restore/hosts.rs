@@ -205,7 +205,7 @@ impl PlannedRestore {
 
     /// Checks that the configured user can log in to the restored cluster and compare its members. Authentication is
     /// enabled there if it was in the snapshot.
-    fn check_login(&self, ctx: &CallContext<'_>) -> Result<()> {
+    pub(super) fn check_login(&self, ctx: &CallContext<'_>) -> Result<()> {
         let profile = ctx.require_cluster()?.profile();
         let records = &self.checked.records;
         if records.auth_enabled != Some(true) {

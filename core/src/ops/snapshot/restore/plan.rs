@@ -23,6 +23,7 @@ use futures_util::future::join_all;
 
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
 use super::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
+use super::moving::explain_move;
 use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
 use super::screen::{RestoreMode, show_restore};
 use super::source::{OpenedSource, open_source};
@@ -267,9 +268,10 @@ impl Operation for RestoreCluster {
                   Members are stopped only after the new data has been copied to all hosts. Old data directories are \
                   renamed, never deleted. The revision is raised so that watchers resync. If the cluster still serves \
                   clients, or Patroni's leader key could go back to a former leader, the restore requires \
-                  `--allow`.\n\n\
+                  `--allow`. To move \
+                  to another cluster, see docs/guides/moving.md.\n\n\
                   To resume an interrupted restore, run it again with its token, or use `change resume`.",
-        search: &["disaster", "snapshot", "rollback", "pitr", "point", "time", "yesterday"],
+        search: &["disaster", "snapshot", "rollback", "pitr", "point", "time", "yesterday", "migrate", "move"],
         target: OperationTarget::Cluster,
         reads_backup: true,
         input: Some(PipedInput::Backup),
@@ -316,9 +318,12 @@ async fn run_restore(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
     // The plan of a refused dry run is made without the hosts, which know the current keys.
     let compared_keys = OnceCell::new();
     let refusal = match Box::pin(attempt_restore(ctx, args.clone(), &[], &compared_keys)).await {
-        Err(error) if args.dry_run && is_refusal(&error) => error,
+        Err(error) => Box::pin(explain_move(ctx, &args, error)).await,
         outcome => return outcome,
     };
+    if !args.dry_run || !is_refusal(&refusal) {
+        return Err(refusal);
+    }
 
     warn_of_losses(ctx, &args.file).await;
     let waived = [RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers];

@@ -1,0 +1,68 @@
+#!/usr/bin/env -S etcdsh run --allow certificates,maintain,files
+//! Turns on TLS with client certificates for the peers and the clients of a plain cluster, one member at a time.
+//!
+//! When to use: the cluster runs with http, on hosts whose certificates no platform manages (docs/guides/https.md).
+//! Command: etcdsh run --allow certificates,maintain,files --profile NAME scripts/enable-tls.rhai CA
+//! CA is the local directory of the CA, which is created if it has none. The profile needs `hosts`.
+//! The client ports then serve both http and https, and the profile uses https. Once all clients have a certificate and
+//! use https, run the script again with --close-plain. After an interruption, run it again.
+
+let params = options(["ca"], #{
+    dir: "/etc/etcd/pki", // Directory for the certificates on the hosts.
+    port: (), // Port for clients with TLS; by default the plain one, which needs etcd 3.4.25 or 3.5.8.
+    close_plain: false, // Stop serving clients without TLS.
+    settle: "5s", // Time that a member must be healthy before the next one restarts.
+    downtime: false, // Accept that a cluster of one or two members stops serving during each restart.
+    dry_run: false, // Show the steps, and change nothing.
+});
+
+// A dry run returns its refusals instead of failing.
+fn require_ok(report) {
+    if !report.ok { throw "the change would be refused: " + report.refusals.map(|refusal| refusal.message).join("; "); }
+}
+fn to_https(urls, port) {
+    urls.map(|url| {
+        let parts = url.split_rev(":", 2);
+        if url.starts_with("https") { url } else { `https${parts[1].sub_string(4)}:${port ?? parts[0]}` }
+    })
+}
+
+// Returns the settings with a member's client URLs: those with TLS, and the plain ones too if they are kept.
+fn client_settings(member, port, keeps_plain) {
+    let names = ["listen-client-urls", "advertise-client-urls", "listen-client-http-urls"].filter(|name| name in member.urls);
+    names.map(|name| {
+        let plain = member.urls[name].filter(|url| !url.starts_with("https"));
+        let secure = if plain == member.urls[name] { to_https(plain, port) } else { member.urls[name].filter(|url| url !in plain) };
+        `${name}=${(if keeps_plain { plain + secure } else { secure }).join(",")}`
+    })
+}
+
+let allow = if params.downtime { ["setting_not_tuning", "quorum_at_risk"] } else { ["setting_not_tuning"] };
+let set = |member, settings| require_ok(etcd.setting_set(settings, #{ members: [member.name], allow: allow, settle: params.settle }));
+require_ok(etcd.cert_issue(#{ ca: params.ca, create_ca: true, dir: params.dir, client: "etcdsh", out: params.ca }));
+
+// A member that an interrupted run has stopped or switched comes first, and the leader last.
+let rows = etcd.setting_list("urls").filter(|row| (row.running ?? row.next) != ());
+let members = etcd.status().map(|status| {
+    let urls = #{ "listen-peer-urls": ["http://localhost:2380"] };
+    for row in rows { if row.member == status.name { urls[row.name] = (row.running ?? row.next).split(","); } }
+    let is_switched = urls["listen-peer-urls"][0].starts_with("https");
+    #{ name: status.name, urls: urls, turn: if status.error != () { 0 } else if is_switched { 1 } else if status.role != "leader" { 2 } else { 3 } }
+}).sort_by("turn");
+
+// All members need the CA before the first one serves its peers with TLS.
+let files = [`cert-file=${params.dir}/{name}.crt`, `key-file=${params.dir}/{name}.key`, `trusted-ca-file=${params.dir}/ca.crt`, "client-cert-auth=true"];
+for member in members { set.call(member, files + files.map(|file| `peer-${file}`) + client_settings(member, params.port, true)); }
+for member in members {
+    let listed = etcd.member_list().find(|row| row.name == member.name).peer_urls;
+    set.call(member, [`listen-peer-urls=${to_https(member.urls["listen-peer-urls"], ()).join(",")}`, `initial-advertise-peer-urls=${to_https(listed, ()).join(",")}`]);
+}
+
+let endpoints = to_https(etcd.status().map(|row| row.endpoint).filter(|endpoint| endpoint != ()), params.port).join(",");
+etcd.profile_set([`endpoints=${endpoints}`, `cacert=${params.ca}/ca.crt`, `cert=${params.ca}/etcdsh.crt`, `key=${params.ca}/etcdsh.key`]);
+if params.close_plain {
+    for member in members { set.call(member, client_settings(member, params.port, false)); }
+} else {
+    print(`Give each client ${params.ca}/ca.crt, a certificate from "etcdsh cert issue --client NAME", and these endpoints: ${endpoints}`);
+    print("Then run this script again with --close-plain.");
+}
