@@ -6,9 +6,9 @@
 #   last version in the newest backup that contains the object is used, or a later one in the change log. To choose another
 #   state, pass a file, --at or --revision. To validate the object first, use `kubectl create --dry-run=server`.
 # Requires: the plugin, and a backup or snapshot. No cluster is contacted.
-# Create namespaces and custom resource definitions first, then owners such as deployments, and then the remaining
-# objects. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller is
-# no longer running.
+# For several objects or a whole namespace, use `etcd kube export`: a StatefulSet that is created before its claims gets
+# empty ones. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller
+# is no longer running.
 
 def main [
     backup: string # Directory or s3:// URL that scripts/backup.nu writes to, or a snapshot file.

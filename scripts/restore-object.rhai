@@ -7,8 +7,8 @@
 //!   state, pass a file, --at or --revision. To validate the object first, use `kubectl create --dry-run=server`.
 //! Command: etcdsh run scripts/restore-object.rhai BACKUP KIND NAME [--namespace NAMESPACE] [--at TIME] [--revision N]
 //! BACKUP is a directory or s3:// URL that scripts/backup.rhai writes to, or a snapshot file. No cluster is contacted.
-//! Create namespaces and custom resource definitions first, then owners such as deployments, and then the remaining
-//! objects. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller
+//! For several objects or a whole namespace, use `etcdsh kube export`: a StatefulSet that is created before its claims gets
+//! empty ones. The printed object has no status, owners or IDs. It keeps its finalizers, so remove those whose controller
 //! is no longer running.
 
 let params = options(["backup", "kind", "name"], #{ namespace: (), at: (), revision: () });

@@ -42,6 +42,7 @@ pub static CATALOGUE: &[CatalogueEntry] = &[
     make_entry::<ops::usage::UsageOperation>(),
     make_entry::<ops::kube::list::KubeList>(),
     make_entry::<ops::kube::get::KubeGet>(),
+    make_entry::<ops::kube::export::KubeExport>(),
     make_entry::<ops::kube::list::KubeUsage>(),
     make_entry::<ChangeOperation<ops::kube::repair::KubeRepair>>(),
     make_entry::<ChangeOperation<ops::put::PutOperation>>(),

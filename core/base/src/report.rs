@@ -21,7 +21,7 @@ pub enum ReportShape {
     Record(&'static [Column]),
     /// One record, or nothing if it does not exist. Without columns, its fields are variable.
     Maybe(&'static [Column]),
-    /// A list of records.
+    /// A list of records. Without columns, their fields are variable.
     Table(&'static [Column]),
     /// A list of records that may be long and arrives as a stream.
     Stream(&'static [Column]),
@@ -123,6 +123,16 @@ impl OperationReport for VariableRecord {
     const SHAPE: ReportShape = ReportShape::Maybe(&[]);
     fn into_output(self) -> Result<OperationOutput> {
         Ok(OperationOutput::Value(self.0.map_or(Value::Null, Value::Record)))
+    }
+}
+
+/// Records with variable fields, such as Kubernetes objects.
+pub struct VariableRows(pub Vec<Record>);
+
+impl OperationReport for VariableRows {
+    const SHAPE: ReportShape = ReportShape::Table(&[]);
+    fn into_output(self) -> Result<OperationOutput> {
+        Ok(OperationOutput::Value(Value::List(self.0.into_iter().map(Value::Record).collect())))
     }
 }
 

@@ -139,6 +139,14 @@ pub fn format_count(count: impl TryInto<i64>, noun: &str) -> String {
     }
 }
 
+/// Joins the first twenty words, as in "a, b and 7 more".
+pub fn join_first_words(words: &[String]) -> String {
+    match words.split_at_checked(20) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => join_with_and(words),
+    }
+}
+
 /// Joins words as in "a, b and c".
 pub fn join_with_and(words: &[String]) -> String {
     match words {

@@ -54,6 +54,7 @@ pub const TOPICS: &[Topic] = &[
             ("restore cluster", "Restore a whole cluster from a backup"),
             ("undelete", "Restore deleted keys from the history or a backup"),
             ("data-dir repair", "Repair the damaged files of a stopped member"),
+            ("kube export", "Bring back a deleted Kubernetes namespace"),
             ("kube repair", "Restore or delete a corrupt Kubernetes object"),
         ],
     },

@@ -287,24 +287,27 @@ impl Operation for HistoryOperation {
     }
 }
 
-/// Finds the revision of the last put of a key in the change log that leads to a state.
-pub(crate) async fn find_last_put(
+/// Lists the last changes of a key in the change log that leads to a state, in order. A deletion has no value.
+pub(crate) async fn list_key_changes(
     ctx: &CallContext<'_>,
     state: &RecoveryRoute,
     key: KeyBytes,
-) -> Result<Option<Revision>> {
+    limit: Option<i64>,
+) -> Result<Vec<(Revision, Option<Vec<u8>>)>> {
     let last_revision = Some(state.revision);
     let filter =
         EventFilter { keys: KeySelection::Key(key), deletions_only: false, since: None, until: None, last_revision };
 
-    // Only a deletion can follow that put.
-    let mut rows = read_location(ctx, &state.base_path, filter, RowBuffer::new(Some(2), false)).await?;
-    let mut last = None;
+    let mut rows = read_location(ctx, &state.base_path, filter, RowBuffer::new(limit, false)).await?;
+    let mut changes = Vec::new();
     while let Some(page) = rows.next_page().await? {
-        let puts = page.iter().filter(|row| row.change == KeyChangeKind::Put);
-        last = last.max(puts.map(|row| row.revision).max());
+        changes.extend(page.into_iter().map(|row| match row.value {
+            Some(HistoryValue::Bytes(value)) => (row.revision, Some(value.0)),
+            _ => (row.revision, None),
+        }));
     }
-    Ok(last)
+    changes.sort_by_key(|(revision, _)| *revision);
+    Ok(changes)
 }
 
 /// Streams the history in a backup location: that of its change logs, or else of its newest snapshot.

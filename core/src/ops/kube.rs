@@ -1,9 +1,11 @@
 //! Kubernetes objects, from a cluster or a file. Only `kube repair` writes. This file finds the objects of a store: the
 //! storage prefix, and the resource of a kind.
 
+pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod list;
 pub(crate) mod repair;
+mod search;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -100,7 +102,7 @@ impl ScopeRequest {
         }
         if self.lacks_definition(&definitions) {
             for prefix in &prefixes {
-                definitions.extend(self.list_resources(cluster, prefix).await?);
+                definitions.extend(self.list_resources(cluster, prefix, MAX_RESOURCES).await?);
             }
         }
 
@@ -167,13 +169,13 @@ impl ScopeRequest {
     }
 
     /// Lists the resources that have objects, by the first key of each.
-    async fn list_resources(&self, cluster: &Arc<Cluster>, prefix: &str) -> Result<Vec<CustomResource>> {
+    async fn list_resources(&self, cluster: &Arc<Cluster>, prefix: &str, limit: usize) -> Result<Vec<CustomResource>> {
         let node = find_reader(cluster, self.consistency).await?;
         let query = build_prefix_query(format!("{prefix}/").as_bytes(), self.revision);
         let mut query = RangeQuery { limit: 1, keys_only: true, consistency: self.consistency, ..query };
 
         let mut resources = Vec::new();
-        for _ in 0..MAX_RESOURCES {
+        for _ in 0..limit {
             let page = node.read_range(&query, cluster.call_deadline()).await.map_err(name_revision_argument)?;
             let Some(KeyValue { key, .. }) = page.items.into_iter().next() else { break };
             query.key = match KubernetesKey::parse_below(prefix, &key) {

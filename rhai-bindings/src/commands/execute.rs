@@ -296,7 +296,7 @@ impl CliRunner<'_> {
                 let mut value = select_columns(call.streams.hide_copy_in(value), chosen);
                 if call.is_human_readable(format) && call.is_multi_cluster {
                     (value, columns) = build_overview(call.entry, &value);
-                } else if call.is_human_readable(format) {
+                } else if call.is_human_readable(format) || (columns.is_empty() && format.is_one_document()) {
                     value = (call.entry.condense)(value);
                 } else if is_table && call.no_header && matches!(value, Value::Record(_)) {
                     value = Value::List(vec![value]);

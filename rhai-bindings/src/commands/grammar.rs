@@ -205,7 +205,7 @@ fn build_choice_options(shape: ReportShape) -> Vec<Arg> {
         options.push(option(NO_HEADER, "Omit the header row of a table or CSV").action(ArgAction::SetTrue));
     }
 
-    if let ReportShape::Table(columns) | ReportShape::Stream(columns) = shape {
+    if let ReportShape::Table(columns @ [_, ..]) | ReportShape::Stream(columns) = shape {
         let descending = columns.iter().map(|column| PossibleValue::new(format!("-{}", column.name)).hide(true));
         let names = PossibleValuesParser::new(columns.iter().map(|column| column.name.into()).chain(descending));
         let sort =

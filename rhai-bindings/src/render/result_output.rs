@@ -50,6 +50,10 @@ pub enum OutputFormat {
 }
 
 impl OutputFormat {
+    pub fn is_one_document(self) -> bool {
+        matches!(self, OutputFormat::Table | OutputFormat::Wide | OutputFormat::Json | OutputFormat::Yaml)
+    }
+
     pub fn is_for_monitoring(self) -> bool {
         matches!(self, OutputFormat::Prometheus | OutputFormat::Nagios)
     }

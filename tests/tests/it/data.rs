@@ -7,6 +7,7 @@ mod key_primitives;
 pub(crate) mod keys;
 pub(crate) mod kube;
 mod kube_contracts;
+mod kube_export;
 pub(crate) mod rights;
 mod transactions;
 mod watch;

@@ -3,6 +3,7 @@
 mod advice;
 mod kubelet;
 mod member_steps;
+mod namespace;
 mod settings;
 mod statefulset;
 mod supervisor;

@@ -20,7 +20,8 @@ use crate::file_source;
 pub trait Operation: 'static {
     /// Description of the operation.
     const SPEC: OperationSpec;
-    /// Shortens the result for the human-readable table.
+    /// Shortens the result for the human-readable table. Rows without columns get the envelope that other programs expect
+    /// around them in one document.
     const CONDENSE: fn(Value) -> Value = std::convert::identity;
     /// Arguments.
     type Args: Args;

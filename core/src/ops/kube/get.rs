@@ -1,19 +1,17 @@
 //! The operation `kube get`.
 
-mod search;
-
-use etcdsh_backup::point_in_time::is_backup_location;
 use etcdsh_base::report::VariableRecord;
 use etcdsh_change::plan::keys::suggest_for_encrypted;
 use etcdsh_client::rpc::{ignore_denial, name_revision_argument};
-use etcdsh_observe::call::data_source::{DbFile, split_point_in_time};
 use etcdsh_observe::keys::{ValueSource, label_key};
 use etcdsh_storage::format::view::select_keys;
-use etcdsh_storage::kube::manifest::{find_claimed_volume, remove_server_fields};
+use etcdsh_storage::kube::claims::{ClaimOutlook, describe_claims, find_claimed_volume};
+use etcdsh_storage::kube::manifest::{describe_prerequisite, is_kind, remove_server_fields};
 use etcdsh_storage::kube::object::{OmittedFields, StoredObjectError, read_object};
 use etcdsh_storage::kube::stored_value::find_encryption_key;
 
 use super::ScopeRequest;
+use super::search::ObjectSearch;
 use crate::ops::prelude::*;
 
 args! {
@@ -45,9 +43,9 @@ args! {
 }
 
 /// A value with the revision of its last change.
-type VersionedValue = (Vec<u8>, i64);
+pub(super) type VersionedValue = (Vec<u8>, i64);
 /// The same with its key.
-type KeyedValue = (Vec<u8>, VersionedValue);
+pub(super) type KeyedValue = (Vec<u8>, VersionedValue);
 
 pub(crate) struct KubeGet;
 
@@ -59,7 +57,8 @@ impl Operation for KubeGet {
                   `kubectl get`, in the API version in which it is stored. If the object does not exist, the result is \
                   null rather than an error.\n\n\
                   With `--manifest`, the status, owner references and IDs are removed, so that you can recreate the \
-                  object by piping it as JSON to `kubectl create -f -`. Never write objects directly to etcd.\n\n\
+                  object by piping it as JSON to `kubectl create -f -`. A finished Job or pod does not run again. For a \
+                  whole namespace, use `kube export`. Never write objects directly to etcd.\n\n\
                   The content of a Secret is visible in the result, unless the API server encrypts Secrets at rest.",
         search: &[
             "kubernetes",
@@ -103,16 +102,15 @@ impl Operation for KubeGet {
             return read_from_source(ctx, args).await;
         }
 
-        let Some(file) = &ctx.file else {
-            return Err(
-                BadArgument::invalid("search_backups", "requires `--db`", "pass a backup location as `--db`").into()
-            );
+        let search = ObjectSearch {
+            kind: &args.kind,
+            name: &args.name,
+            namespace: args.namespace.as_deref(),
+            prefix: args.prefix.as_deref(),
+            is_before_deletion: false,
         };
-        if split_point_in_time(&file.path).is_some() || !is_backup_location(ctx, &file.path).await? {
-            return read_from_source(ctx, args).await;
-        }
-        match Box::pin(search::find_last_state(ctx, &file.path, &args)).await? {
-            Some(path) => read_from_source(&ctx.with_file(DbFile { path, skip_hash_check: false }), args).await,
+        match Box::pin(search.find_file(ctx)).await? {
+            Some(file) => read_from_source(&ctx.with_file(file), args).await,
             None => Ok(VariableRecord(None)),
         }
     }
@@ -131,7 +129,7 @@ async fn read_from_source(ctx: &CallContext<'_>, args: Args) -> Result<VariableR
         }
     }
 
-    let Some((key, (value, mod_revision))) = find_value(ctx, request, namespace, name).await? else {
+    let Some((key, (value, mod_revision))) = find_value(ctx, request, namespace, name.clone()).await? else {
         return Ok(VariableRecord(None));
     };
 
@@ -153,11 +151,11 @@ async fn read_from_source(ctx: &CallContext<'_>, args: Args) -> Result<VariableR
     }
 
     if manifest {
-        let mut warnings = remove_server_fields(&mut object.fields);
-        if let Some(volume) = find_claimed_volume(&object.fields) {
-            let request = ScopeRequest::new(Some("pv".to_owned()), prefix, None, serializable)?;
-            let found = ignore_denial(find_value(ctx, request, None, volume.to_owned()).await)?;
-            warnings.push(describe_volume(volume, matches!(found, Some(None))));
+        let mut warnings = Vec::from_iter(describe_prerequisite(&object.fields));
+        warnings.extend(remove_server_fields(&mut object.fields));
+        if is_kind(&object.fields, "", "PersistentVolumeClaim") {
+            let request = ScopeRequest::new(Some("pv".to_owned()), prefix, revision, serializable)?;
+            warnings.extend(advise_on_claim(ctx, request, name, &object.fields).await?);
         }
         for message in warnings {
             ctx.send_event(&OperationEvent::Warning { message });
@@ -170,7 +168,7 @@ async fn read_from_source(ctx: &CallContext<'_>, args: Args) -> Result<VariableR
 }
 
 /// Finds the value of an object.
-async fn find_value(
+pub(super) async fn find_value(
     ctx: &CallContext<'_>,
     request: ScopeRequest,
     namespace: Option<String>,
@@ -232,7 +230,7 @@ fn choose_value(mut found: BTreeMap<Vec<u8>, VersionedValue>) -> Result<Option<K
 }
 
 /// Checks that a word can be part of a key.
-fn check_path_part(argument: &str, word: &str) -> Result<(), BadArgument> {
+pub(super) fn check_path_part(argument: &str, word: &str) -> Result<(), BadArgument> {
     if word.is_empty() || word.contains('/') {
         let help = "pass only the name, as in `kubectl get KIND NAME`";
         return Err(BadArgument::invalid(argument, "is empty or contains a slash", help));
@@ -240,7 +238,7 @@ fn check_path_part(argument: &str, word: &str) -> Result<(), BadArgument> {
     Ok(())
 }
 
-fn describe_omission(omission: &OmittedFields) -> String {
+pub(super) fn describe_omission(omission: &OmittedFields) -> String {
     match omission {
         OmittedFields::Newer(1) => {
             "one field of the object is unknown to this version of etcdsh and was omitted".to_owned()
@@ -256,20 +254,24 @@ fn describe_omission(omission: &OmittedFields) -> String {
     }
 }
 
-/// A file or an older revision cannot tell whether the volume is still there when the claim is created.
-fn describe_volume(volume: &str, is_missing: bool) -> String {
-    let volume = escape_word(volume);
-    if is_missing {
-        format!(
-            "the volume {volume} does not exist, so the claim would stay pending: restore the volume from a backup \
-             first, or remove spec.volumeName to get a new, empty volume"
-        )
-    } else {
-        format!(
-            "the claim can bind only to the volume {volume}: if the volume was deleted, recreate it from its \
-             manifest; if it is Released, remove its spec.claimRef.uid"
-        )
-    }
+async fn advise_on_claim(
+    ctx: &CallContext<'_>,
+    volumes: ScopeRequest,
+    name: String,
+    claim: &Record,
+) -> Result<Vec<String>> {
+    let Some(volume) = find_claimed_volume(claim) else { return Ok(describe_claims(&[(name, ClaimOutlook::Unbound)])) };
+
+    // A volume that cannot be read gets the advice for a retained one.
+    let stored = match ignore_denial(find_value(ctx, volumes, None, volume.to_owned()).await)? {
+        Some(found) => found.map(|(_, (value, _))| read_object(&value, 0).map(|it| it.fields).unwrap_or_default()),
+        None => Some(Record::new()),
+    };
+    let outlook = ClaimOutlook::judge(claim, |_| stored.as_ref());
+
+    let is_retained = matches!(outlook, ClaimOutlook::Retained(_));
+    let recreate = format!("if the volume {} was deleted too, create it from its manifest", escape_word(volume));
+    Ok(describe_claims(&[(name, outlook)]).into_iter().chain(is_retained.then_some(recreate)).collect())
 }
 
 #[derive(Debug, thiserror::Error, ErrorInfo)]

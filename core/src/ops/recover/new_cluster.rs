@@ -16,8 +16,9 @@ use etcdsh_storage::restore::NewCluster;
 use super::peer_links::warn_of_blocked_ports;
 use super::round::{PlannedRound, RoundInput};
 use crate::ops::prelude::*;
-use crate::ops::snapshot::restore::leases::{LeaseReview, ReplacedCluster, describe_prefixes};
+use crate::ops::snapshot::restore::leases::{LeaseReview, describe_prefixes};
 use crate::ops::snapshot::restore::recovered::{RecoveredData, prepare_cluster};
+use crate::ops::snapshot::restore::replaced::ReplacedCluster;
 
 /// The snapshot of a new cluster, as far as it is known before the members are stopped.
 struct PlannedSnapshot {
@@ -86,7 +87,7 @@ pub(super) async fn check_leases(round: &PlannedRound<'_>, allow: &[RefusalCode]
 
     let ctx = round.input.ctx;
     let hosts = MemberDriver::list_in_profile(ctx.require_cluster()?.profile(), ctx.caller_dirs())?;
-    let replaced = ReplacedCluster { view: Some(&round.input.gathered.evidence.view), hosts: &hosts };
+    let replaced = ReplacedCluster::new(Some(&round.input.gathered.evidence.view), &hosts);
     let review = LeaseReview::read(ctx, &backup.file, &replaced).await?;
     if let Some(warning) = review.check_leaders(allow.contains(&RefusalCode::LeaderDiffers))? {
         ctx.warn(warning);

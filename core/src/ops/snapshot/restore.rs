@@ -4,6 +4,7 @@ mod advice;
 pub(crate) mod archive;
 mod commands;
 mod hosts;
+mod kubernetes;
 pub(crate) mod leases;
 mod moving;
 mod newer_data;
@@ -11,6 +12,7 @@ pub mod plan;
 mod pods;
 mod rancher;
 pub(crate) mod recovered;
+pub(crate) mod replaced;
 mod report;
 pub(crate) mod revision;
 mod screen;
@@ -37,7 +39,8 @@ use etcdsh_storage::restore::{
 use itertools::Itertools;
 
 use crate::ops::prelude::*;
-use crate::ops::snapshot::restore::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
+use crate::ops::snapshot::restore::leases::{LeaseReview, LeasedPrefix};
+use crate::ops::snapshot::restore::replaced::ReplacedCluster;
 use crate::ops::snapshot::restore::wal::WalReplay;
 
 etcdsh_base::code_subset! {

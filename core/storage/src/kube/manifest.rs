@@ -1,5 +1,6 @@
 //! Manifests: objects without what the API server and controllers set, so that they can be created again.
 
+use super::claims::is_retained;
 use super::json_value::parse_json;
 use crate::units::escape_word;
 use crate::value::{Record, Value};
@@ -17,6 +18,11 @@ const SERVER_METADATA: [&str; 9] = [
     "selfLink",
     "uid",
 ];
+/// `kubectl create` would store the whole manifest in it, and the next `kubectl apply` would then try to remove every
+/// field that the server has set.
+pub(super) const APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// Conditions of a job that starts no more pods.
+const JOB_ENDS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"];
 /// Labels with which a job finds its pods. The API server refuses those of another job.
 const JOB_LABELS: [&str; 4] =
     ["batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name", "controller-uid", "job-name"];
@@ -74,24 +80,16 @@ pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
     // A custom resource can have the name of a built-in kind.
     let group = version.split_once('/').map_or("", |(group, _)| group);
     match (group, kind.as_str()) {
-        ("batch", "Job") if find_field(object, &["spec", "manualSelector"]) != Some(&Value::Bool(true)) => {
-            remove_fields(object, &["spec"], &["selector"]);
-            remove_fields(object, &["spec", "template", "metadata", "labels"], &JOB_LABELS);
-            remove_fields(object, &["metadata", "labels"], &JOB_LABELS);
-        }
+        ("batch", "Job") => warnings.extend(prepare_job(object)),
         ("", "PersistentVolume" | "PersistentVolumeClaim") => {
             remove_fields(object, &["spec", "claimRef"], &["resourceVersion", "uid"]);
             remove_fields(object, &["metadata", "annotations"], &BINDING_ANNOTATIONS);
         }
-        // The scheduler chooses a node again, and the priority follows from its class.
-        ("", "Pod") => remove_fields(object, &["spec"], &["ephemeralContainers", "nodeName", "priority"]),
-        ("", "Secret") if find_text(object, &["type"]) == Some("kubernetes.io/service-account-token") => {
+        ("", "Pod") => warnings.extend(prepare_pod(object)),
+        ("", "Secret") if is_account_token(object) => {
             remove_fields(object, &["metadata", "annotations"], &["kubernetes.io/service-account.uid"]);
             remove_fields(object, &["data"], &["ca.crt", "token"]);
-            warnings.push(
-                "create the secret's service account first, or Kubernetes deletes the secret immediately; the secret gets a \
-                 new token".to_owned(),
-            );
+            warnings.push("the secret gets a new token".to_owned());
         }
         ("", "Service") => {
             if let Some(warning) = remove_addresses(object) {
@@ -104,15 +102,80 @@ pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
 
     object.remove("status");
     remove_fields(object, &["metadata"], &SERVER_METADATA);
+    remove_fields(object, &["metadata", "annotations"], &[APPLIED_ANNOTATION]);
     warnings
 }
 
-/// Returns the volume that an object needs, if it is a claim.
-pub fn find_claimed_volume(object: &Record) -> Option<&str> {
-    if find_text(object, &["kind"]) != Some("PersistentVolumeClaim") {
+/// Returns the warning for an object that is created without the others of its namespace.
+pub fn describe_prerequisite(object: &Record) -> Option<String> {
+    if is_kind(object, "", "Secret") && is_account_token(object) {
+        return Some(
+            "create the secret's service account first, or Kubernetes deletes the secret immediately".to_owned(),
+        );
+    }
+    if is_kind(object, "", "PersistentVolume") && !is_retained(object) {
+        return Some(
+            "the data are probably lost, because the volume's policy deletes them with its claim: check that its disk \
+             exists, or a pod may start on an empty one"
+                .to_owned(),
+        );
+    }
+
+    let claim = super::claims::find_missing_claim(object, |_| false)?;
+    Some(format!(
+        "first create its old claims, such as {}, or its pods get new, empty volumes; `kube export` has them in order",
+        escape_word(&claim)
+    ))
+}
+
+/// A custom resource can have the name of a built-in kind.
+pub fn is_kind(object: &Record, group: &str, kind: &str) -> bool {
+    let version = find_text(object, &["apiVersion"]).unwrap_or_default();
+    version.split_once('/').map_or("", |(group, _)| group) == group && find_text(object, &["kind"]) == Some(kind)
+}
+
+fn is_account_token(secret: &Record) -> bool {
+    find_text(secret, &["type"]) == Some("kubernetes.io/service-account-token")
+}
+
+/// A finished job is suspended instead of omitted, because the next `kubectl apply` would create and run it.
+fn prepare_job(job: &mut Record) -> Option<String> {
+    if find_field(job, &["spec", "manualSelector"]) != Some(&Value::Bool(true)) {
+        remove_fields(job, &["spec"], &["selector"]);
+        remove_fields(job, &["spec", "template", "metadata", "labels"], &JOB_LABELS);
+        remove_fields(job, &["metadata", "labels"], &JOB_LABELS);
+    }
+
+    let is_end = |condition: &Record| {
+        find_text(condition, &["type"]).is_some_and(|name| JOB_ENDS.contains(&name))
+            && find_text(condition, &["status"]) == Some("True")
+    };
+    let has_finished = list_records(job, &["status", "conditions"]).into_iter().any(is_end)
+        || find_text(job, &["status", "completionTime"]).is_some();
+
+    let spec = job.get_record_mut("spec")?;
+    if has_finished {
+        spec.insert("suspend", true);
+        return Some("the job had finished, so it is suspended; to run it again, set spec.suspend to false".to_owned());
+    }
+    let runs = spec.get("suspend") != Some(&Value::Bool(true));
+    runs.then(|| "the job had not finished yet, so it starts again from the beginning".to_owned())
+}
+
+fn prepare_pod(pod: &mut Record) -> Option<String> {
+    // The scheduler chooses a node again, and the priority follows from its class.
+    remove_fields(pod, &["spec"], &["ephemeralContainers", "nodeName", "priority"]);
+    if !is_finished_pod(pod) {
         return None;
     }
-    find_text(object, &["spec", "volumeName"]).filter(|volume| !volume.is_empty())
+
+    let gate = Value::Record(Record::from_iter([("name", "finished".into())]));
+    pod.get_record_mut("spec")?.insert("schedulingGates", Value::List(vec![gate]));
+    Some("the pod had finished, so it is not scheduled; to run it again, remove spec.schedulingGates".to_owned())
+}
+
+pub(super) fn is_finished_pod(pod: &Record) -> bool {
+    matches!(find_text(pod, &["status", "phase"]), Some("Succeeded" | "Failed"))
 }
 
 fn describe_removed_version(version: &str, kind: &str) -> Option<String> {
@@ -161,8 +224,7 @@ fn remove_addresses(service: &mut Record) -> Option<String> {
 
 /// Returns whether the author of a service has set a node port, as the records of kubectl or of the API server show.
 fn is_node_port_chosen(service: &Record, port: &Record) -> bool {
-    let annotation =
-        find_text(service, &["metadata", "annotations", "kubectl.kubernetes.io/last-applied-configuration"]);
+    let annotation = find_text(service, &["metadata", "annotations", APPLIED_ANNOTATION]);
     if let Some(text) = annotation
         && let Ok(Value::Record(applied)) = parse_json(text.as_bytes())
         && list_records(&applied, &["spec", "ports"]).iter().any(|own| own.get("nodePort") == port.get("nodePort"))
@@ -218,16 +280,16 @@ fn keep_unknown_fields(schema: Value, is_root: bool) -> Value {
     Value::Record(schema)
 }
 
-fn find_field<'r>(record: &'r Record, path: &[&str]) -> Option<&'r Value> {
+pub(super) fn find_field<'r>(record: &'r Record, path: &[&str]) -> Option<&'r Value> {
     let (last, parents) = path.split_last()?;
     parents.iter().try_fold(record, |record, name| record.get(name)?.as_record())?.get(last)
 }
 
-fn find_text<'r>(record: &'r Record, path: &[&str]) -> Option<&'r str> {
+pub(super) fn find_text<'r>(record: &'r Record, path: &[&str]) -> Option<&'r str> {
     find_field(record, path)?.as_text()
 }
 
-fn list_records<'r>(record: &'r Record, path: &[&str]) -> Vec<&'r Record> {
+pub(super) fn list_records<'r>(record: &'r Record, path: &[&str]) -> Vec<&'r Record> {
     find_field(record, path).and_then(Value::as_list).into_iter().flatten().filter_map(Value::as_record).collect()
 }
 
@@ -268,6 +330,10 @@ mod tests {
     #[case(
         r#"{"kind":"PersistentVolume","spec":{"claimRef":{"name":"c","uid":"1","resourceVersion":"2"}}}"#,
         r#"{"kind":"PersistentVolume","spec":{"claimRef":{"name":"c"}}}"#
+    )]
+    #[case(
+        r#"{"metadata":{"annotations":{"a":"b","kubectl.kubernetes.io/last-applied-configuration":"{}"}}}"#,
+        r#"{"metadata":{"annotations":{"a":"b"}}}"#
     )]
     #[case(r#"{"kind":"Pod","spec":{"nodeName":"n"}}"#, r#"{"kind":"Pod","spec":{}}"#)]
     fn only_fields_of_the_server_are_removed(#[case] object: &str, #[case] expected: &str) {

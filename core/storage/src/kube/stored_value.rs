@@ -209,6 +209,11 @@ impl ObjectMetadata {
     }
 }
 
+/// Reads the metadata of a value in protobuf or JSON.
+pub fn read_metadata(value: &[u8]) -> Option<ObjectMetadata> {
+    ObjectMetadata::read(&StoredValue::parse(value))
+}
+
 /// Reads the metadata of a message. They are the first field of every kind. The other fields are checked, but not
 /// decoded.
 fn read_message(message: &[u8], is_namespace: bool) -> Result<ObjectMetadata, DecodeError> {

@@ -146,6 +146,9 @@ impl PlannedRestore {
                     .to_owned(),
             );
         }
+        if self.has_kubernetes {
+            advice.push(super::kubernetes::RESTART_ADVICE.to_owned());
+        }
         if self.args.hosts && self.is_executed() {
             advice.extend(etcdsh_change::plan::hosts::advise_on_kubernetes(ctx));
         }

@@ -61,7 +61,7 @@ impl PlannedRestore {
         if let Err(error) = self.check_hosts(ctx).await {
             return Err(self.suggest_other_voters(ctx, error).await);
         }
-        self.check_leases(ctx, &list_hosts(ctx)?).await?;
+        self.compare_with_current(ctx, &list_hosts(ctx)?).await?;
         if self.has_v2_data(ctx).await {
             self.note_loss(
                 ctx,

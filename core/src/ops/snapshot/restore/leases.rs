@@ -1,16 +1,12 @@
 //! The locks and leaders that a restore brings back. Patroni promotes the node that its leader key names, however far
 //! that lags.
 
-use etcdsh_base::file::{NewFile, StagingDir};
-use etcdsh_host::{CopiedPart, MemberDriver};
 use etcdsh_observe::file_source::read_file;
-use etcdsh_observe::snapshot::save_from_member;
-use etcdsh_observe::view::quorum_of;
 use etcdsh_storage::format::leased_keys::{LeaderNames, LeasedKeys, PrefixChanges};
-use etcdsh_storage::format::snapshot_stats::{read_applied_state, read_revision_range};
+use etcdsh_storage::format::snapshot_stats::read_applied_state;
 use etcdsh_storage::format::wal::{list_puts, read_store_requests};
-use futures_util::future::join_all;
 
+use super::replaced::{CurrentCopy, ReplacedCluster};
 use crate::ops::prelude::*;
 
 record! {
@@ -27,21 +23,6 @@ record! {
         /// The first three keys.
         examples: Vec<String>,
     }
-}
-
-/// Where the data that a restore replaces can be read.
-#[derive(Default)]
-pub(crate) struct ReplacedCluster<'c> {
-    pub(crate) view: Option<&'c ClusterView>,
-    pub(crate) hosts: &'c [MemberDriver],
-}
-
-/// A local copy of those data. Reading the keys from a member would crash one that has a corrupt page.
-struct CurrentCopy {
-    database: PathBuf,
-    wal: Option<PathBuf>,
-    /// False if members that cannot be read may have later writes.
-    is_newest: bool,
 }
 
 #[derive(Default)]
@@ -76,7 +57,7 @@ impl LeaseReview {
 
         let mut is_compared = false;
         let mut is_newest = false;
-        if let Some((copy, _staging)) = replaced.copy_data(ctx, file).await {
+        if let Some(copy) = replaced.find_copy(ctx, file).await {
             match copy.look_up(ctx, leased).await {
                 Ok(compared) => {
                     leased = compared;
@@ -139,51 +120,6 @@ pub(crate) fn describe_prefixes(prefixes: &[LeasedPrefix]) -> Option<String> {
     let named: Vec<_> = prefixes.iter().take(5).map(describe).collect();
     let more = if prefixes.len() > named.len() { ", …" } else { "" };
     Some(format!("leased keys that the restore brings back or changes: {}{more}", named.join(", ")))
-}
-
-impl ReplacedCluster<'_> {
-    /// Copies the data of the quorum, or else the newest disk.
-    async fn copy_data(&self, ctx: &CallContext<'_>, file: &Path) -> Option<(CurrentCopy, StagingDir)> {
-        let serving = self.view.filter(|view| view.healthy_voters() > 0);
-        if serving.is_none() && self.hosts.is_empty() {
-            return None;
-        }
-
-        let dirs = {
-            let snapshot = file_source::locate_database(ctx, "file", file).await.ok()?;
-            file_source::choose_dirs_for_copies(ctx, &snapshot).ok()?
-        };
-        let staging = StagingDir::create_beside(&dirs.state.join("stored")).ok()?;
-
-        let database = staging.path().join("live.db");
-        if let Some(view) = serving
-            && save_from_member(ctx, view, NewFile::create(&database, false).ok()?, None).await.is_ok()
-        {
-            return Some((CurrentCopy { database, wal: None, is_newest: true }, staging));
-        }
-        Some((self.copy_newest_disk(ctx, file, staging.path()).await?, staging))
-    }
-
-    async fn copy_newest_disk(&self, ctx: &CallContext<'_>, file: &Path, directory: &Path) -> Option<CurrentCopy> {
-        let states = join_all(self.hosts.iter().map(|host| host.read_stored_state(ctx))).await;
-        let disks: Vec<_> =
-            self.hosts.iter().zip(states).filter_map(|(host, state)| Some((host, state.ok()?))).collect();
-        let (host, newest) = disks.iter().max_by_key(|(_, state)| (state.revision, state.applied_index))?;
-
-        let range =
-            read_file(ctx, "file", file, |image| read_revision_range(image, &read_applied_state(image)?)).await.ok()?;
-        if newest.revision.0 < range.newest_revision() {
-            return None;
-        }
-
-        let copy = host.copy_disk(ctx, CopiedPart::All(u64::MAX), directory).await.ok()?;
-        let with_data = disks.iter().filter(|(_, state)| state.revision.0 > 1).count();
-        Some(CurrentCopy {
-            database: copy.database?,
-            wal: copy.wal,
-            is_newest: with_data >= quorum_of(self.hosts.len()),
-        })
-    }
 }
 
 impl CurrentCopy {

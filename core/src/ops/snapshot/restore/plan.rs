@@ -22,8 +22,10 @@ use etcdsh_storage::restore::{self, KeptAlarms, RestoreSpec, check_free_space};
 use futures_util::future::join_all;
 
 use super::hosts::{RestoreRefusal, list_hosts, observe_old_cluster};
-use super::leases::{LeaseReview, LeasedPrefix, ReplacedCluster};
+use super::kubernetes::KubernetesReview;
+use super::leases::{LeaseReview, LeasedPrefix};
 use super::moving::explain_move;
+use super::replaced::ReplacedCluster;
 use super::revision::{RevisionBump, TokenInputs, list_origin_names, recommend_for_snapshot, warn_not_recorded};
 use super::screen::{RestoreMode, show_restore};
 use super::source::{OpenedSource, open_source};
@@ -308,6 +310,7 @@ pub(super) struct PlannedRestore {
     /// What the restore leaves out, unless that was sent as warnings.
     pub(super) losses: Vec<String>,
     pub(super) leased_keys: Vec<LeasedPrefix>,
+    pub(super) has_kubernetes: bool,
     /// The number by which the revision is raised.
     pub(super) bump: u64,
     pub(super) new: ClusterRestore,
@@ -328,12 +331,15 @@ async fn run_restore(ctx: &CallContext<'_>, args: Args) -> Result<RestorePlan> {
     warn_of_losses(ctx, &args.file).await;
     let waived = [RestoreRefusalCode::WritesMissing, RestoreRefusalCode::LeaderDiffers];
     let without_hosts = Args { hosts: false, data_dirs: None, ..args };
+    let live = Args { live: true, ..without_hosts.clone() };
     let Ok(plan) = Box::pin(attempt_restore(ctx, without_hosts, &waived, &compared_keys)).await else {
         return Err(refusal.with_refused_plan(None));
     };
 
-    // The advice is for a manual restore.
-    let refused = RestorePlan { ok: Some(false), advice: Vec::new(), ..plan };
+    // The plan's advice is for a manual restore, and does not know the cluster.
+    let old = observe_old_cluster(ctx, &live).await.ok().and_then(|(old, _)| old);
+    let kubernetes = Box::pin(KubernetesReview::read(ctx, &live.file, &ReplacedCluster::new(old.as_ref(), &[]))).await;
+    let refused = RestorePlan { ok: Some(false), advice: Vec::from_iter(kubernetes.loss), ..plan };
     let shown = show_restore(ctx, refused, RestoreMode::Refused);
     Err(refusal.with_refused_plan(to_value(&shown).ok()))
 }
@@ -457,6 +463,7 @@ impl PlannedRestore {
             recommended,
             losses,
             leased_keys: Vec::new(),
+            has_kubernetes: false,
             bump,
             new,
         })
@@ -467,7 +474,7 @@ impl PlannedRestore {
             return self.restore_on_hosts(ctx).await.map(drop);
         }
 
-        self.check_leases(ctx, &[]).await?;
+        self.compare_with_current(ctx, &[]).await?;
         match &self.args.data_dirs {
             Some(directory) => self.create_in_dir(ctx, directory).await,
             None => Ok(()),
@@ -479,13 +486,21 @@ impl PlannedRestore {
         if self.is_executed() { ctx.warn(loss) } else { self.losses.push(loss) }
     }
 
-    /// Finds the leased keys that come back, and refuses to make a former leader of Patroni the primary.
-    pub(super) async fn check_leases(&mut self, ctx: &CallContext<'_>, hosts: &[MemberDriver]) -> Result<()> {
+    /// Finds the leased keys and the claims that come back, and refuses to make a former leader of Patroni the primary.
+    pub(super) async fn compare_with_current(&mut self, ctx: &CallContext<'_>, hosts: &[MemberDriver]) -> Result<()> {
         // Once a member has the restored data, its disk is the newest, and says nothing about the old cluster.
         let has_begun = self.new.members.iter().any(|member| member.is_restored);
         let replaced =
-            if has_begun { ReplacedCluster::default() } else { ReplacedCluster { view: self.old.as_ref(), hosts } };
+            if has_begun { ReplacedCluster::default() } else { ReplacedCluster::new(self.old.as_ref(), hosts) };
         let review = LeaseReview::read(ctx, &self.args.file, &replaced).await?;
+        let kubernetes = Box::pin(KubernetesReview::read(ctx, &self.args.file, &replaced)).await;
+        ctx.check_cancelled()?;
+        drop(replaced);
+
+        self.has_kubernetes = kubernetes.has_objects;
+        if let Some(loss) = kubernetes.loss {
+            self.note_loss(ctx, loss);
+        }
 
         // The first run has passed this check, and the members must not stay half restored.
         let warning = review.check_leaders(has_begun || self.allows(RestoreRefusalCode::LeaderDiffers));
