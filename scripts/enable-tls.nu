@@ -8,7 +8,7 @@
 
 def main [
     ca: path # Local directory of the CA, which is created if it has none. The profile's certificate goes there too.
-    --dir: string = /etc/etcd/pki # Directory for the certificates on the hosts.
+    --dir: string # Directory for the certificates on the hosts; by default the one in use, or /etc/etcd/pki.
     --port: int # Port for clients with TLS; by default the plain one, which needs etcd 3.4.25 or 3.5.8.
     --close-plain # Stop serving clients without TLS.
     --settle: duration = 5sec # Time that a member must be healthy before the next one restarts.
@@ -24,6 +24,8 @@ def main [
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
     etcd with --dry-run=$dry_run {
+        let used = etcd setting list cert-file | where name == cert-file and next != null | get next | path dirname
+        let dir = $dir | default $used.0? | default /etc/etcd/pki
         etcd cert issue --ca $ca --create-ca --dir $dir --client etcdsh --out $ca | require-ok
 
         # A member that an interrupted run has stopped or switched comes first, and the leader last.

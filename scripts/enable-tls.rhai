@@ -8,7 +8,7 @@
 //! use https, run the script again with --close-plain. After an interruption, run it again.
 
 let params = options(["ca"], #{
-    dir: "/etc/etcd/pki", // Directory for the certificates on the hosts.
+    dir: (), // Directory for the certificates on the hosts; by default the one in use, or /etc/etcd/pki.
     port: (), // Port for clients with TLS; by default the plain one, which needs etcd 3.4.25 or 3.5.8.
     close_plain: false, // Stop serving clients without TLS.
     settle: "5s", // Time that a member must be healthy before the next one restarts.
@@ -39,7 +39,10 @@ fn client_settings(member, port, keeps_plain) {
 
 let allow = if params.downtime { ["setting_not_tuning", "quorum_at_risk"] } else { ["setting_not_tuning"] };
 let set = |member, settings| require_ok(etcd.setting_set(settings, #{ members: [member.name], allow: allow, settle: params.settle }));
-require_ok(etcd.cert_issue(#{ ca: params.ca, create_ca: true, dir: params.dir, client: "etcdsh", out: params.ca }));
+
+let used = etcd.setting_list("cert-file").find(|row| row.name == "cert-file" && row.next != ());
+let dir = params.dir ?? if used == () { "/etc/etcd/pki" } else { used.next.split_rev("/", 2)[1] };
+require_ok(etcd.cert_issue(#{ ca: params.ca, create_ca: true, dir: dir, client: "etcdsh", out: params.ca }));
 
 // A member that an interrupted run has stopped or switched comes first, and the leader last.
 let rows = etcd.setting_list("urls").filter(|row| (row.running ?? row.next) != ());
@@ -51,7 +54,7 @@ let members = etcd.status().map(|status| {
 }).sort_by("turn");
 
 // All members need the CA before the first one serves its peers with TLS.
-let files = [`cert-file=${params.dir}/{name}.crt`, `key-file=${params.dir}/{name}.key`, `trusted-ca-file=${params.dir}/ca.crt`, "client-cert-auth=true"];
+let files = [`cert-file=${dir}/{name}.crt`, `key-file=${dir}/{name}.key`, `trusted-ca-file=${dir}/ca.crt`, "client-cert-auth=true"];
 for member in members { set.call(member, files + files.map(|file| `peer-${file}`) + client_settings(member, params.port, true)); }
 for member in members {
     let listed = etcd.member_list().find(|row| row.name == member.name).peer_urls;

@@ -134,7 +134,7 @@ impl PluginCommand for WithCommand {
             ("Log in once", "etcd with --user root --password-file root.pw { etcd role add app; etcd user list }"),
             (
                 "Check two steps, of which the second needs the first",
-                "etcd with --dry-run { etcd role add app; etcd role grant app read /app/ --prefix }",
+                "etcd with --dry-run { etcd role add app; etcd role grant app --access read --prefix /app/ }",
             ),
         ];
         examples.map(|(description, example)| Example { example, description, result: None }).into()

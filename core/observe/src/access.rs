@@ -92,6 +92,10 @@ impl AccessView {
             }
             AccessChange::AddRole { role } if self.roles.contains_key(role) => "the role already exists",
             AccessChange::DeleteRole { role } if !self.roles.contains_key(role) => "the role does not exist",
+            // etcd does not show the permissions of this role.
+            AccessChange::GrantPermission { role, .. } if role == "root" && self.roles.contains_key(role) => {
+                "the role root has full access"
+            }
             AccessChange::GrantPermission { role, access, key, range_end }
                 if find_permission(role, &key.0, &range_end.0).is_some_and(|known| known.access == *access) =>
             {

@@ -97,20 +97,27 @@ impl ScriptDryRun {
             follows_dry_run: is_step && follows_step,
             ..call
         };
-        run(call).map_err(|error| if follows_step { suggest_real_login(error) } else { error })
+        run(call).map_err(|error| if follows_step { self.explain_limit(error) } else { error })
+    }
+
+    /// Some things are real, whatever the earlier steps would have changed: a login, and the content of a backup.
+    fn explain_limit(&self, error: Error) -> Error {
+        match error.code() {
+            codes::UNAUTHENTICATED | codes::PERMISSION_DENIED => {
+                error.with_help("a dry run changes no user or role, so skip the steps that need a new login in it")
+            }
+            codes::FILE_UNREADABLE | codes::NO_BACKUP | codes::OBJECT_NOT_FOUND
+                if self.prediction.backups.get().is_some() =>
+            {
+                error.with_help("a dry run saves no backup, so skip the steps that read a new one in it")
+            }
+            _ => error,
+        }
     }
 }
 
 fn sees_prediction(entry: &CatalogueEntry, args: &Record) -> bool {
     entry.spec.shows_prediction || entry.is_switched_on(args, DRY_RUN)
-}
-
-/// etcd judges a login by its real users, whatever the earlier steps of a dry run would have changed.
-fn suggest_real_login(error: Error) -> Error {
-    if ![codes::UNAUTHENTICATED, codes::PERMISSION_DENIED].contains(&error.code()) {
-        return error;
-    }
-    error.with_help("a dry run changes no user or role, so skip the steps that need a new login in it")
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ record! {
         /// different history, the new one lacks revisions, or the members differ.
         #[role(Verdict)]
         verdict: BackupVerdict,
-        /// The new backup; null for a dry run.
+        /// The new backup. A dry run has null, or in a script, the predicted backup.
         #[role(Detail)]
         saved: Option<BackupRow>,
         /// The deleted backups, or those that would be deleted, also in the locations of `--also`.

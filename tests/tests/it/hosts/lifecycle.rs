@@ -92,7 +92,7 @@ fn old_single_member_gets_tls_on_a_second_port(#[values("nu", "rhai")] language:
     let fleet = HostedCluster::start_with_env_files("3.4", 1);
     let cluster = &fleet.cluster;
     let run = |more: &str| {
-        let line = format!("enable-tls ca --dir {}/pki --downtime{more}", cluster.home().display());
+        let line = format!("enable-tls ca --downtime{more}");
         ProgramOutput::run(
             build_runbook(|program| cluster.command(program), language, &line).env("ETCDSH_PROFILE", "prod"),
         )
@@ -104,9 +104,11 @@ fn old_single_member_gets_tls_on_a_second_port(#[values("nu", "rhai")] language:
     };
     let (plain, url) = (cluster.profile(), cluster.find_free_peer_url());
 
-    assert!(run("").stderr.contains("--port"));
-    let opened = run(&format!(" --port {}", url.rsplit(':').next().unwrap()));
+    let dir = format!(" --dir {}/pki", cluster.home().display());
+    assert!(run(&dir).stderr.contains("--port"));
+    let opened = run(&format!("{dir} --port {}", url.rsplit(':').next().unwrap()));
     assert!(opened.status.success() && reaches(&plain) && reaches(&fleet.profile()), "{opened:?}");
+    assert!(!run(" --close-plain --dry-run").stderr.contains("/etc/etcd"));
     let closed = run(" --close-plain");
     assert!(closed.status.success() && !reaches(&plain) && reaches(&fleet.profile()), "{closed:?}");
 }

@@ -15,6 +15,10 @@ fn steps_of_a_dry_run_see_those_before_them() {
     let access = "etcd role add app; etcd user add app --no-password; etcd user grant app app | select ok executed";
     assert_eq!(run_dry(&cluster, access), json!({ "ok": true, "executed": false }));
 
+    cluster.run_etcdctl(&["role", "add", "root"]);
+    let grant = cluster.run_nu("etcd role grant root --access read --prefix / -P sandbox | get changed | to json");
+    assert_eq!(grant.parse_json(), false);
+
     let leave = "etcd member remove infra3; etcd member stop infra3; [(etcd member archive infra3).ok (etcd member list | length)]";
     assert_eq!(run_dry(&cluster, leave), json!([true, 2]));
     assert_eq!(run_dry(&cluster, "etcd member remove infra3 --dry-run; etcd member list | length"), 3);
@@ -24,7 +28,7 @@ fn steps_of_a_dry_run_see_those_before_them() {
     assert_eq!(run_dry(&cluster, files), 2);
     assert!(!cluster.home().join("a.db").exists());
 
-    assert_eq!(cluster.run_etcdctl(&["role", "list"]), "");
+    assert_eq!(cluster.run_etcdctl(&["role", "list"]), "root\n");
     cluster.wait_until_healthy(3);
 }
 
@@ -34,6 +38,9 @@ fn dry_run_predicts_backups() {
     let prune = "etcd backup run b; etcd backup list b | skip 1 | each { etcd backup delete $in.path }; etcd backup list b --check | length";
     assert_eq!(run_dry(&cluster, prune), 1);
     assert!(!cluster.home().join("b").exists());
+
+    let verify = "etcd with -P sandbox --dry-run { etcd backup run b; etcd backup list b | etcd snapshot verify }";
+    assert!(format!("{:?}", cluster.catch_nu_error(verify)).contains("saves no backup"));
 
     let saved = cluster.call("backup run", json!({ "folder": "b" })).unwrap()["saved"]["path"].take();
     assert_eq!(run_dry(&cluster, prune), 1);
