@@ -38,6 +38,7 @@ fn write_script(snapshot: &Path, data_dir: &Path, made: &Path) -> String {
         let words = match entry.spec.name {
             "get" | "history" => r#""/k/07/x""#,
             "kube get" => r#""pod", "web""#,
+            "kube export" => r#"#{ namespace: "kube-system", skip_unreadable: true }"#,
             _ => "",
         };
         format!("    all(db.{}({words}));\n", entry.spec.name.replace(' ', "_"))

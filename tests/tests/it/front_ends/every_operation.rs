@@ -67,6 +67,10 @@ const OTHER_CALLS: &str = r#"
     +  member stop infra3
     += cluster recover
     =  cert renew --within 1s
+    += cert issue --client app --out issued
+    += member put-file infra1 --value $SECRET --to $PWD/placed
+    += profile set connect_timeout=9s -P edited
+    += profile unset connect_timeout -P edited
     =  downgrade cancel
     ++ backup run backups
     += backup copy backups copies
@@ -93,6 +97,7 @@ const OTHER_CALLS: &str = r#"
     !  kube list
     !  kube usage
     !  kube get pods absent
+    !  kube export --namespace absent
     !  kube repair /absent
     +  restore cluster saved.db --allow cluster_serves
     +  member stop infra3
@@ -137,6 +142,7 @@ impl WatchedCluster {
         cluster.write_file("password", SECRET);
         cluster.write_file("rows.json", r#"{"key": "/imported", "value": "1"}"#);
         cluster.write_file("shown/log", "");
+        cluster.write_config("[profiles.edited]\nendpoints = [\"127.0.0.1:1\"]\n");
 
         let root_password = cluster.profile().user.unwrap().password.expose_secret().to_owned();
         WatchedCluster { peer_url: cluster.find_free_peer_url(), root_password, cluster }

@@ -472,6 +472,8 @@ fn fits_sandbox(entry: &CatalogueEntry, example: &OperationExample) -> bool {
 fn localize_example(cluster: &TestCluster, example: &str) -> String {
     let mut text = example.replace("/backup/etcd", "backups").replace("s3://bucket/prod", "bucket");
     text = text.replace("/etc/etcdsh/", "").replace("/var/lib/etcd", "restored").replace("30s", "1s");
+    text = text.replace("/etc/etcd/pki", &format!("{}/host-pki", cluster.home().display()));
+    text = text.replace("http://{address}:2381", "https://10.0.0.1:2380");
     for host in 1..=5 {
         let url = format!("https://10.0.0.{host}:2380");
         if text.contains(&url) {
