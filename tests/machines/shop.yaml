@@ -69,6 +69,7 @@ apiVersion: batch/v1
 kind: Job
 metadata: {name: migrate, namespace: shop}
 spec:
+  suspend: false
   template:
     spec:
       restartPolicy: Never

@@ -99,7 +99,8 @@ fn database_without_key_bucket_is_refused_by_each_command() {
         let on_file = CATALOGUE.iter().filter(|entry| entry.spec.target == OperationTarget::ClusterOrFile);
         for entry in on_file {
             // A word that is a key, a kind and a name.
-            let required = entry.all_params().filter(|param| param.required || (param.positional && param.name == "key"));
+            let required =
+                entry.all_params().filter(|param| param.required || (param.positional && param.name == "key"));
             let args: Vec<_> = required.map(|param| (param.name, Value::from("pod"))).collect();
             let answer = run_operation(entry.spec.name, Some((&foreign.path, skips)), &args);
             assert_eq!(code(answer), "store_missing", "{}", entry.spec.name);

@@ -6,7 +6,7 @@ use etcdsh_client::rpc::{ignore_denial, name_revision_argument};
 use etcdsh_observe::keys::{ValueSource, label_key};
 use etcdsh_storage::format::view::select_keys;
 use etcdsh_storage::kube::claims::{ClaimOutlook, describe_claims, find_claimed_volume};
-use etcdsh_storage::kube::manifest::{describe_prerequisite, is_kind, remove_server_fields};
+use etcdsh_storage::kube::manifest::{describe_appliers, describe_prerequisite, is_kind, remove_server_fields};
 use etcdsh_storage::kube::object::{OmittedFields, StoredObjectError, read_object};
 use etcdsh_storage::kube::stored_value::find_encryption_key;
 
@@ -152,6 +152,7 @@ async fn read_from_source(ctx: &CallContext<'_>, args: Args) -> Result<VariableR
 
     if manifest {
         let mut warnings = Vec::from_iter(describe_prerequisite(&object.fields));
+        warnings.extend(describe_appliers([&object.fields]));
         warnings.extend(remove_server_fields(&mut object.fields));
         if is_kind(&object.fields, "", "PersistentVolumeClaim") {
             let request = ScopeRequest::new(Some("pv".to_owned()), prefix, revision, serializable)?;

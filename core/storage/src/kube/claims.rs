@@ -85,7 +85,8 @@ pub fn describe_claims(claims: &[(String, ClaimOutlook)]) -> Vec<String> {
 
     if !retained.is_empty() {
         warnings.push(format!(
-            "a retained volume that still exists is Released, and its claim stays pending until you run \
+            "a retained volume that still exists (kubectl reports AlreadyExists) is Released, and its claim stays pending \
+             until you run \
              `kubectl patch pv {} --type json -p '{RELEASE_PATCH}'`",
             retained.join(" ")
         ));

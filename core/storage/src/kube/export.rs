@@ -6,7 +6,9 @@ use itertools::Itertools;
 
 use super::claims::{ClaimOutlook, describe_claims, find_missing_claim};
 use super::kind_names::name_of_resource;
-use super::manifest::{APPLIED_ANNOTATION, find_field, find_text, is_finished_pod, list_records, remove_server_fields};
+use super::manifest::{
+    APPLIED_ANNOTATION, describe_appliers, find_field, find_text, is_finished_pod, list_records, remove_server_fields,
+};
 use crate::screen::join_first_words;
 use crate::units::{escape_word, quote_argument};
 use crate::value::{Record, Value};
@@ -193,7 +195,9 @@ impl NamespaceExport {
         }
         kept.sort_by_cached_key(NamedObject::rank);
 
-        let mut warnings = make_manifests(&mut kept, &claims);
+        let mut warnings = Vec::from_iter(describe_appliers(kept.iter().map(|object| &object.fields)));
+        warnings.extend(describe_finished_pods(&left_out));
+        warnings.extend(make_manifests(&mut kept, &claims));
         warnings.extend(describe_definitions(&kept));
         warnings.extend(kept.iter().find_map(|object| describe_account(namespace, object)));
         warnings.extend(describe_claims(&claims));
@@ -224,6 +228,15 @@ fn make_manifests(objects: &mut [NamedObject], claims: &[(String, ClaimOutlook)]
         }
     }
     labels.into_iter().map(|(warning, labels)| format!("{}: {warning}", join_first_words(&labels))).collect()
+}
+
+fn describe_finished_pods(left_out: &[NamedObject]) -> Option<String> {
+    let is_bare = |pod: &&NamedObject| list_records(&pod.fields, &["metadata", "ownerReferences"]).is_empty();
+    let pods = left_out.iter().filter(|object| object.resource == "pods" && is_finished_pod(&object.fields));
+    let names = join_first_words(&pods.filter(is_bare).map(NamedObject::label).collect_vec());
+
+    (!names.is_empty())
+        .then(|| format!("{names}: a pod that had finished is left out; applying its original file runs it again"))
 }
 
 fn describe_definitions(objects: &[NamedObject]) -> Option<String> {
@@ -313,7 +326,11 @@ mod tests {
         let done = json!({ "spec": {}, "status": { "phase": "Succeeded", "conditions": [{ "type": "Failed", "status": "True" }] } });
         let objects = vec![
             build("Service/web", "", json!({ "spec": { "selector": { "a": "b" }, "clusterIP": "10.0.0.7" } })),
-            build("Service/db", "", json!({ "spec": {} })),
+            build(
+                "Service/db",
+                "",
+                json!({ "metadata": { "managedFields": [{ "manager": "helm", "operation": "Apply" }] } }),
+            ),
             build("Endpoints/web", "", json!({})),
             build("Endpoints/db", "", json!({})),
             build("ServiceAccount/default", "", json!({ "imagePullSecrets": [{ "name": "hub" }] })),
@@ -332,6 +349,7 @@ mod tests {
 
         let warnings = export.warnings.join("\n");
         assert!(warnings.contains(r#"-p '{"imagePullSecrets":[{"name":"hub"}]}'"#), "{warnings}");
+        assert!(warnings.contains("--server-side=false") && warnings.contains("Pod/bare: "), "{warnings}");
         assert!(!warnings.contains("10.0.0.7"), "{warnings}");
     }
 

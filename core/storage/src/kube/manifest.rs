@@ -1,7 +1,10 @@
 //! Manifests: objects without what the API server and controllers set, so that they can be created again.
 
+use std::collections::BTreeSet;
+
 use super::claims::is_retained;
 use super::json_value::parse_json;
+use crate::screen::join_with_and;
 use crate::units::escape_word;
 use crate::value::{Record, Value};
 
@@ -106,6 +109,24 @@ pub fn remove_server_fields(object: &mut Record) -> Vec<String> {
     warnings
 }
 
+/// Returns the warning for objects that a tool has written with server-side apply. A creation cannot restore the owners
+/// of their fields. Creating them as that tool would let its next apply remove `suspend` and `volumeName`.
+pub fn describe_appliers<'o>(objects: impl IntoIterator<Item = &'o Record>) -> Option<String> {
+    let entries = objects.into_iter().flat_map(|object| list_records(object, &["metadata", "managedFields"]));
+    let applies =
+        entries.filter(|entry| find_text(entry, &["operation"]) == Some("Apply") && entry.get("subresource").is_none());
+    let managers: BTreeSet<_> = applies.filter_map(|entry| find_text(entry, &["manager"])).map(escape_word).collect();
+
+    let remedy = if managers.contains("helm") {
+        "from now on, pass --server-side=false to helm upgrade and helm rollback"
+    } else {
+        "let it force the conflicts, as with --force-conflicts"
+    };
+    let names = join_with_and(&Vec::from_iter(managers));
+    (!names.is_empty())
+        .then(|| format!("kubectl will own the fields, so the server-side apply of {names} gets conflicts: {remedy}"))
+}
+
 /// Returns the warning for an object that is created without the others of its namespace.
 pub fn describe_prerequisite(object: &Record) -> Option<String> {
     if is_kind(object, "", "Secret") && is_account_token(object) {
@@ -156,10 +177,15 @@ fn prepare_job(job: &mut Record) -> Option<String> {
     let spec = job.get_record_mut("spec")?;
     if has_finished {
         spec.insert("suspend", true);
-        return Some("the job had finished, so it is suspended; to run it again, set spec.suspend to false".to_owned());
+        // The original file may have `suspend: false`.
+        spec.get_record_mut("template").and_then(add_scheduling_gate);
+        return Some(
+            "a job that had finished comes back suspended; to run it again, create it from its original file"
+                .to_owned(),
+        );
     }
     let runs = spec.get("suspend") != Some(&Value::Bool(true));
-    runs.then(|| "the job had not finished yet, so it starts again from the beginning".to_owned())
+    runs.then(|| "a job that had not finished starts again from the beginning".to_owned())
 }
 
 fn prepare_pod(pod: &mut Record) -> Option<String> {
@@ -169,9 +195,14 @@ fn prepare_pod(pod: &mut Record) -> Option<String> {
         return None;
     }
 
+    add_scheduling_gate(pod)?;
+    Some("a pod that had finished is not scheduled; to run it again, remove spec.schedulingGates".to_owned())
+}
+
+fn add_scheduling_gate(pod: &mut Record) -> Option<()> {
     let gate = Value::Record(Record::from_iter([("name", "finished".into())]));
     pod.get_record_mut("spec")?.insert("schedulingGates", Value::List(vec![gate]));
-    Some("the pod had finished, so it is not scheduled; to run it again, remove spec.schedulingGates".to_owned())
+    Some(())
 }
 
 pub(super) fn is_finished_pod(pod: &Record) -> bool {

@@ -74,12 +74,13 @@ fn deleted_namespace_comes_back_with_its_data() {
     kubectl("-n shop get networkpolicy/closed service/web cronjob/report");
     kubectl("get configmap later");
 
+    kubectl("-n shop wait job/migrate --for condition=Suspended");
     let applied = kubectl("apply -f /root/shop.yaml 2>&1; echo status $?");
     assert!(applied.ends_with("status 0"), "{applied}");
-    kubectl("-n shop wait job/migrate --for condition=Suspended");
+    kubectl("-n shop get pods -l job-name=migrate | grep SchedulingGated");
     assert_eq!(cluster.run_shell(1, "cat /var/lib/shop/runs").trim(), "run");
     assert_eq!(
         kubectl("-n shop get pvc,pods -o jsonpath='{.items[*].status.phase}'"),
-        "Pending Bound Pending Running Running"
+        "Pending Bound Pending Running Pending Running"
     );
 }
