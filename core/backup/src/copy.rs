@@ -1,5 +1,7 @@
 //! Copies snapshots and change logs from one location to another.
 
+use std::collections::btree_map::Entry;
+
 use etcdsh_observe::file_source::fetch::fetch_file;
 use etcdsh_storage::format::encryption::Recipients;
 use itertools::Itertools;
@@ -27,10 +29,12 @@ impl BackupCatalog {
     /// Lists the valid snapshots that another location lacks, the newest first. Its name selects the history of a base
     /// snapshot, so two histories with a common past each get their own.
     pub fn list_missing_in(&self, other: &BackupCatalog) -> Vec<BackupFile> {
+        let by_time = other.snapshots.backups.iter().into_group_map_by(|copy| copy.metadata.time);
         let is_missing = |backup: &&BackupFile| {
             let is_base =
                 self.find_log(backup.history_id()).is_some_and(|log| log.has_base_named(&file_name(&backup.path)));
-            let mut copies = other.snapshots.backups.iter().filter(|copy| copy.is_copy_of(backup));
+            let mut copies =
+                by_time.get(&backup.metadata.time).into_iter().flatten().filter(|copy| copy.is_copy_of(backup));
             backup.metadata.verified && !copies.any(|copy| !is_base || copy.history_id() == backup.history_id())
         };
         self.snapshots.backups.iter().filter(is_missing).cloned().collect()
@@ -70,9 +74,16 @@ impl BackupCopier<'_> {
     pub async fn copy_snapshots(&self, ctx: &CallContext<'_>, missing: &[BackupFile]) -> Result<Vec<BackupFile>> {
         let mut copied = Vec::new();
         let mut failures = Vec::new();
+        // Opening a target reads its whole directory.
+        let mut targets = BTreeMap::new();
         for backup in missing {
-            let target =
-                BackupTarget::open(ctx, self.to, backup.metadata.cluster_id, self.recipients, BackupJob::Snapshot)?;
+            let target = match targets.entry(backup.metadata.cluster_id) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    let target = BackupTarget::open(ctx, self.to, *new.key(), self.recipients, BackupJob::Snapshot)?;
+                    new.insert(target)
+                }
+            };
             let copy = async {
                 let fetched = fetch_file(ctx, &backup.path).await?;
                 let mut snapshot = CheckedSnapshot::from_backup(backup, fetched.data_path());

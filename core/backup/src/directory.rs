@@ -19,12 +19,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, SubsecRound, Utc};
 use etcdsh_base::codes;
 use etcdsh_base::error::{ErrorInfo, Result};
 use etcdsh_base::file::{LockedFile, io_error_code, is_abandoned, sync_dir};
 use etcdsh_base::id::ClusterId;
 use etcdsh_observe::file_source::fetch::SNAPSHOT_ENDS;
+use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, open, renameat_with};
 use rustix::io::Errno;
 
@@ -112,28 +113,20 @@ pub(crate) fn is_gone(path: &Path) -> bool {
     matches!(path.symlink_metadata(), Err(error) if error.kind() == io::ErrorKind::NotFound)
 }
 
-/// Reserves the path of a new backup. The name starts with the cluster ID, so that clusters can share a directory. Its
-/// number is higher than all others of that second, even if earlier backups were deleted.
-fn reserve_path(directory: &Path, cluster_id: ClusterId, time: DateTime<Utc>, maker: &str) -> io::Result<PathBuf> {
-    let prefix = format!("{cluster_id}-{}", time.format(NAME_TIME_FORMAT));
-    let mut last = 0;
+/// The highest number in the names of each second.
+type NameNumbers = BTreeMap<DateTime<Utc>, u32>;
+
+fn read_numbers(directory: &Path, cluster_id: ClusterId) -> io::Result<NameNumbers> {
+    let mut numbers = NameNumbers::new();
     for file in std::fs::read_dir(directory)? {
         let file_name = file?.file_name();
         let Some(name) = file_name.to_str().and_then(BackupFileName::parse) else { continue };
-        if name.stem.starts_with(&prefix) && !name.is_tagged {
-            last = last.max(name.number);
+        if name.cluster_id == cluster_id && !name.is_tagged {
+            let last = numbers.entry(name.time).or_default();
+            *last = name.number.max(*last);
         }
     }
-
-    loop {
-        let number = if last == 0 { String::new() } else { format!("_{}", u64::from(last) + 1) };
-        let path = directory.join(format!("{prefix}{number}.db"));
-        match write_maker(&path, maker) {
-            // Another host has just reserved it.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => last = last.saturating_add(1),
-            made => return made.map(|()| path),
-        }
-    }
+    Ok(numbers)
 }
 
 fn write_maker(path: &Path, maker: &str) -> io::Result<()> {
@@ -187,6 +180,8 @@ pub(crate) struct BackupDirLock {
     /// False if the file system does not support locks, or a stalled run holds the lock.
     locked: bool,
     scope: String,
+    /// Read for the first new backup, because a copy adds thousands.
+    numbers: Mutex<Option<NameNumbers>>,
     _file: LockedFile,
 }
 
@@ -222,6 +217,7 @@ impl BackupDirLock {
             locked,
             // The files of a run without the lock must not look abandoned to the next holder.
             scope: lock_scope(directory) + if locked { suffix } else { " unlocked" },
+            numbers: Mutex::default(),
             _file: LockedFile(file),
         })
     }
@@ -281,9 +277,35 @@ impl BackupDirLock {
     /// # Errors
     /// The directory cannot be read or written.
     pub(crate) fn start_backup(&self, time: DateTime<Utc>) -> Result<PendingBackup> {
-        let path = reserve_path(&self.directory, self.cluster_id, time, &self.scope);
-        let path = path.map_err(|source| BackupDirError::from_io("write to", &self.directory, source))?;
+        let path =
+            self.reserve_path(time).map_err(|source| BackupDirError::from_io("write to", &self.directory, source))?;
         Ok(PendingBackup { unfinished: unfinished_path(&path), path, done: false })
+    }
+
+    /// The name starts with the cluster ID, so that clusters can share a directory. Its number is higher than all others
+    /// of that second, even if earlier backups were deleted.
+    fn reserve_path(&self, time: DateTime<Utc>) -> io::Result<PathBuf> {
+        let mut cached = self.numbers.lock();
+        let numbers = match &mut *cached {
+            Some(numbers) => numbers,
+            None => cached.insert(read_numbers(&self.directory, self.cluster_id)?),
+        };
+        let last = numbers.entry(time.trunc_subsecs(0)).or_default();
+
+        loop {
+            *last = last.checked_add(1).ok_or(io::ErrorKind::AlreadyExists)?;
+            let number = if *last == 1 { String::new() } else { format!("_{last}") };
+            let path = self.directory.join(format!("{}-{}{number}.db", self.cluster_id, time.format(NAME_TIME_FORMAT)));
+
+            // Another host or job may have taken the name since the directory was read.
+            if path.try_exists()? {
+                continue;
+            }
+            match write_maker(&path, &self.scope) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                made => return made.map(|()| path),
+            }
+        }
     }
 
     /// Starts a new backup with a tagged name.

@@ -213,8 +213,9 @@ fn failed_backup_leaves_no_files() {
     let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
     let pending = lock.start_backup(time(1)).unwrap();
     std::fs::write(pending.snapshot_path(), b"x").unwrap();
-    drop(pending);
-    // A folder with the same name prevents writing the note.
+    drop((pending, lock));
+    // A directory with the same name prevents writing the metadata.
+    let lock = BackupDirLock::acquire(directory.path(), CLUSTER, BackupJob::Snapshot).unwrap();
     let pending = lock.start_backup(time(1)).unwrap();
     std::fs::write(pending.snapshot_path(), b"x").unwrap();
     std::fs::create_dir(directory.path().join("abc-20261127T123001Z.json")).unwrap();
