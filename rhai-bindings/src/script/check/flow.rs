@@ -331,12 +331,8 @@ impl<'a> FlowChecker<'a> {
 
     fn walk_closure(&mut self, pointer: &Expr, captured: usize) -> Option<ScriptType> {
         let Expr::DynamicConstant(pointer, _) = pointer else { return None };
-        let script = self.script;
-        let function = script.functions.iter().find(|function| {
-            pointer
-                .read_lock::<rhai::FnPtr>()
-                .is_some_and(|pointer| pointer.fn_name() == function.name && function.is_closure())
-        });
+        let name = pointer.read_lock::<rhai::FnPtr>()?.fn_name().to_owned();
+        let function = self.script.find_functions(&name).find(|function| function.is_closure());
         Some(self.walk_function(function?, captured))
     }
 }

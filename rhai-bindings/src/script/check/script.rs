@@ -11,7 +11,7 @@ pub(super) struct ParsedScript {
     pub(super) source: String,
     /// The top-level statements.
     pub(super) statements: Vec<Stmt>,
-    /// Functions and closures.
+    /// Functions and closures, sorted by name.
     pub(super) functions: Vec<ScriptFunction>,
     pub(super) imports: Vec<ScriptImport>,
     /// Exported variables: the name in other scripts, and that in this one.
@@ -78,6 +78,7 @@ impl ParsedScript {
             }
             script.functions.push(function);
         }
+        script.functions.sort_by(|one, other| one.name.cmp(&other.name));
 
         script.statements = script.read_statements(&ast.clone_statements_only(), true);
         script
@@ -171,7 +172,8 @@ impl ParsedScript {
 
     /// Returns the functions with this name.
     pub(super) fn find_functions(&self, name: &str) -> impl Iterator<Item = &ScriptFunction> {
-        self.functions.iter().filter(move |function| function.name == name)
+        let first = self.functions.partition_point(|function| function.name.as_str() < name);
+        self.functions.iter().skip(first).take_while(move |function| function.name == name)
     }
 
     /// Returns the declaration of a top-level variable, as other scopes see it.
