@@ -1,6 +1,6 @@
 //! The rows that `keys` returns, as the input of a change: from a value, or from a file in JSON or JSON Lines.
 
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::path::PathBuf;
 
 use base64::Engine;
@@ -130,7 +130,7 @@ impl<'de> Deserialize<'de> for RowInput {
 }
 
 impl RowInput {
-    /// Passes on each row. A file is not held in memory, unless it is etcdctl's or has a byte order mark.
+    /// Passes on each row. A file is not held in memory, unless it is etcdctl's or in UTF-16.
     ///
     /// # Errors
     /// The file cannot be read or has something else than rows, or `accept` failed.
@@ -141,7 +141,7 @@ impl RowInput {
         };
 
         let text = open_text(&path).map_err(|source| RowsUnreadable::File { path: path.clone(), source })?;
-        let mut json = serde_json::Deserializer::from_reader(BufReader::new(text));
+        let mut json = serde_json::Deserializer::from_reader(BufReader::new(RowLimit::new(text)));
         while json.end().is_err() {
             let mut failure = None;
             let mut accept_group = |group: RowGroup| {
@@ -153,10 +153,52 @@ impl RowInput {
             if let Some(failure) = failure {
                 return Err(failure);
             }
+            if error.is_io() {
+                return Err(RowsUnreadable::Stream { path, line: error.line(), source: error.into() }.into());
+            }
             let problem = describe_json_error(&error);
             return Err(Error::from(RowsUnreadable::Content { path, line: error.line(), problem }));
         }
         Ok(())
+    }
+}
+
+/// This fits a value of 10 MiB, the most that etcd recommends, even as an array of bytes.
+const MAX_ROW_MIB: usize = 64;
+
+/// Fails once a row is too long, because the parser would keep it in memory. Rows need not be on lines of their own, so
+/// a row ends at a closing brace outside a string.
+struct RowLimit<R> {
+    input: R,
+    length: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl<R> RowLimit<R> {
+    fn new(input: R) -> Self {
+        RowLimit { input, length: 0, is_in_string: false, is_escaped: false }
+    }
+}
+
+impl<R: Read> Read for RowLimit<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.length > MAX_ROW_MIB << 20 {
+            return Err(io::Error::other(format!("a row is longer than {MAX_ROW_MIB} MiB")));
+        }
+
+        let count = self.input.read(buffer)?;
+        for byte in buffer.iter().take(count) {
+            self.length += 1;
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' => self.is_escaped = true,
+                b'"' => self.is_in_string = !self.is_in_string,
+                b'}' if !self.is_in_string => self.length = 0,
+                _ => {}
+            }
+        }
+        Ok(count)
     }
 }
 
@@ -206,6 +248,9 @@ enum RowsUnreadable {
     #[error("cannot read the rows from {}", path.display())]
     #[help("check the path and its permissions")]
     File { path: PathBuf, source: io::Error },
+    #[error("cannot read the rows from {}, at line {line}", path.display())]
+    #[help("pass the output of `keys` with -o jsonl or -o json")]
+    Stream { path: PathBuf, line: usize, source: io::Error },
     #[error("cannot read the rows from {}, at line {line}: {problem}", path.display())]
     #[help("pass the output of `keys` with -o jsonl or -o json, or that of etcdctl get with -w json")]
     Content { path: PathBuf, line: usize, problem: &'static str },
@@ -250,6 +295,14 @@ mod tests {
         let group: RowGroup = serde_json::from_str(&format!("{{{fields}}}")).unwrap();
         assert_eq!(group.0[0].is_ambiguous, expected);
         assert_ne!(group.0[0].key.0, b"a");
+    }
+
+    #[rstest]
+    #[case::between_rows(r#"{"key":"\\"}"#, true)]
+    #[case::in_a_string(r#"{"key":"\"}"#, false)]
+    fn only_the_end_of_a_row_resets_the_limit(#[case] text: &str, #[case] fits: bool) {
+        let mut input = RowLimit { length: MAX_ROW_MIB << 20, ..RowLimit::new(text.as_bytes()) };
+        assert_eq!(io::copy(&mut input, &mut io::sink()).is_ok(), fits);
     }
 
     #[rstest]

@@ -27,41 +27,59 @@ impl From<EncodingError> for io::Error {
     }
 }
 
+/// The limit for scripts and other files that people write, and that for a secret.
+const MAX_TEXT_MIB: u64 = 16;
+const MAX_SECRET_MIB: u64 = 1;
+/// A file in UTF-16 is decoded as a whole.
+const MAX_UTF16_MIB: u64 = 128;
+
 /// Reads a text file, and converts its line ends to line feeds.
 ///
 /// # Errors
-/// The file cannot be read or decoded.
+/// The file is too large, or cannot be read or decoded.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    decode_text(&std::fs::read(path)?)
+    read_text_from(File::open(path)?)
 }
 
-/// Reads a text file like [`read_text`], unless it has more than a number of MiB.
+/// Reads a stream like [`read_text`].
 ///
 /// # Errors
-/// The file is too large, or cannot be read or decoded.
+/// As there.
+pub fn read_text_from(input: impl Read) -> io::Result<String> {
+    decode_text(&read_up_to(input, MAX_TEXT_MIB)?)
+}
+
+/// Reads a text file like [`read_text`], with another limit in MiB.
+///
+/// # Errors
+/// As there.
 pub fn read_text_up_to(path: &Path, mebibytes: u64) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take((mebibytes << 20) + 1).read_to_end(&mut bytes)?;
+    decode_text(&read_up_to(File::open(path)?, mebibytes)?)
+}
+
+fn read_up_to(input: impl Read, mebibytes: u64) -> io::Result<Zeroizing<Vec<u8>>> {
+    // A password or a key fits, so no copy of it stays in freed memory.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(8 << 10));
+    input.take((mebibytes << 20) + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > mebibytes << 20 {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("the file is larger than {mebibytes} MiB")));
     }
-    decode_text(&bytes)
+    Ok(bytes)
 }
 
-/// Opens a file that may be too large for memory. Without a byte order mark there is nothing to decode, so it is
-/// streamed, and the caller's parser has to refuse what is not UTF-8.
+/// Opens a file that may be too large for memory. UTF-8 needs no decoding, so it is streamed, and the caller's parser has
+/// to refuse invalid bytes.
 ///
 /// # Errors
 /// The file cannot be read or decoded.
 pub fn open_text(path: &Path) -> io::Result<Box<dyn Read>> {
     let mut file = BufReader::new(File::open(path)?);
-    if Encoding::for_bom(file.fill_buf()?).is_none() {
-        return Ok(Box::new(file));
+    match Encoding::for_bom(file.fill_buf()?) {
+        Some((encoding, length)) if encoding == UTF_8 => file.consume(length),
+        Some(_) => return Ok(Box::new(Cursor::new(decode_text(&read_up_to(file, MAX_UTF16_MIB)?)?))),
+        None => {}
     }
-
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    Ok(Box::new(Cursor::new(decode_text(&bytes)?)))
+    Ok(Box::new(file))
 }
 
 /// Decodes the bytes of a text file by their byte order mark, which it removes, and converts the line ends to line
@@ -93,9 +111,9 @@ pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
 /// in its line are kept.
 ///
 /// # Errors
-/// The file cannot be read or decoded.
+/// The file is too large, or cannot be read or decoded.
 pub fn read_secret(path: &Path) -> io::Result<String> {
-    decode_secret(&Zeroizing::new(std::fs::read(path)?))
+    decode_secret(&read_up_to(File::open(path)?, MAX_SECRET_MIB)?)
 }
 
 /// Decodes a secret like [`read_secret`], for a front end that gets its bytes in another way.
@@ -199,5 +217,13 @@ mod tests {
         assert_eq!(read(&utf16("\u{feff}p\u{e4}ss\r\n", u16::to_le_bytes)).unwrap(), "p\u{e4}ss");
         let error = read(b"p\xe4ss").unwrap_err().to_string();
         assert!(error.contains("UTF-8") && !error.contains("e4"), "{error}");
+    }
+
+    #[test]
+    fn endless_input_is_refused() {
+        let endless = Path::new("/dev/zero");
+        for result in [read_text(endless), read_secret(endless), read_text_from(io::repeat(b'a'))] {
+            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        }
     }
 }

@@ -1,12 +1,12 @@
 //! Runs and documents scripts for the command line.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use etcdsh_core::event::OperationEvent;
-use etcdsh_core::text_file::{decode_text, read_text};
+use etcdsh_core::text_file::{read_text, read_text_from};
 use rhai::{AST, Dynamic, Scope, Stmt};
 
 use super::{CommandRunner, EXIT_BROKEN_PIPE, EXIT_FAILURE, EXIT_USAGE};
@@ -211,12 +211,7 @@ fn is_expression(script: &AST) -> bool {
 
 /// Reads a script. Returns its name for messages and its text.
 pub(super) fn read_script(file: &str) -> Result<(String, String), String> {
-    let text = if file == "-" {
-        let mut bytes = Vec::new();
-        io::stdin().lock().read_to_end(&mut bytes).and_then(|_| decode_text(&bytes))
-    } else {
-        read_text(file.as_ref())
-    };
+    let text = if file == "-" { read_text_from(io::stdin().lock()) } else { read_text(file.as_ref()) };
 
     let name = if file == "-" { "stdin" } else { file };
     text.map(|text| (name.to_owned(), text)).map_err(|error| format!("cannot read {name}: {error}"))

@@ -125,7 +125,8 @@ fn read_whole_lines(
     let mut bytes_read = 0;
 
     loop {
-        let searched = text.len();
+        // The meaning of a carriage return depends on the next byte.
+        let searched = text.len().saturating_sub(1);
         let length = Read::take(&mut *input, PIECE_BYTES).read_to_end(&mut text)?;
         if length == 0 {
             break;
@@ -136,6 +137,7 @@ fn read_whole_lines(
             return Err(io::ErrorKind::Interrupted.into());
         }
 
+        convert_bare_returns(text.split_at_mut(searched).1);
         if let Some(last) = text.split_at(searched).1.iter().rposition(|byte| *byte == b'\n') {
             take(text.drain(..=searched + last).as_slice());
         }
@@ -144,4 +146,38 @@ fn read_whole_lines(
 
     take(&text);
     Ok(())
+}
+
+fn convert_bare_returns(text: &mut [u8]) {
+    if !text.contains(&b'\r') {
+        return;
+    }
+
+    let mut next = b'\n';
+    for byte in text.iter_mut().rev() {
+        let is_bare = *byte == b'\r' && next != b'\n';
+        next = *byte;
+        if is_bare {
+            *byte = b'\n';
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[rstest::rstest]
+    fn each_line_end_gives_the_same_lines(#[values("\n", "\r\n", "\r")] end: &str) {
+        // The first piece ends within a line end.
+        let lines: Vec<_> = (0..20_000)
+            .map(|number| format!("{number:0width$}", width = if number == 0 { 15 } else { 16 - end.len() }))
+            .collect();
+        let text = lines.join(end);
+
+        let mut read = Vec::new();
+        let mut take = |bytes: &[u8]| read.extend(String::from_utf8_lossy(bytes).lines().map(str::to_owned));
+        read_whole_lines(&mut text.as_bytes(), &|_| true, &mut take).unwrap();
+        assert_eq!(read, lines);
+    }
 }
