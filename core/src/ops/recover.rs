@@ -148,6 +148,7 @@ impl Operation for ClusterRecover {
             done: None,
             has_begun_rebuild: false,
             has_dropped_plan: false,
+            has_looked_again: false,
             built: None,
             advice: Vec::new(),
             plans: Vec::new(),
@@ -200,6 +201,8 @@ struct RecoveryRun {
     obstacles: Vec<(String, StartObstacle)>,
     /// True if the first plan was outdated before it ran.
     has_dropped_plan: bool,
+    /// True if it has waited for a member that ran without serving.
+    has_looked_again: bool,
     loops: restart_loops::RestartLoops,
     /// How much the next round reads.
     depth: EvidenceDepth,

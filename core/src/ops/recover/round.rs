@@ -23,7 +23,7 @@ use etcdsh_observe::refusal::RefusalCode;
 use etcdsh_observe::revision_samples::record_revision;
 use etcdsh_observe::state::gather::{EvidenceDepth, GatheredEvidence};
 use etcdsh_observe::state::rebuilds::{record_kept, record_return};
-use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice};
+use etcdsh_observe::state::states::{ClusterDiagnosis, DataChoice, MemberState};
 use etcdsh_observe::unreachable_cluster::is_no_response;
 
 use super::arguments::check_source_usable;
@@ -35,6 +35,9 @@ use super::root_password::PasswordState;
 use super::{ClusterRecover, RecoveryRun, backups, certificates, interrupted, new_cluster};
 use crate::ops::doctor::is_handshake_failure;
 use crate::ops::prelude::*;
+
+/// How long a member that runs without serving gets, before the recovery gives it up.
+const START_GRACE: Duration = Duration::from_secs(3);
 
 /// The errors after which another diagnosis knows more.
 const REVEALING_CODES: [&str; 5] =
@@ -206,6 +209,13 @@ impl RecoveryRun {
         };
         if gathered.is_leader_only && !recovery.only_starts() {
             self.depth = EvidenceDepth::Full;
+            return Ok(None);
+        }
+        // A supervisor may just have started a member, which is about to join or to fail again.
+        let is_stuck = recovery.steps.is_empty() && recovery.refusals.is_empty() && self.done.is_none();
+        let is_waiting = diagnosis.members.iter().any(|member| member.state == MemberState::Waiting);
+        if is_stuck && is_waiting && !self.options.dry_run && !std::mem::replace(&mut self.has_looked_again, true) {
+            etcdsh_base::wait::sleep_cancellable(ctx, START_GRACE).await?;
             return Ok(None);
         }
         if let Some(backup) = &request.backup {
