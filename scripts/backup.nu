@@ -24,7 +24,7 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    let verdict = etcd with --dry-run=$dry_run {
+    let steps = {
         let report = (etcd backup run $folder
             --keep-last $keep_last --keep-hourly $keep_hourly --keep-daily $keep_daily
             --keep-weekly $keep_weekly --keep-monthly $keep_monthly)
@@ -40,5 +40,6 @@ def main [
         if $env.ETCDSH_DRY_RUN? != null { print "dry run: nothing was saved" }
         $report.verdict
     }
+    let verdict = etcd with --dry-run=$dry_run $steps
     if $verdict != "done" { exit 3 }
 }

@@ -23,7 +23,7 @@ def main [
     let set = {|member, settings| etcd setting set ...$settings --members $member.name --allow $allow --settle $settle | require-ok }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    etcd with --dry-run=$dry_run {
+    let steps = {
         let used = etcd setting list cert-file | where name == cert-file and next != null | get next | path dirname
         let dir = $dir | default $used.0? | default /etc/etcd/pki
         etcd cert issue --ca $ca --create-ca --dir $dir --client etcdsh --out $ca | require-ok
@@ -53,11 +53,12 @@ def main [
             print "Then run this script again with --close-plain."
         }
     }
+    etcd with --dry-run=$dry_run $steps
 }
 
 # Returns the settings with a member's client URLs, after a change of each list.
 def client-settings [member: record, change: closure]: nothing -> list<string> {
-    let current = $member.urls | select --optional listen-client-urls advertise-client-urls listen-client-http-urls | transpose name urls
+    let current = $member.urls | transpose name urls | where name in [listen-client-urls advertise-client-urls listen-client-http-urls]
     $current | where urls != null | each {|it| $"($it.name)=(do $change ($it.urls | split row ,) | uniq | str join ,)" }
 }
 

@@ -19,7 +19,7 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    etcd with --dry-run=$dry_run {
+    let steps = {
         print (etcd alarm list)
         let report = etcd space recover --keep $keep --quota $quota --wait $wait
         if $env.ETCDSH_DRY_RUN? != null {
@@ -31,4 +31,5 @@ def main [
         print ($report.steps | select step target outcome detail)
         print "the cluster accepts writes"
     }
+    etcd with --dry-run=$dry_run $steps
 }

@@ -20,7 +20,7 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    etcd with --dry-run=$dry_run {
+    let steps = {
         print (etcd health | select name role verdict error)
         let report = etcd member replace $member --wait $wait
         if $env.ETCDSH_DRY_RUN? != null {
@@ -32,4 +32,5 @@ def main [
         print ($report.steps | select step target outcome detail)
         print $"($member) is healthy"
     }
+    etcd with --dry-run=$dry_run $steps
 }

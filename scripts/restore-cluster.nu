@@ -31,7 +31,7 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    let ok = etcd with --dry-run=$dry_run {
+    let steps = {
         let allowed = if $allow == null { [] } else { $allow | split row "," | str trim }
         let plan = (
             etcd restore cluster $backup --at $at --revision $revision --cluster $cluster --fall-back=(not $skip_hash_check)
@@ -56,5 +56,6 @@ def main [
         if $plan.ok { print $"the cluster ($plan.cluster_id) is serving requests" }
         $plan.ok
     }
+    let ok = etcd with --dry-run=$dry_run $steps
     if not $ok { exit 1 }
 }

@@ -21,7 +21,7 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    etcd with --dry-run=$dry_run {
+    let steps = {
         # Nushell takes the next word as the value, even if it is an option.
         if $reboot == "--dry-run" { error make {msg: "--reboot needs a command before --dry-run"} }
         let members = if $members != null { $members | split row "," | where $it != "" }
@@ -40,6 +40,7 @@ def main [
         print ($report.steps | select step target outcome took)
         print $"the cluster is ($report.after.verdict)"
     }
+    etcd with --dry-run=$dry_run $steps
 }
 
 # Runs the command for a member and waits for it to exit.

@@ -19,10 +19,10 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    etcd with --dry-run=$dry_run {
+    let steps = {
         # etcd takes the common name of a client for its user, so that stays.
         let subjects = etcd cert list | where usage == client | get subject | compact
-        let client = $subjects | parse --regex 'CN=(?<name>[^,]+)' | get --optional name.0 | default etcdsh
+        let client = $subjects | parse --regex 'CN=(?<name>[^,]+)' | get name | append etcdsh | first
         etcd cert issue --ca $ca --create-ca=(not $drop_old) --client $client --out $ca --bundle $"($ca)/bundle.crt" | require-ok
 
         # This is refused if a member or the profile still has a certificate of a CA that the file lacks.
@@ -46,6 +46,7 @@ def main [
             print "Then run this script again with --drop-old."
         }
     }
+    etcd with --dry-run=$dry_run $steps
 }
 
 # A dry run returns its refusals instead of failing.

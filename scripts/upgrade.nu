@@ -32,7 +32,7 @@ def main [
     if (which 'etcd health' | is-empty) { error make --unspanned {msg: "the etcd plugin is missing; register it with\nplugin add (which nu_plugin_etcd).0.path"} }
 
     if $profile != null { $env.ETCDSH_PROFILE = $profile }
-    etcd with --dry-run=$dry_run {
+    let steps = {
         let run_step = {|name, step|
             let result = etcd member exec $name [sh -s $step $path $version] --value $STEPS --no-check
             if not $result.success { error make --unspanned {msg: $"on the host of ($name): ($result.stderr | str trim)"} }
@@ -61,4 +61,5 @@ def main [
         print (etcd status | select name version)
         if $report.after.verdict != healthy { error make --unspanned {msg: $"the cluster is ($report.after.verdict)"} }
     }
+    etcd with --dry-run=$dry_run $steps
 }

@@ -151,6 +151,7 @@ pub const HAND_WRITTEN: &[(&str, &str)] = &[
     ("nu: etcd", "shows the help of all subcommands, which is not an operation on a cluster"),
     ("nu: etcd display", "formats a result for the hook, as the other front ends do by themselves"),
     ("nu: etcd display-hook", "lets Nushell show results as the command line does"),
+    ("nu: etcd with", "runs a block; a Rhai script has its connection and its dry run already"),
     ("rhai: ask", "prompts the user; Nushell has `input`"),
     ("rhai: assert", "is part of the script testing API"),
     ("rhai: assert_eq", "is part of the script testing API"),

@@ -13,5 +13,7 @@ use super::parity::read_printed_text;
 #[case("file_exists", "Choose another path", "Override")]
 fn docs_offer_only_what_applies(#[case] topic: &str, #[case] shown: &str, #[case] hidden: &str) {
     let page = read_printed_text(&["docs", topic]);
+    // The search results below a code name sections of the manual.
+    let page = page.split("\nManual:\n").next().unwrap();
     assert!(page.contains(shown) && !page.contains(hidden), "{page}");
 }
