@@ -3,7 +3,10 @@
 
 use chrono::{DateTime, FixedOffset, NaiveDateTime};
 use etcdsh_base::units::{UtcTimestamp, escape_word};
-use serde_json::{Map, Value as Json};
+use serde::Deserialize;
+
+use super::fields::LogFields;
+use super::phrases::Phrases;
 
 etcdsh_base::choice! {
     /// The levels of etcd's log.
@@ -37,8 +40,7 @@ pub struct LogLine {
     /// None for what no logger has written, such as a stack trace.
     pub level: Option<LogLevel>,
     pub message: String,
-    /// The other fields of a structured line.
-    pub fields: Map<String, Json>,
+    pub fields: LogFields,
 }
 
 impl LogLine {
@@ -75,18 +77,20 @@ impl LogLine {
         }
 
         let level = is_go_crash(line).then_some(LogLevel::Fatal);
-        LogLine { time: outer_time, level, message: line.to_owned(), fields: Map::new() }
+        LogLine { time: outer_time, level, message: line.to_owned(), fields: LogFields::default() }
     }
 }
 
+static GO_CRASHES: Phrases = Phrases::new(&["panic: ", "fatal error: "]);
+
 /// Returns true for the line with which Go's runtime ends a process.
 pub(crate) fn is_go_crash(line: &str) -> bool {
-    line.starts_with("panic: ") || line.starts_with("fatal error: ")
+    find_go_crash(line) == Some(0)
 }
 
 /// Finds the start of such a line behind any prefix, but not in the field of another program's line.
 pub(crate) fn find_go_crash(line: &str) -> Option<usize> {
-    let start = line.find("panic: ").or_else(|| line.find("fatal error: "))?;
+    let start = GO_CRASHES.find_in(line)?;
     if line.split_at(start).0.contains(['"', '=']) { None } else { Some(start) }
 }
 
@@ -103,8 +107,11 @@ pub(crate) fn find_container(line: &str) -> Option<&str> {
 
 /// Splits off what a container runtime, `--timestamps`, journalctl or syslog puts before a line, and returns its time.
 pub(crate) fn split_log_prefix(line: &str) -> (Option<UtcTimestamp>, &str) {
-    let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
+    if line.starts_with('{') {
+        return (None, line);
+    }
 
+    let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     if let Some(time) = parse_zoned_time(first) {
         return (Some(time), strip_stream(rest).or_else(|| strip_sender(rest)).unwrap_or(rest));
     }
@@ -162,38 +169,41 @@ fn strip_sender(text: &str) -> Option<&str> {
 }
 
 fn parse_json(line: &str, zone: FixedOffset) -> Option<LogLine> {
-    let mut fields: Map<String, Json> = serde_json::from_str(line).ok()?;
-    if fields.contains_key("__REALTIME_TIMESTAMP") {
+    // An error of the parser costs more than a line that it accepts.
+    if !line.trim_start().starts_with('{') {
+        return None;
+    }
+
+    let fields: LogFields = serde_json::from_str(line).ok()?;
+    if fields.get_text("__REALTIME_TIMESTAMP").is_some() {
         return parse_journal_entry(&fields, zone);
     }
 
     // Docker's logging driver json-file.
-    if let Some(inner) = get_text(&fields, "log")
-        && let Some(time) = get_text(&fields, "time")
+    if let Some(inner) = fields.get_text("log")
+        && let Some(time) = fields.get_text("time")
     {
         return Some(LogLine::parse_wrapped(inner, parse_zoned_time(time), zone));
     }
 
-    let message = get_text(&fields, "msg")?.to_owned();
-    let level = get_text(&fields, "level").and_then(LogLevel::parse);
-    let time = fields.get("ts").and_then(parse_json_time);
-    fields.retain(|name, _| !matches!(name.as_str(), "msg" | "level" | "ts"));
-    Some(LogLine { time, level, message, fields })
+    let message = fields.get_text("msg")?.to_owned();
+    let level = fields.get_text("level").and_then(LogLevel::parse);
+    Some(LogLine { time: parse_json_time(&fields), level, message, fields })
 }
 
 /// Parses a line of `journalctl -o json`.
-fn parse_journal_entry(entry: &Map<String, Json>, zone: FixedOffset) -> Option<LogLine> {
-    let microseconds: i64 = get_text(entry, "__REALTIME_TIMESTAMP")?.parse().ok()?;
+fn parse_journal_entry(entry: &LogFields, zone: FixedOffset) -> Option<LogLine> {
+    let microseconds: i64 = entry.get_text("__REALTIME_TIMESTAMP")?.parse().ok()?;
     let time = UtcTimestamp(microseconds.checked_mul(1000)?);
-    let text = match entry.get("MESSAGE")? {
-        Json::String(text) => text.clone(),
+    let text = match entry.get_text("MESSAGE") {
+        Some(text) => text.to_owned(),
         // A message with control characters is a list of bytes.
-        other => String::from_utf8_lossy(&serde_json::from_value::<Vec<u8>>(other.clone()).ok()?).into_owned(),
+        None => String::from_utf8_lossy(&Vec::deserialize(entry.get_other("MESSAGE")?).ok()?).into_owned(),
     };
 
     // All output of a unit has one priority. The messages of systemd, and those that etcd 3.4 sends, have their own.
-    let priority = match get_text(entry, "PRIORITY") {
-        _ if get_text(entry, "_TRANSPORT") == Some("stdout") => None,
+    let priority = match entry.get_text("PRIORITY") {
+        _ if entry.get_text("_TRANSPORT") == Some("stdout") => None,
         Some("0" | "1" | "2") => Some(LogLevel::Fatal),
         Some("3") => Some(LogLevel::Error),
         Some("4") => Some(LogLevel::Warn),
@@ -215,7 +225,7 @@ fn parse_console(line: &str) -> Option<LogLine> {
     let last = parts.next_back()?;
     let (message, fields) = match serde_json::from_str(last) {
         Ok(fields) => (parts.next_back()?, fields),
-        Err(_) => (last, Map::new()),
+        Err(_) => (last, LogFields::default()),
     };
     Some(LogLine { time, level: Some(level), message: message.to_owned(), fields })
 }
@@ -227,7 +237,7 @@ fn parse_text(line: &str, zone: FixedOffset) -> Option<LogLine> {
     let level = LogLevel::parse(letter)?;
 
     let time = parse_local_time(time, "%Y-%m-%d %H:%M:%S%.f", zone);
-    Some(LogLine { time, level: Some(level), message: message.to_owned(), fields: Map::new() })
+    Some(LogLine { time, level: Some(level), message: message.to_owned(), fields: LogFields::default() })
 }
 
 /// Parses a line such as `raft2026/01/02 03:04:05 INFO: …`.
@@ -237,17 +247,13 @@ fn parse_raft_text(line: &str, zone: FixedOffset) -> Option<LogLine> {
     let level = LogLevel::parse(word)?;
 
     let time = parse_local_time(time, "%Y/%m/%d %H:%M:%S", zone);
-    Some(LogLine { time, level: Some(level), message: message.to_owned(), fields: Map::new() })
-}
-
-fn get_text<'f>(fields: &'f Map<String, Json>, name: &str) -> Option<&'f str> {
-    fields.get(name)?.as_str()
+    Some(LogLine { time, level: Some(level), message: message.to_owned(), fields: LogFields::default() })
 }
 
 /// Until it has read its settings, etcd may log the time as seconds since 1970.
-fn parse_json_time(time: &Json) -> Option<UtcTimestamp> {
-    let Some(seconds) = time.as_f64() else { return parse_zoned_time(time.as_str()?) };
-    let span = std::time::Duration::try_from_secs_f64(seconds).ok()?;
+fn parse_json_time(fields: &LogFields) -> Option<UtcTimestamp> {
+    let Some(seconds) = fields.get_other("ts") else { return parse_zoned_time(fields.get_text("ts")?) };
+    let span = std::time::Duration::try_from_secs_f64(seconds.as_f64()?).ok()?;
     span.as_nanos().try_into().ok().map(UtcTimestamp)
 }
 

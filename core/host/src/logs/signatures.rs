@@ -12,6 +12,7 @@ use aho_corasick::AhoCorasick;
 use etcdsh_base::codes;
 
 pub(crate) use self::panics::find_panic_package;
+use super::phrases::Phrases;
 
 /// The messages that etcd's two loggers write at its start.
 pub(crate) const START_MESSAGES: [&str; 2] = ["starting an etcd server", "etcdmain: etcd Version:"];
@@ -89,26 +90,39 @@ pub fn list_signatures() -> impl Iterator<Item = &'static LogSignature> {
 
 /// Finds the row for the message of a line and its error. `is_exit` is true if etcd has ended with that line.
 pub fn find_signature(message: &str, is_exit: bool) -> Option<&'static LogSignature> {
-    let candidates = list_candidates(message);
-    let has_any = |patterns: &[&str]| {
-        patterns.iter().any(|pattern| candidates.contains(pattern) && matches_pattern(message, pattern))
-    };
+    let matches = list_candidates(message).filter(|candidate| {
+        let context = candidate.row.context;
+        (is_exit || !candidate.needs_exit)
+            && matches_pattern(message, candidate.pattern)
+            && (context.is_empty() || matches_any(message, context))
+    });
+    matches.min_by_key(|candidate| candidate.rank).map(|candidate| candidate.row)
+}
 
-    list_signatures().find(|row| {
-        let has_pattern = has_any(row.patterns) || (is_exit && has_any(row.exit_patterns));
-        has_pattern && (row.context.is_empty() || matches_any(message, row.context))
-    })
+/// A pattern with its row.
+struct RowPattern {
+    pattern: &'static str,
+    needs_exit: bool,
+    row: &'static LogSignature,
+    rank: usize,
 }
 
 /// Lists the patterns whose beginning is in a message. One search for each pattern would take minutes for a large log.
-fn list_candidates(message: &str) -> Vec<&'static str> {
-    static PATTERNS: LazyLock<Vec<&str>> =
-        LazyLock::new(|| list_signatures().flat_map(|row| [row.patterns, row.exit_patterns].concat()).collect());
+fn list_candidates(message: &str) -> impl Iterator<Item = &'static RowPattern> {
+    static PATTERNS: LazyLock<Vec<RowPattern>> = LazyLock::new(|| {
+        let mut all = Vec::new();
+        for (rank, row) in list_signatures().enumerate() {
+            for (patterns, needs_exit) in [(row.patterns, false), (row.exit_patterns, true)] {
+                all.extend(patterns.iter().map(|pattern| RowPattern { pattern, needs_exit, row, rank }));
+            }
+        }
+        all
+    });
     static BEGINNINGS: LazyLock<Option<AhoCorasick>> =
-        LazyLock::new(|| AhoCorasick::new(PATTERNS.iter().filter_map(|pattern| pattern.split('…').next())).ok());
+        LazyLock::new(|| AhoCorasick::new(PATTERNS.iter().filter_map(|known| known.pattern.split('…').next())).ok());
 
-    let found = BEGINNINGS.iter().flat_map(|beginnings| beginnings.find_overlapping_iter(message));
-    found.filter_map(|beginning| PATTERNS.get(beginning.pattern().as_usize()).copied()).collect()
+    let found = BEGINNINGS.iter().flat_map(move |beginnings| beginnings.find_overlapping_iter(message));
+    found.filter_map(|beginning| PATTERNS.get(beginning.pattern().as_usize()))
 }
 
 /// Finds what plans may conclude from the message with which etcd has ended. Rows that only explain have no say in it.
@@ -121,6 +135,10 @@ pub(crate) fn matches_any(message: &str, patterns: &[&str]) -> bool {
 }
 
 fn matches_pattern(message: &str, pattern: &str) -> bool {
+    if pattern.is_ascii() {
+        return message.contains(pattern);
+    }
+
     let mut rest = message;
     for part in pattern.split('…') {
         // This test is much faster than the search for a position.
@@ -134,10 +152,10 @@ fn matches_pattern(message: &str, pattern: &str) -> bool {
 
 /// etcd exits after these errors, although their level does not say so.
 pub(crate) fn is_flag_error(line: &str) -> bool {
+    static MESSAGES: Phrases = Phrases::new(&["failed to verify flags", "error verifying flags"]);
+
     let beginnings = ["flag provided but not defined", "invalid value \"", "invalid boolean value \""];
-    let messages = ["failed to verify flags", "error verifying flags"];
-    beginnings.iter().any(|beginning| line.starts_with(beginning))
-        || messages.iter().any(|message| line.contains(message))
+    beginnings.iter().any(|beginning| line.starts_with(beginning)) || MESSAGES.is_in(line)
 }
 
 /// A reason for which etcd exits, and would exit again.

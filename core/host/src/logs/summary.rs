@@ -16,12 +16,13 @@ pub use self::file::{SavedLog, read_saved_log, summarize_log_file};
 use self::groups::RequestGroups;
 use self::request::{LoggedRequest, parse_go_duration};
 use crate::logs::line::{LogLevel, LogLine, find_go_crash, is_partial_line, split_log_prefix};
+use crate::logs::phrases::Phrases;
 use crate::logs::signatures::is_flag_error;
 
 /// The number of events of each kind that a summary lists.
 const MAX_EVENTS: usize = 100;
 /// Parsing takes most of the time, so only lines with one of these texts are parsed.
-const MARKERS: [&str; 9] = [
+static MARKERS: Phrases = Phrases::new(&[
     "took too long",
     "trace",
     "request stats",
@@ -31,7 +32,7 @@ const MARKERS: [&str; 9] = [
     "MsgTimeoutNow",
     "newRaft ",
     " became inactive",
-];
+]);
 /// The number of lines at each end of a text that are searched for a time.
 const EDGE_LINES: usize = 500;
 /// The number of bytes that are kept of each end of a very long line.
@@ -240,27 +241,25 @@ impl LogSummarizer {
 
     /// Notes levels, exits and unknown formats, mostly by their looks, which is much faster than parsing.
     fn classify_line(&mut self, text: &str) {
-        const INFO_MARKS: [&str; 4] = ["info", "INFO", " I | ", "PRIORITY"];
-        const FATAL_MARKS: [&str; 4] = [r#""level":"fatal""#, r#""level":"panic""#, " C | ", "\tfatal\t"];
-        const LOGGER_MARKS: [&str; 4] = [r#""level"#, " | ", ".go:", "raft20"];
+        static INFO_MARKS: Phrases = Phrases::new(&["info", "INFO", " I | ", "PRIORITY"]);
+        static FATAL_MARKS: Phrases = Phrases::new(&[r#""level":"fatal""#, r#""level":"panic""#, " C | ", "\tfatal\t"]);
+        static LOGGER_MARKS: Phrases = Phrases::new(&[r#""level"#, " | ", ".go:", "raft20"]);
         // The lines of the journal, of Docker, of gRPC and of Bitnami's scripts.
-        const OTHER_MARKS: [&str; 7] =
-            ["]: ", "__REALTIME_TIMESTAMP", r#"{"log":"#, "WARNING", "==>", "-- Boot", " begin"];
-
-        let has_mark = |marks: &[&str]| marks.iter().any(|mark| text.contains(mark));
+        static OTHER_MARKS: Phrases =
+            Phrases::new(&["]: ", "__REALTIME_TIMESTAMP", r#"{"log":"#, "WARNING", "==>", "-- Boot", " begin"]);
 
         // etcd logs its variables before it applies its level.
-        if !self.summary.has_info_lines && has_mark(&INFO_MARKS) && !text.contains("environment variable") {
+        if !self.summary.has_info_lines && INFO_MARKS.is_in(text) && !text.contains("environment variable") {
             self.summary.has_info_lines =
                 LogLine::parse(text, self.zone).level == Some(LogLevel::Info) && !text.contains("\"systemd\"");
         }
 
-        if has_mark(&FATAL_MARKS) || find_go_crash(text).is_some() || is_flag_error(text) {
+        if FATAL_MARKS.is_in(text) || find_go_crash(text).is_some() || is_flag_error(text) {
             self.summary.has_exit = true;
             self.is_after_exit = true;
-        } else if has_mark(&LOGGER_MARKS) {
-            self.is_after_exit &= !text.contains(r#""ts":"#) && !text.contains(" I | ");
-        } else if !self.is_after_exit && !text.trim().is_empty() && !has_mark(&OTHER_MARKS) {
+        } else if LOGGER_MARKS.is_in(text) {
+            self.is_after_exit = self.is_after_exit && !text.contains(r#""ts":"#) && !text.contains(" I | ");
+        } else if !self.is_after_exit && !text.trim().is_empty() && !OTHER_MARKS.is_in(text) {
             self.summary.unread_lines += u64::from(split_log_prefix(text).1 == text);
         }
     }
@@ -271,7 +270,7 @@ impl LogSummarizer {
             self.summary.truncated_lines += 1;
             return;
         }
-        if !MARKERS.iter().any(|marker| text.contains(marker)) {
+        if !MARKERS.is_in(text) {
             return;
         }
 
@@ -369,8 +368,8 @@ fn parse_stall(line: &LogLine) -> Option<Duration> {
 /// Parses `peer became inactive`. The text format of etcd 3.4 has the ID after the first word.
 fn parse_disconnect(line: &LogLine) -> Option<PeerDisconnect> {
     let (subject, _) = line.message.split_once(" became inactive")?;
-    let peer = match line.fields.get("peer-id") {
-        Some(id) => id.as_str()?,
+    let peer = match line.fields.get_text("peer-id") {
+        Some(id) => id,
         None => subject.rsplit_once("peer ")?.1,
     };
     Some(PeerDisconnect { time: line.time?, peer: peer.parse().ok()? })

@@ -6,7 +6,6 @@ use etcdsh_host::MemberDriver;
 use etcdsh_host::logs::line::{LogLevel, LogLine};
 use futures_util::future::join_all;
 use itertools::Itertools;
-use serde_json::Value as Json;
 
 use super::host_selection::{list_hosts, select_host};
 use crate::ops::prelude::*;
@@ -130,15 +129,15 @@ async fn read_rows(
 
 impl LogRow {
     fn new(member: &str, line: LogLine) -> Self {
-        let message = match line.fields.get("error").and_then(Json::as_str) {
+        let message = match line.fields.get_text("error") {
             Some(error) => format!("{}: {error}", line.message),
             None => line.message,
         };
 
         // etcd logs the name and the value of an environment variable in two fields.
-        let variable = line.fields.get("variable-name").and_then(Json::as_str).unwrap_or_default().to_owned();
-        let mut fields = Record::with_capacity(line.fields.len());
-        for (name, field) in line.fields {
+        let variable = line.fields.get_text("variable-name").unwrap_or_default().to_owned();
+        let mut fields = Record::new();
+        for (name, field) in line.fields.into_others() {
             // An ID may be too large for an integer.
             let value = to_value(&field).unwrap_or_else(|_| field.to_string().into());
             let masked = mask_value(if name == "variable-value" { &variable } else { &name }, value);

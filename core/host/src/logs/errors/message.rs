@@ -4,9 +4,9 @@
 use chrono::{FixedOffset, NaiveDateTime};
 use etcdsh_base::id::MemberId;
 use etcdsh_base::units::UtcTimestamp;
-use serde_json::Value as Json;
 
 use super::writer::{LineWriter, find_writer, parse_logrus};
+use crate::logs::fields::LogFields;
 use crate::logs::line::{LogLevel, LogLine, find_go_crash, parse_zoned_time, strip_label};
 
 /// The fields that complete the message of a structured line.
@@ -55,7 +55,7 @@ impl LogMessage {
             (writer, line.level, line.message) = (LineWriter::Distribution, Some(level), message);
         }
 
-        let get_field = |name: &&str| line.fields.get(*name).and_then(Json::as_str).filter(|text| !text.is_empty());
+        let get_field = |name: &&str| line.fields.get_text(name).filter(|text| !text.is_empty());
         let mut text = remove_request(&line.message);
         for detail in DETAILS.iter().filter_map(get_field) {
             text.extend([": ", detail]);
@@ -112,13 +112,19 @@ fn salvage_json(line: &LogLine) -> Option<LogLine> {
         return None;
     }
 
+    let mut fields = LogFields::default();
+    for name in DETAILS.iter().chain(&PEER_FIELDS) {
+        if let Some(text) = find_json_text(json, name) {
+            fields.add_text(name, &text);
+        }
+    }
+
     let time = find_json_text(json, "ts").or_else(|| find_json_text(json, "timestamp"));
-    let find_field = |name: &&str| Some(((*name).to_owned(), Json::String(find_json_text(json, name)?)));
     Some(LogLine {
         time: time.as_deref().and_then(parse_zoned_time).or(line.time),
         level: level.as_deref().and_then(LogLevel::parse),
         message: message.unwrap_or_else(|| "(the message is cut off)".to_owned()),
-        fields: DETAILS.iter().chain(&PEER_FIELDS).filter_map(find_field).collect(),
+        fields,
     })
 }
 
@@ -157,5 +163,5 @@ fn salvage_text(line: LogLine, zone: FixedOffset) -> LogLine {
     } else {
         (None, text)
     };
-    LogLine { time: line.time, level, message: message.to_owned(), fields: serde_json::Map::new() }
+    LogLine { time: line.time, level, message: message.to_owned(), fields: LogFields::default() }
 }

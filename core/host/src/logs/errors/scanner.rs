@@ -11,17 +11,26 @@ use super::message::LogMessage;
 use super::writer::{LineWriter, LogPlace};
 use super::{LogErrors, LoggedError};
 use crate::logs::line::LogLevel;
+use crate::logs::phrases::Phrases;
 use crate::logs::signatures::{
     ANY_NUMBER, ExitCause, LogSignature, READY_MESSAGES, START_MESSAGES, STOP_MESSAGES, SignatureKind,
     find_panic_package, find_signature, is_flag_error, matches_any,
 };
 use crate::process::quote_log_line;
 
+static STARTS: Phrases = Phrases::new(&START_MESSAGES);
+static READY_SIGNS: Phrases = Phrases::new(&READY_MESSAGES);
+static STOPS: Phrases = Phrases::new(&STOP_MESSAGES);
+static REMOVALS: Phrases = Phrases::new(&["removed remote peer", "removed peer "]);
 /// Further signs of a new process: its first lines, and one that remains with `--log-level warn`.
-const FIRST_MESSAGES: [&str; 4] =
-    ["etcd Version: ", "configuring peer listeners", "Starting etcd setup", "simple token is not cryptographically"];
+static FIRST_MESSAGES: Phrases = Phrases::new(&[
+    "etcd Version: ",
+    "configuring peer listeners",
+    "Starting etcd setup",
+    "simple token is not cryptographically",
+]);
 /// Errors that healthy members log, at a start or a stop.
-const HARMLESS: &[&str] = &[
+static HARMLESS: Phrases = Phrases::new(&[
     "missing term information",
     "use of closed network connection",
     "erver closed",
@@ -30,11 +39,13 @@ const HARMLESS: &[&str] = &[
     "forgot to set Type=notify",
     "failed to notify systemd",
     "Validation on configuration change failed: membership: ID",
-];
+]);
 /// The words by which a line without a level is taken for the reason of the exit that follows it.
-const ERROR_WORDS: &[&str] = &["error", "failed", "cannot", "could not", "invalid", "denied", "no such", "unexpected"];
+static ERROR_WORDS: Phrases =
+    Phrases::new(&["error", "failed", "cannot", "could not", "invalid", "denied", "no such", "unexpected"]);
 /// The words by which a line of k3s or RKE2 is about etcd.
-const ETCD_WORDS: &[&str] = &["etcd", "ETCD", "data store", "from the cluster", "cluster-reset", "duplicate node name"];
+static ETCD_WORDS: Phrases =
+    Phrases::new(&["etcd", "ETCD", "data store", "from the cluster", "cluster-reset", "duplicate node name"]);
 
 /// The probes of a peer report its old state for some seconds after it is back.
 const PROBE_SECONDS: i64 = 15;
@@ -156,7 +167,7 @@ impl ErrorScanner {
         }
         self.time = message.time.or(self.time);
         self.clock = message.clock.or(self.clock);
-        let is_unrelated = is_of_distribution && !matches_any(&message.text, ETCD_WORDS);
+        let is_unrelated = is_of_distribution && !ETCD_WORDS.is_in(&message.text);
         if message.level == Some(LogLevel::Debug) || message.text.starts_with("trace[") || is_unrelated {
             return;
         }
@@ -250,7 +261,7 @@ impl ErrorScanner {
     /// Notes a start, a successful start or a stop. Returns false for any other line.
     fn follow_process(&mut self, message: &LogMessage) -> bool {
         let text = &message.text;
-        if matches_any(text, &START_MESSAGES) || matches_any(text, &FIRST_MESSAGES) {
+        if STARTS.is_in(text) || FIRST_MESSAGES.is_in(text) {
             self.close_exit();
             self.peers.clear();
             self.logs_starts |= message.level != Some(LogLevel::Warn);
@@ -258,7 +269,7 @@ impl ErrorScanner {
             self.has_exited = false;
             self.is_ready = false;
             self.is_stopped = false;
-        } else if matches_any(text, &READY_MESSAGES) {
+        } else if READY_SIGNS.is_in(text) {
             self.close_exit();
             self.has_start = true;
             self.has_exited = false;
@@ -269,7 +280,7 @@ impl ErrorScanner {
             // A log can be in reverse order.
             let now = self.clock;
             self.resolve(|entry| now.is_none() || entry.last_clock <= now);
-        } else if matches_any(text, &STOP_MESSAGES) {
+        } else if STOPS.is_in(text) {
             self.add_stop(message);
         } else {
             return false;
@@ -296,7 +307,7 @@ impl ErrorScanner {
     fn follow_peer(&mut self, message: &LogMessage) -> bool {
         let state = if message.text.contains("became active") {
             PeerState::Active(self.clock)
-        } else if matches_any(&message.text, &["removed remote peer", "removed peer "]) {
+        } else if REMOVALS.is_in(&message.text) {
             PeerState::Removed
         } else {
             return false;
@@ -390,8 +401,8 @@ impl ErrorScanner {
             self.add_exit(message, signature);
         } else if signature.is_some() {
             self.add_fault(message, signature);
-        } else if !matches_any(text, HARMLESS) {
-            let is_failure = message.level == Some(LogLevel::Warn) && matches_any(text, ERROR_WORDS);
+        } else if !HARMLESS.is_in(text) {
+            let is_failure = message.level == Some(LogLevel::Warn) && ERROR_WORDS.is_in(text);
             if is_failure || message.level == Some(LogLevel::Error) {
                 self.add_fault(message, None);
             }
@@ -424,7 +435,7 @@ impl ErrorScanner {
             && message.text.contains("process exited, code=exited")
             && let Some(last) = &self.plain_line
             && !last.contains(".service")
-            && matches_any(last, ERROR_WORDS)
+            && ERROR_WORDS.is_in(last)
             && find_signature(last, false).is_none()
         {
             entry.error.signature = find_signature(last, true);

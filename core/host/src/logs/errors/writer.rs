@@ -1,9 +1,8 @@
 //! Tells who has written a line. Kubernetes distributions mix their own lines, those of etcd's client library, and
 //! sometimes those of etcd.
 
-use serde_json::Value as Json;
-
 use crate::logs::line::{LogLevel, LogLine};
+use crate::logs::phrases::Phrases;
 use crate::logs::signatures::matches_any;
 
 /// The directories in the field `caller` of a server's lines.
@@ -35,7 +34,8 @@ const SERVER_PACKAGES: [&str; 26] = [
     "version",
     "wal",
 ];
-const CLIENT_SIGNS: [&str; 4] = ["etcd-client", "retry_interceptor.go", "clientv3/", "grpc: addrConn.createTransport"];
+static CLIENT_SIGNS: Phrases =
+    Phrases::new(&["etcd-client", "retry_interceptor.go", "clientv3/", "grpc: addrConn.createTransport"]);
 
 /// Words of a platform, and where it keeps etcd's log. The first row that any line matches counts.
 const LOG_PLACES: [(&[&str], &str); 8] = [
@@ -62,21 +62,21 @@ pub(super) enum LineWriter {
 }
 
 pub(super) fn find_writer(raw: &str, line: &LogLine) -> LineWriter {
-    let get_field = |name: &str| line.fields.get(name).and_then(Json::as_str);
-    let is_client = |text: &str| matches_any(text, &CLIENT_SIGNS);
+    static MESSAGE_FIELD: Phrases = Phrases::new(&["\"msg\""]);
+    static SENDERS: Phrases =
+        Phrases::new(&[" etcd[", " etcd: ", "component=etcd", "go.etcd.io/etcd/", "coreos/etcd/"]);
 
     // A cut line has no fields, and a server may quote the keys of a client.
-    let origin = raw.split_once("\"msg\"").map_or(raw, |(before, _)| before);
-    if is_client(origin) || line.message.starts_with("retrying of unary invoker failed") {
+    let origin = MESSAGE_FIELD.find_in(raw).map_or(raw, |start| raw.split_at(start).0);
+    if CLIENT_SIGNS.is_in(origin) || line.message.starts_with("retrying of unary invoker failed") {
         return LineWriter::Client;
     }
 
-    let is_server = match get_field("caller").and_then(|caller| caller.split_once('/')) {
-        Some((package, _)) => SERVER_PACKAGES.contains(&package) || get_field("logger") == Some("raft"),
+    let is_server = match line.fields.get_text("caller").and_then(|caller| caller.split_once('/')) {
+        Some((package, _)) => SERVER_PACKAGES.contains(&package) || line.fields.get_text("logger") == Some("raft"),
         None => line.level.is_some() && !raw.contains("systemd"),
     };
-    let has_sender = matches_any(raw, &[" etcd[", " etcd: ", "component=etcd", "go.etcd.io/etcd/", "coreos/etcd/"]);
-    if is_server || has_sender { LineWriter::Server } else { LineWriter::Unknown }
+    if is_server || SENDERS.is_in(raw) { LineWriter::Server } else { LineWriter::Unknown }
 }
 
 /// Reads a line of the logger logrus: `level=error msg="…"`, or on a terminal `ERRO[0040] …`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use chrono::{Offset, Utc};
+use encoding_rs::UTF_8;
 use etcdsh_base::text_file::stream_utf8;
 use etcdsh_base::units::UtcTimestamp;
 use flate2::read::MultiGzDecoder;
@@ -90,7 +91,10 @@ fn read_content(
 
     read_whole_lines(&mut stream_utf8(decompress(input)?), proceed, &mut |bytes| {
         // Text that was copied from a browser can have no-break spaces.
-        let text = String::from_utf8_lossy(bytes).replace('\u{a0}', " ");
+        let mut text = UTF_8.decode_without_bom_handling(bytes).0;
+        if text.contains('\u{a0}') {
+            text = text.replace('\u{a0}', " ").into();
+        }
         if is_blank {
             is_blank = text.trim().is_empty();
             has_prefixes = text.lines().take(EDGE_LINES).any(|line| split_log_prefix(line).1 != line);

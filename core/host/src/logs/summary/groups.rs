@@ -1,8 +1,10 @@
 //! Joins the lines of each slow request, and adds the requests up by operation and key prefix.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
+
+use indexmap::IndexMap;
 
 use super::SlowRequests;
 use super::request::{LoggedRequest, OTHER_OPERATION, RequestStage, list_directory_ends};
@@ -23,7 +25,7 @@ type RequestGroupKey = (String, Option<String>);
 #[derive(Default)]
 pub(super) struct RequestGroups {
     open: VecDeque<LoggedRequest>,
-    groups: BTreeMap<RequestGroupKey, RequestTally>,
+    groups: IndexMap<RequestGroupKey, Box<RequestTally>>,
 }
 
 impl RequestGroups {
@@ -53,8 +55,10 @@ impl RequestGroups {
             self.count_request(request);
         }
 
+        self.groups.sort_keys();
         self.reduce_groups(MAX_LISTED_GROUPS);
-        self.take_ranked().into_iter().map(|(key, tally)| tally.into_group(key)).collect()
+        self.rank_groups();
+        self.groups.into_iter().map(|(key, tally)| tally.into_group(key)).collect()
     }
 
     /// Of concurrent requests that look alike, it takes the one with the nearest duration.
@@ -89,24 +93,24 @@ impl RequestGroups {
     /// Moves the lighter groups to shorter prefixes until few enough are left. No request is lost.
     fn reduce_groups(&mut self, limit: usize) {
         while self.groups.len() > limit {
-            for (rank, (key, tally)) in self.take_ranked().into_iter().enumerate() {
-                let key = if rank < limit / 2 { key } else { widen_group(key) };
-                self.groups.entry(key).or_default().add_tally(tally);
+            self.rank_groups();
+            let lighter: Vec<_> = self.groups.drain(limit / 2..).collect();
+            for (key, tally) in lighter {
+                self.groups.entry(widen_group(key)).or_default().add_tally(*tally);
             }
         }
     }
 
-    fn take_ranked(&mut self) -> Vec<(RequestGroupKey, RequestTally)> {
-        let mut ranked: Vec<_> = std::mem::take(&mut self.groups).into_iter().collect();
-        ranked.sort_by_cached_key(|(_, tally)| Reverse(tally.sums.weight()));
-        ranked
+    fn rank_groups(&mut self) {
+        self.groups.sort_by_cached_key(|_, tally| Reverse(tally.sums.weight()));
     }
 }
 
 fn widen_group((operation, prefix): RequestGroupKey) -> RequestGroupKey {
-    let Some(prefix) = prefix else { return (OTHER_OPERATION.to_owned(), None) };
-    let end = list_directory_ends(&prefix).into_iter().rfind(|end| *end < prefix.len());
-    (operation, end.map(|end| prefix.split_at(end).0.to_owned()))
+    let Some(mut prefix) = prefix else { return (OTHER_OPERATION.to_owned(), None) };
+    let Some(end) = list_directory_ends(&prefix).rfind(|end| *end < prefix.len()) else { return (operation, None) };
+    prefix.truncate(end);
+    (operation, Some(prefix))
 }
 
 #[derive(Default)]

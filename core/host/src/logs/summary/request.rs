@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use etcdsh_base::units::{ElapsedTime, UtcTimestamp};
 use etcdsh_base::value::{Value, parse_elapsed};
+use itertools::Itertools;
 use serde_json::Value as Json;
 
 use super::request_text::{RequestText, parse_leading_number, split_quoted};
@@ -148,7 +149,7 @@ fn parse_trace(line: &LogLine, operation: &str) -> Option<LoggedRequest> {
 
     let took = get_duration(line, "duration")?;
     let mut raft_wait = Duration::ZERO;
-    for step in line.fields.get("steps").and_then(Json::as_array).into_iter().flatten().filter_map(Json::as_str) {
+    for step in line.fields.get_other("steps").and_then(Json::as_array).into_iter().flatten().filter_map(Json::as_str) {
         if RAFT_STEPS.iter().any(|name| step.contains(name))
             && let Some((_, duration)) = step.rsplit_once("(duration: ")
         {
@@ -181,7 +182,7 @@ fn parse_call(line: &LogLine) -> Option<LoggedRequest> {
     }
 
     let text = RequestText::parse(get_field(line, "request content"));
-    let get_size = |name: &str| line.fields.get(name).and_then(Json::as_u64).unwrap_or(0);
+    let get_size = |name: &str| line.fields.get_other(name).and_then(Json::as_u64).unwrap_or(0);
     let remote = get_field(line, "remote").parse::<SocketAddr>().ok();
 
     Some(LoggedRequest {
@@ -231,21 +232,19 @@ fn choose_prefix(key: &[u8], range_end: &[u8]) -> String {
     }
 
     let mut prefix = to_short_text(listed.unwrap_or(key));
-    let ends = list_directory_ends(&prefix);
-    if let Some(end) = ends.get(PREFIX_DEPTH - 1) {
-        prefix.truncate(*end);
-    } else if listed.is_none()
-        && let Some(end) = ends.last()
+    let deepest = list_directory_ends(&prefix).take(PREFIX_DEPTH).enumerate().last();
+    if let Some((index, end)) = deepest
+        && (index == PREFIX_DEPTH - 1 || listed.is_none())
     {
-        prefix.truncate(*end);
+        prefix.truncate(end);
     }
     prefix
 }
 
 /// Lists the lengths of a key's directories. Keys without slashes often have colons in their place.
-pub(super) fn list_directory_ends(key: &str) -> Vec<usize> {
-    let separator = if key.contains('/') { '/' } else { ':' };
-    key.match_indices(separator).map(|(at, _)| at + 1).filter(|end| *end > 1).collect()
+pub(super) fn list_directory_ends(key: &str) -> impl DoubleEndedIterator<Item = usize> {
+    let separator = if key.contains('/') { b'/' } else { b':' };
+    key.bytes().positions(move |byte| byte == separator).map(|at| at + 1).filter(|end| *end > 1)
 }
 
 fn to_short_text(bytes: &[u8]) -> String {
@@ -253,14 +252,14 @@ fn to_short_text(bytes: &[u8]) -> String {
 }
 
 fn get_field<'l>(line: &'l LogLine, name: &str) -> &'l str {
-    line.fields.get(name).and_then(Json::as_str).unwrap_or_default()
+    line.fields.get_text(name).unwrap_or_default()
 }
 
 /// A program that embeds etcd may log durations as seconds.
 pub(super) fn get_duration(line: &LogLine, name: &str) -> Option<Duration> {
-    match line.fields.get(name)? {
-        Json::String(text) => parse_go_duration(text),
-        seconds => Duration::try_from_secs_f64(seconds.as_f64()?).ok(),
+    match line.fields.get_text(name) {
+        Some(text) => parse_go_duration(text),
+        None => Duration::try_from_secs_f64(line.fields.get_other(name)?.as_f64()?).ok(),
     }
 }
 
