@@ -4,6 +4,7 @@
 //! `keys`, `watch`, `snapshot`, `writer`) passes through `call`, which gets a token (`auth`) and a connection
 //! (`connection`, `dial`, `tls`), and decides whether it may be sent again. `error` classifies its failure.
 
+mod access;
 mod auth;
 mod call;
 mod certificates;
@@ -61,6 +62,7 @@ pub(crate) use tls::HttpsSetup;
 use tls::{TlsSetup, check_endpoint, check_secret};
 
 pub use crate::format::schema::{Alarm, AlarmKind};
+pub use access::PARALLEL_REQUESTS;
 pub use certificates::{CertificateFacts, PresentedCertificates, TlsFileError};
 pub use cluster_choice::{StrayServer, SuccessorLookup, UnselectedServers};
 pub use event_stream::{EncodedEvent, EventBatch, EventStream};

@@ -3,7 +3,6 @@
 use etcdsh_change::plan::access::{add_access_inputs, add_lockout_inputs};
 use etcdsh_client::rpc::{AccessChange, prefix_end};
 use etcdsh_storage::format::schema::{self, KeyAccess, PermissionRecord};
-use futures_util::future::try_join_all;
 
 use super::prelude::*;
 use super::user::check_new_name;
@@ -96,14 +95,7 @@ impl Operation for RoleList {
     async fn run(ctx: &CallContext<'_>, NoArgs {}: NoArgs) -> Result<Vec<RoleRow>> {
         let roles = match ctx.read_source()? {
             ReadSource::File(path) => file_source::read_file(ctx, "db", path, ClusterRecords::read_all).await?.roles,
-            ReadSource::Cluster(cluster) => {
-                let deadline = cluster.call_deadline();
-                let read = |node: Arc<Node>| async move {
-                    let names = node.role_names(deadline).await?;
-                    try_join_all(names.iter().map(|name| node.role_permissions(name, deadline))).await
-                };
-                cluster.read_any(deadline, read).await?
-            }
+            ReadSource::Cluster(cluster) => cluster.read_roles(&|_| true).await?,
         };
         Ok(roles.into_iter().map(RoleRow::new).collect())
     }

@@ -8,7 +8,6 @@ use etcdsh_change::plan::access::{
 };
 use etcdsh_client::rpc::AccessChange;
 use etcdsh_observe::access::ROOT;
-use futures_util::future::try_join_all;
 
 use super::prelude::*;
 
@@ -73,13 +72,8 @@ impl Operation for UserList {
             }
         };
 
-        let deadline = cluster.call_deadline();
-        let read = |node: Arc<Node>| async move {
-            let users = node.user_names(deadline).await?;
-            let roles = try_join_all(users.iter().map(|user| node.user_roles(user, deadline))).await?;
-            Ok(users.iter().zip(roles).map(|(user, roles)| UserRow::new(user, &roles, None)).collect())
-        };
-        cluster.read_any(deadline, read).await
+        let users = cluster.read_users(&|_| true).await?;
+        Ok(users.iter().map(|(user, roles)| UserRow::new(user, roles, None)).collect())
     }
 }
 

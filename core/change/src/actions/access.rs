@@ -18,7 +18,7 @@ use etcdsh_observe::view::ClusterView;
 
 use crate::actions::{Action, ActionTraits};
 use crate::engine::{Executor, RunningStep, StepEffect, assess_shown};
-use crate::plan::access::observe_access;
+use crate::plan::access::observe_some_access;
 use crate::report::ChangeReport;
 
 #[async_trait(?Send)]
@@ -38,7 +38,8 @@ impl Action for AccessChange {
     }
 
     async fn observe_inputs(&self, cluster: &Arc<Cluster>, view: &mut ClusterView) -> Result<()> {
-        view.inputs.access = Some(observe_access(cluster).await?);
+        // A step only asks whether it is done, which depends on its own user or role.
+        view.inputs.access = Some(observe_some_access(cluster, &|name| name == self.target_name()).await?);
         Ok(())
     }
 

@@ -13,11 +13,10 @@ use etcdsh_base::id::{LeaseId, Revision};
 use etcdsh_base::units::KeyBytes;
 use etcdsh_base::value::Value;
 use etcdsh_base::wait::{MAX_PAUSE, sleep};
-use etcdsh_client::rpc::{Cluster, CreatedKeys, KeyValue, Node, RangeQuery};
+use etcdsh_client::rpc::{Cluster, CreatedKeys, KeyValue, Node, PARALLEL_REQUESTS, RangeQuery};
 use etcdsh_observe::keys::{DeletedKeys, KeySelection, ValueSource, format_key_count, read_stored_keys};
 use etcdsh_observe::view::{ClusterView, to_i64};
-use futures_util::FutureExt;
-use futures_util::future::try_join_all;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -414,13 +413,14 @@ impl BatchWriter {
     /// Asks for each lease, because the list of all leases needs permission for all their keys.
     async fn find_live_leases(&self, items: &[KeyValue]) -> Result<HashSet<LeaseId>> {
         let leases: BTreeSet<LeaseId> = items.iter().filter_map(|item| item.lease).collect();
-        let deadline = self.cluster.call_deadline();
         let ask = |id| {
+            let deadline = self.cluster.call_deadline();
             self.cluster.read_any(deadline, move |node: Arc<Node>| async move {
                 Ok(node.has_lease(id, deadline).await?.then_some(id))
             })
         };
-        let live = try_join_all(leases.into_iter().map(|id| ask(id).boxed())).await?;
+        let asked = stream::iter(leases).map(|id| ask(id).boxed()).buffered(PARALLEL_REQUESTS);
+        let live: Vec<_> = asked.try_collect().await?;
         Ok(live.into_iter().flatten().collect())
     }
 }

@@ -20,7 +20,7 @@ use etcdsh_observe::view::ClusterView;
 use etcdsh_storage::format::schema::{KeyAccess, PermissionRecord, read_password_hash};
 use etcdsh_storage::format::store::open_store;
 use etcdsh_storage::kube::storage_key::COMPACTION_KEY;
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::try_join;
 
 use crate::ChangePlan;
 use crate::actions::ChangeAction;
@@ -92,29 +92,23 @@ pub async fn observe_lockout(ctx: &CallContext<'_>) -> Result<AccessView> {
 
 /// Reads all users and roles. With authentication, this needs the root role.
 pub async fn observe_access(cluster: &Arc<Cluster>) -> Result<AccessView> {
+    observe_some_access(cluster, &|_| true).await
+}
+
+/// Reads the users and roles with some names. The view lacks all others.
+pub(crate) async fn observe_some_access(cluster: &Cluster, is_wanted: &dyn Fn(&str) -> bool) -> Result<AccessView> {
     let deadline = cluster.call_deadline();
-    let ask = |node: Arc<Node>| async move {
-        let auth_enabled = node.is_auth_enabled(deadline).await?;
-        let users = async {
-            let names = node.user_names(deadline).await?;
-            let roles = try_join_all(names.iter().map(|name| node.user_roles(name, deadline))).await?;
-            Ok::<_, Error>(names.into_iter().zip(roles).collect())
-        };
-        let roles = async {
-            let names = node.role_names(deadline).await?;
-            let roles = try_join_all(names.iter().map(|name| node.role_permissions(name, deadline))).await?;
-            Ok::<_, Error>(roles.into_iter().map(|role| (role.name, role.permissions)).collect())
-        };
+    let ask = |node: Arc<Node>| async move { node.is_auth_enabled(deadline).await };
+    let auth_enabled = cluster.read_any(deadline, ask).await?;
+    let (users, roles) = try_join(cluster.read_users(is_wanted), cluster.read_roles(is_wanted)).await?;
 
-        let (users, roles) = try_join(users, roles).await?;
-        Ok(AccessView { auth_enabled, users, roles, ..AccessView::default() })
-    };
-
-    let caller = cluster.profile().user.as_ref().map(|user| user.name.clone());
     Ok(AccessView {
-        caller,
+        auth_enabled,
+        users: users.into_iter().collect(),
+        roles: roles.into_iter().map(|role| (role.name, role.permissions)).collect(),
+        caller: cluster.profile().user.as_ref().map(|user| user.name.clone()),
         certificate: find_certificate_user(cluster.profile()),
-        ..cluster.read_any(deadline, ask).await?
+        ..AccessView::default()
     })
 }
 

@@ -125,6 +125,8 @@ where
         .keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(limits.at_least(PING_TIMEOUT))
         .keep_alive_while_idle(false)
+        // Late responses to cancelled calls count toward this limit, at which the connection would end all other calls.
+        .max_local_error_reset_streams(None)
         .handshake(TokioIo::new(MonitoredStream::new(stream, Arc::clone(&monitor))))
         .await?;
 

@@ -7,6 +7,7 @@ use etcdsh_core::error::Result;
 use etcdsh_core::profile::{Profile, SecretText, UserCredentials};
 use etcdsh_core::sandbox::SandboxOptions;
 use etcdsh_tests::{ETCD_VERSIONS, TestCluster, get_column, get_row, run_command, run_on_versions};
+use futures_util::{StreamExt, stream};
 use serde_json::{Value as Json, json};
 
 use crate::fixtures::terminal::TestTerminal;
@@ -193,4 +194,24 @@ fn front_ends_read_new_passwords() {
     assert!(String::from_utf8_lossy(&empty.stderr).contains("--new-password-file"), "{empty:?}");
     let users = cluster.call("user list", json!({})).unwrap();
     assert!(!get_column(&users, "name").iter().any(|name| **name == "empty"), "{users}");
+}
+
+/// etcd has a request for each user and role. Thousands of them at once ended the connection.
+#[test]
+fn user_is_added_beside_thousands_of_roles() {
+    const COUNT: usize = 2000;
+
+    let cluster = TestCluster::start("3.6", etcdsh_tests::without_tls(3));
+    let endpoints = Vec::from_iter(cluster.profile().endpoints.iter().map(ToString::to_string));
+    etcdsh_tests::shared_runner().block_on(async {
+        let client = etcd_client::Client::connect(endpoints, None).await.unwrap();
+        let add = async |number| {
+            client.auth_client().role_add(format!("role{number}")).await.unwrap();
+        };
+        stream::iter(0..COUNT).for_each_concurrent(64, add).await;
+    });
+
+    let report = cluster.call("user add", json!({ "name": "new", "no_password": true })).unwrap();
+    assert_eq!(report["changed"], true);
+    assert_eq!(cluster.call("role list", json!({})).unwrap().as_array().unwrap().len(), COUNT);
 }
