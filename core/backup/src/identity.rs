@@ -323,12 +323,24 @@ pub(crate) async fn compare_with_backup(
         None => return Ok(None),
     };
     let found = read_file(ctx, "folder", snapshot, move |new| digest.compare_with(new)).await?;
+    refine_match(ctx, snapshot, old, found).await.map(Some)
+}
 
+/// Looks for a difference that the digest of an earlier backup has not shown.
+///
+/// # Errors
+/// A file cannot be read.
+pub(crate) async fn refine_match(
+    ctx: &CallContext<'_>,
+    snapshot: &Path,
+    old: &BackupFile,
+    found: HistoryMatch,
+) -> Result<HistoryMatch> {
     let is_undecided = !matches!(found, HistoryMatch::Differs | HistoryMatch::SameRows);
     // etcd hashes a store without keys by other rules.
     let can_hash = old.is_plain_file() && old.metadata.total_keys > 0;
     let differs = is_undecided && can_hash && ctx.run_cancellable(has_other_keys(ctx, snapshot, old)).await?;
-    Ok(Some(if differs { HistoryMatch::Differs } else { found }))
+    Ok(if differs { HistoryMatch::Differs } else { found })
 }
 
 /// Returns true if a snapshot still has the revision of an earlier backup, but other keys or values at it. This reads

@@ -7,14 +7,15 @@
 mod rules;
 
 use etcdsh_observe::file_source::fetch::hash_file;
-use etcdsh_storage::format::history_digest::HistoryMatch;
+use etcdsh_observe::file_source::read_file;
+use etcdsh_storage::format::history_digest::{HistoryDigest, HistoryMatch};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use itertools::Itertools;
 
 use super::prelude::*;
 use crate::bucket::{self, REQUESTS_AT_ONCE};
 use crate::catalog::BackupCatalog;
-use crate::identity::{HistoryId, LiveHistory, compare_with_backup, match_history};
+use crate::identity::{HistoryId, LiveHistory, compare_with_backup, match_history, refine_match};
 use crate::leftovers::{delete_abandoned, list_abandoned};
 use crate::log::recent::TipMatch;
 use crate::metadata::{BackupFile, InvalidBackup, file_name, has_backup_name};
@@ -359,6 +360,8 @@ async fn filter_continued(
     intact: &[HistoryId],
     older: Vec<BackupFile>,
 ) -> ComparedBackups {
+    let matches = compare_digests(ctx, snapshot, &older).await;
+
     let mut continued = Vec::new();
     let mut has_other_history = false;
     for old in older {
@@ -366,7 +369,7 @@ async fn filter_continued(
             // A backup that was corrupt when it was saved is not worth keeping.
             Ok(Some(HistoryMatch::SameRows))
         } else if may_have_same_history(&old, newest) {
-            compare_unchanged(ctx, snapshot, &old).await
+            compare_unchanged(ctx, snapshot, &old, matches.get(&old.path).copied()).await
         } else {
             Ok(Some(HistoryMatch::Differs))
         };
@@ -393,16 +396,37 @@ async fn filter_continued(
     ComparedBackups { continued, has_other_history }
 }
 
+/// Compares the new snapshot with all backups that have a digest, in one pass. After a failure, none has a result.
+async fn compare_digests(
+    ctx: &CallContext<'_>,
+    new: &CheckedSnapshot,
+    older: &[BackupFile],
+) -> BTreeMap<PathBuf, HistoryMatch> {
+    let with_digest = older.iter().filter_map(|old| Some((old.path.clone(), old.metadata.history.clone()?)));
+    let (paths, digests): (Vec<_>, Vec<_>) = with_digest.unzip();
+    if digests.is_empty() {
+        return BTreeMap::new();
+    }
+
+    let matches = read_file(ctx, "folder", new.path(), move |new| HistoryDigest::compare_all(&digests, new)).await;
+    paths.into_iter().zip(matches.unwrap_or_default()).collect()
+}
+
 /// Compares the new snapshot with an older backup. A file that can be read cheaply must still have its hash.
 async fn compare_unchanged(
     ctx: &CallContext<'_>,
     new: &CheckedSnapshot,
     old: &BackupFile,
+    digest_match: Option<HistoryMatch>,
 ) -> Result<Option<HistoryMatch>> {
     let has_changed =
         async { Ok(old.is_plain_file() && !hash_file(&old.path).await.is_ok_and(|sum| sum == old.metadata.sha256)) };
     if ctx.run_cancellable(has_changed).await? {
         return Err(BackupTargetError::Changed.into());
     }
-    compare_with_backup(ctx, new.path(), old).await
+
+    match digest_match {
+        Some(found) => refine_match(ctx, new.path(), old, found).await.map(Some),
+        None => compare_with_backup(ctx, new.path(), old).await,
+    }
 }

@@ -25,7 +25,7 @@ fn remove_leftovers(lock: &BackupDirLock) -> Vec<String> {
     lock.remove_leftovers().unwrap().into_iter().map(removed).collect()
 }
 
-/// The names in a folder, without the lock.
+/// The names in a directory, without the lock.
 fn names(directory: &Path) -> Vec<String> {
     let names = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter(|name| !name.ends_with(".lock")).collect();

@@ -6,6 +6,7 @@
 //! survive compactions, and the newest ones are compacted last. A hash covers many rows, so that no single key or value
 //! can be guessed from it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use aws_lc_rs::digest::{Context as Digest, SHA256};
@@ -205,58 +206,111 @@ impl HistoryDigest {
     /// # Errors
     /// The file is corrupt.
     pub fn compare_with(&self, image: &BoltFile) -> Result<HistoryMatch> {
-        // The last revision and the number of rows of each span.
-        let own_spans: Vec<(i64, u64)> =
-            self.spans.iter().map(|text| parse_pair(text)).collect::<Option<_>>().unwrap_or_default();
+        Ok(Self::compare_all(std::slice::from_ref(self), image)?.pop().unwrap_or(HistoryMatch::Differs))
+    }
+
+    /// Does the same for many histories, and reads the store only once.
+    ///
+    /// # Errors
+    /// The file is corrupt.
+    pub fn compare_all(digests: &[HistoryDigest], image: &BoltFile) -> Result<Vec<HistoryMatch>> {
         let range = read_range(image)?;
-        let Some(&(newest, _)) = own_spans.last() else { return Ok(HistoryMatch::Differs) };
-        if newest > range.newest_revision() {
-            return Ok(HistoryMatch::Differs);
+        let mut comparisons: Vec<_> = digests.iter().map(|digest| DigestComparison::start(digest, &range)).collect();
+
+        // A key that was created after the end of a history says nothing about it.
+        let mut by_end: Vec<_> = comparisons.iter_mut().flatten().collect();
+        by_end.sort_by_key(|comparison| Reverse(comparison.end()));
+        if !by_end.is_empty() {
+            for_each_put(image, |revision, sum, pair| {
+                let first = pair.created.min(revision);
+                for comparison in by_end.iter_mut().take_while(|comparison| first <= comparison.end()) {
+                    comparison.add_put(revision, sum, pair);
+                }
+            })?;
         }
 
+        let finish = |started: Option<DigestComparison<'_>>| Some(started?.finish(&range));
+        Ok(comparisons.into_iter().map(|started| finish(started).unwrap_or(HistoryMatch::Differs)).collect())
+    }
+}
+
+/// Divides the rows of a later store into the spans of a digest, and looks up its oldest keys.
+struct DigestComparison<'d> {
+    digest: &'d HistoryDigest,
+    /// The last revision and the number of rows of each span.
+    own_spans: Vec<(i64, u64)>,
+    newest: i64,
+    oldest: OldestKeys,
+    /// In one history, the store that is compacted further has only rows that the other has too. Neither has that
+    /// while a member has not finished the same compaction.
+    is_subset: bool,
+    later_spans: Vec<RowSpan>,
+    same_keys: BTreeSet<KeyCreation>,
+    is_contradicted: bool,
+}
+
+impl<'d> DigestComparison<'d> {
+    /// Returns none if the store cannot have the history.
+    fn start(digest: &'d HistoryDigest, range: &StoreRevisionRange) -> Option<Self> {
+        let own_spans: Vec<(i64, u64)> = digest.spans.iter().map(|text| parse_pair(text)).collect::<Option<_>>()?;
+        let &(newest, _) = own_spans.last().filter(|(newest, _)| *newest <= range.newest_revision())?;
+
+        Some(DigestComparison {
+            digest,
+            newest,
+            oldest: digest.list_oldest_keys(),
+            is_subset: range.finished.unwrap_or(0) >= digest.compacted,
+            later_spans: own_spans.iter().map(|(last, _)| RowSpan::new(*last)).collect(),
+            own_spans,
+            same_keys: BTreeSet::new(),
+            is_contradicted: false,
+        })
+    }
+
+    /// Returns the last revision about which the digest says something.
+    fn end(&self) -> i64 {
+        self.newest.max(self.oldest.complete_before)
+    }
+
+    fn add_put(&mut self, revision: i64, sum: u32, pair: &StoredKeyValue<'_>) {
+        let at = self.later_spans.partition_point(|span| span.last < revision);
+        if let Some(span) = self.later_spans.get_mut(at) {
+            span.add_row(revision, sum);
+        }
+
+        let complete_before = self.oldest.complete_before;
+        if (1..=complete_before).contains(&pair.created) {
+            let creation = hash_creation(pair);
+            if self.oldest.keys.contains(&creation) {
+                self.same_keys.insert(creation);
+            } else if pair.created < complete_before && (self.is_subset || revision > self.digest.compacted) {
+                // The digest would list this key, if it were of the same history.
+                self.is_contradicted = true;
+            }
+        }
+    }
+
+    fn finish(self, range: &StoreRevisionRange) -> HistoryMatch {
+        let DigestComparison { digest, own_spans, later_spans, same_keys, .. } = &self;
         let compacted = range.compacted_revision().unwrap_or(0);
-        // In one history, the store that is compacted further has only rows that the other has too. Neither holds while
-        // a member has not finished the same compaction.
-        let is_subset = range.finished.unwrap_or(0) >= self.compacted;
-        let is_superset = compacted < self.compacted;
-
-        // Divide the rows of the later store into the same spans, and look up its oldest keys.
-        let OldestKeys { keys: oldest, complete_before } = self.list_oldest_keys();
-        let mut later_spans: Vec<_> = own_spans.iter().map(|(last, _)| RowSpan::new(*last)).collect();
-        let mut same_keys = BTreeSet::<&KeyCreation>::new();
-        let mut is_contradicted = false;
-        for_each_put(image, |revision, sum, pair| {
-            let at = later_spans.partition_point(|span| span.last < revision);
-            if let Some(span) = later_spans.get_mut(at) {
-                span.add_row(revision, sum);
-            }
-
-            if (1..=complete_before).contains(&pair.created) {
-                if let Some(known) = oldest.get(&hash_creation(pair)) {
-                    same_keys.insert(known);
-                } else if pair.created < complete_before && (is_subset || revision > self.compacted) {
-                    // The digest would list this key, if it were of the same history.
-                    is_contradicted = true;
-                }
-            }
-        })?;
-        is_contradicted |= is_superset && same_keys.len() < oldest.len();
+        let is_superset = compacted < digest.compacted;
+        let mut is_contradicted = self.is_contradicted || (is_superset && same_keys.len() < self.oldest.keys.len());
 
         let firsts = std::iter::once(1).chain(own_spans.iter().map(|(last, _)| last.saturating_add(1)));
         let mut found = if same_keys.is_empty() { HistoryMatch::NoEvidence } else { HistoryMatch::SameKeys };
-        for (first, (last, rows), span, text) in itertools::izip!(firsts, &own_spans, &later_spans, &self.spans) {
+        for (first, (last, rows), span, text) in itertools::izip!(firsts, own_spans, later_spans, &digest.spans) {
             if span.to_text() != *text {
                 // Only a compaction of one of the stores can explain a different span.
-                let may_have_more_rows = !is_subset && first <= self.compacted;
+                let may_have_more_rows = !self.is_subset && first <= digest.compacted;
                 let lost_rows_to_compaction = first <= compacted && span.rows < *rows;
                 is_contradicted |= !may_have_more_rows && !lost_rows_to_compaction;
                 is_contradicted |= is_superset && span.rows <= *rows;
             } else if *rows > 0 {
-                found = if *last == newest { HistoryMatch::SameRows } else { HistoryMatch::SomeRows };
+                found = if *last == self.newest { HistoryMatch::SameRows } else { HistoryMatch::SomeRows };
             }
         }
 
-        Ok(if is_contradicted { HistoryMatch::Differs } else { found })
+        if is_contradicted { HistoryMatch::Differs } else { found }
     }
 }
 
@@ -426,5 +480,15 @@ mod tests {
         assert!(!is_continued((list_until(200), 60), i64::MAX));
         let unreadable = HistoryDigest { compacted: 0, spans: vec!["x".to_owned()], oldest_keys: None };
         assert!(!with_store(&list_until(9), 0, 0, |new| unreadable.is_continued_by(new)));
+    }
+
+    #[test]
+    fn each_of_many_histories_gets_its_own_result() {
+        let read = |last: i64, fork| with_store(&Vec::from_iter(2..=last), fork, 0, HistoryDigest::read);
+        let digests = [read(40, i64::MAX), read(300, i64::MAX), read(90, 80), read(150, i64::MAX)];
+
+        let compare = |image: &BoltFile| HistoryDigest::compare_all(&digests, image);
+        let [same, differs] = [HistoryMatch::SameRows, HistoryMatch::Differs];
+        assert_eq!(with_store(&Vec::from_iter(2..=200), i64::MAX, 0, compare), [same, differs, differs, same]);
     }
 }
