@@ -8,7 +8,7 @@ use etcdsh_change::actions::{DefragmentMember, RestartMember};
 use etcdsh_change::plan::hosts::NoHostDriver;
 use etcdsh_change::{HostClosures, HostRequirements};
 use etcdsh_host::defragment_flag;
-use etcdsh_observe::local_history::runs::list_runs_without_twins;
+use etcdsh_observe::local_history::runs::list_maintenance_runs;
 
 use crate::ops::alarm::check_quota;
 use crate::ops::defrag::rule::{MemberVariables, Rule};
@@ -245,7 +245,7 @@ pub(crate) fn find_copy_speed(ctx: &CallContext<'_>, view: &ClusterView) -> Opti
         return replay.recall(COPY_SPEED).ok().flatten();
     }
 
-    let runs = list_runs_without_twins(ctx.caller_dirs()).into_iter().filter(|run| run.cluster_id == view.cluster_id);
+    let runs = list_maintenance_runs(ctx.caller_dirs()).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     runs.flat_map(|run| run.steps.into_iter().rev()).find_map(|step| compute_copy_speed(&step.result))
 }
 

@@ -9,7 +9,7 @@ use etcdsh_host::statefulset::check_readiness;
 use etcdsh_observe::ClusterView;
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::diagnosis::facts::{BackupFacts, ClusterFacts, SampleFocus, sample_cluster};
-use etcdsh_observe::local_history::runs::{StepRecord, list_runs_without_twins};
+use etcdsh_observe::local_history::runs::{StepRecord, list_maintenance_runs};
 
 use crate::ChangeAction;
 use crate::recovery::add_diagnosis;
@@ -44,7 +44,7 @@ fn list_own_elections(dirs: &etcdsh_base::caller_dirs::CallerDirs, view: &Cluste
             .is_ok_and(|action| action.traits().may_change_leader())
     };
 
-    let runs = list_runs_without_twins(dirs).into_iter().filter(|run| run.cluster_id == view.cluster_id);
+    let runs = list_maintenance_runs(dirs).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     let steps = runs.flat_map(|run| run.steps).filter(is_disturbing);
     steps.filter_map(|step| parse_time(&Value::Text(step.time))).collect()
 }

@@ -8,7 +8,7 @@ use etcdsh_base::member::{Member, MemberRef};
 use etcdsh_host::{DataOwner, MemberDriver};
 use etcdsh_observe::call::context::CallContext;
 use etcdsh_observe::hosts::{find_driver, find_join_urls, observe_hosts};
-use etcdsh_observe::local_history::runs::list_runs_without_twins;
+use etcdsh_observe::local_history::runs::list_maintenance_runs;
 use etcdsh_observe::prediction::{find_real_view, list_awaited};
 use etcdsh_observe::view::{ClusterView, HostAccess, MemberView, same_urls};
 use serde::Deserialize;
@@ -136,7 +136,7 @@ fn list_additions(ctx: &CallContext<'_>, view: &ClusterView) -> Vec<(String, Vec
         return replay.lock().added.iter().rev().cloned().collect();
     }
 
-    let runs = list_runs_without_twins(ctx.caller_dirs()).into_iter().filter(|run| run.cluster_id == view.cluster_id);
+    let runs = list_maintenance_runs(ctx.caller_dirs()).into_iter().filter(|run| run.cluster_id == view.cluster_id);
     runs.flat_map(|run| run.steps).filter_map(|step| read_addition(&step.action)).collect()
 }
 

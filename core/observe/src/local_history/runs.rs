@@ -311,18 +311,31 @@ pub fn list_unreadable(state: &Path) -> Vec<String> {
 
 /// Returns all runs in a state directory, newest first.
 pub fn list_runs(state: &Path) -> Vec<RunRecord> {
+    list_chosen_runs(state, |_| true)
+}
+
+fn list_chosen_runs(state: &Path, is_chosen: fn(&PathBuf) -> bool) -> Vec<RunRecord> {
     let scoped = std::fs::read_dir(state.join(etcdsh_base::caller_dirs::SCOPED_STATES)).into_iter().flatten().flatten();
     let states: Vec<_> = scoped.map(|entry| entry.path()).chain([state.to_owned()]).collect();
     // The clusters of different directories can have the same ID.
-    let mut runs: Vec<_> = states.iter().flat_map(|state| read_runs(state, list_journals(state))).collect();
+    let mut runs: Vec<_> =
+        states.iter().flat_map(|state| read_runs(state, list_journals(state).filter(is_chosen))).collect();
     sort_newest_first(&mut runs);
     runs
 }
 
 /// Returns the runs that may have been on the cluster of a call, newest first: all but those of its twins.
 pub fn list_runs_without_twins(dirs: &CallerDirs) -> Vec<RunRecord> {
+    remove_twins(dirs, list_runs(&dirs.state))
+}
+
+/// Does the same, without the frequent runs that only change keys, leases or users.
+pub fn list_maintenance_runs(dirs: &CallerDirs) -> Vec<RunRecord> {
+    remove_twins(dirs, list_chosen_runs(&dirs.state, |journal| !open::only_changes_data(journal)))
+}
+
+fn remove_twins(dirs: &CallerDirs, mut runs: Vec<RunRecord>) -> Vec<RunRecord> {
     let twins = TwinOrigins::read(&dirs.state);
-    let mut runs = list_runs(&dirs.state);
     runs.retain(|run| !twins.differ(run.origin.as_deref(), dirs.origin.as_deref()));
     runs
 }
@@ -348,6 +361,12 @@ pub fn list_selectable(state: &Path, open: bool) -> impl Iterator<Item = RunReco
 /// # Errors
 /// No run matches, or more than one.
 pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
+    // No later run changes the state of a finished one, so their journals need not be read.
+    let named = RunRecord::read_journal(&journal_dir(state).join(format!("{wanted}.jsonl")));
+    if let Some(run) = named.filter(|run| run.id == wanted && run.state == RunState::Done) {
+        return Ok(run);
+    }
+
     let mut all = list_runs(state);
     if let Some(at) = all.iter().position(|run| run.id == wanted) {
         return Ok(all.swap_remove(at));
@@ -372,6 +391,10 @@ pub fn find_run(state: &Path, wanted: &str) -> Result<RunRecord> {
 /// Returns the last run that resumed this one, directly or indirectly, or the run itself. It knows the steps of all of
 /// them.
 pub fn find_last_resume(state: &Path, run: RunRecord) -> RunRecord {
+    if run.state == RunState::Done {
+        return run;
+    }
+
     let mut last = run;
     let all = list_runs(state);
     // The newest run is first, and a run can only resume an older one.

@@ -10,7 +10,7 @@ use etcdsh_change::{ChangeArgs, ChangeReport, add_resume_inputs, complete_plan};
 use etcdsh_client::signing::normalize_name;
 use etcdsh_host::tls_files::TlsRole;
 use etcdsh_observe::call::context::ResumeState;
-use etcdsh_observe::local_history::runs::list_runs_without_twins;
+use etcdsh_observe::local_history::runs::list_maintenance_runs;
 use etcdsh_observe::refusal::RefusalCode;
 use serde::Deserialize;
 
@@ -122,7 +122,7 @@ impl Operation for CertRenew {
 /// are left.
 fn find_interrupted_run(ctx: &CallContext<'_>, args: &Args, cluster: ClusterId) -> Option<ResumeState> {
     let state = &ctx.caller_dirs().state;
-    let mut runs = list_runs_without_twins(ctx.caller_dirs())
+    let mut runs = list_maintenance_runs(ctx.caller_dirs())
         .into_iter()
         .filter(|run| run.cluster_id == cluster && run.operation == CertRenew::SPEC.name);
     let last = runs.find(|run| run.resume_args.get("ca") == Some(&true.into()))?;

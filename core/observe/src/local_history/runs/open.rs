@@ -55,7 +55,7 @@ pub fn list_open_runs(dirs: &CallerDirs, cluster: ClusterId, is_wanted: &dyn Fn(
     open
 }
 
-fn only_changes_data(journal: &Path) -> bool {
+pub(super) fn only_changes_data(journal: &Path) -> bool {
     let name = journal.file_name().unwrap_or_default().to_string_lossy();
     name.split('-').nth(1).is_some_and(|word| DATA_OPERATIONS.contains(&word))
 }
