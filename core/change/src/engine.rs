@@ -56,6 +56,8 @@ pub(crate) use step::{WritePermit, assess_serving, assess_shown, describe_health
 const CONNECTION_SETTLE_TIME: Duration = Duration::from_secs(15);
 /// The time limit of the last observation after Ctrl-C.
 const FINAL_OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time for which the view of a plan also describes the cluster after a write.
+const CURRENT_VIEW_AGE: Duration = Duration::from_secs(1);
 /// The time limit for a reboot, unless the user has set one.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The lowest expected copy speed, in bytes a second.
@@ -127,6 +129,7 @@ pub(crate) async fn execute_plan(
         return crate::simulate::replay::apply_plan(replay, ctx, approved.plan(), before, closures);
     }
 
+    let started = Instant::now();
     let plan = approved.plan();
     confirm_plan(ctx, plan, before)?;
     let journal = RunJournal::create(&ctx.caller_dirs().state, plan.operation)?;
@@ -164,7 +167,10 @@ pub(crate) async fn execute_plan(
         let _ = journal.write_entry(JournalEntry::Undone);
     }
 
-    let observed = if plan.has_step(|traits| traits.is_on_hosts) { None } else { observe_at_end(ctx).await };
+    // Writes are frequent, and change nothing about the members.
+    let is_quick_write = outcome.is_ok() && plan.only_writes_keys() && started.elapsed() < CURRENT_VIEW_AGE;
+    let is_observed = !is_quick_write && !plan.has_step(|traits| traits.is_on_hosts);
+    let observed = if is_observed { observe_at_end(ctx).await } else { None };
     let after = observed.clone().unwrap_or_else(|| run.last_view.borrow().clone());
     report.ok = outcome.is_ok();
     run.add_final_state(&mut report, &after);

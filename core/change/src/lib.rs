@@ -257,6 +257,10 @@ impl ChangePlan {
         self.steps.iter().map(|step| &step.action)
     }
 
+    fn only_writes_keys(&self) -> bool {
+        self.actions().all(|action| action.traits().writes_keys)
+    }
+
     fn has_step(&self, is_wanted: impl Fn(ActionTraits) -> bool) -> bool {
         self.actions().any(|action| is_wanted(action.traits()))
     }

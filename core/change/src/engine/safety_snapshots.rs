@@ -34,8 +34,8 @@ pub(super) fn record_recipients(ctx: &CallContext<'_>, plan: &ChangePlan, journa
 impl Executor<'_> {
     pub(super) async fn encrypt_snapshots(&self, journal: RunJournal, report: &mut ChangeReport) {
         // Writes are frequent, and need not read all journals.
-        let is_write = self.plan().actions().all(|action| action.traits().writes_keys);
-        if list_profile_keys(self.ctx).is_empty() || (is_write && self.ctx.resume_state().is_none()) {
+        let is_new_write = self.plan().only_writes_keys() && self.ctx.resume_state().is_none();
+        if list_profile_keys(self.ctx).is_empty() || is_new_write {
             return;
         }
 
