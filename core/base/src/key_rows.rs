@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
-use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, DeserializeSeed, IgnoredAny, IntoDeserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
@@ -71,24 +71,30 @@ impl TryFrom<RowFields> for RowGroup {
     type Error = &'static str;
 
     fn try_from(fields: RowFields) -> Result<Self, Self::Error> {
+        if fields.key.is_some() && fields.kvs.is_some() {
+            return Err("has a row with both the fields key and kvs");
+        }
         let is_from_etcdctl = fields.key.is_none() && (fields.header.is_some() || fields.kvs.is_some());
         if !is_from_etcdctl {
             return Ok(RowGroup(vec![fields.into_row()?]));
         }
 
         let items = fields.kvs.unwrap_or_default();
-        // etcdctl omits an empty value, and with --keys-only all values.
         let has_values = items.iter().any(|item| item.value.is_some());
-
-        let mut rows = Vec::new();
-        for item in items {
-            let row = item.into_row()?;
-            let decoded = decode_base64(&row.value.unwrap_or_default())?;
-            let value = if has_values { Some(decoded) } else { None };
-            rows.push(KeyRow { key: decode_base64(&row.key)?, value, is_ambiguous: false, ..row });
-        }
-        Ok(RowGroup(rows))
+        decode_items(items, has_values)
     }
+}
+
+/// Decodes items of etcdctl's list. It omits an empty value, and with `--keys-only` all values.
+fn decode_items(items: Vec<RowFields>, has_values: bool) -> Result<RowGroup, &'static str> {
+    let mut rows = Vec::new();
+    for item in items {
+        let row = item.into_row()?;
+        let decoded = decode_base64(&row.value.unwrap_or_default())?;
+        let value = if has_values { Some(decoded) } else { None };
+        rows.push(KeyRow { key: decode_base64(&row.key)?, value, is_ambiguous: false, ..row });
+    }
+    Ok(RowGroup(rows))
 }
 
 impl Typed for RowGroup {
@@ -130,7 +136,7 @@ impl<'de> Deserialize<'de> for RowInput {
 }
 
 impl RowInput {
-    /// Passes on each row. A file is not held in memory, unless it is etcdctl's or in UTF-16.
+    /// Passes on each row. A file is not held in memory, unless it is in UTF-16, or etcdctl's without values.
     ///
     /// # Errors
     /// The file cannot be read or has something else than rows, or `accept` failed.
@@ -231,7 +237,9 @@ impl<'de> Visitor<'de> for RowsVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, row: A) -> Result<(), A::Error> {
-        self.pass_on(RowGroup::deserialize(MapAccessDeserializer::new(row))?)
+        let fields = StreamedFields { fields: row, accept: self.0, is_at_list: false };
+        let group = RowGroup::deserialize(MapAccessDeserializer::new(fields))?;
+        self.pass_on(group)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut rows: A) -> Result<(), A::Error> {
@@ -239,6 +247,65 @@ impl<'de> Visitor<'de> for RowsVisitor<'_> {
             self.pass_on::<A::Error>(row)?;
         }
         Ok(())
+    }
+}
+
+/// The fields of an object. The items of etcdctl's list `kvs` are passed on while they are read, and it appears empty.
+struct StreamedFields<'v, A> {
+    fields: A,
+    accept: &'v mut dyn FnMut(RowGroup) -> bool,
+    is_at_list: bool,
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for StreamedFields<'_, A> {
+    type Error = A::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        let Some(name) = self.fields.next_key::<String>()? else { return Ok(None) };
+        self.is_at_list = name == "kvs";
+        seed.deserialize(name.into_deserializer()).map(Some)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        if !self.is_at_list {
+            return self.fields.next_value_seed(seed);
+        }
+
+        self.fields.next_value_seed(ItemsVisitor(RowsVisitor(self.accept)))?;
+        seed.deserialize(Json::Array(Vec::new())).map_err(de::Error::custom)
+    }
+}
+
+struct ItemsVisitor<'v>(RowsVisitor<'v>);
+
+impl<'de> DeserializeSeed<'de> for ItemsVisitor<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, list: D) -> Result<(), D::Error> {
+        list.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for ItemsVisitor<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a list of keys")
+    }
+
+    /// Items wait for the first value, which shows that theirs are empty and not left out.
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<(), A::Error> {
+        let mut waiting = Vec::new();
+        let mut has_values = false;
+        while let Some(item) = items.next_element::<RowFields>()? {
+            has_values |= item.value.is_some();
+            waiting.push(item);
+            if has_values {
+                let group = decode_items(std::mem::take(&mut waiting), true).map_err(de::Error::custom)?;
+                self.0.pass_on::<A::Error>(group)?;
+            }
+        }
+        self.0.pass_on(decode_items(waiting, false).map_err(de::Error::custom)?)
     }
 }
 
@@ -297,6 +364,22 @@ mod tests {
         assert_ne!(group.0[0].key.0, b"a");
     }
 
+    #[test]
+    fn items_of_etcdctl_are_passed_on_before_their_list_ends() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let cut = r#"{"header":{},"kvs":[{"key":"YQ=="},{"key":"Yg==","value":"Yw=="},{"key":"Yw=="},"#;
+        std::fs::write(file.path(), cut).unwrap();
+
+        let mut values = Vec::new();
+        let done = RowInput::File(file.path().to_owned()).read_rows(&mut |row| {
+            values.push(row.value.unwrap().0);
+            Ok(())
+        });
+
+        assert!(done.is_err());
+        assert_eq!(values, [&b""[..], b"c", b""]);
+    }
+
     #[rstest]
     #[case::between_rows(r#"{"key":"\\"}"#, true)]
     #[case::in_a_string(r#"{"key":"\"}"#, false)]
@@ -308,6 +391,7 @@ mod tests {
     #[rstest]
     #[case("{\"key\":\"a\"}\n{\"key\":", "line 2: it ends")]
     #[case("{\"key\":\"a\",\"value\":7}", "must be strings")]
+    #[case(r#"{"key":"a","kvs":[{"key":"YQ=="}]}"#, "each row needs a key")]
     #[case("key,value\n", "not JSON")]
     #[case("{\0\"\0k\0", "save it as UTF-8")]
     fn other_content_is_refused(#[case] text: &str, #[case] words: &str) {
