@@ -71,7 +71,7 @@ fn parse_in_order(words: &[OsString]) -> Result<ArgMatches, clap::Error> {
     // Only errors mention other commands, and building all of them takes longer than a simple call.
     match parse(build_partial_grammar(&options, |name| words.iter().any(|word| word == name))) {
         Ok(matches) if matches.subcommand_name() != Some(OPTIONS_COMMAND) => return Ok(matches),
-        Err(help) if help.kind() == ErrorKind::DisplayHelp => return Err(help),
+        Err(help) if matches!(help.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => return Err(help),
         _ => {}
     }
 

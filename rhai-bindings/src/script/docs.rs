@@ -1,6 +1,8 @@
 //! Builds the Rhai documentation of operations: signatures, doc comments and examples.
 
+use std::collections::HashMap;
 use std::fmt::Write as _;
+use std::sync::LazyLock;
 
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::catalogue::{CATALOGUE, HAND_WRITTEN};
@@ -62,7 +64,9 @@ pub fn function_signature(entry: &CatalogueEntry, arguments: usize) -> Vec<Strin
 
 /// Finds an operation by the name of its function.
 pub fn find_operation(function: &str) -> Option<&'static CatalogueEntry> {
-    CATALOGUE.iter().find(|entry| entry.spec.to_identifier() == function)
+    static ENTRIES: LazyLock<HashMap<String, &CatalogueEntry>> =
+        LazyLock::new(|| CATALOGUE.iter().map(|entry| (entry.spec.to_identifier(), entry)).collect());
+    ENTRIES.get(function).copied()
 }
 
 /// Returns the existing operation whose name is most similar.

@@ -36,6 +36,35 @@ pub(super) enum ValueSlot {
     Thrown,
 }
 
+/// The visible variables. A later one hides an earlier one of the same name.
+#[derive(Default)]
+struct VariableScope<'a> {
+    /// In the order of their declarations.
+    names: Vec<&'a str>,
+    slots: HashMap<&'a str, Vec<ValueSlot>>,
+}
+
+impl<'a> VariableScope<'a> {
+    fn len(&self) -> usize {
+        self.names.len()
+    }
+
+    fn push(&mut self, name: &'a str, slot: ValueSlot) {
+        self.names.push(name);
+        self.slots.entry(name).or_default().push(slot);
+    }
+
+    fn find(&self, name: &str) -> Option<ValueSlot> {
+        self.slots.get(name)?.last().copied()
+    }
+
+    fn truncate(&mut self, length: usize) {
+        for name in self.names.drain(length..) {
+            self.slots.entry(name).or_default().pop();
+        }
+    }
+}
+
 pub(super) fn address_of<T>(declaration: &T) -> usize {
     std::ptr::from_ref(declaration).addr()
 }
@@ -59,7 +88,7 @@ pub(super) struct FlowChecker<'a> {
     pub(super) is_running: bool,
     pub(super) called: HashSet<usize>,
     slots: HashMap<ValueSlot, ScriptType>,
-    scope: Vec<(&'a str, ValueSlot)>,
+    scope: VariableScope<'a>,
     /// The function or closure that is being walked.
     function: Option<usize>,
     /// The values of `break` in the loop that is being walked.
@@ -82,7 +111,7 @@ pub(super) fn find_mistakes(interpreter: &Interpreter, scripts: &[ParsedScript])
         is_running: true,
         called: HashSet::new(),
         slots: HashMap::new(),
-        scope: Vec::new(),
+        scope: VariableScope::default(),
         function: None,
         loop_result: ScriptType::Never,
         walks: 0,
@@ -234,19 +263,17 @@ impl<'a> FlowChecker<'a> {
     fn declare(&mut self, name: &'a str, declaration: usize, value: &ScriptType) {
         // With `f!()`, a function may change any variable.
         self.store(ValueSlot::Variable(declaration), if self.script.shares_scope { &ScriptType::Any } else { value });
-        self.scope.push((name, ValueSlot::Variable(declaration)));
+        self.scope.push(name, ValueSlot::Variable(declaration));
     }
 
     pub(super) fn has_variable(&self, name: &str) -> bool {
-        self.scope.iter().any(|(known, _)| *known == name)
+        self.scope.find(name).is_some()
     }
 
     /// Returns the slot of a variable or of `this`.
     pub(super) fn find_slot(&self, expr: &Expr) -> Option<ValueSlot> {
         match expr {
-            Expr::Variable(variable, ..) if variable.2.is_empty() => {
-                self.scope.iter().rfind(|(name, _)| *name == variable.1.as_str()).map(|(_, slot)| *slot)
-            }
+            Expr::Variable(variable, ..) if variable.2.is_empty() => self.scope.find(&variable.1),
             Expr::ThisPtr(_) => self.function.map(ValueSlot::This),
             _ => None,
         }
@@ -272,8 +299,7 @@ impl<'a> FlowChecker<'a> {
             return ScriptType::Any;
         }
 
-        let visible =
-            PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).chain(self.scope.iter().map(|(name, _)| *name));
+        let visible = PREDEFINED_VARIABLES.iter().map(|(name, _)| *name).chain(self.scope.names.iter().copied());
         let mut known: Vec<_> = visible.collect();
         known.sort_unstable();
         known.dedup();
@@ -313,7 +339,7 @@ impl<'a> FlowChecker<'a> {
         let params = function.params.get(captured..).unwrap_or_default();
         for (index, name) in params.iter().enumerate() {
             self.slots.entry(ValueSlot::Parameter(id, index)).or_default();
-            self.scope.push((name, ValueSlot::Parameter(id, index)));
+            self.scope.push(name, ValueSlot::Parameter(id, index));
         }
         self.slots.entry(ValueSlot::This(id)).or_default();
 
