@@ -69,7 +69,7 @@ pub(super) fn collect_edits(actions: impl Iterator<Item = ChangeAction>) -> Vec<
     edits.unique_by(|edit| edit.restart.name.clone()).collect()
 }
 
-/// Returns true if somebody else has edited a member's files before a run came to write them. They then have nothing of
+/// Returns true if a member's files were edited by other means before a run came to write them. They then have nothing of
 /// that run, so they are no obstacle to its undo or its resume.
 pub(super) async fn is_overtaken(
     ctx: &CallContext<'_>,

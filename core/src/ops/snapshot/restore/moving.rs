@@ -66,15 +66,7 @@ impl PlannedRestore {
             words.push("--user root --password-file FILE".to_owned());
         }
 
-        let switches = [
-            ("--rewrite", args.rewrite),
-            ("--scrub-alarms", args.scrub_alarms),
-            ("--scrub-auth", args.scrub_auth),
-            ("--reset-root-password", args.reset_root_password),
-            ("--skip-hash-check", args.skip_hash_check),
-            ("--dry-run", args.dry_run),
-        ];
-        words.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name.to_owned()));
+        words.extend(args.list_switches());
         words.join(" ")
     }
 }

@@ -242,6 +242,21 @@ impl Operation for SnapshotRestorePlan {
 /// The parameters of one of the two commands. Users cannot set `hosts`, and a restore on the hosts has no `data_dirs`.
 pub struct RestoreArgs<const ON_HOSTS: bool>(Args);
 
+impl Args {
+    /// Lists the switches that are on, for a command that repeats the restore.
+    pub(super) fn list_switches(&self) -> impl Iterator<Item = String> {
+        let switches = [
+            ("--rewrite", self.rewrite),
+            ("--scrub-alarms", self.scrub_alarms),
+            ("--scrub-auth", self.scrub_auth),
+            ("--reset-root-password", self.reset_root_password),
+            ("--skip-hash-check", self.skip_hash_check),
+            ("--dry-run", self.dry_run),
+        ];
+        switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name.to_owned())
+    }
+}
+
 impl<const ON_HOSTS: bool> args::Args for RestoreArgs<ON_HOSTS> {
     const PARAMS: &'static [Param] = Args::PARAMS.split_at(Args::PARAMS.len() - if ON_HOSTS { 2 } else { 1 }).0;
 

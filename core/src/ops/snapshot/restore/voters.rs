@@ -207,15 +207,7 @@ impl PlannedRestore {
             words.push(format!("--allow {}", args.allow.iter().map(|check| check.word()).join(",")));
         }
 
-        let switches = [
-            ("--rewrite", args.rewrite),
-            ("--scrub-alarms", args.scrub_alarms),
-            ("--scrub-auth", args.scrub_auth),
-            ("--reset-root-password", args.reset_root_password),
-            ("--skip-hash-check", args.skip_hash_check),
-            ("--dry-run", args.dry_run),
-        ];
-        words.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| flag.to_owned()));
+        words.extend(args.list_switches());
         words.join(" ")
     }
 }
