@@ -1,4 +1,5 @@
-# The tour of `cargo xtask try`: starts a sandbox, loses the quorum, and recovers. The caller stops the sandbox.
+# The tour of `cargo xtask try`: starts a sandbox, loses the quorum, recovers, and composes some steps.
+# The caller stops the sandbox. `TOUR_NU` is the path of nu, if there is one.
 set -eu
 export ETCDSH_PROFILE=sandbox
 
@@ -34,3 +35,17 @@ show etcdsh cluster recover
 say 'All members are back, and so is the key.'
 show etcdsh health --columns name,role,verdict
 show etcdsh get /app/greeting --print-value-only
+
+if [ -n "${TOUR_NU-}" ]; then
+    say 'In Nushell, each result is typed data. This pipeline lists the followers by the size of their database.'
+    pipeline='etcd status | where role == follower | sort-by db_size | select name db_size'
+    printf '%b> %s%b\n' "$bold" "$pipeline" "$plain"
+    "$TOUR_NU" --no-config-file --plugins "[\"$(command -v nu_plugin_etcd)\"]" --commands "$pipeline"
+fi
+
+say 'Rhai scripts make runbooks of the same operations. This one restarts each member, the leader last.'
+script='for member in etcd.member_list().sort_by("is_leader") {
+    print(etcd.member_restart(member).summary);
+}'
+printf '%b$ etcdsh run --quiet --allow maintain - <<END\n%s\nEND%b\n' "$bold" "$script" "$plain"
+echo "$script" | etcdsh run --quiet --allow maintain -

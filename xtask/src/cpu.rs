@@ -9,6 +9,7 @@ pub(crate) struct CpuNames {
     pub(crate) linux: &'static str,
     /// For dpkg and images.
     pub(crate) debian: &'static str,
+    pub(crate) npm: &'static str,
     /// The path at which programs expect glibc's loader.
     pub(crate) loader: &'static str,
     /// `e_machine` in the header of a program.
@@ -16,8 +17,8 @@ pub(crate) struct CpuNames {
 }
 
 const CPUS: [CpuNames; 2] = [
-    CpuNames { linux: "x86_64", debian: "amd64", loader: "lib64/ld-linux-x86-64.so.2", elf_machine: 62 },
-    CpuNames { linux: "aarch64", debian: "arm64", loader: "lib/ld-linux-aarch64.so.1", elf_machine: 183 },
+    CpuNames { linux: "x86_64", debian: "amd64", npm: "x64", loader: "lib64/ld-linux-x86-64.so.2", elf_machine: 62 },
+    CpuNames { linux: "aarch64", debian: "arm64", npm: "arm64", loader: "lib/ld-linux-aarch64.so.1", elf_machine: 183 },
 ];
 
 impl CpuNames {

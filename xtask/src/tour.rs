@@ -43,9 +43,9 @@ enum TourShell {
 }
 
 impl TourShell {
-    fn choose(has_terminal: bool, install_nu: impl FnOnce() -> Result<PathBuf>) -> Option<Self> {
-        let report = |reason: &Error| print_progress("nu", &format!("using the shell of etcdsh instead: {reason}"));
-        has_terminal.then(|| install_nu().inspect_err(report).map_or(Self::Etcdsh, Self::Nushell))
+    fn choose(nu: Result<PathBuf>) -> Self {
+        let report = |reason: &Error| print_progress("nu", &format!("continuing without Nushell: {reason}"));
+        nu.inspect_err(report).map_or(Self::Etcdsh, Self::Nushell)
     }
 
     fn open(&self, runner: &ProgramRunner) -> Result<()> {
@@ -79,7 +79,8 @@ pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
     let toured = process::run(runner.program_command(Path::new("sh")).arg(settings.root.join("xtask/tour.sh")));
     let result = match (interrupts.check_not_interrupted(), toured) {
         (Err(interrupted), _) => Err(interrupted),
-        (Ok(()), Ok(())) => shell.map_or(Ok(()), |shell| shell.open(&runner)),
+        (Ok(()), Ok(())) if io::stdin().is_terminal() && io::stdout().is_terminal() => shell.open(&runner),
+        (Ok(()), Ok(())) => Ok(()),
         (Ok(()), Err(error)) => {
             stop(&["--keep"])?;
             let message = format!("{error}; the members are stopped, and any logs are below {}", state.display());
@@ -92,18 +93,20 @@ pub(crate) fn run(settings: &TaskSettings) -> Result<()> {
     result
 }
 
-fn prepare_programs(settings: &TaskSettings, home: &Path) -> Result<(ProgramRunner, Option<TourShell>)> {
+fn prepare_programs(settings: &TaskSettings, home: &Path) -> Result<(ProgramRunner, TourShell)> {
     let cache = LockedCache::open(&settings.cache)?;
     let etcd = etcd::install_any(settings, &cache, &[])?;
-    let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-    let shell = TourShell::choose(has_terminal, || nu::install_quickly(settings, &cache));
+    let shell = TourShell::choose(nu::install_quickly(settings, &cache));
     cache.delete_staging_dirs()?;
     drop(cache);
 
     print_progress("build", "building etcdsh; the first build takes several minutes");
-    let programs = workspace::build_for_tour(settings, matches!(shell, Some(TourShell::Nushell(_))))?;
+    let programs = workspace::build_for_tour(settings, matches!(shell, TourShell::Nushell(_)))?;
     let mut runner = ProgramRunner::new(settings, programs, home)?;
     runner.set_env("ETCDSH_ETCD_DIR", etcd);
+    if let TourShell::Nushell(nu) = &shell {
+        runner.set_env("TOUR_NU", nu);
+    }
     Ok((runner, shell))
 }
 
@@ -124,10 +127,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shell_is_nushell_if_available_and_none_without_a_terminal() {
-        assert_eq!(TourShell::choose(true, || Ok("nu".into())), Some(TourShell::Nushell("nu".into())));
-        assert_eq!(TourShell::choose(true, || Err(Error::new("no npm"))), Some(TourShell::Etcdsh));
-        assert_eq!(TourShell::choose(false, || panic!("nothing needs Nushell")), None);
+    fn shell_is_nushell_if_available() {
+        assert_eq!(TourShell::choose(Ok("nu".into())), TourShell::Nushell("nu".into()));
+        assert_eq!(TourShell::choose(Err(Error::new("no npm"))), TourShell::Etcdsh);
     }
 
     #[test]

@@ -6,7 +6,7 @@ runs:
     - shell: bash
       run: |
         apt-get update
-        apt-get install --yes --no-install-recommends binutils e2fsprogs iproute2 npm openssh-client procps python3-pip strace systemd zstd
+        apt-get install --yes --no-install-recommends binutils e2fsprogs iproute2 openssh-client procps python3-pip strace systemd zstd
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
         rustup toolchain install
     - uses: actions/setup-go@v6

@@ -103,7 +103,12 @@ fn tour_recovers_from_lost_quorum() {
     let home = TestHome::new();
     add_etcdsh_to_path(&home);
     symlink(etcd.program("etcd"), home.bin().join("etcd")).unwrap();
+    symlink(find_program("nu_plugin_etcd"), home.bin().join("nu_plugin_etcd")).unwrap();
+
     let script = format!("trap 'etcdsh sandbox stop' EXIT\n{}", read_page("xtask/tour.sh"));
-    let output = read_stdout(home.command("sh".into()).args(["-c", &script]));
+    let output = read_stdout(home.command("sh".into()).args(["-c", &script]).env("TOUR_NU", find_nu()));
     assert!(output.contains("$ etcdsh cluster recover\n") && output.contains("\nhello\n"), "{output}");
+
+    let (pipeline, runbook) = output.split_once("\n> etcd status").unwrap().1.split_once("\nEND\n").unwrap();
+    assert_eq!((pipeline.matches("infra").count(), runbook.matches("Restarted infra").count()), (2, 3), "{output}");
 }

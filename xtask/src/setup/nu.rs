@@ -7,10 +7,11 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::cache::{self, LockedCache};
+use crate::cpu::CpuNames;
 use crate::error::{Error, Result};
 use crate::process;
 use crate::settings::TaskSettings;
-use crate::setup::{format_elapsed, print_progress};
+use crate::setup::{debian, format_elapsed, print_progress};
 use crate::version::ProgramVersion;
 
 /// The tested releases, each with its source.
@@ -121,10 +122,9 @@ fn install_from_npm(
     (version, options): (ProgramVersion, &[&str]),
     stage: &Path,
 ) -> Result<PathBuf> {
-    let npm = settings
-        .find_on_path("npm")
-        .ok_or_else(|| Error::unavailable(format!("Nushell {version} is installed with npm, which is not on PATH")))?;
     print_progress("nu", &format!("downloading {version} from npm, about 25 MB"));
+    let Some(npm) = settings.find_on_path("npm") else { return download_with_apt(settings, version, stage) };
+
     process::run(
         Command::new(npm)
             .args(["install", "--prefix"])
@@ -148,6 +148,30 @@ fn install_from_npm(
         .find(|package| package.join("bin/nu").is_file())
         .map(|package| move_to_own_dir(&package.join("bin/nu"), stage))
         .unwrap_or_else(|| Err(Error::unavailable("npm has no nu for this platform")))
+}
+
+/// Downloads the package of this platform without npm, whose Node.js runs only if root has installed it.
+fn download_with_apt(settings: &TaskSettings, version: ProgramVersion, stage: &Path) -> Result<PathBuf> {
+    const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
+    const NPM_DEFAULTS: &str = "usr/share/nodejs/npm/node_modules/npm-registry-fetch/lib/default-opts.js";
+
+    if !Path::new(APT_HELPER).exists() {
+        return Err(Error::unavailable(format!("Nushell {version} is installed with npm, which is not on PATH")));
+    }
+
+    // Debian's package of npm says where the registry is.
+    let defaults = debian::unpack_packages(settings, &["npm".to_owned()], stage)?.join(NPM_DEFAULTS);
+    let defaults = fs::read_to_string(defaults).unwrap_or_default();
+    let registry = defaults.lines().find_map(|line| line.trim().strip_prefix("registry: '")?.strip_suffix("',"));
+    let registry = registry.ok_or_else(|| Error::unavailable("Nushell is installed with npm; install that"))?;
+
+    let platform = format!("linux-{}", CpuNames::of_host()?.npm);
+    let url = format!("{registry}@nushell/{platform}/-/{platform}-{version}.tgz");
+    let archive = stage.join("nu.tgz");
+    process::read_output(Command::new(APT_HELPER).args(["download-file", &url]).arg(&archive))?;
+
+    process::run(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(stage).arg("package/bin/nu"))?;
+    Ok(stage.join("package/bin"))
 }
 
 /// Moves a program into its own directory.

@@ -64,7 +64,7 @@ fn list_prerequisites(host: HostAbilities) -> Vec<Prerequisite> {
     let rows: [(bool, _, &[_], _); _] = [
         (true, "rustfmt", &["rustfmt"], "checks the formatting"),
         (true, "clippy", &["clippy"], "checks the lints"),
-        (!host.has_nu_releases, "npm", &["npm"], "downloads the releases of Nushell"),
+        (!has_apt && !host.has_nu_releases, "npm", &["npm"], "downloads the releases of Nushell"),
         (true, "openssl", &["openssl"], "issues and checks certificates"),
         (is_linux, "procps", &["ps", "kill", "pgrep", "pkill"], "finds and stops processes"),
         (is_linux, "util-linux", &["nsenter", "prlimit", "setsid", "unshare"], "isolates processes"),
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(
             find_advice(DEBIAN, &["clippy", "npm", "ps", "pgrep", "pip"]).unwrap(),
             "rustup component add clippy && sudo apt-get update && \
-             sudo apt-get install --yes --no-install-recommends npm procps python3-pip"
+             sudo apt-get install --yes --no-install-recommends procps python3-pip"
         );
         assert_eq!(find_advice(DEBIAN, &["rustfmt"]).unwrap(), "rustup component add rustfmt");
         assert_eq!(
@@ -174,8 +174,8 @@ mod tests {
 
     #[test]
     fn nothing_is_asked_for_that_setup_installs_or_no_test_would_use() {
-        assert_eq!(find_advice(DEBIAN, &["go", "strace", "age", "promtool", "ip"]), None);
-        assert_eq!(find_advice(HostAbilities { has_nu_releases: true, ..DEBIAN }, &["npm"]), None);
+        assert_eq!(find_advice(DEBIAN, &["go", "strace", "age", "promtool", "ip", "npm"]), None);
+        assert_eq!(find_advice(HostAbilities { has_nu_releases: true, ..HostAbilities::default() }, &["npm"]), None);
     }
 
     #[test]
