@@ -16,6 +16,7 @@ mod report;
 mod run;
 mod scaling;
 mod servers;
+mod sweep;
 mod top;
 
 use std::fs;
@@ -36,8 +37,9 @@ const PAGE: &str = "docs/reference/benchmarks.md";
 /// A name for the command line, and the function that measures one table.
 type BenchSubject = (&'static str, fn(&BenchRun) -> Result<BenchTable>);
 
-const SUBJECTS: [BenchSubject; 12] = [
+const SUBJECTS: [BenchSubject; 13] = [
     ("calls", calls::measure),
+    ("sweep", sweep::measure),
     ("reads", keys::measure_reads),
     ("files", files::measure),
     ("writes", keys::measure_writes),

@@ -51,7 +51,7 @@ cargo xtask test [--full] NAME…      run the tests whose names contain a NAME,
 cargo xtask bench [--quick] [--check] [--write] [--programs DIR] [SUBJECT…]
                                      build the binaries of the packages, or take those in DIR, and measure time and memory;
                                      subjects (default: all):
-                                     calls, reads, files, writes, scaling, backups, compression, follow, top, changes, recovery, remote;
+                                     calls, sweep, reads, files, writes, scaling, backups, compression, follow, top, changes, recovery, remote;
                                      with --quick, use tiny data; with --check, a missed target is an error;
                                      with --write, update docs/reference/benchmarks.md and the ratios in the README
 cargo xtask docs                     build the manual as a searchable site in target/site, and check its links

@@ -10,6 +10,15 @@ use super::run::{BenchRun, ensure, read_trimmed, write_file};
 use super::servers::{BenchCluster, listen};
 use crate::error::{Error, Result};
 
+/// Each call has that of etcdctl, and the target for their ratio.
+const CALLS: [(&str, &str, f64); 5] = [
+    ("put /key value", "put /key value", 1.1),
+    ("get /key", "get /key", 0.6),
+    ("member list", "member list", 0.6),
+    ("health", "endpoint health --cluster", 0.5),
+    ("eval etcd.health()", "endpoint health --cluster", 1.0),
+];
+
 pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let runs = bench.size.short_runs;
     let setup = format!(
@@ -18,15 +27,17 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     );
     let mut table = BenchTable::new("Single calls and multiple clusters", &setup);
     let cluster = BenchCluster::start(bench, "3.6", 3)?;
-    let other = "etcdctl endpoint health --cluster";
-    for line in ["etcdsh health", "etcdsh eval etcd.health()"] {
-        let costs = bench.measure(runs, [line, other].map(|line| cluster.command(line)))?;
-        let what = if line.contains("eval") { "`eval 'etcd.health()'`" } else { "`health`" };
-        table.add_comparison(what, &format!("`{other}`"), costs.each_ref(), Some(1.0));
-        if !line.contains("eval") {
-            table.add_headline("`health` of three members", &format!("`{other}`"), costs.each_ref());
+    for (line, other, target) in CALLS {
+        let commands = [format!("etcdsh {line}"), format!("etcdctl {other}")].map(|line| cluster.command(&line));
+        let costs = bench.measure(runs, commands)?;
+
+        let other = format!("`etcdctl {other}`");
+        table.add_comparison(&format!("`{line}`"), &other, costs.each_ref(), Some(target));
+        if line == "health" {
+            table.add_headline("`health` of three members", &other, costs.each_ref());
         }
     }
+
     let script =
         format!("-19..{runs} | each {{ timeit {{ etcd health | ignore }} }} | skip 20 | math median | $in / 1sec");
     let median = read_trimmed(cluster.nu_command(&script))?;

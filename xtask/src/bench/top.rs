@@ -31,10 +31,12 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     drop(cluster);
 
     write_log("slow.log", bench.size.keys as usize * 1000).map_err(Error::io_error("write", Path::new("slow.log")))?;
-    let what = format!("`top requests --log` with {:.0} MB of slow requests", read_megabytes("slow.log")?);
-    let [cost] = bench.measure(1, [bench.command("etcdsh top requests --log slow.log")])?;
-    table.add_time(&what, cost.median_time(), None);
-    table.add_memory("the same", cost.memory, MEMORY_TARGET);
+    for (name, options) in [("top requests", ""), ("doctor", "--fail-on never")] {
+        let what = format!("`{name} --log` with {:.0} MB of slow requests", read_megabytes("slow.log")?);
+        let [cost] = bench.measure(1, [bench.command(&format!("etcdsh {name} --log slow.log {options}"))])?;
+        table.add_time(&what, cost.median_time(), None);
+        table.add_memory("the same", cost.memory, MEMORY_TARGET);
+    }
     bench.run("rm slow.log")?;
     Ok(table)
 }

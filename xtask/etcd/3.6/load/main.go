@@ -27,6 +27,8 @@ var (
 	content = flag.String("content", "text", "text, binary, kube for Kubernetes objects in no order, or pods, which have their own size")
 	writers = flag.Int("writers", 16, "number of concurrent transactions")
 	rate    = flag.Int("rate", 0, "write this number of keys per second until killed")
+	leases  = flag.Bool("leases", false, "give each key a lease of its own")
+	users   = flag.Int("users", 0, "also add this number of users, each with a role of its own")
 )
 
 func main() {
@@ -44,6 +46,7 @@ func main() {
 	} else {
 		writeAll(client)
 	}
+	addUsers(client)
 }
 
 func check(err error) {
@@ -59,7 +62,7 @@ func writeAll(client *clientv3.Client) {
 			for start := writer * batch; start < *keys; start += *writers * batch {
 				var puts []clientv3.Op
 				for number := start; number < min(start+batch, *keys); number++ {
-					puts = append(puts, clientv3.OpPut(makePair(number)))
+					puts = append(puts, makePut(client, number))
 				}
 				ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 				_, err := client.Txn(ctx).Then(puts...).Commit()
@@ -69,6 +72,29 @@ func writeAll(client *clientv3.Client) {
 		})
 	}
 	busy.Wait()
+}
+
+func makePut(client *clientv3.Client, number int) clientv3.Op {
+	key, value := makePair(number)
+	if !*leases {
+		return clientv3.OpPut(key, value)
+	}
+	lease, err := client.Grant(context.Background(), 24*60*60)
+	check(err)
+	return clientv3.OpPut(key, value, clientv3.WithLease(lease.ID))
+}
+
+func addUsers(client *clientv3.Client) {
+	ctx := context.Background()
+	for number := range *users {
+		name := fmt.Sprintf("user%d", number)
+		_, err := client.RoleAdd(ctx, name)
+		check(err)
+		_, err = client.UserAddWithOptions(ctx, name, "", &clientv3.UserAddOptions{NoPassword: true})
+		check(err)
+		_, err = client.UserGrantRole(ctx, name, name)
+		check(err)
+	}
 }
 
 // Prints the Unix time, the latency in seconds and the revision of each acknowledged write.
