@@ -34,7 +34,7 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     let large = time_calls(bench, keys)?;
 
     let calls = large.len();
-    let [keys, leases, records] = [keys, keys / KEYS_PER_LEASE, keys / KEYS_PER_RECORD].map(format_count);
+    let [keys, leases, records] = count_input(keys).map(format_count);
     let setup = format!(
         "{calls} calls cover each operation that a sandbox can run. Each runs once through the command line, Rhai and Nushell, whose\n\
          own start is not counted. The large input is three members with {keys} keys and {leases} leases, and {records} each of users,\n\
@@ -59,6 +59,11 @@ pub(super) fn measure(bench: &BenchRun) -> Result<BenchTable> {
     Ok(table)
 }
 
+/// Returns the numbers of keys, of leases, and of each other record.
+fn count_input(keys: u32) -> [u32; 3] {
+    [keys, keys.div_ceil(KEYS_PER_LEASE), keys.div_ceil(KEYS_PER_RECORD)]
+}
+
 /// Says for the command line whether the call grows too fast, and for the other front ends whether they cost too much.
 ///
 /// Growth is judged by the median of the front ends, so that one slow run does not count.
@@ -80,7 +85,7 @@ fn time_calls(bench: &BenchRun, keys: u32) -> Result<Vec<(SweepCall, CallTimes)>
     let cluster = BenchCluster::start(bench, "3.6", 3)?;
     write_file("peer-url", &format!("https://{}", listen()?.1))?;
     let mut fill = shell_command(&cluster, include_str!("sweep/fill.sh"));
-    fill.args([keys, keys / KEYS_PER_LEASE, keys / KEYS_PER_RECORD].map(|count| count.to_string()));
+    fill.args(count_input(keys).map(|count| count.to_string()));
     read_trimmed(fill)?;
 
     let starts: Result<Vec<_>> = (0..5).map(|_| time_command(cluster.nu_command("null"))).collect();
@@ -89,9 +94,10 @@ fn time_calls(bench: &BenchRun, keys: u32) -> Result<Vec<(SweepCall, CallTimes)>
     let mut timed = Vec::new();
     for section in list_sections() {
         let [command_line, rhai, nushell] = FRONT_ENDS.map(|front_end| time_section(&cluster, &section, front_end));
+        let (command_line, rhai) = (command_line?, rhai?);
         let nushell = nushell?.into_iter().map(|seconds| (seconds - nu_start).max(0.0));
 
-        let times = command_line?.into_iter().zip(rhai?).zip(nushell).map(|((one, two), three)| [one, two, three]);
+        let times = command_line.into_iter().zip(rhai).zip(nushell).map(|((one, two), three)| [one, two, three]);
         for (call, times) in section.into_iter().filter_map(SweepLine::into_call).zip(times) {
             eprintln!("  {keys} keys, {}: {}", call.to_words(), times.map(format_time).join(", "));
             timed.push((call, times));
