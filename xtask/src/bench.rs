@@ -131,6 +131,7 @@ pub(crate) fn run(settings: &TaskSettings, words: &[&str]) -> Result<()> {
         print_progress(name, "measuring");
         let result = measure(&bench);
         bench.interrupts.check_not_interrupted()?;
+        bench.clear_home()?;
         match result {
             Ok(table) => {
                 print_progress(name, &format!("done in {}", format_elapsed(started)));

@@ -54,6 +54,17 @@ impl BenchRun {
         Ok(Self { runner, home, minimal_plugin, size, interrupts, cache: settings.cache.clone(), _lock: lock })
     }
 
+    /// Deletes what a subject has left, such as its journals and its default profile, which would affect the next one.
+    pub(super) fn clear_home(&self) -> Result<()> {
+        for entry in fs::read_dir(&self.home).map_err(Error::io_error("list", &self.home))? {
+            let path = entry.map_err(Error::io_error("list", &self.home))?.path();
+            if !path.ends_with("load") {
+                remove_if_exists(&path)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the command for a line of words. The user's variables are not passed on: they could select a real
     /// bucket.
     pub(super) fn command(&self, line: &str) -> Command {
