@@ -13,7 +13,7 @@
 //! | authorization | `Bearer t`, `Authorization: Basic t` | `Bearer ***`, `Authorization: Basic ***` |
 //! | etcd's tokens, known by their shape | `eyJh.eyJz.sig`, `token AbcdefghIjklmnop.12` | `***`, `token ***` |
 //!
-//! A name is secret by its ending, see [`SECRET_ENDINGS`], unless that is one of the [`PUBLIC_ENDINGS`], as in
+//! A name is secret by its ending, see `SECRET_ENDINGS`, unless that is one of the `PUBLIC_ENDINGS`, as in
 //! `ETCD_INITIAL_CLUSTER_TOKEN`. A secret ends at its closing quotation mark, or else at whitespace. Where the caller
 //! knows the end, as for the words of a command, it may contain anything.
 //!

@@ -1,5 +1,6 @@
 //! Changes of a cluster: observe, plan, approve, execute. Only the first and the last phase communicate with the
-//! cluster; the others are pure. A plan consists of [`actions`]; [`guard`] approves it, and [`engine`] executes it.
+//! cluster; the others are pure. A plan consists of [`actions`]; [`plan::guard`] approves it, and [`engine`]
+//! executes it.
 //!
 //! This crate is internal to etcdsh: its Rust API may change in any version.
 

@@ -17,7 +17,7 @@
 //! restart does: the member publishes its URLs, in a later term. An election alone proves nothing, because a leader
 //! also hands over while it stops. What the log means depends on what the journal says about the stop:
 //!
-//! | [`StopProgress`] | the log has a restart, as above | it has none |
+//! | `StopProgress` | the log has a restart, as above | it has none |
 //! | --- | --- | --- |
 //! | `Done`: the journal has its end | writes after the restart are later: 6 | no write is later |
 //! | `Begun`: it has only its beginning, and the WAL ends soon after | writes after the plan are later: 3 and 6 | no write is later |
