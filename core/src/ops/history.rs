@@ -722,12 +722,12 @@ fn describe_compacted(
         KeySelection::Key(key) => KeySelection::Prefix(key.clone()),
         _ => keys.clone(),
     };
+    let selection = prefix.to_arguments();
 
     format!(
         "the result is complete only from revision {compacted}{time}, because older events have been compacted.{from_log} To \
-         find deleted keys, compare the cluster with a backup: `snapshot diff keys {file} --live {}`. Keys that were deleted \
-         before that backup are only in an older one",
-        prefix.to_arguments()
+         find deleted keys, compare the cluster with a backup: `snapshot diff keys {file} --live {selection}`. Keys that were deleted \
+         before that backup are only in an older one"
     )
 }
 

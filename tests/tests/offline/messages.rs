@@ -16,6 +16,8 @@ use etcdsh_tests::pages::{compare_page, read_product_sources};
 #[derive(Default)]
 struct MessageScan {
     messages: Vec<String>,
+    /// The other texts outside of tests. Many become a part of a message.
+    others: Vec<String>,
 }
 
 /// The kind of code that a text is in.
@@ -73,8 +75,10 @@ impl MessageScan {
                 }
                 TokenTree::Literal(literal) => {
                     let Ok(syn::Lit::Str(text)) = syn::parse_str(&literal.to_string()) else { continue };
-                    if place == TextContext::Message {
-                        self.messages.push(text.value());
+                    match place {
+                        TextContext::Message => self.messages.push(text.value()),
+                        TextContext::Other => self.others.push(text.value()),
+                        TextContext::Test => {}
                     }
                 }
                 TokenTree::Ident(name) => {
@@ -95,12 +99,17 @@ impl MessageScan {
     }
 }
 
-/// Returns every message of the product, sorted: the texts of errors, refusals and remedies.
-fn messages() -> String {
+fn scan_product() -> MessageScan {
     let mut scan = MessageScan::default();
     for (_, text) in read_product_sources() {
         scan.read(text.parse().unwrap(), TextContext::Other);
     }
+    scan
+}
+
+/// Returns every message of the product, sorted: the texts of errors, refusals and remedies.
+fn messages() -> String {
+    let scan = scan_product();
     // Texts of one or two words are parts of other texts.
     let sentences = scan.messages.iter().filter(|text| text.split_whitespace().count() > 2);
     let lines: BTreeSet<&str> = sentences.flat_map(|text| text.lines()).map(str::trim).collect();
@@ -135,13 +144,17 @@ fn add_column_texts(columns: &[Column], texts: &mut Vec<&'static str>) {
 }
 
 /// Replaces each placeholder of `format!` by a word. One directly behind a word is an option that may be missing, and a
-/// state is the option that selects it.
+/// state or a selection is the option that selects it.
 fn fill_placeholders(text: &str) -> String {
     let mut parts = text.split('{');
     let begin = parts.next().unwrap_or_default().to_owned();
     parts.fold(begin, |filled, part| {
         let (name, rest) = part.split_once('}').unwrap_or_default();
-        let word = if name.ends_with("state") { "--revision 1" } else { "word" };
+        let word = match name {
+            "selection" => "--prefix word",
+            _ if name.ends_with("state") => "--revision 1",
+            _ => "word",
+        };
         let is_optional = filled.ends_with(char::is_alphanumeric);
         filled + if is_optional { "" } else { word } + rest
     })
@@ -150,13 +163,14 @@ fn fill_placeholders(text: &str) -> String {
 #[test]
 fn commands_in_texts_are_valid() {
     let first_words: BTreeSet<&str> = CATALOGUE.iter().filter_map(|entry| entry.spec.name.split(' ').next()).collect();
-    let messages = messages();
+    let MessageScan { messages, others } = scan_product();
     let of_codes = ErrorCode::all().flat_map(|code| [code.meaning, code.remedy]);
-    let texts = messages.lines().chain(help_texts()).chain(Vec::from_iter(of_codes));
+    let texts = messages.iter().chain(&others).map(String::as_str).chain(help_texts()).chain(Vec::from_iter(of_codes));
     let quoted = texts.flat_map(|text| text.split('`').skip(1).step_by(2)).map(fill_placeholders);
-    // `user` alone is a setting, and no operation.
-    let commands =
-        quoted.filter(|text| text != "user" && text.split(' ').next().is_some_and(|word| first_words.contains(word)));
+    // A single word can be the name of a setting, such as `user`. In the REPL, a pipe or a redirection ends a command.
+    let commands = quoted
+        .filter(|text| text.split_once(' ').is_some_and(|(word, _)| first_words.contains(word)))
+        .map(|text| text.split(['|', '>']).next().unwrap().to_owned());
     let (valid, invalid): (BTreeSet<String>, _) = commands.partition(|text| TextCommand::parse(text).is_some());
     assert_eq!(invalid, BTreeSet::new());
     assert!(valid.len() > 30, "{valid:?}");

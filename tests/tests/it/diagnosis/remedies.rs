@@ -114,7 +114,8 @@ fn run_remedy(cluster: &TestCluster, code: &str, number: usize) -> Vec<Json> {
     });
     let remedy = find(&before, code)["remedy"].as_str().unwrap();
     let acts = |line: &&str| {
-        let spec = &TextCommand::parse(line).unwrap().entry.unwrap().spec;
+        let entry = TextCommand::parse(line).and_then(|command| command.entry);
+        let spec = &entry.unwrap_or_else(|| panic!("{line} is no command, in: {remedy}")).spec;
         spec.effect != OperationEffect::Reads || spec.name == "snapshot save"
     };
     let line = remedy.split('`').skip(1).step_by(2).filter(acts).nth(number).unwrap_or_else(|| panic!("{remedy}"));

@@ -202,7 +202,7 @@ fn describe_lower_revision(
     let had = highest.revision;
     let restore = if facts.has_hosts {
         format!(
-            "check that the members use the data directories that they had at the time of that backup, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `snapshot restore plan {path} --hosts --allow cluster_serves`, which discards all later writes"
+            "check that the members use the data directories that they had at the time of that backup, and let `cluster recover --dry-run` look for a disk with newer data; if there is none, restore the backup with `restore cluster {path} --allow cluster_serves`, which discards all later writes"
         )
     } else {
         format!(
