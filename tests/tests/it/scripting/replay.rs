@@ -19,28 +19,37 @@ fn hide_free_space(plan: &str) -> String {
     format!("{}{rest}", before.rsplit_once("; ").unwrap().0)
 }
 
+/// Returns the findings without the next step, which only `doctor` chooses.
+fn list_findings(rows: &Json) -> Vec<Json> {
+    let mut rows = rows.as_array().unwrap().clone();
+    for row in &mut rows {
+        row["next"] = Json::Null;
+    }
+    rows
+}
+
 /// Records the cluster, and compares the replay of commands with their real results.
 fn compare_replay(cluster: &TestCluster, lines: &[String]) {
     let version = &cluster.tools.version;
-    // A member is `unknown` if its host is not inspected within the timeout.
-    let live = "--profile sandbox";
-    let recorded =
-        cluster.run_etcdsh(&format!("record r.json --sample 500ms --backups backups {live} -o json")).parse_json();
-    assert_eq!(
-        cluster.run_etcdsh("doctor --all --replay r.json -o json --fail-on never").parse_json(),
-        recorded["findings"],
-        "{version}"
-    );
-    let list_stable = |rows: Json| -> Vec<Json> {
-        let is_stable = |row: &&Json| !LOAD_CODES.iter().chain(&TEST_HOST_CODES).any(|code| row["code"] == *code);
-        rows.as_array().unwrap().iter().filter(is_stable).cloned().collect()
+    let run_live = |line: &str| {
+        let output = cluster.run_etcdsh(&format!("{line} --profile sandbox -o json"));
+        // The commands that a replay prints name no profile.
+        ProgramOutput { stdout: output.stdout.replace(" --profile sandbox", ""), ..output }
     };
-    let real =
-        cluster.run_etcdsh(&format!("doctor --all --sample 500ms --backups backups {live} -o json --fail-on never"));
-    assert_eq!(list_stable(real.parse_json()), list_stable(recorded["findings"].clone()), "{version}");
+    let run_replayed = |line: &str| cluster.run_etcdsh(&format!("{line} --replay r.json -o json"));
+
+    let recorded = list_findings(&run_live("record r.json --sample 500ms --backups backups").parse_json()["findings"]);
+    assert_eq!(list_findings(&run_replayed("doctor --all --fail-on never").parse_json()), recorded, "{version}");
+
+    let list_stable = |mut rows: Vec<Json>| {
+        rows.retain(|row| !LOAD_CODES.iter().chain(&TEST_HOST_CODES).any(|code| row["code"] == *code));
+        rows
+    };
+    let real = list_findings(&run_live("doctor --all --sample 500ms --backups backups --fail-on never").parse_json());
+    assert_eq!(list_stable(real), list_stable(recorded), "{version}");
+
     for line in lines {
-        let [real, replayed] =
-            [live, "--replay r.json"].map(|source| cluster.run_etcdsh(&format!("{line} {source} -o json")));
+        let (real, replayed) = (run_live(line), run_replayed(line));
         assert!(real.stdout.starts_with(['{', '[']), "{version} {line}: {}", real.stderr);
         assert_eq!(
             (real.status.code(), hide_free_space(&real.stdout)),
