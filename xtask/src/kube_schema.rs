@@ -50,7 +50,7 @@ fn generate_table(settings: &TaskSettings, version: ProgramVersion) -> Result<St
     fs::copy(&source, &copy).map_err(Error::io_error("copy", &source))?;
     // client-go 0.37.3 belongs to Kubernetes 1.37.3.
     let requirement = format!("k8s.io/client-go v0.{}.{}", version.minor, version.patch);
-    let text = format!("module kubeschema\n\ngo 1.24\n\nrequire {requirement}\n");
+    let text = format!("module kubeschema\n\ngo 1.27\n\nrequire {requirement}\n");
     fs::write(&module, text).map_err(Error::io_error("write", &module))?;
     print_progress("kube-schema", &format!("reading the types of {requirement}"));
     let run_go = |words: &[&str]| {

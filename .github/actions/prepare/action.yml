@@ -6,13 +6,16 @@ runs:
     - shell: bash
       run: |
         apt-get update
-        apt-get install --yes --no-install-recommends binutils e2fsprogs iproute2 openssh-client procps python3-pip strace systemd zstd
+        apt-get install --yes --no-install-recommends binutils e2fsprogs iproute2 openssh-client procps strace systemd zstd
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
         rustup toolchain install
     - uses: actions/setup-go@v6
       with:
-        go-version: "1.26"
+        go-version: "1.27"
         cache: false
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.15"
     - uses: actions/cache@v5
       with:
         path: ~/.cache/etcdsh

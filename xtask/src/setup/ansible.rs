@@ -6,8 +6,7 @@ use super::pip;
 use crate::cache::LockedCache;
 use crate::error::Result;
 
-/// The last series that runs on the Python of Debian 12.
-const VERSION: &str = "2.19.15";
+const VERSION: &str = "2.22.1";
 
 pub(super) fn install(cache: &LockedCache) -> Result<PathBuf> {
     pip::check_python("the test with Ansible")?;

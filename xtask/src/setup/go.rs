@@ -14,7 +14,7 @@ use crate::settings::{TaskSettings, is_program};
 use crate::version::ProgramVersion;
 
 /// The release that is installed if the host has no Go of this minor version or a later one.
-const VERSION: ProgramVersion = ProgramVersion::new(1, 26, 8);
+const VERSION: ProgramVersion = ProgramVersion::new(1, 27, 5);
 
 /// Returns a Go that can build etcd, and installs one if the host has none.
 pub(crate) fn install(settings: &TaskSettings, cache: &LockedCache) -> Result<PathBuf> {
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn only_an_older_go_is_replaced() {
-        for (version, is_kept) in [("1.19.8", false), ("1.25.9", false), ("1.26.0", true), ("1.27.1-X:nodwarf5", true)]
+        for (version, is_kept) in [("1.19.8", false), ("1.26.9", false), ("1.27.0", true), ("1.28.1-X:nodwarf5", true)]
         {
             assert_eq!(is_new_enough(&format!("go version go{version} linux/amd64")), is_kept, "{version}");
         }

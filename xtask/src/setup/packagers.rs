@@ -16,9 +16,9 @@ const PROGRAMS: [(&str, &str); 3] = [("objdump", "binutils"), ("strip", "binutil
 /// The packages from which the image takes its libraries and CA certificates.
 const IMAGE_BASE: [&str; 3] = ["libc6", "libgcc-s1", "ca-certificates"];
 
-const WHEEL: (&str, &str) = ("wheel", "0.45.1");
+const WHEEL: (&str, &str) = ("wheel", "0.48.0");
 const ZIG: (&str, &str) = ("ziglang", "0.17.1");
-const ZIGBUILD: (&str, &str) = ("cargo-zigbuild", "0.24.1");
+const ZIGBUILD: (&str, &str) = ("cargo-zigbuild", "0.25.1");
 
 /// The installed tools for the packages of one CPU.
 #[derive(Debug)]

@@ -8,11 +8,11 @@ use crate::cache::LockedCache;
 use crate::error::{Error, Result};
 use crate::process;
 
-/// Fails as unavailable unless the host has pip, and a Python that is as new as that of Debian 12.
+/// Fails as unavailable unless the host has Python 3.15 or later, with pip.
 pub(super) fn check_python(purpose: &str) -> Result<()> {
-    let check = "import pip, sys; assert sys.version_info >= (3, 11)";
+    let check = "import pip, sys; assert sys.version_info >= (3, 15)";
     if process::read_output(Command::new("python3").args(["-c", check])).is_err() {
-        return Err(Error::unavailable(format!("{purpose} requires Python 3.11 or later, with pip")));
+        return Err(Error::unavailable(format!("{purpose} requires Python 3.15 or later, with pip")));
     }
     Ok(())
 }
