@@ -14,7 +14,7 @@ use crate::signature::command_params;
 type Command = Box<dyn PluginCommand<Plugin = EtcdPlugin>>;
 
 fn commands() -> Vec<Command> {
-    EtcdPlugin::new(CATALOGUE, crate::wire::NushellVersion::new("0.115.1")).commands()
+    EtcdPlugin::new(CATALOGUE, crate::wire::NushellVersion::new("0.118.0")).commands()
 }
 
 fn is_sentence(text: &str) -> bool {

@@ -42,6 +42,7 @@ use etcdsh_core::context::CancelToken;
 use etcdsh_core::error::Result;
 use etcdsh_core::frontend::blocking::OperationRunner;
 use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_features as _;
 use nu_plugin::{Plugin, PluginCommand};
 
 use crate::command::OperationCommand;

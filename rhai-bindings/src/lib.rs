@@ -12,3 +12,5 @@ pub mod terminal;
 
 #[cfg(test)]
 mod tests;
+
+use etcdsh_features as _;

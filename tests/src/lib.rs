@@ -1,5 +1,4 @@
 //! Fixtures for tests: the real programs, clusters of real etcd, and tools that cause faults.
-#![expect(clippy::panic, clippy::expect_used, clippy::indexing_slicing, reason = "a fixture that fails ends the test")]
 #![expect(clippy::disallowed_methods, reason = "tests are a front end: they read the environment and hand it to core")]
 
 pub mod advice;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 
@@ -85,7 +85,7 @@ pub fn list_etcd_releases() -> Vec<EtcdPrograms> {
     ETCD_VERSIONS.iter().filter_map(|minor| unless_skipped(|| find_etcd(minor))).collect()
 }
 
-/// Returns the path of the real Nushell, in the version of the nu crates.
+/// Returns the path of the real Nushell, in the newest tested release.
 pub fn find_nu() -> PathBuf {
     find_tool("nu")
 }
@@ -104,13 +104,11 @@ pub fn find_strace() -> PathBuf {
     strace
 }
 
-/// Returns the path of a program of this workspace. It was built into the directory above that of the test.
+/// Returns the path of a program of this workspace. It was built into a directory above that of the test.
 pub fn find_program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");
-    let directory = test.parent().and_then(Path::parent).expect("a test lies below the target directory");
-    let path = directory.join(name);
-    assert!(path.exists(), "{} is missing: run `cargo build --workspace --bins`", path.display());
-    path
+    let program = test.ancestors().map(|directory| directory.join(name)).find(|path| path.is_file());
+    program.unwrap_or_else(|| panic!("{name} is missing: run `cargo build --workspace --bins`"))
 }
 
 /// Returns the variables that save a third of the CPU time of a small etcd.

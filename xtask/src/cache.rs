@@ -2,7 +2,7 @@
 //! incomplete entry. A lock allows one setup at a time.
 //!
 //! ```text
-//! nu/0.115.1/nu
+//! nu/0.118.0/nu
 //! etcd/3.6.16/{etcd,etcdctl,etcdutl}    one directory per version
 //! packaged-etcd/{etcd,etcdctl}          the etcd of this distribution, for `try` and the smoke tests
 //! debian-12/                            the root file system of the test hosts

@@ -589,7 +589,7 @@ mod tests {
                 done: 1,
                 of,
                 by_closure: of == 3,
-                profile: Some("prod".to_owned()).filter(|_| of == 3),
+                profile: (of == 3).then(|| "prod".to_owned()),
                 report: Some(report),
                 source,
             })

@@ -114,9 +114,8 @@ impl ScenarioOperator<'_> {
     fn check_commands(&mut self, text: &str) -> Vec<(String, ChangeArgs<Args>)> {
         let parts: Vec<_> = text.split('`').collect();
         let mut recoveries = Vec::new();
-        for pair in parts.chunks_exact(2) {
-            let line = pair[1];
-            match self.parse_command(line, pair[0].ends_with("run ")) {
+        for &[before, line] in parts.as_chunks().0 {
+            match self.parse_command(line, before.ends_with("run ")) {
                 Ok(Some(call)) => recoveries.push((line.to_owned(), call)),
                 Ok(None) => {}
                 Err(problem) => self.add_fault(line, &format!("is a usage error: {problem}")),

@@ -10,6 +10,7 @@ use rhai::{Array, Blob, Dynamic, Map, Scope};
 
 use crate::commands::{OPTIONS_COMMAND, PROGRAM};
 use crate::script::predefined::CutResult;
+use crate::script::variables::list_visible_variables;
 
 /// Commands of the binary that work at the prompt, besides the operations.
 pub(super) const SCRIPT_COMMANDS: &[&str] = &["run", "check", "test"];
@@ -309,7 +310,7 @@ impl WordScanner<'_, '_> {
 }
 
 fn describe_unknown(name: &str, scope: &Scope<'_>) -> String {
-    let names: Vec<_> = scope.iter_raw().map(|(name, ..)| name).collect();
+    let names: Vec<_> = list_visible_variables(scope).map(|(name, ..)| name).collect();
     let near = find_similar_name(name, &names).map(|near| format!("did you mean ${near}? ")).unwrap_or_default();
     format!("there is no variable named {name}\n  = help: {near}for a literal $, put the argument in single quotes")
 }

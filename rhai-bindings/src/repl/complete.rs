@@ -28,6 +28,7 @@ use crate::script::engine::Interpreter;
 use crate::script::functions::find_parameters;
 use crate::script::predefined::PREDEFINED_VARIABLES;
 use crate::script::tokens::{ArgumentContext, ArgumentKey, CursorContext, cursor_context};
+use crate::script::variables::list_visible_variables;
 
 const KEYWORDS: &[&str] = &[
     "as", "break", "catch", "const", "continue", "do", "else", "export", "false", "fn", "for", "if", "import", "in",
@@ -216,16 +217,13 @@ impl CompletionState {
     /// Stores the variables and functions that exist after an input.
     pub(super) fn update_snapshot(&self, scope: &Scope<'_>, functions: &AST) {
         let mut variables: Vec<ShellVariable> = Vec::new();
-        for (name, _, value) in scope.iter_raw() {
-            // The last definition of a name comes first and hides earlier ones.
-            if !variables.iter().any(|known| known.name == name) {
-                variables.push(ShellVariable {
-                    name: name.to_owned(),
-                    about: self.interpreter.engine.map_type_name(value.type_name()).to_owned(),
-                    shape: ValueShape::of_value(value),
-                    cluster: value.read_lock::<Cluster>().map(|cluster| cluster.clone()),
-                });
-            }
+        for (name, _, value) in list_visible_variables(scope) {
+            variables.push(ShellVariable {
+                name: name.to_owned(),
+                about: self.interpreter.engine.map_type_name(value.type_name()).to_owned(),
+                shape: ValueShape::of_value(value),
+                cluster: value.read_lock::<Cluster>().map(|cluster| cluster.clone()),
+            });
         }
 
         let named = functions.iter_functions().filter(|function| !function.name.contains('$'));

@@ -19,6 +19,7 @@ use crate::commands::complete::typed_settings;
 use crate::commands::grammar::build_grammar;
 use crate::commands::params::{GrammarOptions, ValueSource};
 use crate::render::result_output::OutputFormat;
+use crate::script::variables::list_visible_variables;
 
 impl CompletionState {
     /// Completes a CLI command such as `member replace in`.
@@ -92,7 +93,7 @@ impl CompletionState {
             let variables = self.variable_names();
             return Some(Completion::fitting(
                 path,
-                variables.iter_raw().map(|(name, ..)| CompletionItem::new(name, "")),
+                list_visible_variables(&variables).map(|(name, ..)| CompletionItem::new(name, "")),
             ));
         }
 

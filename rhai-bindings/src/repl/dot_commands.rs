@@ -21,6 +21,7 @@ use super::{InputResult, InputStop, InteractiveShell};
 use crate::render::result_output::OutputFormat;
 use crate::script::cluster::Cluster;
 use crate::script::engine::strip_shebang;
+use crate::script::variables::list_visible_variables;
 
 /// Maximum nesting depth of `.run`.
 const MAX_FILE_DEPTH: usize = 8;
@@ -166,15 +167,12 @@ impl InteractiveShell<'_> {
 
     fn list_variables(&self) -> String {
         let mut lines: Vec<String> = Vec::new();
-        for (name, constant, value) in self.scope.iter_raw() {
-            let shown = format!("{name}: ");
-            if !lines.iter().any(|line| line.starts_with(&shown)) {
-                let kind = match value.read_lock::<Cluster>() {
-                    Some(cluster) => escape_text(&cluster.to_string()),
-                    None => escape_text(self.interpreter.engine.map_type_name(value.type_name())),
-                };
-                lines.push(format!("{shown}{kind}{}", if constant { " (constant)" } else { "" }));
-            }
+        for (name, constant, value) in list_visible_variables(&self.scope) {
+            let kind = match value.read_lock::<Cluster>() {
+                Some(cluster) => escape_text(&cluster.to_string()),
+                None => escape_text(self.interpreter.engine.map_type_name(value.type_name())),
+            };
+            lines.push(format!("{name}: {kind}{}", if constant { " (constant)" } else { "" }));
         }
 
         lines.sort();

@@ -12,6 +12,7 @@ use rhai::{
 
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::quantities::NumberUnit;
+use crate::script::raw_function::build_raw_function;
 use crate::script::session::ScriptSession;
 use crate::script::stream::Rows;
 use crate::script::tables::{SortKey, check_column, read_cell};
@@ -233,7 +234,7 @@ fn build_function(aggregate: Aggregate, session: Arc<ScriptSession>) -> RhaiFunc
         fold_items(&ctx, &session, aggregate, rows.flatten_clone(), key)
     };
 
-    RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true }
+    build_raw_function(call)
 }
 
 /// Registers the functions.

@@ -6,6 +6,7 @@ mod calls;
 mod chains;
 mod flow;
 mod functions;
+mod map_fields;
 mod operators;
 mod script;
 mod traps;
@@ -114,7 +115,7 @@ impl ScriptLoader<'_> {
             self.add_finding(source, ErrorCode::LOCKED_VARIABLE, problem, Some(suggest_copy(name)), pos);
         }
 
-        let mut script = ParsedScript::from_ast(source, &ast);
+        let mut script = ParsedScript::from_ast(source, &ast, &tokens);
         for at in 0..script.imports.len() {
             let module = script.imports.get(at).and_then(|import| self.load_import(source, import));
             if let Some(import) = script.imports.get_mut(at) {

@@ -7,6 +7,7 @@ use rhai::{Map, Scope};
 
 use crate::script::docs::find_operation;
 use crate::script::tokens::{CursorContext, TokenKind, cursor_context, tokenize};
+use crate::script::variables::list_visible_variables;
 
 /// Limit for listed fields of a variable.
 const MAX_FIELDS: usize = 60;
@@ -17,8 +18,7 @@ pub type MapFields = (String, Vec<String>);
 /// Returns the fields of all variables that hold a map.
 pub(crate) fn map_fields(scope: &Scope<'_>) -> Vec<MapFields> {
     let fields = |map: &Map| map.keys().take(MAX_FIELDS).map(ToString::to_string).collect();
-    let maps = scope
-        .iter_raw()
+    let maps = list_visible_variables(scope)
         .filter_map(|(name, _, value)| value.read_lock::<Map>().map(|map| (name.to_owned(), fields(&map))));
     maps.collect()
 }

@@ -11,12 +11,13 @@ use etcdsh_core::frontend::predicted_files::redirect_input;
 use etcdsh_core::profile::ConnectionSettings;
 use etcdsh_core::units::{ElapsedTime, format_rfc3339};
 use etcdsh_core::value::{Record, Value};
-use rhai::{Dynamic, Engine, FLOAT, FuncRegistration, INT, ImmutableString, Map, Module, NativeCallContext, RhaiFunc};
+use rhai::{Dynamic, Engine, FLOAT, FuncRegistration, INT, ImmutableString, Map, Module, NativeCallContext};
 
 use crate::render::rhai_syntax::{HandleSettings, WITH_SETTINGS};
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
+use crate::script::raw_function::build_raw_function;
 use crate::script::script_io::find_io_function;
 use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
@@ -188,7 +189,7 @@ fn register_sleep(engine: &mut Engine, session: &Arc<ScriptSession>) {
             session.sleep_interruptibly(span.to_duration()).map(Dynamic::from)
         };
 
-        let pause = RhaiFunc::Method { func: Arc::new(pause), has_context: true, is_pure: true, is_volatile: true };
+        let pause = build_raw_function(pause);
         describe(kind).in_global_namespace().set_into_module_raw(&mut module, [type_id], pause);
     }
 

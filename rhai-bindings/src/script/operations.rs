@@ -3,7 +3,6 @@
 
 use std::any::TypeId;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use etcdsh_core::Result;
@@ -28,13 +27,14 @@ use etcdsh_core::output::log_lines::list_log_lines;
 use etcdsh_core::report::OperationOutput;
 use etcdsh_core::spec::{Capability, OperationEffect};
 use etcdsh_core::value::{Record, Value};
-use rhai::{Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, Module, NativeCallContext, RhaiFunc};
+use rhai::{Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, Map, Module, NativeCallContext};
 
 use crate::render::rhai_syntax::translate_text;
 use crate::script::cluster::Cluster;
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::options::DRY_RUN_TAG;
+use crate::script::raw_function::build_raw_function;
 use crate::script::screens::lend_terminal;
 use crate::script::session::ScriptSession;
 use crate::script::stop_reason::StopReason;
@@ -82,9 +82,7 @@ fn register_operation(module: &mut Module, entry: &'static CatalogueEntry, argum
             .with_comments([docs::operation_comment(entry)]);
     }
 
-    // "Pure" in Rhai means that the receiver is not changed. So a constant handle works too.
-    let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
-    function.set_into_module_raw(module, types, call);
+    function.set_into_module_raw(module, types, build_raw_function(call));
 }
 
 /// Runs an operation for a script.

@@ -155,6 +155,41 @@ impl ScriptTokens {
         at + 1..self.ends.get(&at).copied().unwrap_or(at)
     }
 
+    /// Lists the first token of each item in the brackets that open at a position.
+    fn list_items(&self, bracket: Position) -> Vec<usize> {
+        let inside = self.find_inside(self.tokens.partition_point(|(_, pos)| *pos < bracket));
+
+        let mut items = vec![inside.start];
+        let mut at = inside.start;
+        while at < inside.end {
+            if *self.get(at) == Token::Comma {
+                items.push(at + 1);
+            }
+            at = self.ends.get(&at).unwrap_or(&at) + 1;
+        }
+        items
+    }
+
+    fn find_position(&self, at: usize) -> Option<Position> {
+        Some(self.tokens.get(at)?.1)
+    }
+
+    /// Returns the positions of the items of the array literal at a position.
+    pub(super) fn find_items(&self, array: Position) -> Vec<Position> {
+        self.list_items(array).into_iter().filter_map(|at| self.find_position(at)).collect()
+    }
+
+    /// Returns the positions of the name and the value of each field of the map literal at a position.
+    pub(super) fn find_fields(&self, map: Position) -> BTreeMap<&str, [Position; 2]> {
+        let find_field = |at| match (self.get(at), self.get(at + 1)) {
+            (Token::Identifier(name) | Token::StringConstant(name), Token::Colon) => {
+                Some((name.as_str(), [self.find_position(at)?, self.find_position(at + 2)?]))
+            }
+            _ => None,
+        };
+        self.list_items(map).into_iter().filter_map(find_field).collect()
+    }
+
     fn list_uses(&self, name: &str, within: Range<usize>) -> Vec<usize> {
         within.filter(|at| self.find_variable(*at) == Some(name)).collect()
     }
@@ -197,7 +232,7 @@ impl ScriptTokens {
 
     /// Lists the variables that a method changes while its closure uses them, each with its position and that method.
     pub(super) fn list_locked_receivers(&self) -> Vec<(&str, Position, &str)> {
-        let describe = |(at, method)| Some((self.find_name(at)?, self.tokens.get(at)?.1, method));
+        let describe = |(at, method)| Some((self.find_name(at)?, self.find_position(at)?, method));
         self.list_captured_receivers(CHANGING_METHODS).into_iter().filter_map(describe).collect()
     }
 
@@ -210,7 +245,7 @@ impl ScriptTokens {
 
         // Otherwise, guess the first variable on which the method is called.
         let calls = |at: &usize| *self.get(at + 1) == Token::Period && self.find_name(at + 2) == Some(method);
-        (0..self.tokens.len()).filter(calls).find_map(|at| Some((self.find_variable(at)?, self.tokens.get(at)?.1)))
+        (0..self.tokens.len()).filter(calls).find_map(|at| Some((self.find_variable(at)?, self.find_position(at)?)))
     }
 
     /// Finds the variables of loops in the closures of `defer`. Rhai has one variable for all rounds, so they would see

@@ -118,7 +118,6 @@ fn assigns_etcd(script: &AST) -> bool {
 
 /// Resolves the predefined variables and those that [`crate::script::parsing`] has renamed, and copies captured
 /// handles.
-#[expect(deprecated, reason = "rhai marks these functions as unstable, and the version is pinned")]
 pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<PredefinedVariables>, caught: Arc<CaughtValues>) {
     let values = Arc::clone(predefined);
     engine.on_var(move |name, index, mut context| {
@@ -145,7 +144,7 @@ pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<Predefined
             };
         }
 
-        if let Some(handle) = captured_handle(name, index, &context)? {
+        if let Some(handle) = captured_handle(name, context.scope())? {
             return Ok(Some(handle));
         }
         if index > 0 || context.scope().contains(name) {
@@ -168,14 +167,8 @@ pub(super) fn resolve_variables(engine: &mut Engine, predefined: &Arc<Predefined
 
 /// Returns a copy of a captured handle. Rhai locks a captured variable while one of its methods runs, so a closure
 /// passed to that method could not use the handle.
-fn captured_handle(
-    name: &str,
-    index: usize,
-    context: &EvalContext<'_, '_, '_, '_, '_, '_>,
-) -> EngineResult<Option<Dynamic>> {
-    let mut variables = context.scope().iter_raw();
-    let found = if index == 0 { variables.find(|(known, ..)| *known == name) } else { variables.nth(index - 1) };
-    let Some((.., value)) = found.filter(|(.., value)| value.is_shared()) else { return Ok(None) };
+fn captured_handle(name: &str, scope: &Scope<'_>) -> EngineResult<Option<Dynamic>> {
+    let Some(value) = scope.get(name).filter(|value| value.is_shared()) else { return Ok(None) };
 
     check_unlocked(strip_suffix(name), value)?;
     let is_handle = value.is::<Cluster>() || value.is::<stream::Rows>();

@@ -135,7 +135,6 @@ fn read_quantity(text: &str, unit: Option<NumberUnit>) -> Result<(INT, NumberUni
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "Rhai compares an integer with a float in the same way")]
 fn to_float(number: &Dynamic) -> FLOAT {
     number.as_float().unwrap_or_else(|_| number.as_int().unwrap_or_default() as FLOAT)
 }
@@ -406,7 +405,13 @@ impl OperatorModule<'_> {
                 OperatorError::Arithmetic(problem) => EvalAltResult::ErrorArithmetic(problem, Position::NONE).into(),
             })
         };
-        let call = RhaiFunc::Method { func: Arc::new(call), has_context: false, is_pure: true, is_volatile: false };
+        let call = RhaiFunc::Method {
+            func: Arc::new(call),
+            has_context: false,
+            is_pure: true,
+            const_compat: false,
+            is_volatile: false,
+        };
 
         let mut function = FuncRegistration::new(name).in_global_namespace();
         if name.starts_with(char::is_alphabetic) {

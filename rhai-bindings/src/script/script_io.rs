@@ -16,13 +16,13 @@ use etcdsh_core::units::{ClosureId, ElapsedTime, UtcTimestamp};
 use etcdsh_core::value::{Record, Value, to_value};
 use rhai::{
     Array, Dynamic, Engine, EvalAltResult, FnPtr, FuncRegistration, ImmutableString, Map, Module, NativeCallContext,
-    RhaiFunc,
 };
 
 use crate::script::docs;
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::operations::{check_allowed, read_arguments};
 use crate::script::program::{ProgramArgs, ProgramResult, SkippedProgram, check_success, list_variables, run_program};
+use crate::script::raw_function::build_raw_function;
 use crate::script::session::ScriptSession;
 use crate::script::value::{ArgumentClosures, to_dynamic};
 use crate::script::webhook::{WebhookArgs, WebhookResult, WebhookUrl, build_request, send_webhook};
@@ -249,7 +249,7 @@ pub fn register_io_functions(engine: &mut Engine, session: &Arc<ScriptSession>) 
                     Err(error) => Err(to_engine_error(error, &session, Some(&ctx))),
                 }
             };
-            let call = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+            let call = build_raw_function(call);
 
             FuncRegistration::new(function.name)
                 .in_global_namespace()

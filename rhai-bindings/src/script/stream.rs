@@ -197,7 +197,6 @@ impl IntoIterator for Rows {
 pub(crate) type FinishedEngine = Arc<OnceLock<Weak<Engine>>>;
 
 /// Returns a function that calls a closure after the call that passed it has ended.
-#[expect(deprecated, reason = "rhai marks these functions as unstable, and the version is pinned")]
 pub(super) fn keep_closure(
     engine: &FinishedEngine,
     ctx: &NativeCallContext<'_>,

@@ -10,10 +10,11 @@ use etcdsh_core::output::display::{TextLayout, format_result};
 use etcdsh_core::value::Value;
 use itertools::Itertools;
 use parking_lot::Mutex;
-use rhai::{Array, Dynamic, Engine, FuncRegistration, ImmutableString, Map, Module, NativeCallContext, RhaiFunc};
+use rhai::{Array, Dynamic, Engine, FuncRegistration, ImmutableString, Map, Module, NativeCallContext};
 
 use crate::script::error::{EngineResult, to_engine_error};
 use crate::script::quantities::read_time;
+use crate::script::raw_function::build_raw_function;
 use crate::script::session::ScriptSession;
 use crate::script::stream::Rows;
 use crate::script::value::from_dynamic_with_units;
@@ -235,7 +236,7 @@ impl TableFunction {
             let argument = rest.first().map_or(Dynamic::UNIT, |argument| argument.flatten_clone());
             body(rows, argument, &|bad| to_engine_error(bad.into(), &session, ctx.as_ref()))
         };
-        let function = RhaiFunc::Method { func: Arc::new(call), has_context: true, is_pure: true, is_volatile: true };
+        let function = build_raw_function(call);
 
         let mut signature = Vec::new();
         let mut types = Vec::new();

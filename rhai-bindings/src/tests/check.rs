@@ -22,7 +22,7 @@ fn lint_text(script: &str) -> Vec<String> {
 }
 
 #[rstest]
-#[case("let a = 1;\nlet = 2;", "2:5 syntax", "variable")]
+#[case("let a = 1;\nlet = 2;", "2:4 syntax", "variable")]
 #[case("helth()", "1:1 unknown_function", "helth")]
 #[case("if false { helth() }", "1:12 unknown_function", "helth")]
 #[case("fn f() { g() } f()", "1:10 unknown_function", "g")]
@@ -55,6 +55,9 @@ fn lint_text(script: &str) -> Vec<String> {
 #[case("etcd.with_settings(#{ profile: \"a\" })", "1:23 invalid_argument", "profile")]
 #[case("connect(#{ endpoint: \"a\" })", "1:12 invalid_argument", "endpoint")]
 #[case("connect(#{ timeout: args[0], endpoint: 1 })", "1:30 invalid_argument", "endpoint")]
+#[case("etcd.keys(#{ limit: max(1, 2), \"prefx\": \"/\" })", "1:32 invalid_argument", "prefx")]
+#[case("let all = #{ a: [1, 2], b: #{ prefx: 1 } }; etcd.keys(all.b)", "1:31 invalid_argument", "prefx")]
+#[case("let a = 1; let m = #{ list: [\"x\", \"${a}\"] }; m", "1:35 wrong_quotes", "double quotes")]
 #[case("connect(5)", "1:9 invalid_argument", "profile")]
 #[case("run([\"a\"], #{ cwdd: 1 })", "1:15 invalid_argument", "cwdd")]
 #[case("run([\"a\", 1])", "1:5 invalid_argument", "words string 1")]

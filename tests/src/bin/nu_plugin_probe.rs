@@ -1,6 +1,5 @@
 //! A Nushell plugin with test operations that need no cluster: every kind of argument and column, closures, streams
 //! that end with an error, and panics. It uses the same adapter and command prefix as the real plugin.
-#![expect(clippy::panic, reason = "one operation panics on purpose")]
 
 use std::path::PathBuf;
 

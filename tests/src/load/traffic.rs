@@ -113,7 +113,7 @@ impl TrafficClient {
         self.tasks.push(BackgroundTask::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-            for number in 0.. {
+            for number in 0..usize::MAX {
                 ticks.tick().await;
                 let request = send(client.clone(), number);
                 if request.await.is_ok() {

@@ -1,12 +1,5 @@
 //! Tests on real clusters and in real shells. They share one binary, because each binary links the whole workspace
 //! again.
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a failed precondition ends the test"
-)]
 
 // Every `#[test]` of this binary, including those that rstest generates, is the one that can be skipped.
 #[macro_use]

@@ -16,7 +16,7 @@ fn key_value(key: &str, revision: i64) -> KeyValueMessage {
 /// Returns the answer to a read: the key `a` with this `mod_revision`, or no key if it is 0. The store is at
 /// revision 7.
 fn range_answer(revision: i64) -> Vec<AnswerStep> {
-    let kvs = Some(key_value("a", revision)).filter(|_| revision > 0).into_iter().collect();
+    let kvs = (revision > 0).then(|| key_value("a", revision)).into_iter().collect();
     vec![send_step(&RangeMessage { header: Some(FakeEtcd::new().correct_header()), kvs, more: false, count: 1 })]
 }
 

@@ -1,6 +1,5 @@
 //! Tests that need no etcd, no Nushell and no built program: the rules of the sources, the pages made of them, and
 //! servers that answer wrongly.
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a failed precondition ends the test")]
 
 mod bad_history_answers;
 mod bad_keys_answers;

@@ -1,6 +1,6 @@
 //! A plugin that makes up the rows of `etcd keys --keys-only`. It shows what Nushell's protocol alone costs.
 
-use nu_plugin::{EngineInterface, EvaluatedCall, MsgPackSerializer, Plugin, PluginCommand};
+use nu_plugin::{EngineInterface, EvaluatedCall, Plugin, PluginCommand};
 use nu_protocol::{LabeledError, ListStream, PipelineData, Signature, Span, SyntaxShape, Value, record};
 
 struct MinimalPlugin;
@@ -61,6 +61,7 @@ fn build_row(number: i64, span: Span) -> Value {
     Value::record(fields, span)
 }
 
-fn main() {
-    nu_plugin::serve_plugin(&MinimalPlugin, MsgPackSerializer);
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // `nu-plugin` alone serves only the release of Nushell that it belongs to.
+    nu_plugin_etcd::wire::serve_nushell(|_| MinimalPlugin)
 }

@@ -26,7 +26,8 @@ pub(super) fn measure_reads(bench: &BenchRun) -> Result<BenchTable> {
     let BenchSize { keys, runs, close_runs, .. } = bench.size;
     let setup = format!(
         "One member has {} keys with 500-byte values. Snapshots and backups run {close_runs} times, and Nushell's `etcd keys`\n\
-         with values once. The minimal plugin makes up its rows. The memory of a pipeline is that of Nushell alone.",
+         with values once. The minimal plugin makes up its rows, and sends them as ours does. The memory of a pipeline \
+         is that of Nushell alone.",
         format_count(keys)
     );
     let mut table = BenchTable::new("Reading from a cluster", &setup);

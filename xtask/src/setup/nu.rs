@@ -17,8 +17,8 @@ use crate::version::ProgramVersion;
 /// The tested releases, each with its source.
 const TESTED: &str = include_str!("../../../nu-plugin/nushell-versions.txt");
 
-/// The version of the nu crates in the workspace, on which all tests run.
-pub(crate) const VERSION: ProgramVersion = ProgramVersion::new(0, 115, 1);
+/// The newest tested release, on which all tests run.
+pub(crate) const VERSION: ProgramVersion = ProgramVersion::new(0, 118, 0);
 
 /// Returns the path of the installed nu.
 pub(crate) fn program_path(settings: &TaskSettings) -> PathBuf {
@@ -39,7 +39,7 @@ fn list_tested() -> impl Iterator<Item = (&'static str, &'static str)> {
     TESTED.lines().filter_map(|line| line.split_once(' '))
 }
 
-/// Returns the path of a tested release. That of the nu crates may come from `PATH`.
+/// Returns the path of a tested release. The newest may come from `PATH`.
 pub(super) fn install_release(settings: &TaskSettings, cache: &LockedCache, release: &str) -> Result<PathBuf> {
     let unknown = || Error::usage_error(&format!("nu {release} is not in nu-plugin/nushell-versions.txt"));
     let (_, source) = list_tested().find(|(tested, _)| *tested == release).ok_or_else(unknown)?;

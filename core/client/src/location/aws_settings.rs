@@ -237,12 +237,12 @@ fn find_proxies(settings: &ObjectStorageSettings, allows_http: bool, dirs: &Call
     // The metadata service responds for the host that sends the request, so it must not be reached through a proxy.
     let direct = "169.254.0.0/16,fd00:ec2::/32";
     match &settings.proxy {
-        Some(proxy) => Matcher::builder().all(proxy).no(direct).build(),
+        Some(proxy) => Matcher::builder().all(proxy).no(direct).build_lossy(),
         None => {
             // A loopback endpoint may always use http, so those requests must not leave this host.
             let plain = if allows_http { variable("HTTP_PROXY") } else { String::new() };
             let proxies = Matcher::builder().http(plain).https(variable("HTTPS_PROXY"));
-            proxies.no(format!("{},{direct}", variable("NO_PROXY"))).build()
+            proxies.no(format!("{},{direct}", variable("NO_PROXY"))).build_lossy()
         }
     }
 }

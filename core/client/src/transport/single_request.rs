@@ -34,7 +34,7 @@ pub async fn send_single_request(
     max_body: usize,
 ) -> Result<(StatusCode, Vec<u8>), RequestFailure> {
     let tls = HttpsSetup::new(None).map_err(|error| RequestFailure::NotConnected { reason: error.to_single_line() })?;
-    let no_proxies = Matcher::builder().build();
+    let no_proxies = Matcher::builder().build_lossy();
     // The time limit must end first, or a response that stalls would pass for a truncated one.
     let idle_timeout = limit.to_duration() + Duration::from_secs(60);
     let transport = Transport::new(tls, no_proxies, idle_timeout);

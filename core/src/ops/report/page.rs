@@ -10,7 +10,7 @@ use etcdsh_observe::diagnosis::DoctorRow;
 use etcdsh_observe::diagnosis::checks::list_used_cas;
 use etcdsh_observe::diagnosis::facts::{ClusterFacts, Fact};
 use itertools::Itertools;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::PageContent;
 use super::commands::ReportCommands;
@@ -33,10 +33,10 @@ const NANOS_PER_DAY: i64 = 86_400_000_000_000;
 
 /// Returns true if a file begins like a report.
 pub(super) fn is_own_page(head: &[u8]) -> bool {
-    String::from_utf8_lossy(head).contains(&render_generator().0)
+    String::from_utf8_lossy(head).contains(&render_generator().into_string())
 }
 
-fn render_generator() -> Markup {
+fn render_generator() -> Html {
     html! { meta name="generator" content="etcdsh report"; }
 }
 
@@ -68,7 +68,7 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
                 meta http-equiv="Content-Security-Policy" content=(POLICY);
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { "etcd cluster " (name) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 header {
@@ -99,7 +99,7 @@ pub(super) fn render_page(content: &PageContent) -> (String, Vec<String>) {
 
     let unread = parts.iter().filter(|(_, part)| part.is_err()).map(|(title, _)| title.to_lowercase());
     // Escapes control and bidirectional characters in all sections at once.
-    (escape_text(&page.0) + "\n", unread.collect())
+    (escape_text(&page.into_string()) + "\n", unread.collect())
 }
 
 /// Returns the class and the words for the state of the cluster.
@@ -119,12 +119,12 @@ pub(super) fn describe_state(findings: &Fact<Vec<DoctorRow>>) -> (&'static str, 
 }
 
 /// Renders a name so that its direction of writing does not move the text around it.
-fn render_name(name: &str) -> Markup {
+fn render_name(name: &str) -> Html {
     html! { bdi { (escape_line(name)) } }
 }
 
 /// Renders a message of etcdsh, whose commands are in backticks.
-fn render_message(text: &str, commands: &ReportCommands) -> Markup {
+fn render_message(text: &str, commands: &ReportCommands) -> Html {
     html! {
         @for part in split_message(text) {
             @match part {
@@ -135,7 +135,7 @@ fn render_message(text: &str, commands: &ReportCommands) -> Markup {
     }
 }
 
-fn render_word(word: &str) -> Markup {
+fn render_word(word: &str) -> Html {
     let class = match ResultLevel::of_word(word) {
         Some(ResultLevel::Good) => "good",
         Some(ResultLevel::Warning) => "risky",
@@ -146,15 +146,16 @@ fn render_word(word: &str) -> Markup {
 }
 
 /// Renders a value that is not broken across lines, or nothing.
-fn render_value(value: Option<impl std::fmt::Display>) -> Markup {
+fn render_value(value: Option<impl std::fmt::Display>) -> Html {
     html! { @if let Some(value) = value { span.value { (value) } } }
 }
 
 /// Renders a table without its empty columns. A narrow screen shows each row as a block, with the titles beside the
 /// cells.
-fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [Markup; N]>) -> Markup {
+fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [Html; N]>) -> Html {
     let rows: Vec<_> = rows.collect();
-    let is_used = |at: usize| rows.iter().any(|row| row.get(at).is_some_and(|cell| !cell.0.is_empty()));
+    let is_filled = |cell: &Html| !cell.clone().into_string().is_empty();
+    let is_used = |at: usize| rows.iter().any(|row| row.get(at).is_some_and(is_filled));
     html! {
         table {
             thead {
@@ -168,7 +169,7 @@ fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [M
                 @for row in &rows {
                     tr {
                         @for (at, (title, cell)) in titles.iter().zip(row).enumerate() {
-                            @if is_used(at) { td data-title=(title) { @if !cell.0.is_empty() { div { (cell) } } } }
+                            @if is_used(at) { td data-title=(title) { @if is_filled(cell) { div { (cell) } } } }
                         }
                     }
                 }
@@ -177,7 +178,7 @@ fn render_table<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [M
     }
 }
 
-fn render_findings(findings: &[DoctorRow], commands: &ReportCommands) -> Markup {
+fn render_findings(findings: &[DoctorRow], commands: &ReportCommands) -> Html {
     html! {
         @if findings.is_empty() { p.note { "No problems were found." } }
         @for finding in findings {
@@ -193,7 +194,7 @@ fn render_findings(findings: &[DoctorRow], commands: &ReportCommands) -> Markup 
     }
 }
 
-fn render_member_name(row: &HealthRow) -> Markup {
+fn render_member_name(row: &HealthRow) -> Html {
     render_name(&row.name.clone().unwrap_or_else(|| row.member_id.to_string()))
 }
 
@@ -203,7 +204,7 @@ fn describe_quota_usage(status: &StatusRow) -> Option<String> {
     Some(format!("{:.0} % of {}", usage.0 * 100.0, quota))
 }
 
-fn render_member_row(row: &HealthRow, status: Option<&StatusRow>) -> [Markup; 9] {
+fn render_member_row(row: &HealthRow, status: Option<&StatusRow>) -> [Html; 9] {
     [
         render_member_name(row),
         render_word(row.verdict.word()),
@@ -217,7 +218,7 @@ fn render_member_row(row: &HealthRow, status: Option<&StatusRow>) -> [Markup; 9]
     ]
 }
 
-fn render_members(members: &[(HealthRow, Option<StatusRow>)], commands: &ReportCommands) -> Markup {
+fn render_members(members: &[(HealthRow, Option<StatusRow>)], commands: &ReportCommands) -> Html {
     let rows = members.iter().map(|(row, status)| render_member_row(row, status.as_ref()));
     let titles = ["Member", "Health", "Role", "Version", "Database", "Free", "Quota", "Lag", "Endpoint"];
     html! {
@@ -230,7 +231,7 @@ fn render_members(members: &[(HealthRow, Option<StatusRow>)], commands: &ReportC
     }
 }
 
-fn render_prefix(row: &UsageRow) -> Markup {
+fn render_prefix(row: &UsageRow) -> Html {
     let Some(prefix) = &row.prefix else { return html! { "other prefixes" } };
     let text = std::str::from_utf8(&prefix.0).map_or_else(|_| prefix.0.escape_ascii().to_string(), str::to_owned);
     let shown: String = text.chars().take(MAX_PREFIX_LENGTH).collect();
@@ -264,7 +265,7 @@ fn to_percent(part: i64, whole: i64) -> f64 {
 }
 
 /// Returns the label and the sums of each row of the table. The smallest prefixes share a row, if there are several.
-fn group_prefixes(prefixes: &[UsageRow]) -> Vec<(Markup, PrefixSums)> {
+fn group_prefixes(prefixes: &[UsageRow]) -> Vec<(Html, PrefixSums)> {
     let shown = if prefixes.len() > MAX_PREFIXES + 1 { MAX_PREFIXES } else { prefixes.len() };
     let (large, small) = prefixes.split_at(shown);
     let mut groups: Vec<_> =
@@ -275,7 +276,7 @@ fn group_prefixes(prefixes: &[UsageRow]) -> Vec<(Markup, PrefixSums)> {
     groups
 }
 
-fn render_space(prefixes: &[UsageRow]) -> Markup {
+fn render_space(prefixes: &[UsageRow]) -> Html {
     let PrefixSums { keys, size: total, .. } = sum_prefixes(prefixes);
     let groups = group_prefixes(prefixes);
 
@@ -312,7 +313,7 @@ fn render_space(prefixes: &[UsageRow]) -> Markup {
     }
 }
 
-fn render_growth(facts: &ClusterFacts, commands: &ReportCommands) -> Markup {
+fn render_growth(facts: &ClusterFacts, commands: &ReportCommands) -> Html {
     // Each point is a time, and the largest size in use among the members.
     let mut points: Vec<(i64, i64)> = Vec::new();
     for run in facts.earlier_runs.iter() {
@@ -360,8 +361,8 @@ fn describe_growth(first: i64, last: i64, elapsed: ElapsedTime) -> String {
 }
 
 /// Lists the certificates with who uses them, in the order in which they expire.
-fn list_certificates(facts: &ClusterFacts) -> Vec<(Markup, &CertificateFacts)> {
-    let mut all: Vec<(Markup, &CertificateFacts)> = Vec::new();
+fn list_certificates(facts: &ClusterFacts) -> Vec<(Html, &CertificateFacts)> {
+    let mut all: Vec<(Html, &CertificateFacts)> = Vec::new();
     for (member, known) in facts.each_member() {
         let name = render_name(&member.member.display_name());
         let ports = [("client", known.client_port.iter().flatten().next()), ("peer", known.peer_certificates())];
@@ -384,7 +385,7 @@ fn list_certificates(facts: &ClusterFacts) -> Vec<(Markup, &CertificateFacts)> {
     all
 }
 
-fn render_certificate_row(owner: &Markup, certificate: &CertificateFacts, facts: &ClusterFacts) -> [Markup; 5] {
+fn render_certificate_row(owner: &Html, certificate: &CertificateFacts, facts: &ClusterFacts) -> [Html; 5] {
     let days_left = if certificate.not_after < facts.now {
         html! { span.word.bad { "expired" } }
     } else {
@@ -394,7 +395,7 @@ fn render_certificate_row(owner: &Markup, certificate: &CertificateFacts, facts:
     [owner.clone(), render_name(&certificate.subject), render_name(&certificate.issuer), end, days_left]
 }
 
-fn render_certificates(facts: &ClusterFacts) -> Markup {
+fn render_certificates(facts: &ClusterFacts) -> Html {
     let all = list_certificates(facts);
     let rows = all.iter().map(|(owner, certificate)| render_certificate_row(owner, certificate, facts));
 
@@ -421,7 +422,7 @@ fn name_change(operation: &str) -> &str {
     if operation == SnapshotRestorePlan::SPEC.name { RestoreCluster::SPEC.name } else { operation }
 }
 
-fn render_changes(runs: &[ChangeRunRow]) -> Markup {
+fn render_changes(runs: &[ChangeRunRow]) -> Html {
     let render_row = |run: &ChangeRunRow| {
         [
             render_value(Some(format_minutes(run.started.0))),
@@ -439,7 +440,7 @@ fn render_changes(runs: &[ChangeRunRow]) -> Markup {
     }
 }
 
-fn render_backups(backups: &[BackupRow], content: &PageContent) -> Markup {
+fn render_backups(backups: &[BackupRow], content: &PageContent) -> Html {
     let commands = &content.commands;
     let now = content.time;
     let hint =

@@ -313,7 +313,7 @@ impl<'a> FlowChecker<'a> {
 
     /// Returns the fields that a map is sure to have at a call.
     fn list_named_arguments(&self, map: &MapType, expr: &'a Expr, call: Position) -> Vec<NamedArgument<'a>> {
-        let written = if let Expr::Map(fields, _) = expr { fields.0.as_slice() } else { &[] };
+        let written = self.script.constant_fields.list_fields(expr);
 
         let mut named = Vec::new();
         for (name, field) in &map.fields {

@@ -600,9 +600,9 @@ impl<'a> FlowChecker<'a> {
             Expr::FnCall(call, pos) => self.walk_call(call, *pos),
             Expr::Dot(..) | Expr::Index(..) => self.walk_chain(expr, None),
             Expr::Array(items, _) => ScriptType::list_of(items.iter().map(|item| self.read_value(item)).collect()),
-            Expr::Map(fields, _) => {
+            Expr::Map(..) => {
                 let mut map = MapType::default();
-                for (name, value) in &fields.0 {
+                for (name, value) in self.script.constant_fields.list_fields(expr) {
                     let origin = Some(FieldOrigin { script: self.script_index, pos: name.pos, is_added: false });
                     map.fields.insert(name.name.to_string(), FieldType { value: self.read_value(value), origin });
                 }

@@ -4,6 +4,9 @@ use std::collections::HashSet;
 
 use rhai::{AST, ASTFlags, ASTNode, Expr, FnAccess, FnCallExpr, Position, Stmt};
 
+use super::map_fields::ConstantFields;
+use crate::script::parsing::ScriptTokens;
+
 /// A compiled script and its declarations.
 #[derive(Default)]
 pub(super) struct ParsedScript {
@@ -24,6 +27,7 @@ pub(super) struct ParsedScript {
     pub(super) tested_names: HashSet<String>,
     /// True if a call gives a function access to the caller's variables.
     pub(super) shares_scope: bool,
+    pub(super) constant_fields: ConstantFields,
 }
 
 /// A function or closure of a script.
@@ -59,7 +63,7 @@ impl ScriptFunction {
 
 impl ParsedScript {
     /// Reads a syntax tree.
-    pub(super) fn from_ast(source: &str, ast: &AST) -> Self {
+    pub(super) fn from_ast(source: &str, ast: &AST, tokens: &ScriptTokens) -> Self {
         let mut script = ParsedScript { source: source.to_owned(), ..ParsedScript::default() };
         for function in ast.iter_fn_def() {
             // Only a walk reaches the statements of a function.
@@ -70,7 +74,7 @@ impl ParsedScript {
                 params: function.params.iter().map(ToString::to_string).collect(),
                 is_private: function.access == FnAccess::Private,
                 is_typed: function.this_type.is_some(),
-                body: script.read_statements(&AST::new([], module), false),
+                body: script.read_statements(&AST::new([], module), tokens, false),
             };
 
             if !function.is_closure() {
@@ -80,12 +84,12 @@ impl ParsedScript {
         }
         script.functions.sort_by(|one, other| one.name.cmp(&other.name));
 
-        script.statements = script.read_statements(&ast.clone_statements_only(), true);
+        script.statements = script.read_statements(&ast.clone_statements_only(), tokens, true);
         script
     }
 
     /// Records the declarations in a tree, and returns its outermost statements.
-    fn read_statements(&mut self, ast: &AST, is_top_level: bool) -> Vec<Stmt> {
+    fn read_statements(&mut self, ast: &AST, tokens: &ScriptTokens, is_top_level: bool) -> Vec<Stmt> {
         let mut statements = Vec::new();
         ast.walk(&mut |path: &[ASTNode<'_>]| {
             if let [ASTNode::Stmt(outermost)] = path {
@@ -93,7 +97,7 @@ impl ParsedScript {
             }
             match path.last() {
                 Some(ASTNode::Stmt(stmt)) => self.record_statement(stmt, path.len() == 1 && is_top_level),
-                Some(ASTNode::Expr(expr)) => self.record_expression(expr),
+                Some(ASTNode::Expr(expr)) => self.record_expression(expr, tokens),
                 _ => {}
             }
             true
@@ -101,15 +105,20 @@ impl ParsedScript {
         statements
     }
 
-    fn record_expression(&mut self, expr: &Expr) {
+    fn record_expression(&mut self, expr: &Expr, tokens: &ScriptTokens) {
         match expr {
             Expr::Map(fields, _) => {
-                // Numbers and strings cannot be called.
-                let callable = fields
-                    .0
-                    .iter()
-                    .filter(|(_, value)| !value.is_constant() || matches!(value, Expr::DynamicConstant(..)));
-                self.closure_fields.extend(callable.map(|(name, _)| name.name.to_string()));
+                // Only a computed field can hold a closure.
+                self.closure_fields.extend(fields.0.iter().map(|(name, _)| name.name.to_string()));
+
+                for (_, constant) in self.constant_fields.restore(expr, tokens).to_vec() {
+                    constant.walk(&mut Vec::new(), &mut |path: &[ASTNode<'_>]| {
+                        if let Some(ASTNode::Expr(part)) = path.last() {
+                            self.record_expression(part, tokens);
+                        }
+                        true
+                    });
+                }
             }
             // The string may be used as a field name later.
             Expr::StringConstant(text, _) => {

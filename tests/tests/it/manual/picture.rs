@@ -75,7 +75,7 @@ fn picture_of_the_readme_shows_a_recovery() {
         if output.ends_with(" ended") { Ok(output) } else { Err(output) }
     });
     assert!(output.ends_with("status 0 ended"), "{output}");
-    let mut parser = vt100::Parser::new(ROWS, COLUMNS, 0);
+    let mut parser = vt100::Parser::new(ROWS.try_into().unwrap(), COLUMNS.try_into().unwrap(), 0);
     parser.process(output.as_bytes());
     let picture = draw_screen(parser.screen());
     if std::env::var_os("ETCDSH_UPDATE").is_some() {

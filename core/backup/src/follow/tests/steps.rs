@@ -166,7 +166,8 @@ pub(super) fn generate_steps(seed: u64) -> Vec<Step> {
         steps.insert(dice.roll(steps.len()), Step::ToggleCompression);
     }
     for _ in 0..4 {
-        let fault = Some(dice.roll_fault(&[FaultKind::Refuse(1)])).filter(|_| dice.roll(3) == 0);
+        let refusal = dice.roll_fault(&[FaultKind::Refuse(1)]);
+        let fault = (dice.roll(3) == 0).then_some(refusal);
         let step = Step::Delete { is_history: dice.roll(2) == 0, allows_loss: dice.roll(3) > 0, fault };
         steps.insert(steps.len() - dice.roll(STEP_COUNT / 2), step);
     }

@@ -144,7 +144,7 @@ fn decode_field(field: &str) -> String {
         match escape {
             _ if at == 0 => bytes.extend(part.bytes()),
             Some((byte, rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
-            None => bytes.extend([b'\\'].into_iter().chain(part.bytes())),
+            None => bytes.extend(std::iter::once(b'\\').chain(part.bytes())),
         }
     }
     String::from_utf8_lossy(&bytes).into_owned()

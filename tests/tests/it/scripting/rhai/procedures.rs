@@ -23,8 +23,9 @@ fn serve_webhook(directory: &std::path::Path) -> (String, std::path::PathBuf, Jo
     let files = authority.issue_server("hook", &["127.0.0.1"], CertValidity::Current);
     let cert = CertificateDer::from_pem_file(files.cert).unwrap();
     let key = PrivateKeyDer::from_pem_file(files.key).unwrap();
-    let config =
-        Arc::new(rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![cert], key).unwrap());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let config = Arc::new(builder.with_no_client_auth().with_single_cert(vec![cert], key).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = move |socket| {
