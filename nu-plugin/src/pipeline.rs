@@ -80,15 +80,16 @@ pub fn to_pipeline(
     Ok(PipelineData::list_stream(ListStream::new(rows, spans.head_span(), engine.signals().clone()), metadata))
 }
 
-/// Returns the columns that a wide table keeps: `cluster`, `name`, and columns with a fixed set of words, such as
-/// verdicts.
+/// Returns the columns that a wide table keeps: `cluster`, `name`, `error`, and columns with a fixed set of words, such
+/// as verdicts.
 fn table_metadata(shape: ReportShape, span: Span) -> Option<PipelineMetadata> {
     if matches!(shape, ReportShape::Record(_)) {
         return None;
     }
 
-    let has_priority =
-        |column: &&Column| matches!(column.name, "cluster" | "name") || matches!(column.kind, Kind::Choice(_));
+    let has_priority = |column: &&Column| {
+        matches!(column.name, "cluster" | "name" | "error") || matches!(column.kind, Kind::Choice(_))
+    };
     let columns: Vec<_> = shape.columns().iter().filter(has_priority).map(|column| column.name).collect();
     if columns.is_empty() {
         return None;

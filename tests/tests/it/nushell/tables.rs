@@ -1,16 +1,24 @@
 //! Tables in the real Nushell at 80, 100 and 120 columns.
 
-use etcdsh_tests::{TestCluster, with_tls};
+use etcdsh_tests::{ProgramOutput, TestCluster, find_program, list_nu_releases, with_tls};
 
 use crate::fixtures::terminal::TestTerminal;
 
 /// The ways in which Nushell draws a result: by default it expands nested values from 100 columns on.
 const STYLES: [&str; 3] = ["table --width 80", "table --width 120", "table --expand --width 120"];
 
-/// Returns the first line of each row, which has its index. Nushell may wrap the last column that it draws.
-fn list_row_lines(table: &str) -> Vec<&str> {
-    let has_index = |line: &&str| line.split('│').nth(1).is_some_and(|cell| cell.trim().parse::<usize>().is_ok());
-    table.lines().filter(has_index).collect()
+/// Returns the text of each row. Nushell wraps cells to fit more columns, so the lines of each cell are joined.
+fn list_rows(table: &str) -> Vec<String> {
+    let mut rows: Vec<Vec<String>> = Vec::new();
+    for line in table.lines().filter(|line| line.starts_with('│')) {
+        let parts: Vec<_> = line.split('│').skip(1).map(str::trim).collect();
+        if parts[0].parse::<usize>().is_ok() {
+            rows.push(parts.into_iter().map(str::to_owned).collect());
+        } else if let Some(cells) = rows.last_mut() {
+            cells.iter_mut().zip(parts).for_each(|(cell, part)| *cell += &format!(" {part}"));
+        }
+    }
+    rows.iter().map(|cells| cells.join("│")).collect()
 }
 
 fn has_narrow_column(table: &str) -> bool {
@@ -18,31 +26,46 @@ fn has_narrow_column(table: &str) -> bool {
     table.lines().any(|line| line.split('│').any(is_letter))
 }
 
-/// Returns how a result is drawn in each style.
-fn draw_result(cluster: &TestCluster, command: &str) -> Vec<String> {
+/// Returns a script that draws a result in each style.
+fn build_script(command: &str) -> String {
     let tables: Vec<_> = STYLES.iter().map(|style| format!("($it | {style} | ansi strip)")).collect();
-    let script = format!("$env.ETCDSH_PROFILE = 'sandbox'; let it = {command}; [{}] | to json --raw", tables.join(" "));
-    serde_json::from_value(cluster.run_nu(&script).parse_json()).unwrap()
+    format!("$env.ETCDSH_PROFILE = 'sandbox'; let it = {command}; [{}] | to json --raw", tables.join(" "))
 }
 
-fn check_answer_in_one_line(cluster: &TestCluster, command: &str, rows: usize, words: &[&str]) {
+fn parse_tables(output: &ProgramOutput) -> Vec<String> {
+    serde_json::from_value(output.parse_json()).unwrap()
+}
+
+fn draw_result(cluster: &TestCluster, command: &str) -> Vec<String> {
+    parse_tables(&cluster.run_nu(&build_script(command)))
+}
+
+fn check_answer(cluster: &TestCluster, command: &str, count: usize, words: &[&str]) {
+    let has_words = |text: &str| words.iter().all(|word| text.contains(word));
     for table in draw_result(cluster, command) {
-        let lines = list_row_lines(&table);
-        assert_eq!(lines.len(), rows, "{command}:\n{table}");
-        let has_words = |line: &&str| words.iter().all(|word| line.contains(word));
-        assert!(lines.iter().any(has_words), "{command} lacks a line with {words:?}:\n{table}");
+        let rows = list_rows(&table);
+        assert_eq!(rows.len(), count, "{command}:\n{table}");
+        assert!(rows.iter().any(|row| has_words(row)), "{command} lacks a row with {words:?}:\n{table}");
+    }
+
+    // This release hides later columns before it wraps the first ones.
+    let (_, older) = list_nu_releases().into_iter().find(|(version, _)| *version == "0.115.1").unwrap();
+    let plugins = format!("[{}]", find_program("nu_plugin_etcd").display());
+    let arguments = ["-n", "--no-std-lib", "--plugins", &plugins, "-c", &build_script(command)];
+    for table in parse_tables(&ProgramOutput::run(cluster.command(older).args(arguments))) {
+        assert!(table.lines().any(has_words), "{command} lacks a line with {words:?}:\n{table}");
     }
 }
 
 #[test]
-fn tables_say_who_and_what_is_wrong_in_one_line() {
+fn tables_say_who_and_what_is_wrong() {
     let cluster = TestCluster::start("3.6", with_tls(3));
-    check_answer_in_one_line(&cluster, "etcd health", 3, &["infra1", "healthy"]);
-    check_answer_in_one_line(&cluster, "etcd status", 3, &["infra1"]);
+    check_answer(&cluster, "etcd health", 3, &["infra1", "healthy"]);
+    check_answer(&cluster, "etcd status", 3, &["infra1"]);
     cluster.kill_and_wait_for_others("infra3");
-    check_answer_in_one_line(&cluster, "etcd health", 3, &["infra3", "down", "refused"]);
-    check_answer_in_one_line(&cluster, "etcd status", 3, &["infra3", "refused"]);
-    check_answer_in_one_line(&cluster, "etcd member list", 3, &["infra3", "false"]);
+    check_answer(&cluster, "etcd health", 3, &["infra3", "down", "refused"]);
+    check_answer(&cluster, "etcd status", 3, &["infra3", "refused"]);
+    check_answer(&cluster, "etcd member list", 3, &["infra3", "false"]);
 
     // Records name the member and the cause also where their lists are folded, and no column is a letter wide.
     for (command, word) in [("quorum", "infra3"), ("can restart infra1", "infra3"), ("hash", "infra3")] {
@@ -53,8 +76,8 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
     }
 
     for table in draw_result(&cluster, "etcd doctor") {
-        let has_remedy = |line: &&str| line.contains("infra3") && line.contains("cluster recover");
-        assert!(list_row_lines(&table).iter().any(has_remedy), "{table}");
+        let has_remedy = |row: &String| row.contains("infra3") && row.contains("cluster recover");
+        assert!(list_rows(&table).iter().any(has_remedy), "{table}");
     }
 
     for (width, style) in [(80, "table"), (120, "table --expand")] {
@@ -63,7 +86,7 @@ fn tables_say_who_and_what_is_wrong_in_one_line() {
             TestTerminal::start(&cluster.nu_command("nu_plugin_etcd", &script), 40, width).wait_for_text("the end")
         };
         let health = draw("health");
-        assert!(list_row_lines(&health).len() == 3 && health.contains("refused"), "{health}");
+        assert!(list_rows(&health).len() == 3 && health.contains("refused"), "{health}");
         let can = draw("can restart infra1");
         assert!(can.contains("allowed") && can.contains("infra3") && !has_narrow_column(&can), "{can}");
     }
