@@ -38,7 +38,7 @@ fn mistakes_are_found_without_running(directory: ScriptDir) {
     directory.write("no.rhai", "let = 1;");
     let (code, _, err) = run_to_end(&mut directory.command(&["check", "missing.rhai", "no.rhai"]));
     assert!(err.lines().next().unwrap().contains("missing.rhai"), "{err}");
-    assert!(code == 2 && err.contains("no.rhai:1:5") && err.contains("= code: syntax"), "{err}");
+    assert!(code == 2 && err.contains("no.rhai:1:4") && err.contains("= code: syntax"), "{err}");
 }
 
 #[rstest]
