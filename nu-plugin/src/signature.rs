@@ -3,7 +3,7 @@
 use etcdsh_core::args::{Kind, Param};
 use etcdsh_core::change::ChangeReport;
 use etcdsh_core::frontend::fail_on::list_script_params;
-use etcdsh_core::operation::CatalogueEntry;
+use etcdsh_core::operation::{CatalogueEntry, may_refuse_null};
 use etcdsh_core::report::{Column, ReportShape, Row};
 use etcdsh_core::spec::OperationTarget;
 use nu_protocol::{Category, Completion, Flag, PositionalArg, Signature, Span, SyntaxShape, Type};
@@ -94,7 +94,19 @@ pub(crate) fn build_flag(param: &Param, may_be_piped: bool) -> Flag {
 
     flag.completion = fixed_completion(param.kind);
     flag.default_value = param.default_value().map(|value| to_nu(value, Span::unknown()));
-    flag.arg(choose_syntax(param))
+    let shape = choose_syntax(param);
+    flag.arg(if may_be_piped || may_refuse_null(param) { accept_null(shape) } else { shape })
+}
+
+/// Lets a null reach core. Since 0.116, Nushell otherwise omits the flag, and `--profile $env.UNSET?` would select the
+/// default cluster.
+fn accept_null(shape: SyntaxShape) -> SyntaxShape {
+    let mut shapes = match shape {
+        SyntaxShape::OneOf(shapes) => shapes,
+        single => vec![single],
+    };
+    shapes.push(SyntaxShape::Nothing);
+    SyntaxShape::OneOf(shapes)
 }
 
 fn fixed_completion(kind: Kind) -> Option<Completion> {

@@ -4,7 +4,6 @@
 
 mod batches;
 mod msgpack;
-mod signatures;
 mod translate;
 mod version;
 
@@ -20,13 +19,12 @@ use nu_plugin_protocol::{
     ProtocolInfo, StreamData, StreamId,
 };
 use nu_protocol::shell_error::io::IoError;
-use nu_protocol::{ShellError, Span, Value};
+use nu_protocol::{ShellError, Span, Type, Value};
 use parking_lot::Mutex;
 use rmpv::Value as Tree;
 
 use self::batches::BatchedOutput;
 use self::msgpack::{EncodingName, encode_compactly, encode_message};
-use self::signatures::adapt_signature;
 use self::translate::{decode_input, find, unseal_closures};
 pub use self::version::NushellVersion;
 
@@ -195,13 +193,6 @@ impl MessageWriter {
                     ..info.clone()
                 }));
             }
-            PluginOutput::CallResponse(id, PluginCallResponse::Signature(commands)) => {
-                let mut commands = commands.clone();
-                for command in &mut commands {
-                    adapt_signature(&mut command.sig, &self.version);
-                }
-                return Some(PluginOutput::CallResponse(*id, PluginCallResponse::Signature(commands)));
-            }
             PluginOutput::CallResponse(id, response) if !self.version.has_union_types() || !self.is_tested => {
                 (*id, response.clone())
             }
@@ -209,6 +200,14 @@ impl MessageWriter {
         };
 
         match &mut response {
+            PluginCallResponse::Signature(commands) if !self.version.has_union_types() => {
+                let types = commands.iter_mut().flat_map(|command| &mut command.sig.input_output_types);
+                for (_, output) in types {
+                    if matches!(output, Type::OneOf(_)) {
+                        *output = Type::Any;
+                    }
+                }
+            }
             // The form of metadata has changed often, so it is sent only with the content type that the user's hook
             // needs.
             PluginCallResponse::PipelineData(PipelineDataHeader::Value(_, metadata)) => {

@@ -53,11 +53,6 @@ impl NushellVersion {
         !self.is_before(115)
     }
 
-    /// Returns whether it omits a flag whose value is null, unless the type of the flag includes `nothing`.
-    pub fn omits_null_flags(&self) -> bool {
-        !self.is_before(116)
-    }
-
     /// Returns whether it is newer than all tested releases.
     pub fn is_untested(&self) -> bool {
         self.minor.is_none() || self.minor > list_tested().max()

@@ -227,12 +227,14 @@ impl DataSource {
     }
 }
 
+/// The options that name a cluster.
+pub(super) const CLUSTER_OPTIONS: [&str; 5] = ["profile", "endpoints", "discovery_srv", "profiles", "label"];
+
 /// Refuses a cluster that is named by nothing, as by an unset variable. The call would go to the default cluster.
 /// A file may be null: it is only read, and that is how a script passes on its optional `--db`.
 fn check_named_cluster(flags: &Record) -> Result<(), BadArgument> {
     let is_empty = |value: &Value| *value == Value::Null || value.as_list().is_some_and(<[Value]>::is_empty);
-    let names = ["profile", "endpoints", "discovery_srv", "profiles", "label"];
-    let mut given: Vec<_> = names.into_iter().filter_map(|name| Some((name, flags.get(name)?))).collect();
+    let mut given: Vec<_> = CLUSTER_OPTIONS.into_iter().filter_map(|name| Some((name, flags.get(name)?))).collect();
     let files = ["db", "replay"].into_iter().filter_map(|name| Some((name, flags.get(name)?)));
     given.extend(files.filter(|(_, value)| !is_empty(value)));
 

@@ -13,6 +13,7 @@ use etcdsh_base::value::{Record, Value};
 use itertools::Itertools;
 
 use crate::call::context::CallContext;
+use crate::call::data_source::CLUSTER_OPTIONS;
 use crate::call::spec::{Capability, OperationEffect, OperationSpec, OperationTarget, PipedInput};
 use crate::file_source;
 
@@ -110,6 +111,14 @@ const fn build_param_list<O: Operation>() -> ParamList {
 }
 
 type RunFn = for<'c> fn(&'c CallContext<'_>, Record) -> Pin<Box<dyn Future<Output = Result<OperationOutput>> + 'c>>;
+
+/// The options that make a write conditional.
+const WRITE_CONDITIONS: [&str; 2] = ["mod_revision", "compare"];
+
+/// Returns whether null can be an error for a parameter. For the others, it is the same as no argument.
+pub fn may_refuse_null(param: &Param) -> bool {
+    CLUSTER_OPTIONS.contains(&param.name) || WRITE_CONDITIONS.contains(&param.name)
+}
 
 /// An operation without its Rust types, as the catalogue holds it.
 pub struct CatalogueEntry {
@@ -252,7 +261,7 @@ impl CatalogueEntry {
     /// Completes the arguments and runs the operation.
     pub async fn run(&self, ctx: &CallContext<'_>, given: Record) -> Result<OperationOutput> {
         // A key that was not found has no row and no revision, and omitting them would make the write unconditional.
-        for name in ["mod_revision", "compare"] {
+        for name in WRITE_CONDITIONS {
             if ctx.resume_state().is_none()
                 && self.spec.capability == Capability::Write
                 && let Some(value) = given.get(name)
