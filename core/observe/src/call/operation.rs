@@ -115,7 +115,8 @@ type RunFn = for<'c> fn(&'c CallContext<'_>, Record) -> Pin<Box<dyn Future<Outpu
 /// The options that make a write conditional.
 const WRITE_CONDITIONS: [&str; 2] = ["mod_revision", "compare"];
 
-/// Returns whether null can be an error for a parameter. For the others, it is the same as no argument.
+/// Returns whether null can be an error for a parameter. For the others, it is the same as no argument, except that
+/// piped input does not take its place.
 pub fn may_refuse_null(param: &Param) -> bool {
     CLUSTER_OPTIONS.contains(&param.name) || WRITE_CONDITIONS.contains(&param.name)
 }

@@ -40,11 +40,11 @@ fn draw_result(cluster: &TestCluster, command: &str) -> Vec<String> {
     parse_tables(&cluster.run_nu(&build_script(command)))
 }
 
-fn check_answer(cluster: &TestCluster, command: &str, count: usize, words: &[&str]) {
+fn check_answer(cluster: &TestCluster, command: &str, count: Option<usize>, words: &[&str]) {
     let has_words = |text: &str| words.iter().all(|word| text.contains(word));
     for table in draw_result(cluster, command) {
         let rows = list_rows(&table);
-        assert_eq!(rows.len(), count, "{command}:\n{table}");
+        assert!(count.is_none_or(|count| rows.len() == count), "{command}:\n{table}");
         assert!(rows.iter().any(|row| has_words(row)), "{command} lacks a row with {words:?}:\n{table}");
     }
 
@@ -60,12 +60,12 @@ fn check_answer(cluster: &TestCluster, command: &str, count: usize, words: &[&st
 #[test]
 fn tables_say_who_and_what_is_wrong() {
     let cluster = TestCluster::start("3.6", with_tls(3));
-    check_answer(&cluster, "etcd health", 3, &["infra1", "healthy"]);
-    check_answer(&cluster, "etcd status", 3, &["infra1"]);
+    check_answer(&cluster, "etcd health", Some(3), &["infra1", "healthy"]);
+    check_answer(&cluster, "etcd status", Some(3), &["infra1"]);
     cluster.kill_and_wait_for_others("infra3");
-    check_answer(&cluster, "etcd health", 3, &["infra3", "down", "refused"]);
-    check_answer(&cluster, "etcd status", 3, &["infra3", "refused"]);
-    check_answer(&cluster, "etcd member list", 3, &["infra3", "false"]);
+    check_answer(&cluster, "etcd health", Some(3), &["infra3", "down", "refused"]);
+    check_answer(&cluster, "etcd status", Some(3), &["infra3", "refused"]);
+    check_answer(&cluster, "etcd member list", Some(3), &["infra3", "false"]);
 
     // Records name the member and the cause also where their lists are folded, and no column is a letter wide.
     for (command, word) in [("quorum", "infra3"), ("can restart infra1", "infra3"), ("hash", "infra3")] {
@@ -75,10 +75,7 @@ fn tables_say_who_and_what_is_wrong() {
         }
     }
 
-    for table in draw_result(&cluster, "etcd doctor") {
-        let has_remedy = |row: &String| row.contains("infra3") && row.contains("cluster recover");
-        assert!(list_rows(&table).iter().any(has_remedy), "{table}");
-    }
+    check_answer(&cluster, "etcd doctor", None, &["infra3", "cluster recover"]);
 
     for (width, style) in [(80, "table"), (120, "table --expand")] {
         let draw = |command: &str| {

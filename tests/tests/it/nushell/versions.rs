@@ -32,6 +32,7 @@ open value.txt | etcd put /text | ignore
     error: (code { etcd member remove infra9 } | str contains etcd::member_not_found)
     null_profile: (code { etcd health --profile $env.UNSET? } | str contains etcd::invalid_argument)
     null_condition: (code { etcd put /text new --mod-revision $env.UNSET? } | str contains etcd::invalid_argument)
+    null_target: (code { '/text' | etcd delete --prefix $env.UNSET? --dry-run } | str contains etcd::invalid_argument)
     null_option: (etcd keys -p /text --limit $env.UNSET? | length | $in == 1)
     variable: (code { with-env {ETCDSH_PROFILE: {a: 1}} { etcd health } } | str contains etcd::invalid_config)
     config: (do { $env.config.plugins.etcd = {profiles: {own: {endpoints: ['127.0.0.1:1']}}}; code { etcd get a -P own } | str contains etcd::unreachable })
